@@ -1,7 +1,8 @@
 #!/bin/sh
 # SPDX-License-Identifier: Apache-2.0
-# prelink.sh OBJECT SYMBOL COMMAND... - links a runtime into one object, in which only SYMBOL is global. So the author's
-# names never collide with lockstep's. Every node stores the machine's file, so the debugging data is left out.
+# prelink.sh OBJECT SYMBOL COMMAND... - links a runtime into one object in which only SYMBOL is global, so that the
+# application's names cannot collide with lockstep's. Debug information is stripped, because every node stores the
+# plugin.
 set -eu
 object=$1 symbol=$2
 shift 2

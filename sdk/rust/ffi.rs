@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The structs and numbers of lockstep/service.h, state.h and machine.h, under their names in C. A test compares each with C's.
+//! The structs and numbers of lockstep/service.h, state.h and machine.h, under their names in C. A test compares each
+//! with C's.
 #![allow(non_camel_case_types)]
 
 use std::os::raw::{c_char, c_int, c_void};

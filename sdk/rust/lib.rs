@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Managed machines for lockstep: you write `apply`, and lockstep keeps the data in an ordered map.
+//! Managed state machines for lockstep: you write `apply`, and lockstep keeps the data in an ordered map.
 //!
 //! ```
 //! use lockstep_state::{Refusal, Result, State, View};
@@ -19,15 +19,16 @@
 //! lockstep_state::machine! { name: "names", version: "1", apply: claim, query: owner }
 //! ```
 //!
-//! Build the machine as a `cdylib`. A *call* is one run of one of its functions. A call reads its own writes. If it returns
-//! `Ok`, its changes, timers, jobs and events take effect together. If it returns a [`Refusal`], they are undone. An operation that exceeds
-//! a limit of `lockstep/state.h` does nothing, and lockstep then refuses the call, whatever the call returns.
+//! Build the state machine as a `cdylib`. A *call* is one run of one of its functions. A call reads its own writes. If
+//! it returns `Ok`, its changes, timers, jobs and events take effect together. If it returns a [`Refusal`], they are
+//! undone. An operation that exceeds a limit of `lockstep/state.h` does nothing, and lockstep then rejects the call,
+//! whatever the call returns.
 //!
-//! A call must decide only by its arguments and the map. Use no static variables, clock, environment, files or threads, and
-//! no `HashMap` or `HashSet`, whose order is random.
+//! A call must depend only on its arguments and the map. Use no static variables, clock, environment, files or threads,
+//! and no `HashMap` or `HashSet`, whose order is random.
 //!
-//! A panic is a fault: the replica starts again, and a command that keeps failing is skipped. If memory runs out, the replica
-//! waits for more, and nothing is skipped. For that, this crate sets the global allocator.
+//! A panic is a fault: the replica restarts, and a command that keeps failing is skipped. If memory runs out, the
+//! replica waits for more, and nothing is skipped. For that, this crate sets the global allocator.
 #![warn(missing_docs)]
 
 mod ffi;
@@ -56,7 +57,7 @@ pub struct Refusal {
 }
 
 impl Refusal {
-    /// A refusal with a code of your choice, or in a service with a [`status`]. Panics unless the code is 1 to 999.
+    /// A rejection with a code of your choice, or in a service with a [`status`]. Panics unless the code is 1 to 999.
     #[track_caller]
     pub fn new(code: u16, why: impl Into<Cow<'static, str>>) -> Self {
         assert!(
@@ -72,7 +73,7 @@ impl Refusal {
 pub struct Usage {
     /// The size of all pairs, timers, jobs and dead letters.
     pub bytes: u64,
-    /// lockstep refuses a command that makes the state grow beyond this size.
+    /// lockstep rejects a command that makes the state grow beyond this size.
     pub quota_bytes: u64,
 }
 
@@ -91,8 +92,9 @@ pub struct Job<'call> {
 ///
 /// A call only borrows its view, so neither the view nor bytes from the map can outlive the call.
 pub struct View {
-    // Only table.rs makes a view, from the argument of a running call. So this pointer, the pointers in its struct, and all bytes
-    // that lockstep returns are valid while the view exists. A raw pointer also keeps the view on the call's thread.
+    // Only table.rs makes a view, from the argument of a running call. So this pointer, the pointers in its struct, and
+    // all bytes that lockstep returns are valid while the view exists. A raw pointer also keeps the view on the call's
+    // thread.
     raw: *mut lockstep_state,
 }
 
@@ -136,8 +138,8 @@ impl View {
         unsafe { borrow_text(self.command().client) }
     }
 
-    /// The log time in ns since 1970, which is the same on every replica. A call that is not in the log, such as a query, has the
-    /// time of the newest command, or 0 before the first.
+    /// The log time in ns since 1970, which is the same on every replica. A call that is not in the log, such as a
+    /// query, has the time of the newest command, or 0 before the first.
     pub fn time_ns(&self) -> u64 {
         self.command().time_ns
     }
@@ -172,7 +174,7 @@ impl View {
         unsafe { &*(*self.raw).host }
     }
 
-    /// Set the number that `/metrics` shows as `lockstep_app_NAME{type="KIND"}`. A refusal does not undo this.
+    /// Set the number that `/metrics` shows as `lockstep_app_NAME{type="KIND"}`. A rejection does not undo this.
     /// Both texts have up to 31 of `a-z A-Z 0-9 _`, and `kind` may be empty.
     pub fn metric(&self, name: &str, kind: &str, value: u64) {
         let host = self.host();
@@ -199,29 +201,30 @@ impl State {
         unsafe { (self.calls().put)(self.raw, lend(key.as_ref()), lend(value.as_ref())) }
     }
 
-    /// Remove a key, and return whether it has existed.
+    /// Remove a key, and return whether it existed.
     pub fn delete(&self, key: impl AsRef<[u8]>) -> bool {
         unsafe { (self.calls().remove)(self.raw, lend(key.as_ref())) }
     }
 
-    /// Tell watchers about an effect of the call, if the call returns `Ok`.
+    /// Emit an event, which watchers receive if the call returns `Ok`.
     pub fn emit(&self, name: impl AsRef<[u8]>, bytes: impl AsRef<[u8]>) {
         unsafe { (self.calls().emit)(self.raw, lend(name.as_ref()), &lend(bytes.as_ref()), 1) }
     }
 
-    /// Let [`Machine::on_timer`] get this name and these bytes once, at this log time or later. A timer of the same name is
-    /// replaced. A name has 1 to 1,024 bytes, and a timer holds up to 64 KiB.
+    /// Set a timer: [`Machine::on_timer`] receives this name and these bytes once, at this log time or later. A timer
+    /// of the same name is replaced. A name has 1 to 1,024 bytes, and a timer holds up to 64 KiB.
     pub fn set_timer(&self, name: impl AsRef<[u8]>, time_ns: u64, bytes: impl AsRef<[u8]>) {
         unsafe { (self.calls().timer_set)(self.raw, lend(name.as_ref()), time_ns, lend(bytes.as_ref())) }
     }
 
-    /// Remove a timer, and return whether the timer has existed.
+    /// Remove a timer, and return whether the timer existed.
     pub fn cancel_timer(&self, name: impl AsRef<[u8]>) -> bool {
         unsafe { (self.calls().timer_cancel)(self.raw, lend(name.as_ref())) }
     }
 
-    /// Ask a worker outside the cluster for work, which is done at least once, and return the job's id. [`Machine::on_answer`] or
-    /// [`Machine::on_failure`] gets the request back. A queue has 1 to 31 of `a-z A-Z 0-9 _`, and a request up to 64 KiB.
+    /// Queue a job for a worker outside the cluster, and return its id. The job runs at least once.
+    /// [`Machine::on_answer`] or [`Machine::on_failure`] gets the request back. A queue has 1 to 31 of `a-z A-Z 0-9 _`,
+    /// and a request up to 64 KiB.
     pub fn job(&self, queue: &str, request: impl AsRef<[u8]>) -> &str {
         unsafe {
             borrow_text((self.calls().job)(
@@ -232,7 +235,8 @@ impl State {
         }
     }
 
-    /// The log time at which the cluster last began to take commands. Nobody may have been able to renew a lease before then.
+    /// The log time at which the cluster last began to take commands. Nobody may have been able to renew a lease before
+    /// then.
     pub fn resumed_ns(&self) -> u64 {
         self.command().resumed_ns
     }
@@ -245,8 +249,8 @@ impl State {
 
 /// An iterator over keys with their values, such as `state.pairs().prefix("bid/").rev().take(10)`.
 ///
-/// Each step goes on after the last key in the map as it is now, so a loop may put and delete. Each step takes logarithmic time,
-/// and so does `count()` if no adapter comes before it. An empty bound sets no limit.
+/// Each step continues after the last key in the map as it is now, so a loop may put and delete. Each step takes
+/// logarithmic time, and so does `count()` if no adapter comes before it. An empty bound sets no limit.
 #[derive(Clone)]
 #[must_use = "an iterator does nothing unless it is consumed"]
 pub struct Pairs<'call, 'bounds> {
@@ -301,17 +305,20 @@ impl<'call> Iterator for Pairs<'call, '_> {
 
 impl DoubleEndedIterator for Pairs<'_, '_> {
     fn next_back(&mut self) -> Option<Self::Item> {
+        // `key` is the position of the forward iteration, so the backward iteration moves `to` instead.
         let (key, value) = self.first_of(lockstep_range {
             reverse: true,
             key: NO_BYTES,
             ..self.range
         })?;
         self.range.to = lend(key);
+
+        // Stop when the two ends meet.
         (key > unsafe { borrow(self.range.key) }).then_some((key, value))
     }
 }
 
-/// The members of [`machine!`]. A machine needs `apply` or a `service`.
+/// The members of [`machine!`]. A state machine needs `apply` or a `service`.
 // The functions must accept any lifetime, so they cannot keep their arguments.
 pub struct Machine {
     /// 1 to 63 of `a-z 0-9 - _`.
@@ -322,25 +329,26 @@ pub struct Machine {
     pub apply: Option<fn(&State, command: &[u8]) -> Result>,
     /// Answer a query.
     pub query: Option<fn(&View, query: &[u8]) -> Result>,
-    /// A timer is due, and is removed. If this call refuses or panics, the timer becomes a dead letter.
+    /// A timer is due, and is removed. If this call rejects or panics, the timer becomes a dead letter.
     pub on_timer: Option<fn(&State, name: &[u8], bytes: &[u8]) -> Result>,
-    /// A worker has done a job, which is removed. If this call refuses or panics, the answer becomes a dead letter.
+    /// A worker has done a job, which is removed. If this call rejects or panics, the answer becomes a dead letter.
     pub on_answer: Option<fn(&State, &Job, answer: &[u8]) -> Result>,
     /// A job's last attempt has failed. Unless this call returns `Ok`, the job stays for `lockstep jobs --retry`.
     pub on_failure: Option<fn(&State, &Job, why: &str) -> Result>,
-    /// Make the first state of a new cluster, at the time 0. A refusal keeps the machine from starting.
+    /// Create the initial state of a new cluster, at the time 0. A rejection keeps the state machine from starting.
     pub init: Option<fn(&State) -> Result>,
-    /// Adapt the map of another version, at an upgrade or a rollback. A refusal stops the upgrade.
+    /// Adapt the map of another version, at an upgrade or a rollback. A rejection stops the upgrade.
     pub convert: Option<fn(&State, from_version: &str) -> Result>,
-    /// The machine's own gRPC service.
+    /// The state machine's own gRPC service.
     pub service: Option<Service>,
-    /// Refuse a state that no command may leave. No node makes this call, so the call may visit every key.
+    /// Reject a state that no command may leave. No node makes this call, so the call may visit every key.
     pub invariant: Option<fn(&View) -> Result>,
-    /// Set figures of the state with [`View::metric`]. Each node makes this call after its start, and soon after a change.
+    /// Set metrics of the state with [`View::metric`]. Each node makes this call after its start, and soon after a
+    /// change.
     pub report: Option<fn(&View)>,
 }
 
-/// Export a machine. Write this once, outside any function.
+/// Export a state machine. Write this once, outside any function.
 ///
 /// After `name` and `version` come any other members of [`Machine`], in any order and without `Some`.
 #[macro_export]
@@ -349,8 +357,9 @@ macro_rules! machine {
         const _: () = {
             struct __Definition;
             impl $crate::table::Definition for __Definition {
-                const MACHINE: $crate::Machine =
-                    $crate::Machine { name: $name, version: $version, $($member: Some($value),)* ..$crate::table::EMPTY };
+                const MACHINE: $crate::Machine = $crate::Machine {
+                    name: $name, version: $version, $($member: Some($value),)* ..$crate::table::EMPTY
+                };
             }
             #[export_name = "lockstep_machine"]
             pub static __EXPORT: $crate::table::Export = $crate::table::Export::of::<__Definition>();
@@ -382,6 +391,7 @@ unsafe fn borrow_text<'a>(text: *const c_char) -> &'a str {
     CStr::from_ptr(text).to_str().unwrap_or("")
 }
 
+/// Replaces zero bytes, at which C would truncate the string.
 fn c_text(text: &str) -> CString {
     CString::new(text.replace('\0', "?")).unwrap_or_default()
 }

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A machine's own gRPC service: lockstep/service.h.
+//! A state machine's own gRPC service: lockstep/service.h.
 
 use crate::ffi::{self, lockstep_call};
 use crate::{borrow, lend, Result, State, View};
@@ -7,8 +7,8 @@ use std::ops::Deref;
 
 /// The API that every node serves as gRPC, and as JSON over HTTP.
 ///
-/// lockstep decodes no message, so any protobuf crate fits. A node refuses malformed requests, and a handler gets the bytes of the
-/// others. The handler gives the bytes of the response to [`View::reply`], or refuses with a [`status`].
+/// lockstep decodes no message, so any protobuf crate fits. A node rejects malformed requests, and a handler gets the
+/// bytes of the others. The handler gives the bytes of the response to [`View::reply`], or rejects with a [`status`].
 pub struct Service {
     /// The file that `protoc --include_imports --descriptor_set_out` writes, from `include_bytes!`.
     pub descriptors: &'static [u8],
@@ -32,8 +32,8 @@ enum Handler {
 }
 
 impl Method {
-    /// A method that goes through the log, and may change the state. Whichever side streams, each message of the client is one
-    /// command with one response. If only the requests stream, the client gets the last response.
+    /// A method that goes through the log, and may change the state. Whichever side streams, each message of the client
+    /// is one command with one response. If only the requests stream, the client gets the last response.
     pub const fn command(path: &'static str, handler: fn(&State, request: &[u8]) -> Result) -> Self {
         Self::new(path, ffi::LOCKSTEP_METHOD_COMMAND, Handler::Command(handler))
     }
@@ -43,7 +43,8 @@ impl Method {
         Self::new(path, ffi::LOCKSTEP_METHOD_OPERATOR_COMMAND, Handler::Command(handler))
     }
 
-    /// A stream of commands that do not wait for each other. After an error, any unanswered message may have been applied.
+    /// A stream of commands that do not wait for each other. After an error, any unanswered message may have been
+    /// applied.
     pub const fn pipelined_command(path: &'static str, handler: fn(&State, request: &[u8]) -> Result) -> Self {
         Self::new(path, ffi::LOCKSTEP_METHOD_PIPELINED_COMMAND, Handler::Command(handler))
     }
@@ -53,16 +54,19 @@ impl Method {
         Self::new(path, ffi::LOCKSTEP_METHOD_QUERY, Handler::Query(handler))
     }
 
-    /// A unary query that runs at once, also without a quorum. `node` is the called node's `lockstep.v1.LocateResponse`.
+    /// A unary query that runs immediately, even without a quorum. `node` is the called node's
+    /// `lockstep.v1.LocateResponse`.
     pub const fn node_query(path: &'static str, handler: fn(&View, request: &[u8], node: &[u8]) -> Result) -> Self {
         Self::new(path, ffi::LOCKSTEP_METHOD_NODE_QUERY, Handler::NodeQuery(handler))
     }
 
-    /// A query of which either side streams. The handler runs for each message of the client, and with `None` whenever the previous
-    /// [`Step`] has asked for another. The stream ends after a step that asks for no other, once the client has closed its side.
+    /// A query of which either side streams. The handler runs for each message of the client, and with `None` whenever
+    /// the previous [`Step`] has asked for another. The stream ends after a step that asks for no other, once the
+    /// client has closed its side.
     ///
     /// If only the requests stream, each step has a message and one response, and the client gets the last response.
-    /// [`Step::resume`] then only leaves the cursor for the next message. A unary method needs this handler only for [`Step::announce`].
+    /// [`Step::resume`] then only leaves the cursor for the next message. A unary method needs this handler only for
+    /// [`Step::announce`].
     pub const fn streaming_query(path: &'static str, handler: fn(&Step, request: Option<&[u8]>) -> Result) -> Self {
         Self::new(path, ffi::LOCKSTEP_METHOD_QUERY, Handler::Stream(handler))
     }
@@ -83,25 +87,24 @@ impl Method {
 
     /// `state` must belong to a call of this method, because only a query of a service has a `lockstep_call`.
     pub(crate) unsafe fn run(&self, state: &State, request: &[u8]) -> Result {
-        let (raw, call) = (state.raw, (*state.raw).call);
+        let call = (*state.raw).call;
         match self.handler {
             Handler::Command(handler) => handler(state, request),
             Handler::Query(handler) => handler(state, request),
             Handler::NodeQuery(handler) => handler(state, request, borrow((*call).node)),
-            Handler::Stream(handler) => handler(
-                &Step {
-                    view: View { raw },
-                    call,
-                },
-                (*call).has_request.then_some(request),
-            ),
+            Handler::Stream(handler) => {
+                let view = View { raw: state.raw };
+                let request = (*call).has_request.then_some(request);
+                handler(&Step { view, call }, request)
+            }
         }
     }
 }
 
 /// The [`View`] of one step of a streaming query.
 ///
-/// The machine keeps nothing about a stream. A step leaves a *cursor* of up to 1 MiB, which tells the next step where to go on.
+/// The state machine keeps nothing about a stream. A step leaves a *cursor* of up to 1 MiB, which tells the next step
+/// where to continue.
 pub struct Step {
     view: View,
     call: *mut lockstep_call, // valid while the view exists
@@ -126,32 +129,35 @@ impl Step {
         unsafe { (*self.call).age_ns }
     }
 
-    /// Send a response, even an empty one. Bytes that [`View::reply`] has added before are the beginning of the response.
+    /// Send a response, even an empty one. Bytes that [`View::reply`] has added before are the beginning of the
+    /// response.
     pub fn send(&self, response: impl AsRef<[u8]>) {
         let _always_ok = self.reply(response);
         unsafe { ((*self.call).send)(self.call) }
     }
 
-    /// Send the response of a unary method in parts: it has exactly `rest_bytes` after those that [`View::reply`] has added.
-    /// Call this once, in the first step. Each step then adds some bytes, and ends with [`Step::resume`] unless all are added.
+    /// Send the response of a unary method in parts: it has exactly `rest_bytes` after those that [`View::reply`] has
+    /// added. Call this once, in the first step. Each step then adds some bytes, and ends with [`Step::resume`] unless
+    /// all are added.
     pub fn announce(&self, rest_bytes: u64) {
         unsafe { ((*self.call).announce)(self.call, rest_bytes) }
     }
 
-    /// Ask for another step after an event whose name begins with the prefix, or after about a second. No event is missed.
-    /// Always returns `Ok`, so that a step can end with this call.
+    /// Ask for another step after an event whose name begins with the prefix, or after about a second. No event is
+    /// missed. Always returns `Ok`, so that a step can end with this call.
     pub fn wait(&self, cursor: impl AsRef<[u8]>, prefix: impl AsRef<[u8]>) -> Result {
         self.wait_any(cursor, &[prefix])
     }
 
-    /// The same for any of several prefixes. Without a prefix, the next step comes at once.
+    /// Like [`Step::wait`], for any of several prefixes. Without a prefix, the next step comes immediately.
     pub fn wait_any(&self, cursor: impl AsRef<[u8]>, prefixes: &[impl AsRef<[u8]>]) -> Result {
         let lent: Vec<_> = prefixes.iter().map(|prefix| lend(prefix.as_ref())).collect();
         unsafe { ((*self.call).resume)(self.call, lend(cursor.as_ref()), lent.as_ptr(), lent.len()) };
         Ok(())
     }
 
-    /// Ask for another step at once, like `lockstep_continue()` in C. Commands run between two steps. Always returns `Ok`.
+    /// Ask for another step immediately, like `lockstep_continue()` in C. Commands run between two steps. Always
+    /// returns `Ok`.
     pub fn resume(&self, cursor: impl AsRef<[u8]>) -> Result {
         self.wait_any(cursor, &[""; 0])
     }

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The table that lockstep calls, and the faults: no panic unwinds into C, and a lack of memory is reported as such.
+//! The function table that lockstep calls. No panic unwinds into C, and running out of memory is reported as such.
 //! The public items are only for the macro `machine!`.
 
 use crate::ffi::{self, lockstep_bytes, lockstep_job, lockstep_state};
@@ -9,7 +9,7 @@ use std::mem::size_of;
 use std::os::raw::{c_char, c_int, c_void};
 use std::panic::{catch_unwind, AssertUnwindSafe};
 
-/// A function of the table has no argument for its machine, so a type stands for the machine.
+/// A function of the table has no argument for its state machine, so a type stands for the state machine.
 pub trait Definition {
     const MACHINE: Machine;
 }
@@ -66,6 +66,7 @@ unsafe extern "C" fn load<D: Definition>(
     why: *mut c_char,
     why_capacity: usize,
 ) -> c_int {
+    // The runtime treats a missing function specially, so install a wrapper only where there is something to call.
     let machine = D::MACHINE;
     let managed = ffi::lockstep_managed {
         size: size_of::<ffi::lockstep_managed>() as u32,
@@ -82,6 +83,7 @@ unsafe extern "C" fn load<D: Definition>(
         invariant: machine.invariant.and(Some(invariant::<D>)),
         report: machine.report.and(Some(report::<D>)),
     };
+
     lockstep_managed_load(Box::leak(Box::new(managed)), ret, why, why_capacity)
 }
 
@@ -92,6 +94,7 @@ fn service_table<D: Definition>(service: Service) -> &'static ffi::lockstep_serv
         handler: handler::<D>,
         http_paths: c_text(&method.http_paths.join(" ")).into_raw(),
     };
+
     Box::leak(Box::new(ffi::lockstep_service {
         size: size_of::<ffi::lockstep_service>() as u32,
         method_count: service.methods.len() as u32,
@@ -101,7 +104,7 @@ fn service_table<D: Definition>(service: Service) -> &'static ffi::lockstep_serv
     }))
 }
 
-// --- calls. The table has each of these functions only if the machine has its counterpart. ---
+// --- calls. The table has each of these functions only if the state machine has its counterpart. ---
 
 unsafe extern "C" fn apply<D: Definition>(raw: *mut lockstep_state, command: lockstep_bytes) -> c_int {
     call(raw, |state| D::MACHINE.apply.unwrap()(state, borrow(command)))
@@ -161,7 +164,9 @@ unsafe extern "C" fn report<D: Definition>(raw: *mut lockstep_state) {
 
 unsafe extern "C" fn handler<D: Definition>(raw: *mut lockstep_state, request: lockstep_bytes) -> c_int {
     call(raw, |state| {
-        D::MACHINE.service.unwrap().methods[state.command().method as usize].run(state, borrow(request))
+        let methods = D::MACHINE.service.unwrap().methods;
+        let method = &methods[state.command().method as usize];
+        method.run(state, borrow(request))
     })
 }
 
@@ -173,7 +178,8 @@ unsafe fn borrow_job(job: &lockstep_job) -> Job<'_> {
     }
 }
 
-/// A negative code is a fault, and lockstep shows the reason.
+/// Run a function of the application, and convert its result to a C code. A negative code is a fault, and lockstep
+/// shows the reason.
 unsafe fn call(raw: *mut lockstep_state, function: impl FnOnce(&State) -> Result) -> c_int {
     let state = State(View { raw });
     let (code, why) = match catch_panic(|| function(&state)) {
@@ -181,18 +187,19 @@ unsafe fn call(raw: *mut lockstep_state, function: impl FnOnce(&State) -> Result
         Ok(Err(Refusal { code, why })) => (code.into(), why),
         Err(message) => (ffi::LOCKSTEP_EINVAL, message.into()),
     };
+
     (state.calls().reject)(raw, lend(why.as_bytes()));
     code
 }
 
-/// The message is truncated, because lockstep would refuse a reply that is too long, and see no fault.
+/// The message is truncated, because lockstep would reject a reply that is too long, and see no fault.
 fn catch_panic<T>(function: impl FnOnce() -> T) -> std::result::Result<T, String> {
     catch_unwind(AssertUnwindSafe(function)).map_err(|payload| {
-        match payload
-            .downcast_ref::<String>()
-            .map(String::as_str)
-            .or(payload.downcast_ref::<&str>().copied())
-        {
+        // The payload of panic!() is a String if it was formatted, and otherwise a &str.
+        let formatted = payload.downcast_ref::<String>().map(String::as_str);
+        let literal = payload.downcast_ref::<&str>().copied();
+
+        match formatted.or(literal) {
             Some(message) => format!("panic: {message:.1000}"),
             None => {
                 std::mem::forget(payload); // its drop() could panic again
@@ -204,8 +211,9 @@ fn catch_panic<T>(function: impl FnOnce() -> T) -> std::result::Result<T, String
 
 // --- memory ---
 
-/// The system's allocator, which aborts as soon as it fails. By errno, lockstep then sees a lack of memory, and skips no
-/// command. Rust itself would first print, which can change errno, and would let `try_reserve` differ between replicas.
+/// The system's allocator, which aborts as soon as it fails. By errno, lockstep then sees a lack of memory, and skips
+/// no command. Rust itself would first print, which can change errno, and would let `try_reserve` differ between
+/// replicas.
 struct Allocator;
 
 #[global_allocator]

@@ -1,7 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* bridge.c - makes the guest look like any plugin of entities: gives the runtime a copy of the guest's tables in which every handler
- * is bridge_turn(), and passes the guest's calls on to lockstep.
- * Every number from the guest is input. No address of this process may reach the guest, because replicas differ in them. */
+/* bridge.c - makes the guest look like an ordinary entity plugin. The runtime gets a copy of the guest's tables in
+ * which every handler is bridge_turn(), and the guest's calls are passed on to lockstep.
+ *
+ * Every number from the guest is untrusted input. No host address may reach the guest, because addresses differ
+ * between replicas. */
 #include <stdio.h>
 #include <stdlib.h>
 
@@ -65,13 +67,16 @@ static uint32_t guest_behaviours[LOCKSTEP_TYPES_MAX + 1], guest_calls;
 static struct lockstep_turn *current_turn;
 static struct lockstep_view *current_view;
 
-/* --- the guest's pointers; NULL stays NULL, for lockstep to judge --- */
+/* --- guest pointers. NULL is passed through, for the runtime to check. --- */
 
+/* Read a value by copying, because a guest address need not be aligned. */
 #define GUEST_READ(type, address) (*(type *)memcpy(&(type){0}, sandbox_readable(address, sizeof(type)), sizeof(type)))
 
 static const char *bridge_text(uint32_t address)
 {
     if (address == 0) return NULL;
+
+    /* The final check includes the terminating zero, so an unterminated string is a fault. */
     size_t bytes = strnlen(sandbox_readable(address, 1), sandbox.end - address);
     sandbox_spend(bytes / STEP_BYTES);
     return sandbox_readable(address, bytes + 1);
@@ -84,8 +89,8 @@ static bool bridge_is_static_layout(uint32_t address)
            address % _Alignof(struct guest_layout) == 0;
 }
 
-/* A layout is translated at its first use, and stays. Replicas differ in which turn that is, so it costs no steps, and
- * cannot be a fault. */
+/* Return the host's copy of a layout, which is cached at its first use. That turn differs between replicas, so the
+ * translation must neither cost steps nor fault. */
 static const struct lockstep_layout *bridge_translate_layout(uint32_t address)
 {
     struct translation {
@@ -94,12 +99,16 @@ static const struct lockstep_layout *bridge_translate_layout(uint32_t address)
         struct lockstep_layout layout;
     };
     static struct translation *chains[LAYOUT_CHAINS];
+
     struct translation **link = &chains[address % LAYOUT_CHAINS];
     while (*link != NULL && (*link)->address != address) link = &(*link)->next;
     if (*link != NULL) return &(*link)->layout;
 
-    if ((*link = calloc(1, sizeof **link)) == NULL) abort();
+    /* Insert the entry before recursing, so that a layout that refers to itself terminates. */
+    *link = calloc(1, sizeof **link);
+    if (*link == NULL) abort();
     (*link)->address = address;
+
     struct lockstep_layout *layout = &(*link)->layout;
     const struct guest_layout *guest = (const struct guest_layout *)(sandbox_memory + address);
     memcpy(layout, guest, sizeof guest->before_fields);
@@ -216,6 +225,7 @@ void IMPORTED(fault, uint32_t why)
 
 /* --- a turn --- */
 
+/* Copy bytes into the guest's heap, and return their guest address. */
 static uint32_t bridge_pass(const void *bytes, size_t count)
 {
     uint32_t address = sandbox_allocate(count);
@@ -239,6 +249,8 @@ static struct guest_address bridge_pass_address(const struct lockstep_address *a
 __attribute__((noinline)) static int bridge_run(struct lockstep_turn *turn, void *record, const void *message)
 {
     const struct route *route = &routes[turn->rule - rules];
+
+    /* A missing client name points at the turn's own `zero` member, which saves an allocation. */
     uint32_t turn_at = sandbox_allocate(sizeof(struct guest_turn));
     *(struct guest_turn *)(sandbox_memory + turn_at) = (struct guest_turn){
         .size = sizeof(struct guest_turn),
@@ -253,8 +265,10 @@ __attribute__((noinline)) static int bridge_run(struct lockstep_turn *turn, void
         .client = turn->client[0] != 0 ? bridge_pass_text(turn->client) : turn_at + offsetof(struct guest_turn, zero),
         .resumed_ns = turn->resumed_ns,
     };
+
     uint32_t message_at = message != NULL ? bridge_pass(message, route->message_bytes) : 0;
     uint32_t record_at = bridge_pass(record, route->record_bytes); /* last, so that running over the end is a fault */
+
     uint32_t result = EXPORTED(lockstep_guest_turn, route->handler, turn_at, record_at, message_at);
     memcpy(record, sandbox_memory + record_at, route->record_bytes);
     return (int)result;
@@ -268,12 +282,15 @@ static int bridge_try(struct lockstep_turn *turn, void *record, const void *mess
     return bridge_run(turn, record, message);
 }
 
-/* Y15: the machine adds up the steps of a command's turns, and leaves further messages to later ticks. */
+/* Run one turn in fresh memory. The runtime adds up the steps of a command's turns, and defers further messages to
+ * later ticks (Y15). */
 static int bridge_turn(struct lockstep_turn *turn, void *record, const void *message)
 {
     sandbox_reset();
     int result = bridge_try(turn, record, message);
-    turn->steps += (uint32_t)(STEPS_MAX - (sandbox.steps_left > 0 ? sandbox.steps_left : 0));
+
+    int64_t steps_left = sandbox.steps_left > 0 ? sandbox.steps_left : 0; /* negative after exceeding the limit */
+    turn->steps += (uint32_t)(STEPS_MAX - steps_left);
     return result;
 }
 
@@ -316,6 +333,7 @@ static int bridge_invariant(struct lockstep_view *view)
     current_view = view;
     if (setjmp(sandbox.on_fault) != 0)
         return lockstep_broken(current_view, "the invariant itself has a fault: %s", sandbox.why);
+
     uint32_t reason_at = sandbox_allocate(LOCKSTEP_REASON_BYTES);
     uint32_t result = EXPORTED(lockstep_guest_invariant, guest_behaviours[view->behaviour - behaviours], view->is_quiet,
                                view->is_partial, reason_at, view->time_ns);
@@ -323,35 +341,43 @@ static int bridge_invariant(struct lockstep_view *view)
     return (int)result;
 }
 
-/* --- the tables; a list that is too long is truncated one item after the limit, and entities_check() refuses that list
- * --- */
+/* --- the tables. An overlong list is truncated one item past its limit, so entities_check() rejects it. --- */
 
 static uint32_t bridge_layout_bytes(const struct lockstep_layout *layout)
 {
     return layout != NULL ? layout->bytes : 0;
 }
 
+/* Append a type's rules to rules[], including the terminator, and return the first. All types share the array, so
+ * that a rule's address gives the index of its route. */
 static const struct lockstep_rule *bridge_rules(uint32_t address, const struct lockstep_layout *record)
 {
     static size_t count;
     if (address == 0) return NULL;
+
     for (size_t first = count; count < RULES_MAX; address += sizeof(struct guest_rule)) {
         struct guest_rule rule = GUEST_READ(struct guest_rule, address);
         size_t i = count++;
         rules[i].kind = rule.kind;
         if (rule.kind == 0 || rule.kind > LOCKSTEP_QUERY) return &rules[first];
+
         const struct lockstep_layout *message = bridge_layout(rule.message);
-        rules[i] = (struct lockstep_rule){rule.kind,
-                                          rule.phase,
-                                          rule.next,
-                                          message,
-                                          rule.handler != 0 ? bridge_turn : NULL,
-                                          rule.after_ns,
-                                          bridge_layout(rule.answer),
-                                          rule.access};
-        routes[i] =
-            (struct route){address, rule.handler, bridge_layout_bytes(record),
-                           rule.kind == LOCKSTEP_FAULT ? sizeof(struct lockstep_fault) : bridge_layout_bytes(message)};
+        rules[i] = (struct lockstep_rule){
+            .kind = rule.kind,
+            .phase = rule.phase,
+            .next = rule.next,
+            .message = message,
+            .handler = rule.handler != 0 ? bridge_turn : NULL,
+            .after_ns = rule.after_ns,
+            .answer = bridge_layout(rule.answer),
+            .access = rule.access,
+        };
+        routes[i] = (struct route){
+            .rule = address,
+            .handler = rule.handler,
+            .record_bytes = bridge_layout_bytes(record),
+            .message_bytes = rule.kind == LOCKSTEP_FAULT ? sizeof(struct lockstep_fault) : bridge_layout_bytes(message),
+        };
     }
     sandbox_fault("more than 16,000 rules");
 }
@@ -360,11 +386,13 @@ static const struct lockstep_behaviour *bridge_behaviour(uint32_t address, size_
 {
     static const char *phases[LOCKSTEP_TYPES_MAX + 1][LOCKSTEP_PHASES_MAX + 2];
     if (address == 0) return NULL;
+
     struct guest_behaviour behaviour = GUEST_READ(struct guest_behaviour, address);
     for (size_t i = 0; behaviour.phases != 0 && i <= LOCKSTEP_PHASES_MAX; i++) {
         phases[type][i] = bridge_text(GUEST_READ(uint32_t, behaviour.phases + i * sizeof(uint32_t)));
         if (phases[type][i] == NULL) break;
     }
+
     const struct lockstep_layout *record = bridge_layout(behaviour.record);
     behaviours[type] = (struct lockstep_behaviour){
         .size = behaviour.size >= sizeof behaviour ? sizeof behaviours[0] : 0,
@@ -380,6 +408,7 @@ static const struct lockstep_behaviour *bridge_behaviour(uint32_t address, size_
         .indexes = bridge_text(behaviour.indexes),
         .invariant = behaviour.invariant != 0 ? bridge_invariant : NULL,
     };
+
     guest_behaviours[type] = address;
     return &behaviours[type];
 }
@@ -395,6 +424,7 @@ static void bridge_export(void)
         list[i] = bridge_behaviour(GUEST_READ(uint32_t, all.behaviours + i * sizeof(uint32_t)), i);
         if (list[i] == NULL) break;
     }
+
     guest_calls = *EXPORTED(lockstep_guest_calls);
     lockstep_sandbox =
         (struct lockstep_entities){sizeof lockstep_sandbox, bridge_text(all.name), bridge_text(all.version), list};
@@ -409,6 +439,7 @@ static int bridge_load(const void *definition, struct lockstep_machine *ret, cha
             sandbox.why);
         return LOCKSTEP_EINVAL;
     }
+
     sandbox_start();
     bridge_export();
     return lockstep_entities_load(definition, ret, why, why_capacity);

@@ -1,10 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-# checks.awk NAMED.wat GUEST.wat - prints the guest with the checks of runtime.c at every function, loop and memory access.
-# Both files are the same module in WebAssembly's text format, one instruction a line. NAMED.wat has the author's names, which
-# are ambiguous in that format for C++, and GUEST.wat has generated names. Also writes names.inc and data.inc for runtime.c.
+# checks.awk NAMED.wat GUEST.wat - prints the guest with the checks of runtime.c at every function, loop and memory
+# access. Also writes names.inc and data.inc for runtime.c.
 #
-# The result has no memory. An instruction that is not replaced here cannot reach the guest's data: wat2wasm refuses the module.
+# Both inputs are the same module in WebAssembly's text format, with one instruction per line. NAMED.wat has the
+# original function names, which are ambiguous in that format for C++. GUEST.wat has generated names.
+#
+# The output declares no memory. If this script misses a memory instruction, wat2wasm therefore rejects the module.
 
+# Declare the import of a check, once.
 function import(check, signature,    name) {
     if (check in imported) return
     imported[check] = 1
@@ -13,11 +16,13 @@ function import(check, signature,    name) {
     print "(import \"lockstep\" \"" name "\" (func $check:" check " " signature "))"
 }
 
+# Count the matches in the current line.
 function count(pattern,    line) {
     line = $0
     return gsub(pattern, "", line)
 }
 
+# Print the current instruction with its check. A load or store passes its static offset as an extra argument.
 function print_checked(    offset) {
     if ($1 ~ /^memory\./ && $1 in imported) {
         print "call $check:" $1
@@ -67,6 +72,7 @@ $1 == "(func" {
     prologue = "i32.const " functions++ " call $check:enter block " result "\n"
 }
 
+# `open` counts parentheses to find the end of the function. The prologue must follow the declarations of locals.
 $1 == "(func" || open > 0 {
     open += count("\\(") - count("\\)")
     if (open == 0) sub(/\)$/, "")
@@ -79,7 +85,8 @@ $1 == "(func" || open > 0 {
     next
 }
 
-# In C, a hexadecimal escape ends only with its string.
+# Data segments become C strings. A hexadecimal escape in C has no length limit, so the string is closed after each
+# one.
 $1 == "(data" {
     match($0, /i32\.const [0-9]+/)
     address = substr($0, RSTART + 10, RLENGTH - 10)

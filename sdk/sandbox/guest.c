@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* guest.c - lockstep's part of the guest, compiled to WebAssembly with the author's sources. This file replaces those
- * functions of the C and C++ libraries that keep static variables, print, or would be slow. bridge.c has the imported functions. */
+ * functions of the C and C++ libraries that keep static variables, print, or would be slow. bridge.c has the imported
+ * functions. */
 #include <assert.h>
 #include <stdlib.h>
 #include <string.h>
@@ -29,6 +30,7 @@ IMPORT(fault) _Noreturn void lockstep_host_fault(const char *why);
 const struct lockstep_turn_calls lockstep_guest_calls = {.size = sizeof lockstep_guest_calls, CALLS(MEMBER)};
 /* clang-format on */
 
+/* The host can call only exported functions, so it reaches a handler through this one. */
 int lockstep_guest_turn(lockstep_handler *handler, struct lockstep_turn *turn, void *record, const void *message)
 {
     return handler(turn, record, message);
@@ -68,6 +70,9 @@ enum { ALIGNMENT = 16 };
 static inline __attribute__((always_inline)) void *guest_allocate(size_t alignment, uint64_t bytes)
 {
     if (alignment < ALIGNMENT) alignment = ALIGNMENT;
+
+    /* Skip 1 to `alignment` bytes to align the block. The host aligns to 16, so the gap always has space for the
+     * size. */
     char *place = lockstep_host_allocate(alignment + bytes);
     size_t *block = (size_t *)(place + alignment - (uintptr_t)place % alignment);
     block[-1] = (size_t)bytes;
@@ -98,6 +103,7 @@ int posix_memalign(void **ret, size_t alignment, size_t bytes)
 void *realloc(void *old, size_t bytes)
 {
     if (old == NULL) return malloc(bytes);
+
     size_t old_bytes = ((size_t *)old)[-1];
     return bytes <= old_bytes ? old : memcpy(malloc(bytes), old, old_bytes);
 }
@@ -125,13 +131,15 @@ __attribute__((weak)) void abort_message(const char *format, ...)
     lockstep_host_fault(format);
 }
 
-/* std::__libcpp_verbose_abort(), which a newer C++ library calls in place of throwing. The library's own version prints. */
+/* std::__libcpp_verbose_abort(), which a newer C++ library calls in place of throwing. The library's own version
+ * prints. */
 __attribute__((weak)) void _ZNSt3__222__libcpp_verbose_abortEPKcz(const char *format, ...)
 {
     abort();
 }
 
-/* The checks that build.sh asks clang for. Without them the optimiser may turn these mistakes into arbitrary results. */
+/* The checks that build.sh asks clang for. Without them the optimiser may turn these mistakes into arbitrary
+ * results. */
 void __ubsan_handle_divrem_overflow_minimal_abort(void)
 {
     lockstep_host_fault("a division by zero");

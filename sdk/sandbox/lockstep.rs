@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! lockstep.rs - entity.h for Rust. `lockstep machine build FILE.rs` offers this file as the crate `lockstep`.
 //!
-//! entity.h has the contracts, and examples/languages/seat.rs shows the use. The author's crate is `#![no_std]` and needs no
-//! `unsafe`. A panic is a fault. Items with `#[doc(hidden)]` are only for the macros.
+//! entity.h has the contracts, and examples/languages/seat.rs shows the use. The author's crate is `#![no_std]` and
+//! needs no `unsafe`. A panic is a fault. Items with `#[doc(hidden)]` are only for the macros.
 #![no_std]
 
 use core::fmt::{self, Display, Write};
@@ -35,11 +35,18 @@ impl<const N: usize> Text<N> {
 impl<const N: usize> Write for Text<N> {
     fn write_str(&mut self, more: &str) -> fmt::Result {
         let used = self.as_str().len();
+
+        // Truncate at a character boundary, and leave space for the terminating zero.
         let count = (0..=more.len().min(N - 1 - used))
             .rfind(|&at| more.is_char_boundary(at))
             .unwrap_or(0);
         self.0[used..used + count].copy_from_slice(&more.as_bytes()[..count]);
-        (count == more.len()).then_some(()).ok_or(fmt::Error)
+
+        if count == more.len() {
+            Ok(())
+        } else {
+            Err(fmt::Error)
+        }
     }
 }
 
@@ -77,6 +84,7 @@ impl<T: Item, const N: usize> List<T, N> {
     pub fn is_full(&self) -> bool {
         self.count == N
     }
+
     pub fn truncate(&mut self, count: usize) {
         self.count = self.count.min(count)
     }
@@ -88,7 +96,7 @@ impl<T: Item, const N: usize> List<T, N> {
         self.count += 1;
     }
 
-    /// The later items move up.
+    /// Remove and return an item. The later items keep their order.
     pub fn remove(&mut self, index: usize) -> T {
         let item = self[index];
         self.copy_within(index + 1.., index);
@@ -122,7 +130,7 @@ pub trait Value: Copy {
     const NESTED: Option<&'static Layout> = None;
 }
 
-/// A value that is no list.
+/// A value that is not a list.
 pub trait Item: Value {}
 
 macro_rules! values {
@@ -131,6 +139,8 @@ macro_rules! values {
         impl Value for $value { const ZERO: Self = $zero; const KIND: u32 = $kind; }
     )*};
 }
+
+// The first argument is a value of enum lockstep_field_kind.
 values!(1, 0: u8, u16, u32, u64);
 values!(2, 0: i8, i16, i32, i64);
 values!(4, false: bool);
@@ -176,7 +186,8 @@ pub struct Layout {
 
 const fn word(text: &str) -> [u8; 32] {
     assert!(text.len() < 32, "a name has at most 31 characters");
-    let (mut bytes, mut i) = ([0; 32], 0);
+    let mut bytes = [0; 32];
+    let mut i = 0;
     while i < text.len() {
         bytes[i] = text.as_bytes()[i];
         i += 1;
@@ -186,7 +197,8 @@ const fn word(text: &str) -> [u8; 32] {
 
 impl Field {
     const fn of<V: Value>(name: &str, offset: usize) -> Self {
-        let (bytes, (item_bytes, items_max)) = (size_of::<V>(), V::ITEMS);
+        let bytes = size_of::<V>();
+        let (item_bytes, items_max) = V::ITEMS;
         Self {
             name: word(name),
             kind: V::KIND,
@@ -216,8 +228,13 @@ impl Layout {
             self.field_count < 24,
             "a struct has at most 24 fields; move some into a nested struct"
         );
-        let (last, align) = (self.fields[self.field_count.saturating_sub(1)], align_of::<V>());
-        self.fields[self.field_count] = Field::of::<V>(name, (last.offset + last.bytes + align - 1) / align * align);
+
+        // Before the first field, this reads the placeholder from of(), which has offset 0 and size 0.
+        let last = self.fields[self.field_count.saturating_sub(1)];
+        let align = align_of::<V>();
+        let offset = (last.offset + last.bytes + align - 1) / align * align;
+
+        self.fields[self.field_count] = Field::of::<V>(name, offset);
         self.field_count += 1;
         self
     }
@@ -269,6 +286,7 @@ impl Address {
     pub fn type_name(&self) -> &str {
         unsafe { text_at(self.type_name) }
     }
+
     pub fn key(&self) -> &str {
         unsafe { text_at(self.key) }
     }
@@ -333,6 +351,13 @@ struct Key {
     has_zero: bool,
 }
 
+impl Key {
+    const EMPTY: Self = Self {
+        text: Text::ZERO,
+        has_zero: false,
+    };
+}
+
 impl Write for Key {
     fn write_str(&mut self, more: &str) -> fmt::Result {
         self.has_zero |= more.as_bytes().contains(&0);
@@ -346,17 +371,14 @@ impl Turn {
         unsafe { text_at(self.client) }
     }
 
+    /// Send a message to an entity.
     #[track_caller]
     pub fn tell<M: Record>(&self, type_name: &str, key: impl Display, message: M) {
-        let (type_name, mut written) = (
-            Name::new(type_name),
-            Key {
-                text: Text([0; 208]),
-                has_zero: false,
-            },
-        );
+        let type_name = Name::new(type_name);
+        let mut written = Key::EMPTY;
         let _ = write!(written, "{key}");
         assert!(!written.has_zero, "the key has the character U+0000"); // C would end the key there
+
         let to = Address {
             type_name: type_name.0.as_ptr(),
             key: written.text.0.as_ptr(),
@@ -365,43 +387,58 @@ impl Turn {
         unsafe { tell(self, &to, M::LAYOUT, &message as *const M as _) }
     }
 
+    /// Queue a job for a worker outside the cluster.
     pub fn job<M: Record>(&self, queue: &str, message: M) {
         unsafe { job(self, &Name::new(queue), M::LAYOUT, &message as *const M as _) }
     }
 
+    /// Add a record to the client's reply.
     pub fn answer<M: Record>(&self, message: M) {
         unsafe { answer(self, M::LAYOUT, &message as *const M as _) }
     }
 
+    /// Reject the message with a code of 1 to 999. Return the result from the handler.
     pub fn refuse(&self, code: i32, why: impl Display) -> Outcome {
         unsafe { explain(self, &Text::new(why)) }
         Err(code)
     }
 
+    /// Defer the client's reply, and return the number with which to send it later.
     pub fn defer(&self, timeout: Duration) -> u64 {
         unsafe { defer(self, u64::try_from(timeout.as_nanos()).unwrap_or(u64::MAX)) }
     }
 
+    /// Send a deferred reply.
     pub fn answer_deferred<M: Record>(&self, number: u64, message: M) {
         unsafe { answer_deferred(self, number, M::LAYOUT, &message as *const M as _) }
     }
 
+    /// Send a deferred rejection. Nothing is rolled back.
     pub fn refuse_deferred(&self, number: u64, code: i32, why: impl Display) {
         unsafe { refuse_deferred(self, number, code, &Text::new(why)) }
     }
 
+    /// Enter this phase instead of the rule's next phase.
     pub fn become_phase(&self, phase: u32) {
         unsafe { r#become(self, phase) }
     }
+
+    /// Set the next phase's timer to this log time; 0 = never.
     pub fn timer_at(&self, time_ns: u64) {
         unsafe { timer_at(self, time_ns) }
     }
+
+    /// Write a line to the node's log.
     pub fn log(&self, line: impl Display) {
         unsafe { log_line(self, &Text::new(line)) }
     }
+
+    /// Remove this entity after the turn.
     pub fn end(&self) {
         unsafe { end(self) }
     }
+
+    /// As a supervisor, decide how the stopped entity of this type continues.
     pub fn decide(&self, type_name: &str, next: Strategy) {
         unsafe { decide(self, &Name::new(type_name), next) }
     }
@@ -409,7 +446,8 @@ impl Turn {
 
 #[panic_handler]
 fn panic(info: &core::panic::PanicInfo) -> ! {
-    // Newer compilers put the place first, in a line of its own. A fault has a single line, the same with every compiler.
+    // Newer compilers put the place first, in a line of its own. A fault has a single line, the same with every
+    // compiler.
     let text = Text::<512>::new(info);
     let two_lines = text
         .as_str()
@@ -457,15 +495,11 @@ const NO_HEAD: Head = Head {
 /// The record names the type: `view.find::<Order>(42)`, and `for (head, order) in view.all::<Order>()`.
 impl View {
     pub fn find<R: Record + Value>(&self, key: impl Display) -> Option<(Head, R)> {
-        let (mut head, mut record, mut written) = (
-            NO_HEAD,
-            R::ZERO,
-            Key {
-                text: Text::ZERO,
-                has_zero: false,
-            },
-        );
+        let mut head = NO_HEAD;
+        let mut record = R::ZERO;
+        let mut written = Key::EMPTY;
         let _ = write!(written, "{key}");
+
         let address = Address {
             type_name: R::LAYOUT.name.as_ptr(),
             key: written.text.0.as_ptr(),
@@ -508,6 +542,17 @@ extern "C" fn invariant_adapter(view: &View) -> i32 {
 pub const ANY: u32 = 0xfffe;
 pub const SAME: u32 = 0xffff;
 
+// enum lockstep_rule_kind
+const RULE_MESSAGE: u32 = 1;
+const RULE_TIMER: u32 = 2;
+const RULE_RETURN: u32 = 3;
+const RULE_FAULT: u32 = 4;
+const RULE_QUERY: u32 = 5;
+
+// enum lockstep_access
+const ACCESS_WORKERS: u32 = 1;
+const ACCESS_ENTITIES_ONLY: u32 = 2;
+
 /// A function for the record R and the message M.
 pub trait Handler<R, M>: Fn(&Turn, &mut R, &M) -> Outcome {}
 impl<R, M, F: Fn(&Turn, &mut R, &M) -> Outcome> Handler<R, M> for F {}
@@ -531,7 +576,12 @@ unsafe extern "C" fn adapter<R, M, H: Handler<R, M>>(turn: &Turn, record: *mut R
     let handler = &*(*turn.rule.cast::<Rule<R>>()).handler.cast::<H>();
     // Only a message without fields is missing, and such a message needs no memory.
     let message = message.unwrap_or_else(|| core::ptr::NonNull::dangling().as_ref());
-    handler(turn, &mut *record, message).map_or_else(|code| if code == 0 { -1 } else { code }, |()| 0)
+
+    match handler(turn, &mut *record, message) {
+        Ok(()) => 0,
+        Err(0) => -1, // 0 would mean success, so report a fault
+        Err(code) => code,
+    }
 }
 
 impl<R> Rule<R> {
@@ -539,7 +589,8 @@ impl<R> Rule<R> {
     pub const END: Self = Self::new(0, 0, null(), &nothing::<R, ()>, 0);
 
     const fn new<M, H: Handler<R, M>>(kind: u32, phase: u32, message: *const Layout, handler: &H, next: u32) -> Self {
-        let (adapter, handler) = (adapter::<R, M, H> as *const (), handler as *const H as *const ());
+        let adapter = adapter::<R, M, H> as *const ();
+        let handler = handler as *const H as *const ();
         Self {
             kind,
             phase,
@@ -561,13 +612,21 @@ impl<R> Rule<R> {
             ..self
         }
     }
+
     /// As LOCKSTEP_ON_INTERNAL.
     pub const fn internal(self) -> Self {
-        Self { access: 2, ..self }
+        Self {
+            access: ACCESS_ENTITIES_ONLY,
+            ..self
+        }
     }
+
     /// As LOCKSTEP_ON_WORKER.
     pub const fn from_worker(self) -> Self {
-        Self { access: 1, ..self }
+        Self {
+            access: ACCESS_WORKERS,
+            ..self
+        }
     }
 }
 
@@ -576,28 +635,32 @@ pub fn nothing<R, M>(_: &Turn, _: &mut R, _: &M) -> Outcome {
     Ok(())
 }
 
+/// As LOCKSTEP_ON. The handler's type selects the message.
 pub const fn on<R, M: Record>(phase: u32, handler: &'static impl Handler<R, M>, next: u32) -> Rule<R> {
-    Rule::new(1, phase, M::LAYOUT, handler, next)
+    Rule::new(RULE_MESSAGE, phase, M::LAYOUT, handler, next)
 }
 
+/// As LOCKSTEP_AFTER.
 pub const fn after<R>(duration: Duration, phase: u32, handler: &'static impl Handler<R, ()>, next: u32) -> Rule<R> {
     Rule {
         after_ns: duration.as_nanos() as u64,
-        ..Rule::new(2, phase, null(), handler, next)
+        ..Rule::new(RULE_TIMER, phase, null(), handler, next)
     }
 }
 
+/// As LOCKSTEP_ON_RETURN.
 pub const fn on_return<R, M: Record>(phase: u32, handler: &'static impl Handler<R, M>, next: u32) -> Rule<R> {
-    Rule::new(3, phase, M::LAYOUT, handler, next)
+    Rule::new(RULE_RETURN, phase, M::LAYOUT, handler, next)
 }
 
+/// As LOCKSTEP_ON_FAULT.
 pub const fn on_fault<R>(phase: u32, handler: &'static impl Handler<R, Fault>, next: u32) -> Rule<R> {
-    Rule::new(4, phase, null(), handler, next)
+    Rule::new(RULE_FAULT, phase, null(), handler, next)
 }
 
 /// The rule needs an answer: `on_query(ANY, &total).answers::<Total>()`
 pub const fn on_query<R, M: Record>(phase: u32, handler: &'static impl Handler<R, M>) -> Rule<R> {
-    Rule::new(5, phase, M::LAYOUT, handler, SAME)
+    Rule::new(RULE_QUERY, phase, M::LAYOUT, handler, SAME)
 }
 
 /// A type of entities, made by `behaviour!`.
@@ -641,9 +704,11 @@ impl Behaviour {
     pub const fn on_fault(self, on_fault: Strategy) -> Self {
         Self { on_fault, ..self }
     }
+
     pub const fn count_max(self, count_max: u64) -> Self {
         Self { count_max, ..self }
     }
+
     /// For upgrades, as in entity.h: `.renamed("fine->fee\0").dropped("note\0")`.
     pub const fn renamed(self, list: &'static str) -> Self {
         Self {
@@ -651,12 +716,14 @@ impl Behaviour {
             ..self
         }
     }
+
     pub const fn dropped(self, list: &'static str) -> Self {
         Self {
             dropped: Self::c_list(list),
             ..self
         }
     }
+
     pub const fn indexes(self, list: &'static str) -> Self {
         Self {
             indexes: Self::c_list(list),

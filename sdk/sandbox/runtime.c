@@ -28,21 +28,27 @@ void sandbox_fault(const char *why)
 {
     sandbox.why[0] = 0;
     fault_append(why, FAULT_BYTES);
-    /* Function 0 is lockstep's own, and names that begin with _ or std:: belong to the compiler and the libraries. */
+
+    /* Append a short backtrace, innermost first. Frame 0 is lockstep's own, and names that begin with _ or std::
+     * belong to the compiler and the libraries. */
     for (uint32_t i = sandbox.depth, shown = 0; i > 1 && shown < FUNCTIONS_SHOWN; i--) {
         const char *name = function_names[sandbox.functions[i - 1]];
         if (strcmp(name, "rust_begin_unwind") == 0) break; /* a panic names its own place */
         if (name[0] == '_' || strncmp(name, "std__", 5) == 0) continue;
-        fault_append(shown++ == 0 ? ", in " : " < ", FAULT_BYTES);
+
+        fault_append(shown == 0 ? ", in " : " < ", FAULT_BYTES);
+        shown++;
         const char *parameters = strstr(name, "_lockstep_turn_"); /* C++ has them in a handler's name */
         if (parameters == NULL) parameters = strstr(name, "_lockstep_view_");
         fault_append(name, parameters != NULL ? (size_t)(parameters - name) : NAME_BYTES_SHOWN);
     }
+
     longjmp(sandbox.on_fault, 1);
 }
 
 void sandbox_fault_at(uint64_t address)
 {
+    /* A stack overflow also shows up as a bad address, so check for that first. */
     uint32_t stack = *EXPORTED(stack_pointer);
     if (stack < sandbox.constant_end || stack > sandbox.end) sandbox_fault("more than 1 MiB of stack");
     sandbox_fault(address < NULL_BYTES ? "a NULL pointer" : "a wild pointer");
@@ -56,9 +62,12 @@ void sandbox_fault_steps(void)
 void sandbox_widen(uint64_t address, uint64_t bytes)
 {
     if (address == sandbox.errno_at && bytes <= sizeof(int32_t)) return;
+
     if (address < NULL_BYTES || address + bytes > sandbox.end || *EXPORTED(stack_pointer) < sandbox.constant_end)
         sandbox_fault_at(address);
     if (address < sandbox.constant_end) sandbox_fault("a write to static data");
+
+    /* The stack has grown. Rounding down lets neighbouring writes take the fast path. */
     sandbox.low = address / WIDEN_BYTES * WIDEN_BYTES;
 }
 
@@ -85,10 +94,14 @@ void sandbox_start(void)
 #define DATA(address, bytes) memcpy(sandbox_memory + address, bytes, sizeof bytes - 1)
 #include "sdk/sandbox/data.inc" /* made by checks.awk */
     sandbox.errno_at = *EXPORTED(errno);
+
+    /* Constructors may write static data, so nothing is constant yet. */
     sandbox.constant_end = sandbox.low = NULL_BYTES;
     sandbox.end = *EXPORTED(heap_base);
     sandbox.steps_left = STEPS_MAX;
     EXPORTED(wasm_call_ctors);
+
+    /* Everything allocated so far becomes constant, and the turns' stack goes above it. */
     sandbox_allocate(WIDEN_BYTES - sandbox.end % WIDEN_BYTES); /* `low` must never be rounded into the constants */
     sandbox.constant_end = sandbox_allocate(STACK_BYTES);
     sandbox_rewind();
@@ -161,11 +174,11 @@ LOAD(i64_load32_s, uint64_t, int32_t)  LOAD(i64_load32_u, uint64_t, uint32_t)  S
                                        LOAD(i64_load,     uint64_t, uint64_t)  STORE(i64_store,   uint64_t, uint64_t)
                                        LOAD(f32_load,     float,    float)     STORE(f32_store,   float,    float)
                                        LOAD(f64_load,     double,   double)    STORE(f64_store,   double,   double)
-    /* clang-format on */
 
-    /* --- the functions of wasm-rt.h that wasm2c's code calls --- */
+/* --- the functions of wasm-rt.h that wasm2c's code calls --- */
 
-    void wasm_rt_trap(wasm_rt_trap_t trap)
+void wasm_rt_trap(wasm_rt_trap_t trap)
+/* clang-format on */
 {
     switch (trap) {
     case WASM_RT_TRAP_DIV_BY_ZERO: sandbox_fault("a division by zero");

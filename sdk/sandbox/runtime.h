@@ -7,8 +7,9 @@
  *                        |<-------------- may be written ------------------->|
  *
  * The stack and the heap grow away from each other, so all bytes that a turn has written lie between `low` and `end`.
- * Y15: zeroing that range gives each turn the same memory.
- * Thread: a single thread at a time. All machines of a loaded plugin share the sandbox, which has no state between turns. */
+ * Zeroing that range gives each turn the same memory (Y15).
+ * Thread: a single thread at a time. All state machines of a loaded plugin share the sandbox, which has no state
+ * between turns. */
 #ifndef LOCKSTEP_SDK_SANDBOX_RUNTIME_H
 #define LOCKSTEP_SDK_SANDBOX_RUNTIME_H
 
@@ -24,7 +25,7 @@ enum {
     MEMORY_BYTES = 16 << 20,
     DEPTH_MAX = 256, /* build.sh limits a frame to 4 KiB, so the guest needs at most 1 MiB of the thread's real stack */
     STEPS_MAX = 1000000,
-    STEP_BYTES = 32, /* copying or allocating so many bytes counts as a step */
+    STEP_BYTES = 32, /* copying or allocating this many bytes counts as a step */
     FAULT_BYTES = 256,
 };
 
@@ -45,6 +46,7 @@ extern uint8_t sandbox_memory[MEMORY_BYTES];
 
 /* Load the static data and run the guest's constructors. From then on their results are constant. May fault. */
 void sandbox_start(void);
+
 /* Undo all effects of a turn, however the turn has ended. */
 void sandbox_reset(void);
 
@@ -52,6 +54,7 @@ void sandbox_reset(void);
 _Noreturn void sandbox_fault(const char *why) __attribute__((cold));
 _Noreturn void sandbox_fault_at(uint64_t address) __attribute__((cold));
 _Noreturn void sandbox_fault_steps(void) __attribute__((cold));
+
 /* Allow a write below sandbox.low, or fault. */
 void sandbox_widen(uint64_t address, uint64_t bytes);
 #pragma GCC visibility pop
@@ -80,6 +83,7 @@ static inline uint32_t sandbox_allocate(uint64_t bytes)
 {
     uint64_t address = sandbox.end;
     if (bytes > MEMORY_BYTES - address) sandbox_fault("more than 16 MiB of memory");
+
     sandbox_spend(bytes / STEP_BYTES);
     sandbox.end += (bytes + 15) / 16 * 16;
     return (uint32_t)address;

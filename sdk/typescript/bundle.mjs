@@ -1,17 +1,17 @@
 // SPDX-License-Identifier: Apache-2.0
-// bundle.mjs FOLDER SOURCE - bundles a machine with the esbuild of its project, and writes FOLDER/script.c, a struct script.
-// If it cannot try that, it leaves a sentence for the user in FOLDER/why, as build.sh does.
+// bundle.mjs DIRECTORY SOURCE - bundles a state machine with its project's esbuild, and writes DIRECTORY/script.c,
+// which defines a struct script. Like build.sh, it reports a usage error in DIRECTORY/why, and exits with 2.
 import { readFileSync, writeFileSync } from 'node:fs';
 import { SourceMap, createRequire, isBuiltin } from 'node:module';
 import { basename, dirname, extname, join, resolve } from 'node:path';
 
-const folder = process.argv[2],
-  source = resolve(process.argv[3]),
-  name = basename(source, extname(source));
+const directory = process.argv[2];
+const source = resolve(process.argv[3]);
+const name = basename(source, extname(source));
 const require = createRequire(source);
 
 function refuse(why) {
-  writeFileSync(join(folder, 'why'), why);
+  writeFileSync(join(directory, 'why'), why);
   process.exit(2);
 }
 
@@ -20,12 +20,13 @@ function locate(dependency) {
     return require.resolve(dependency);
   } catch {
     return refuse(
-      `the package ${dependency} is missing; run 'npm install' in a project such as 'lockstep machine new NAME --typescript' writes`,
+      `the package ${dependency} is missing; ` +
+        `run 'npm install' in a project such as 'lockstep machine new NAME --typescript' writes`,
     );
   }
 }
 
-const OWN = 'lockstep'; // the namespace of globals.js, so that the bundle has no name of a temporary folder
+const OWN = 'lockstep'; // the namespace of globals.js, so that the bundle does not contain a temporary path
 const plugin = {
   name: OWN,
   setup(build) {
@@ -38,10 +39,13 @@ const plugin = {
 
 async function bundle() {
   const esbuild = require(locate('esbuild'));
+
+  // The globals are imported first, so that they are in place before any module of the application runs.
   const contents = `import { host } from 'lockstep:globals';
     import { serve } from ${JSON.stringify(join(dirname(locate('lockstep-machine')), 'serve.ts'))};
     import * as exports from ${JSON.stringify(source)};
     globalThis.lockstep = serve(exports, host);`;
+
   try {
     return await esbuild.build({
       stdin: { contents, resolveDir: dirname(source), sourcefile: `${OWN}:main` },
@@ -63,9 +67,11 @@ async function bundle() {
       const [, wanted = ''] = /^Could not resolve "(.*)"/.exec(text) ?? [];
       if (isBuiltin(wanted))
         refuse(
-          `${location.file}:${location.line} imports Node's module ${wanted}, but a machine has no I/O; use a pure package, or let a worker do that work as a job`,
+          `${location.file}:${location.line} imports Node's module ${wanted}, but a machine has no I/O; ` +
+            `use a pure package, or let a worker do that work as a job`,
         );
     }
+
     console.error(
       errors.length > 0 ? esbuild.formatMessagesSync(errors, { kind: 'error' }).join('').trimEnd() : message,
     );
@@ -73,7 +79,9 @@ async function bundle() {
   }
 }
 
-/** The rows of struct script_place: one for each word of the bundle that comes from another line than the word before. */
+/**
+ * The rows of struct script_place: one for each word of the bundle that comes from another line than the word before.
+ */
 function* placesOf(text, map) {
   const sourceMap = new SourceMap(map);
   let last;
@@ -81,22 +89,34 @@ function* placesOf(text, map) {
     for (const { index: column } of words.matchAll(/[\w$]+/g)) {
       const { originalSource, originalLine = 0 } = sourceMap.findEntry(line, column);
       const origin = `${map.sources.indexOf(originalSource) + 1}, ${originalLine + 1}`;
-      if (origin !== last) yield `{${line + 1}, ${last ? column + 1 : 0}, ${(last = origin)}}`;
+      if (origin === last) continue;
+
+      // The first row starts at column 0, so that it also covers any text before the first word.
+      yield `{${line + 1}, ${last ? column + 1 : 0}, ${origin}}`;
+      last = origin;
     }
   }
 }
 
-const literal = (text) =>
-  `"${Buffer.from(text)
-    .toString('latin1')
-    .replace(/[^ -~]|["?\\]/g, (byte) => `\\${byte.charCodeAt(0).toString(8).padStart(3, '0')}`)}"`;
+/** A C string literal. Octal escapes have a fixed length, unlike hexadecimal ones, and `?` could form a trigraph. */
+function literal(text) {
+  const bytes = Buffer.from(text).toString('latin1');
+  const escape = (byte) => `\\${byte.charCodeAt(0).toString(8).padStart(3, '0')}`;
+  return `"${bytes.replace(/[^ -~]|["?\\]/g, escape)}"`;
+}
 
 if (!/^[a-z0-9_-]{1,63}$/.test(name))
   refuse(`the file's name is the machine's name, so it must have 1 to 63 of a-z 0-9 - _`);
-const [map, text] = (await bundle()).outputFiles.map((file, at) => (at === 0 ? JSON.parse(file.text) : file.text));
+
+const { outputFiles } = await bundle();
+const map = JSON.parse(outputFiles[0].text);
+const { text } = outputFiles[1];
+
+// lockstep's own files get no name, which hides them from stack traces.
 const sources = map.sources.map((file) => (/(^|\/)(lockstep:|lockstep-machine\/)/.test(file) ? 'NULL' : literal(file)));
+
 writeFileSync(
-  join(folder, 'script.c'),
+  join(directory, 'script.c'),
   `#include "typescript/script.h"
 static const char *const sources[] = {NULL, ${sources.join(', ')}};
 static const struct script_place places[] = {${[...placesOf(text, map)].join(',\n')}};

@@ -1,7 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* engine.c - a managed machine whose every call runs a function of the bundle in QuickJS.
- * Rules, worded in README.md: TS1 no-call-leaves-a-trace; TS2 limits-count-steps; TS4 a-fault-costs-one-call.
- * The heap is put back after each call. So this file frees no value, and may leave QuickJS by longjmp(). */
+/* engine.c - a managed state machine that runs each call in QuickJS.
+ *
+ * The heap is restored after each call (TS1), so this file frees no JavaScript values, and may leave QuickJS by
+ * longjmp(). Calls are limited by step counts, which are equal on all replicas (TS2). An exception or a limit fails
+ * only the current call (TS4). */
 #include "sdk/typescript/engine.h"
 
 #include <setjmp.h>
@@ -17,7 +19,7 @@ enum {
     STEPS_OF_A_CALL = 1000000,
     STEPS_OF_THE_START = 10 * STEPS_OF_A_CALL,
     STEPS_FOR_EACH_KEY = 10000, /* in addition, for a call that may visit the whole map */
-    STEPS_PER_POLL = 10000,     /* QuickJS polls after so many jumps and calls */
+    STEPS_PER_POLL = 10000,     /* QuickJS polls after this many jumps and calls */
     STACK_BYTES = 1 << 20,
     GARBAGE_BYTES = 16 << 20, /* cycles are collected when the heap has grown so much */
     FRAMES_MAX = 10,
@@ -52,6 +54,7 @@ __attribute__((format(printf, 1, 2))) static void fault_append(const char *forma
     va_end(arguments);
 }
 
+/* Binary search for the last place that starts at or before this position of the bundle. */
 static const struct script_place *script_find_place(uint32_t line, uint32_t column)
 {
     const struct script_place *places = engine.script->places;
@@ -59,7 +62,11 @@ static const struct script_place *script_find_place(uint32_t line, uint32_t colu
     while (high - low > 1) {
         const size_t middle = (low + high) / 2;
         const struct script_place *place = &places[middle];
-        *(place->line < line || (place->line == line && place->column <= column) ? &low : &high) = middle;
+        const bool is_at_or_before = place->line < line || (place->line == line && place->column <= column);
+        if (is_at_or_before)
+            low = middle;
+        else
+            high = middle;
     }
     return &places[low];
 }
@@ -69,16 +76,19 @@ static void fault_append_stack(JSValue error)
 {
     const char *stack =
         JS_IsError(engine.js, error) ? JS_ToCString(engine.js, JS_GetPropertyStr(engine.js, error, "stack")) : NULL;
+
     for (int frames = 0; stack != NULL && frames < FRAMES_MAX; stack = strchr(stack + 1, '\n')) {
         char name[64];
         uint32_t line, column;
         if (*stack == 0) return;
         if (sscanf(stack, " at %63[^(\n](" BUNDLE ":%u:%u)", name, &line, &column) != 3) continue;
+
         const struct script_place *place = script_find_place(line, column);
         const char *source = engine.script->sources[place->source];
         if (source == NULL) continue;
-        fault_append(run.visits_map ? " at "
-                                    : "\n    at "); /* an upgrade and an invariant give one line as their reason */
+
+        /* The reason of a failed upgrade or invariant must be a single line. */
+        fault_append(run.visits_map ? " at " : "\n    at ");
         if (name[0] == '<')
             fault_append("%s:%u", source, place->source_line);
         else
@@ -95,9 +105,11 @@ static void fault_describe_exception(void)
     fault_append_stack(error);
 }
 
-/* In the middle of an instruction, QuickJS's line of the innermost frame is not reliable. So only the log gets this stack. */
+/* In the middle of an instruction, QuickJS's line of the innermost frame is not reliable. So only the log gets this
+ * stack. */
 static void fault_log_stack(void)
 {
+    /* Creating an Error captures the stack, but needs memory and steps, which the call may have used up. */
     heap_open_reserve();
     run.steps = 0;
     const JSValue constructor = JS_GetPropertyStr(engine.js, JS_GetGlobalObject(engine.js), "Error");
@@ -106,6 +118,7 @@ static void fault_log_stack(void)
 
 void engine_stop(const char *why)
 {
+    /* Capturing the stack can hit a limit again. The first reason stays. */
     if (!run.is_stopped) {
         run.is_stopped = true;
         run.fault[0] = 0;
@@ -117,7 +130,8 @@ void engine_stop(const char *why)
 
 /* --- limits --- */
 
-/* At the limit, the next poll throws an exception, which has the exact line. The work that comes before that poll is limited, too. */
+/* At the limit, the next poll throws an exception, which has the exact line. The work that comes before that poll is
+ * limited, too. */
 void engine_charge(uint64_t steps)
 {
     run.steps += steps;
@@ -132,7 +146,8 @@ static int engine_poll(JSRuntime *runtime, void *unused)
     return run.steps > run.steps_max;
 }
 
-/* A promise swallows a refusal or an exception, even the one for too many steps. Half of a transaction would then count. */
+/* A promise swallows a rejection or an exception, even the one for too many steps. Half of a transaction would then
+ * count. */
 static void engine_on_rejection(JSContext *js, JSValueConst promise, JSValueConst reason, JS_BOOL is_handled,
                                 void *unused)
 {
@@ -153,7 +168,7 @@ static void engine_begin(struct lockstep_state *state, uint64_t steps_max, bool 
 /* --- calls --- */
 
 struct call {
-    const char *kind; /* a key of Calls in lockstep-machine/serve.ts */
+    const char *kind; /* a Kind of lockstep-machine/serve.ts */
     bool visits_map;
     struct lockstep_bytes texts[ARGUMENTS_MAX]; /* the first also chooses the random numbers */
 };
@@ -165,14 +180,19 @@ static int engine_run(const struct call *call)
                                             JS_NewString(js, engine_state->command->client)};
     for (int i = 0; i < ARGUMENTS_MAX; i++)
         arguments[2 + i] = JS_NewStringLen(js, call->texts[i].count > 0 ? call->texts[i].at : "", call->texts[i].count);
+
+    /* Measure the stack limit from here, so that it does not depend on the depth of our caller. */
     JS_UpdateStackTop(JS_GetRuntime(js));
     const JSValue result = JS_Call(js, engine.call, JS_UNDEFINED, 2 + ARGUMENTS_MAX, arguments);
+
     if (JS_IsException(result))
         fault_describe_exception();
     else if (run.has_rejected_promise || JS_IsJobPending(JS_GetRuntime(js)))
         fault_append("the call has used an async function or a promise, but a handler must finish at once; use a job "
                      "or a timer");
     if (run.fault[0] != 0) return lockstep_reject(engine_state, LOCKSTEP_FAULTED, run.fault);
+
+    /* The result is [code, reply]. */
     struct lockstep_bytes reply = {0};
     reply.at = JS_ToCStringLen(js, &reply.count, JS_GetPropertyUint32(js, result, 1));
     (void)lockstep_reply(engine_state, reply);
@@ -193,8 +213,11 @@ static int engine_call(struct lockstep_state *state, const struct call *call)
     const uint64_t keys = call->visits_map ? lockstep_count(state, &(struct lockstep_range){0}) : 0;
     engine_begin(state, STEPS_OF_A_CALL + keys * STEPS_FOR_EACH_KEY, call->visits_map);
     random_begin(call->texts[0]);
+
     const int code = engine_run_within_limits(call);
     heap_restore();
+
+    /* The log takes one line at a time. */
     for (char *rest = run.fault; rest != NULL && *rest != 0;)
         state->host->log(state->host->context, strsep(&rest, "\n"));
     return code;
@@ -263,9 +286,15 @@ static uint8_t *engine_compile(size_t *ret_bytes)
         JS_Eval(engine.js, text, strlen(text), BUNDLE, JS_EVAL_FLAG_STRICT | JS_EVAL_FLAG_COMPILE_ONLY);
     const uint8_t *bytecode =
         JS_IsException(code) ? NULL : JS_WriteObject(engine.js, ret_bytes, code, JS_WRITE_OBJ_BYTECODE);
-    uint8_t *copy = bytecode != NULL ? malloc(*ret_bytes) : NULL;
-    if (bytecode == NULL) fault_describe_exception();
-    return copy != NULL ? memcpy(copy, bytecode, *ret_bytes) : NULL;
+    if (bytecode == NULL) {
+        fault_describe_exception();
+        return NULL;
+    }
+
+    /* The next runtime reuses the heap that holds the bytecode. */
+    uint8_t *copy = malloc(*ret_bytes);
+    if (copy != NULL) memcpy(copy, bytecode, *ret_bytes);
+    return copy;
 }
 
 /* All of JavaScript but eval(): a library that compiles code at its first use would do so in every call. */
@@ -283,14 +312,20 @@ static JSContext *engine_new_context(void)
 /* The bundle reads the global `lockstep` as its Host, and leaves its Served there. */
 static void engine_run_top_level(const uint8_t *bytecode, size_t bytes)
 {
-    JSContext *js = engine.js = engine_new_context(), *other;
+    JSContext *js = engine_new_context();
+    engine.js = js;
     const JSValue global = JS_GetGlobalObject(js);
     (void)JS_SetPropertyStr(js, global, "lockstep", host_new_object(js));
+
     if (JS_IsException(JS_EvalFunction(js, JS_ReadObject(js, bytecode, bytes, JS_READ_OBJ_BYTECODE)))) {
         fault_describe_exception();
         return;
     }
+
+    /* Run the top level's promise jobs now, because a pending job makes a call fail. */
+    JSContext *other;
     while (JS_ExecutePendingJob(JS_GetRuntime(js), &other) != 0) continue;
+
     const JSValue served = JS_GetPropertyStr(js, global, "lockstep");
     engine.call = JS_GetPropertyStr(js, served, "call");
     snprintf(engine.version, sizeof engine.version, "%s", JS_ToCString(js, JS_GetPropertyStr(js, served, "version")));
@@ -307,6 +342,8 @@ static void engine_run_top_level(const uint8_t *bytecode, size_t bytes)
         .convert = engine_convert,
         .invariant = JS_ToBool(js, JS_GetPropertyStr(js, served, "hasInvariant")) ? engine_invariant : NULL,
     };
+
+    /* Collect garbage before saving, so that calls do not start with any. */
     JS_RunGC(JS_GetRuntime(js));
     JS_SetGCThreshold(JS_GetRuntime(js), heap_used_bytes() + GARBAGE_BYTES);
     if (!heap_save()) fault_append("out of memory");
@@ -315,7 +352,7 @@ static void engine_run_top_level(const uint8_t *bytecode, size_t bytes)
 /* Leaves the reason of a failure in run.fault. */
 static void engine_start(void)
 {
-    uint8_t *volatile bytecode = NULL;
+    uint8_t *volatile bytecode = NULL; /* volatile, because it is read after longjmp() */
     engine_begin(NULL, STEPS_OF_THE_START, false);
     if (setjmp(run.stop) == 0) {
         size_t bytes;
@@ -331,6 +368,7 @@ int lockstep_typescript_load(const void *script, struct lockstep_machine *ret, c
     engine.script = script;
     engine_start();
     if (run.fault[0] == 0) return lockstep_managed_load(&engine.definition, ret, why, why_capacity);
+
     snprintf(why, why_capacity, "its modules fail to load: %s", run.fault);
     return LOCKSTEP_EINVAL;
 }

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* engine.h - what the files of the engine share. Thread: the machine's.
- * A process has one engine for each machine's file. That suffices for any number of machines, because no call leaves a trace. */
+/* engine.h - declarations that the engine's files share. Thread: the state machine's.
+ * A process has one engine per plugin. That serves any number of instances, because no call leaves state in the
+ * engine. */
 #ifndef LOCKSTEP_SDK_TYPESCRIPT_ENGINE_H
 #define LOCKSTEP_SDK_TYPESCRIPT_ENGINE_H
 
@@ -10,7 +11,7 @@
 
 /* --- engine.c --- */
 
-/* The present call; NULL while the modules' top level runs. */
+/* The current call; NULL while the modules' top level runs. */
 extern struct lockstep_state *engine_state;
 
 /* Count work that the interpreter does not count itself. May end the call, as engine_stop() does. */
@@ -21,12 +22,13 @@ _Noreturn void engine_stop(const char *why);
 
 /* --- heap.c --- */
 
-/* Forget the whole heap, and make a runtime in it. */
+/* Discard the whole heap, and create a runtime in it. */
 JSRuntime *heap_new_runtime(void);
 
-/* Keep the present heap as the one with which every call begins. Returns false if the process lacks memory. */
+/* Keep the current heap as the one with which every call begins. Returns false if the process lacks memory. */
 bool heap_save(void);
 
+/* Undo all changes to the heap since heap_save(). */
 void heap_restore(void);
 
 size_t heap_used_bytes(void);
@@ -41,7 +43,8 @@ JSValue host_new_object(JSContext *js);
 
 /* --- random.c --- */
 
-/* Choose the numbers of a new call. subject: tells this call from the others at its position; must outlive the call. */
+/* Seed the generator for a new call. `subject` distinguishes calls at the same log position, and must outlive the
+ * call. */
 void random_begin(struct lockstep_bytes subject);
 
 uint32_t random_next(void);

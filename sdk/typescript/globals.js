@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// Runs in QuickJS before all other modules. It makes the built-in objects deterministic, and adds those parts of the web's API
-// that pure packages expect. Rules, worded in README.md: TS2 limits-count-steps; TS3 nothing-from-the-host.
+// Runs in QuickJS before all other modules. It makes the built-in objects deterministic (TS3), charges steps for their
+// loops (TS2), and adds the web APIs that packages without I/O expect.
 export const host = globalThis.lockstep;
 
 // These methods loop in C, where QuickJS counts no steps: always, or over the holes of an array.
@@ -29,8 +29,8 @@ for (const [prototype, names] of [
 }
 
 // QuickJS 2025-04-26 gets these wrong if the highest bit of a 64-bit word is set.
-const { asIntN } = BigInt,
-  { toString } = BigInt.prototype;
+const { asIntN } = BigInt;
+const { toString } = BigInt.prototype;
 BigInt.asUintN = (bits, value) => {
   const signed = asIntN(bits, value);
   return signed < 0n ? signed + (1n << BigInt(Math.trunc(bits))) : signed;
@@ -39,10 +39,12 @@ BigInt.prototype.toString = function (radix) {
   return toString.call(this, radix).replace(/^(-?)0+(?=.)/, '$1');
 };
 
-// QuickJS makes a built-in function at its first use. No call leaves a trace, so each call would be that first use.
+// QuickJS creates built-in functions lazily. The heap is restored after each call, so each call would pay for that
+// again. Reading the descriptors creates the functions now.
 for (const type of [Array, Date, JSON, Map, Math, Number, Object, RegExp, Set, String, DataView])
   [type, type.prototype ?? {}].forEach(Object.getOwnPropertyDescriptors);
 
+// 21 + 32 random bits fill the mantissa of a double.
 Math.random = () => ((host.random() >>> 11) * 2 ** 32 + host.random()) / 2 ** 53;
 
 const bytesOf = (data) =>
@@ -54,6 +56,8 @@ const crypto = {
     for (let at = 0; at < bytes.length; at++) bytes[at] = host.random();
     return array;
   },
+
+  // Version 4: x is any hexadecimal digit, and y is 8, 9, a or b.
   randomUUID: () =>
     'xxxxxxxx-xxxx-4xxx-yxxx-xxxxxxxxxxxx'.replace(/[xy]/g, (place) =>
       (place === 'x' ? host.random() & 15 : (host.random() & 3) | 8).toString(16),
@@ -81,6 +85,7 @@ class TextDecoder {
   }
 }
 
+// Both conversions expand their input to a string of binary digits, and regroup it into 6 or 8 bits.
 const BASE64 = 'ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/';
 const bitsOf = (text, valueOf, width) =>
   Array.from(text, (letter) => valueOf(letter).toString(2).padStart(width, '0')).join('');
@@ -95,8 +100,8 @@ function btoa(text) {
 }
 
 function atob(text) {
-  const whole = String(text).replace(/[\t\n\f\r ]/g, ''),
-    digits = whole.length % 4 === 0 ? whole.replace(/==?$/, '') : whole;
+  const whole = String(text).replace(/[\t\n\f\r ]/g, '');
+  const digits = whole.length % 4 === 0 ? whole.replace(/==?$/, '') : whole;
   if (digits.length % 4 === 1 || /[^A-Za-z0-9+/]/.test(digits)) throw new Error('atob() takes only base64');
   return bitsOf(digits, (letter) => BASE64.indexOf(letter), 6).replace(/.{1,8}/g, (bits) =>
     bits.length < 8 ? '' : String.fromCharCode(parseInt(bits, 2)),

@@ -1,9 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* heap.c - all memory of QuickJS, in one array that is put back after each call.
- * Rule, worded in README.md: TS1 no-call-leaves-a-trace. The allocator's own state is in the array, too, so the same call
- * gets the same chunks, and runs out of memory at the same step.
- * A call writes to few of the saved pages, and the next call mostly to the same ones. So these pages are read-only until their
- * first write in a round of calls, and only the written pages are copied. A call then costs nothing for code that it does not use. */
+/* heap.c - all memory of QuickJS, in one array that is restored after each call (TS1).
+ *
+ * The allocator's own state is in the array too, so the same call always gets the same chunks, and runs out of
+ * memory at the same step.
+ *
+ * A call writes to few of the saved pages, and the next call mostly to the same ones. The pages are therefore
+ * read-only until their first write in a round of calls, and only written pages are copied back. Code that a call
+ * does not use costs nothing. */
 #include <signal.h>
 #include <stdlib.h>
 #include <sys/mman.h>
@@ -58,7 +61,9 @@ static size_t heap_usable_bytes(const void *content)
 /* Sizes are multiples of 8 up to 64, and then each doubling has four sizes. */
 static struct chunk heap_round_up(size_t bytes)
 {
-    const uint32_t last = (uint32_t)bytes - (bytes > 0);
+    const uint32_t last = bytes > 0 ? (uint32_t)bytes - 1 : 0;
+
+    /* Keep the three most significant bits: the leading 1, and two bits that select among the four sizes. */
     const uint32_t shift = last < 64 ? 3 : 29 - (uint32_t)__builtin_clz(last);
     return (struct chunk){.bytes = ((last >> shift) + 1) << shift, .size_class = 4 * (shift - 3) + (last >> shift)};
 }
@@ -67,17 +72,21 @@ static void *heap_allocate(JSMallocState *counts, size_t bytes)
 {
     const struct chunk wanted = heap_round_up(bytes < HEAP_BYTES ? bytes : HEAP_BYTES);
     struct chunk *chunk = heap.head.free[wanted.size_class];
+
+    /* Both limits may end the call, so check them before changing the heap. */
     if (chunk == NULL && CHUNK_HEAD_BYTES + wanted.bytes > heap.head.limit_bytes - heap.head.used_bytes)
         engine_stop("the call needs more than 64 MiB of memory");
     if (bytes >= BYTES_PER_STEP) engine_charge(bytes / BYTES_PER_STEP);
+
     if (chunk == NULL) {
         chunk = (void *)(heap.bytes + heap.head.used_bytes);
         heap.head.used_bytes += CHUNK_HEAD_BYTES + wanted.bytes;
         *chunk = wanted;
         memset(heap.bytes + heap.head.used_bytes, 0, CHUNK_HEAD_BYTES); /* QuickJS can read one word too far */
     }
+
     heap.head.free[wanted.size_class] = chunk->next_free;
-    memset((char *)chunk + CHUNK_HEAD_BYTES, 0, chunk->bytes); /* no mistake of QuickJS shall see an earlier call */
+    memset((char *)chunk + CHUNK_HEAD_BYTES, 0, chunk->bytes); /* an uninitialised read must not see an earlier call */
     counts->malloc_size += chunk->bytes;                       /* QuickJS collects cycles by this count */
     return &chunk->next_free;
 }
@@ -85,6 +94,7 @@ static void *heap_allocate(JSMallocState *counts, size_t bytes)
 static void heap_free(JSMallocState *counts, void *content)
 {
     if (content == NULL) return;
+
     struct chunk *chunk = heap_chunk_of(content);
     counts->malloc_size -= chunk->bytes;
     chunk->next_free = heap.head.free[chunk->size_class];
@@ -94,6 +104,7 @@ static void heap_free(JSMallocState *counts, void *content)
 static void *heap_resize(JSMallocState *counts, void *old, size_t bytes)
 {
     if (bytes > 0 && bytes <= heap_usable_bytes(old)) return old;
+
     void *content = bytes > 0 ? heap_allocate(counts, bytes) : NULL;
     if (content != NULL && old != NULL) memcpy(content, old, heap_usable_bytes(old));
     heap_free(counts, old);
@@ -104,6 +115,7 @@ JSRuntime *heap_new_runtime(void)
 {
     static const JSMallocFunctions functions = {heap_allocate, heap_free, heap_resize, heap_usable_bytes};
     (void)madvise(heap.bytes, heap.head.used_bytes, MADV_DONTNEED);
+
     memset(&heap.head, 0, sizeof heap.head);
     heap.head.used_bytes = sizeof heap.head;
     heap.head.limit_bytes = HEAP_BYTES;
@@ -120,8 +132,9 @@ void heap_open_reserve(void)
     heap.head.limit_bytes = sizeof heap.bytes - CHUNK_HEAD_BYTES;
 }
 
-/* --- putting the heap back --- */
+/* --- restoring the heap --- */
 
+/* The SIGSEGV handler: record the first write to a saved page, and let the write proceed. */
 static void heap_on_write(int number, siginfo_t *about, void *context)
 {
     const size_t page = ((uintptr_t)about->si_addr - (uintptr_t)heap.bytes) / saved.page_bytes;
@@ -129,29 +142,36 @@ static void heap_on_write(int number, siginfo_t *about, void *context)
         saved.is_written[page] = true;
         if (mprotect(heap.bytes + page * saved.page_bytes, saved.page_bytes, PROT_READ | PROT_WRITE) == 0) return;
     }
+
+    /* A real crash goes to the previous handler. */
     if ((saved.previous.sa_flags & SA_SIGINFO) != 0)
         saved.previous.sa_sigaction(number, about, context);
     else
         (void)sigaction(number, &saved.previous, NULL); /* the instruction fails again */
 }
 
-/* The process's own handler for crashes comes after the load, so this handler must come later still. */
+/* Start a round. The process installs its crash handler after loading the plugin, so our handler is installed only
+ * after the first call. */
 static void heap_watch_writes(void)
 {
     const struct sigaction action = {.sa_sigaction = heap_on_write, .sa_flags = SA_SIGINFO | SA_ONSTACK};
     if (saved.call_count == 0) (void)sigaction(SIGSEGV, &action, &saved.previous);
+
+    /* If the pages cannot be protected, treat all of them as written. */
     const bool is_protected = mprotect(heap.bytes, saved.page_count * saved.page_bytes, PROT_READ) == 0;
     memset(saved.is_written, !is_protected, saved.page_count);
 }
 
 bool heap_save(void)
 {
-    /* New chunks shall not fill the holes, which are spread over all pages. */
+    /* Drop the free lists. Their chunks are spread over all pages, so reusing them would dirty many pages. */
     memset(heap.head.free, 0, sizeof heap.head.free);
     heap.head.used_bytes = roundup(heap.head.used_bytes, (size_t)PAGE_BYTES_MAX);
+
     saved.page_bytes = (size_t)sysconf(_SC_PAGESIZE);
     saved.page_count = heap.head.used_bytes / saved.page_bytes;
     memset(saved.is_written, true, saved.page_count);
+
     saved.bytes = malloc(heap.head.used_bytes);
     if (saved.bytes != NULL) memcpy(saved.bytes, heap.bytes, heap.head.used_bytes);
     return saved.bytes != NULL;
@@ -162,8 +182,11 @@ void heap_restore(void)
     const size_t kept_bytes = saved.page_count * saved.page_bytes + KEPT_BYTES;
     if (heap.head.used_bytes > kept_bytes)
         (void)madvise(heap.bytes + kept_bytes, heap.head.used_bytes - kept_bytes, MADV_DONTNEED);
+
     for (size_t page = 0, at = 0; page < saved.page_count; page++, at += saved.page_bytes)
         if (saved.is_written[page]) memcpy(heap.bytes + at, saved.bytes + at, saved.page_bytes);
+
+    /* Protect all pages again from time to time, so that a rarely written page is not copied forever. */
     if (saved.call_count % CALLS_OF_A_ROUND == 0) heap_watch_writes();
     saved.call_count++;
 }

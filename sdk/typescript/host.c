@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* host.c - all that a script can see of the world: the functions of lockstep/state.h, and log time.
- * Rules, worded in README.md: TS2 limits-count-steps; TS3 nothing-from-the-host. */
+/* host.c - a script's only access to the outside: the functions of lockstep/state.h, and log time (TS3). Operations
+ * on the state are charged in steps (TS2). */
 #include <math.h>
 #include <sys/param.h>
 #include <sys/time.h>
@@ -8,7 +8,14 @@
 
 #include "sdk/typescript/engine.h"
 
-enum { STEPS_OF_THE_MAP = 10, STEPS_OF_A_LOG_LINE = 1000, ELEMENTS_PER_STEP = 8, TEXTS_MAX = 3, NS_PER_MS = 1000000 };
+enum {
+    STEPS_OF_THE_MAP = 10,
+    STEPS_OF_A_LOG_LINE = 1000,
+    ELEMENTS_PER_STEP = 8,
+    TEXT_BYTES_PER_STEP = 128,
+    TEXTS_MAX = 3,
+    NS_PER_MS = 1000000
+};
 
 /* --- QuickJS calls these functions in place of the C library's. They are visible nowhere else. --- */
 
@@ -65,15 +72,19 @@ static JSValue host_pair(JSContext *js, const struct lockstep_range *range)
 
 static uint64_t host_ns_of(double ms)
 {
-    return ms >= (double)(LOCKSTEP_NEVER / NS_PER_MS) ? LOCKSTEP_NEVER : ms > 0 ? (uint64_t)ceil(ms) * NS_PER_MS : 0;
+    if (ms >= (double)(LOCKSTEP_NEVER / NS_PER_MS)) return LOCKSTEP_NEVER;
+
+    /* Round up, so that a timer never fires early. NaN and negative times become 0. */
+    return ms > 0 ? (uint64_t)ceil(ms) * NS_PER_MS : 0;
 }
 
-/* number  the argument after the texts */
+/* Perform a call. `number` is the argument after the strings: a timer's time, or the `reverse` flag of a range. */
 static JSValue host_run(JSContext *js, enum host_call call, const struct lockstep_bytes *texts, double number)
 {
     struct lockstep_state *state = engine_state;
     struct lockstep_range range = {.from = texts[0], .to = texts[1], .key = texts[2], .reverse = number > 0};
     uint64_t time_ns;
+
     switch (call) {
     case HOST_GET: return lockstep_get(state, texts[0], &range.value) ? host_string(js, range.value) : JS_UNDEFINED;
     case HOST_PUT: lockstep_put(state, texts[0], texts[1]); break;
@@ -97,13 +108,17 @@ static JSValue host_call(JSContext *js, JSValueConst self, int count, JSValueCon
     struct lockstep_bytes texts[TEXTS_MAX] = {0};
     double number;
     (void)self, (void)count;
+
     if (engine_state == NULL) return JS_ThrowTypeError(js, "only a handler can use the state");
+
+    /* QuickJS pads the arguments with undefined up to the declared count, TEXTS_MAX + 1. */
     if (JS_ToFloat64(js, &number, arguments[text_count]) != 0) return JS_EXCEPTION;
     for (int i = 0; i < text_count; i++) {
         texts[i].at = JS_ToCStringLen(js, &texts[i].count, arguments[i]);
         if (texts[i].at == NULL) return JS_EXCEPTION;
     }
-    engine_charge(STEPS_OF_THE_MAP + (texts[0].count + texts[1].count) / 128);
+
+    engine_charge(STEPS_OF_THE_MAP + (texts[0].count + texts[1].count) / TEXT_BYTES_PER_STEP);
     JSValue result = host_run(js, (enum host_call)call, texts, number);
     for (int i = 0; i < text_count; i++) JS_FreeCString(js, texts[i].at);
     return result;
@@ -116,6 +131,7 @@ static JSValue host_log(JSContext *js, JSValueConst self, int count, JSValueCons
     const char *line = JS_ToCString(js, arguments[0]);
     (void)self, (void)count;
     if (line == NULL) return JS_EXCEPTION;
+
     engine_charge(STEPS_OF_A_LOG_LINE);
     if (engine_state != NULL) engine_state->host->log(engine_state->host->context, line);
     JS_FreeCString(js, line);
@@ -136,6 +152,7 @@ static JSValue host_call_metered(JSContext *js, JSValueConst self, int count, JS
     (void)magic;
     if (JS_IsException(length) || JS_ToInt64(js, &elements, length) != 0) return JS_EXCEPTION;
     JS_FreeValue(js, length);
+
     engine_charge((uint64_t)MAX(elements, 0) / ELEMENTS_PER_STEP);
     return JS_Call(js, *method, self, count, arguments);
 }
@@ -176,12 +193,14 @@ JSValue host_new_object(JSContext *js)
                    {"metered", host_metered},
                    {"encode", host_encode},
                    {"decode", host_decode}};
+
     JSValue host = JS_NewObject(js);
     for (int i = 0; i < (int)(sizeof host_calls / sizeof *host_calls); i++) {
         const char *name = host_calls[i].name;
         (void)JS_SetPropertyStr(js, host, name,
                                 JS_NewCFunctionMagic(js, host_call, name, TEXTS_MAX + 1, JS_CFUNC_generic_magic, i));
     }
+
     for (size_t i = 0; i < sizeof helpers / sizeof *helpers; i++)
         (void)JS_SetPropertyStr(js, host, helpers[i].name,
                                 JS_NewCFunction(js, helpers[i].function, helpers[i].name, 1));

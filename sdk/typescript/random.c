@@ -1,8 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* random.c - the random numbers of a call. Rule, worded in README.md: TS3 nothing-from-the-host.
- * The cluster's secret is the key of ChaCha20. The key absorbs all that names the call, 16 bytes at a time, by becoming the
- * output for these bytes. So the numbers of one call say nothing about the secret, or about the numbers of another call.
- * Source: RFC 8439, 2.3; Bellare, Canetti and Krawczyk, "Pseudorandom functions revisited: the cascade construction". */
+/* random.c - the random numbers of a call, which are the same on every replica (TS3).
+ *
+ * The ChaCha20 key starts as the cluster's secret. It absorbs the call's identity 16 bytes at a time: each block's
+ * output becomes the next key. The numbers of one call therefore reveal neither the secret nor the numbers of
+ * another call.
+ * Source: RFC 8439, 2.3; Bellare, Canetti and Krawczyk, "Pseudorandom functions revisited: the cascade
+ * construction". */
 #include <sys/param.h>
 
 #include "sdk/typescript/engine.h"
@@ -22,21 +25,30 @@ static void chacha_mix(uint32_t *sum, uint32_t addend, uint32_t *rotated, int bi
     *rotated = *rotated << bits | *rotated >> (32 - bits);
 }
 
+/* Compute one block into generator.output. The 16 input bytes take the place of the counter and the nonce. */
 static void chacha_run(const void *input)
 {
-    uint32_t start[OUTPUT_WORDS], *x = generator.output;
+    uint32_t start[OUTPUT_WORDS];
+    uint32_t *x = generator.output;
     memcpy(start, "expand 32-byte k", 16);
     memcpy(start + 4, generator.key, sizeof generator.key);
     memcpy(start + 12, input, INPUT_BYTES);
     memcpy(x, start, sizeof start);
+
+    /* 20 rounds of four quarter rounds on a 4x4 matrix. Rounds alternate between columns and diagonals. */
     for (int quarter = 0; quarter < 80; quarter++) {
-        const int a = quarter % 4, slant = quarter / 4 % 2; /* columns and diagonals take turns */
-        const int b = 4 + (a + slant) % 4, c = 8 + (a + 2 * slant) % 4, d = 12 + (a + 3 * slant) % 4;
+        const int slant = quarter / 4 % 2;
+        const int a = quarter % 4;
+        const int b = 4 + (a + slant) % 4;
+        const int c = 8 + (a + 2 * slant) % 4;
+        const int d = 12 + (a + 3 * slant) % 4;
+
         chacha_mix(&x[a], x[b], &x[d], 16);
         chacha_mix(&x[c], x[d], &x[b], 12);
         chacha_mix(&x[a], x[b], &x[d], 8);
         chacha_mix(&x[c], x[d], &x[b], 7);
     }
+
     for (int i = 0; i < OUTPUT_WORDS; i++) x[i] += start[i];
 }
 
@@ -52,8 +64,11 @@ static void random_absorb(const void *bytes, size_t count)
 
 static void random_make_key(void)
 {
+    /* The modules' top level runs before the secret is known, and uses a zero key. */
     memset(generator.key, 0, sizeof generator.key);
     if (engine_state == NULL) return;
+
+    /* Including the subject's length keeps its zero padding unambiguous. */
     const uint64_t call[] = {engine_state->command->position, engine_state->command->time_ns, generator.subject.count};
     memcpy(generator.key, engine_state->host->secret, sizeof generator.key);
     random_absorb(call, sizeof call);
@@ -68,6 +83,7 @@ void random_begin(struct lockstep_bytes subject)
 
 uint32_t random_next(void)
 {
+    /* The key is derived lazily, because most calls use no random numbers. */
     if (generator.words_taken == 0) random_make_key();
     if (generator.words_taken % OUTPUT_WORDS == 0) chacha_run((const uint64_t[]){generator.words_taken, 0});
     return generator.output[generator.words_taken++ % OUTPUT_WORDS];

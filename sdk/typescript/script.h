@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* script.h - a bundle of JavaScript as bundle.mjs writes it, and the engine that makes a managed machine of the bundle. */
+/* script.h - a bundle of JavaScript as bundle.mjs writes it, and the engine that makes a managed state machine of the
+ * bundle. */
 #ifndef LOCKSTEP_SDK_TYPESCRIPT_SCRIPT_H
 #define LOCKSTEP_SDK_TYPESCRIPT_SCRIPT_H
 
@@ -12,7 +13,7 @@ struct script_place {
 };
 
 struct script {
-    const char *name;                  /* of the machine */
+    const char *name;                  /* of the state machine */
     const char *text;                  /* the bundle */
     const char *const *sources;        /* the names of the files; NULL = a stack trace leaves this file out */
     const struct script_place *places; /* in the order of the bundle */

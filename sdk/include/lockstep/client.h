@@ -96,7 +96,8 @@ struct lockstep_client_options {
     /* For nodes whose certificates name no host: URIs with commas, such as SPIFFE ids. A node must have one of them.
      * NULL = $LOCKSTEP_NODE_URIS; "" = none. */
     const char *node_uris;
-    /* If an entity defers its reply, a shorter deadline of the operation is replaced by this one. 0 = the deadline stays */
+    /* If an entity defers its reply, a shorter deadline of the operation is replaced by this one. 0 = the deadline
+     * stays */
     uint32_t reply_deadline_ms;
 };
 
@@ -129,15 +130,16 @@ int lockstep_client_timeout_ms(const struct lockstep_client *client);
 /* Return the number of running operations. Streams do not count. */
 uint32_t lockstep_client_running(const struct lockstep_client *client);
 
-/* Describe the current problems of each endpoint, such as "HOST:PORT: connect: Connection refused; HOST:PORT: no leader". "" =
- * none. Valid until the next call on this client. */
+/* Describe the current problems of each endpoint, such as "HOST:PORT: connect: Connection refused; HOST:PORT: no
+ * leader". "" = none. Valid until the next call on this client. */
 const char *lockstep_client_trouble(struct lockstep_client *client);
 
-/* Return the client for one shard, for requests such as Take that concern a whole shard. It follows no redirect. It belongs to
- * `client`, and is polled and closed with `client`. Call lockstep_client_shards_wait() first.
+/* Return the client for one shard, for requests such as Take that concern a whole shard. It follows no redirect. It
+ * belongs to `client`, and is polled and closed with `client`. Call lockstep_client_shards_wait() first.
  * nth         counted from 0, without removed shards
  * ret_number  the shard's number; may be NULL
- * Returns NULL after the last shard, or if out of memory. For an unsharded cluster, 0 gives `client` and the number 0. */
+ * Returns NULL after the last shard, or if out of memory. For an unsharded cluster, 0 gives `client` and the number
+ * 0. */
 struct lockstep_client *lockstep_client_shard(struct lockstep_client *client, uint32_t nth, uint32_t *ret_number);
 
 /* --- proposals and queries --- */
@@ -157,8 +159,8 @@ enum lockstep_durability {
     LOCKSTEP_DURABILITY_OS = 2,
 };
 
-/* Enum Kind in lockstep.proto has all kinds. From LOCKSTEP_COMMAND_ASK on, the bytes are the request of a method, and the reply is the
- * method's response; or an Error, whose reason is also the result's text. */
+/* Enum Kind in lockstep.proto has all kinds. From LOCKSTEP_COMMAND_ASK on, the bytes are the request of a method, and
+ * the reply is the method's response; or an Error, whose reason is also the result's text. */
 enum lockstep_command_kind {
     LOCKSTEP_COMMAND_MACHINE = 0,
     LOCKSTEP_COMMAND_SESSION_OPEN = 1,  /* session: the id of the new session */
@@ -179,9 +181,10 @@ struct lockstep_proposal {
     uint64_t session, seq;
     uint32_t kind;        /* enum lockstep_command_kind; 0 = the state machine's own bytes */
     uint32_t deadline_ms; /* 0 = the client's default */
-    /* NULL, or 1 to 128 printable ASCII characters without blanks, in place of a session. Proposals with the same key are applied
-     * once, also if different processes send them (docs/limits.md). The library repeats such a proposal for at most 30 s
-     * after an attempt of unknown fate, because a cluster may forget a key after a minute. Not for streams. */
+    /* NULL, or 1 to 128 printable ASCII characters without blanks, in place of a session. Proposals with the same key
+     * are applied once, even if different processes send them (docs/limits.md). The library repeats such a proposal for
+     * at most 30 s after an attempt of unknown fate, because a cluster may forget a key after a minute. Not for
+     * streams. */
     const char *idempotency_key;
 };
 
@@ -297,8 +300,8 @@ int lockstep_stream_open(struct lockstep_client *client, const struct lockstep_s
  * call this from a callback of the same stream. Accepts NULL. */
 void lockstep_stream_close(struct lockstep_stream *stream);
 
-/* Return how many messages lockstep_stream_send() would accept now. 0 while there is no leader. A session allows at most 1,024
- * unanswered commands. */
+/* Return how many messages lockstep_stream_send() would accept now. 0 while there is no leader. A session allows at
+ * most 1,024 unanswered commands. */
 uint32_t lockstep_stream_capacity(const struct lockstep_stream *stream);
 
 /* Return the address that the stream is connected to. "" = not connected. */
@@ -356,10 +359,10 @@ int lockstep_status(struct lockstep_client *client, uint32_t deadline_ms, lockst
 
 /* --- tail: follow the commands that a node on this host commits ---
  * A tail runs in another process of the same host and user. The tail reads the node's memory, mapped read-only, and
- * so costs the node almost nothing: at most 1,000 wake-ups per second. Older commands, which have left that memory, come
- * from the node's log. After a restart of the node the tail continues with the next command. Every command comes once,
- * in the order of positions, without gaps. All bytes are copied and checked before the application gets them. A tail
- * needs no client and belongs to a single thread. A node accepts at most 16 tails. */
+ * so costs the node almost nothing: at most 1,000 wake-ups per second. Older commands, which have left that memory,
+ * come from the node's log. After a restart of the node the tail continues with the next command. Every command comes
+ * once, in the order of positions, without gaps. All bytes are copied and checked before the application gets them. A
+ * tail needs no client and belongs to a single thread. A node accepts at most 16 tails. */
 
 struct lockstep_tail;
 
@@ -490,7 +493,8 @@ struct lockstep_watch_options {
     void *context; /* passed to the callbacks */
     void (*event)(void *context, const struct lockstep_event *event);
     /* All events before `next` have come. Called when the watch has begun, after each group of events, and at least
-     * once a second while a member serves the watch. A command that is proposed after the first call is not missed. May be NULL. */
+     * once a second while a member serves the watch. A command that is proposed after the first call is not missed. May
+     * be NULL. */
     void (*progress)(void *context, const struct lockstep_bookmark *next);
     /* No further callback follows; close the watch. The result has a text, and one of these errors:
      * EGONE      no member that answers keeps the next event; the result's position is the oldest that is kept
@@ -499,9 +503,9 @@ struct lockstep_watch_options {
      * EDENIED, EHANDSHAKE  see lockstep_client_options
      * Before the first call of progress(), also the errors of a query that finds no member. */
     void (*ended)(void *context, const struct lockstep_result *result);
-    /* In place of `start`, for shards: the last bookmark of each cluster id, as event() and progress() give them; copied. A
-     * shard without a bookmark gives all its events. Each shard's events come in order, but after a move an entity's events
-     * from two shards can overtake each other; the higher epoch in the data is the later one. */
+    /* In place of `start`, for shards: the last bookmark of each cluster id, as event() and progress() give them;
+     * copied. A shard without a bookmark gives all its events. Each shard's events come in order, but after a move an
+     * entity's events from two shards can overtake each other; the higher epoch in the data is the later one. */
     const struct lockstep_bookmark *starts;
     uint32_t start_count;
     bool one_shard; /* follow only the cluster of the client's endpoints, as a watch of commands does */

@@ -1,16 +1,16 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* entity.h - the plugin interface for entities: small actors in the replicated state, such as order/42. C11 and C++20.
  *
- * The author writes records (layout.h), handlers and rules. lockstep stores the records, runs the timers, delivers the
- * messages, and converts the records at an upgrade. `lockstep machine build` links that runtime into the file.
+ * You write records (layout.h), handlers and rules. lockstep stores the records, runs the timers, delivers the
+ * messages, and converts the records at an upgrade. `lockstep machine build` links that runtime into the plugin.
  * docs/entities.md is the guide.
  *
- * A turn is the handling of a single message. The handler works on a copy of the entity's record. The copy, and all that the
- * handler has asked for, take effect together when the handler returns 0. Otherwise nothing takes effect.
+ * A turn is the handling of a single message. The handler works on a copy of the entity's record. The copy, and all
+ * that the handler has asked for, take effect together when the handler returns 0. Otherwise nothing takes effect.
  *
- * A handler must decide only by its three arguments: no static variables, clock, random numbers or files (see
- * "Determinism" in machine.h). Handlers run on a single thread and never wait. All functions here copy their arguments. A
- * wrong argument makes the turn a fault. Structs with a `size` grow only at their end. */
+ * A handler must depend only on its three arguments: no static variables, clock, random numbers or files (see
+ * "Determinism" in machine.h). Handlers run on a single thread and never wait. All functions here copy their arguments.
+ * A wrong argument makes the turn a fault. Structs with a `size` grow only at their end. */
 #ifndef LOCKSTEP_ENTITY_H
 #define LOCKSTEP_ENTITY_H
 
@@ -40,9 +40,9 @@ struct lockstep_address {
 
 /* The next step of an entity after a fault. */
 enum lockstep_strategy {
-    LOCKSTEP_RESUME = 0,  /* go on as if the message had never come */
+    LOCKSTEP_RESUME = 0,  /* continue as if the message had never arrived */
     LOCKSTEP_RESTART = 1, /* start over in the first phase, with an empty record */
-    LOCKSTEP_STOP = 2,    /* refuse all messages until a person sends .resume, .restart or .end */
+    LOCKSTEP_STOP = 2,    /* reject all messages until an operator sends .resume, .restart or .end */
     LOCKSTEP_ESCALATE = 3 /* stop, and tell the supervisor, which calls lockstep_decide() */
 };
 
@@ -51,9 +51,11 @@ enum lockstep_strategy {
 struct lockstep_turn;
 struct lockstep_view;
 
-/* record   the entity's record; all zero if this message begins the entity
+/* Handle one message.
+ * record   the entity's record; all zero if this message creates the entity
  * message  the message's record; NULL for a timer, and for a message without fields
- * Returns 0: done; 1 to 999: refused with this code; any other number: a fault. The pointers end with the call. */
+ * Returns 0: done; 1 to 999: rejected with this code; any other number: a fault. The pointers are valid only during the
+ * call. */
 typedef int lockstep_handler(struct lockstep_turn *turn, void *record, const void *message);
 
 enum lockstep_rule_kind {
@@ -87,22 +89,32 @@ struct lockstep_fault {
 };
 
 /* clang-format off */
-/* In this phase, on this message, call the handler; then be in the next phase. */
+/* In this phase, on this message, call the handler; then enter the next phase. */
 #define LOCKSTEP_ON(phase, message, handler, next) {LOCKSTEP_MESSAGE, phase, next, &message##_layout, handler, 0, NULL, 0}
-/* The same, and the client's reply has a record of the layout `answer`. The schema of the HTTP API shows that layout. */
+
+/* Like LOCKSTEP_ON, and the client's reply has a record of the layout `answer`. The schema of the HTTP API shows that
+ * layout. */
 #define LOCKSTEP_ON_REQUEST(phase, message, handler, next, answer) {LOCKSTEP_MESSAGE, phase, next, &message##_layout, handler, 0, &answer##_layout, 0}
-/* The same as LOCKSTEP_ON, but no client and no worker may send the message. */
+
+/* Like LOCKSTEP_ON, but no client and no worker may send the message. */
 #define LOCKSTEP_ON_INTERNAL(phase, message, handler, next) {LOCKSTEP_MESSAGE, phase, next, &message##_layout, handler, 0, NULL, LOCKSTEP_ENTITIES_ONLY}
-/* The same, but a worker may send the message as its answer to a job of this entity. */
+
+/* Like LOCKSTEP_ON_INTERNAL, but a worker may send the message as its answer to a job of this entity. */
 #define LOCKSTEP_ON_WORKER(phase, message, handler, next) {LOCKSTEP_MESSAGE, phase, next, &message##_layout, handler, 0, NULL, LOCKSTEP_WORKERS}
-/* A query, which is not written to the log. The handler may only answer or refuse; its changes to the record are discarded. */
+
+/* A query, which is not written to the log. The handler may only answer or reject; its changes to the record are
+ * discarded. */
 #define LOCKSTEP_ON_QUERY(phase, message, handler, answer) {LOCKSTEP_QUERY, phase, LOCKSTEP_SAME, &message##_layout, handler, 0, &answer##_layout, 0}
-/* A message or a job of this entity could not be handled, and comes back. Without such a rule it becomes a dead letter. */
+
+/* A message or a job of this entity could not be handled, and comes back. Without such a rule it becomes a dead
+ * letter. */
 #define LOCKSTEP_ON_RETURN(phase, message, handler, next) {LOCKSTEP_RETURN, phase, next, &message##_layout, handler, 0, NULL, 0}
+
 /* An entity that has this entity as its supervisor has stopped. */
 #define LOCKSTEP_ON_FAULT(phase, handler, next) {LOCKSTEP_FAULT, phase, next, NULL, handler, 0, NULL, 0}
-/* The entity has been in this phase for so long. The timer repeats while the entity stays in the phase. With a duration of
- * 0, only lockstep_timer_at() starts the timer. */
+
+/* The entity has been in this phase for duration_ns. The timer repeats while the entity stays in the phase. With a
+ * duration of 0, only lockstep_timer_at() starts the timer. */
 #define LOCKSTEP_AFTER(duration_ns, phase, handler, next) {LOCKSTEP_TIMER, phase, next, NULL, handler, duration_ns, NULL, 0}
 
 #define LOCKSTEP_MILLISECONDS(n) ((uint64_t)(n) * 1000000)
@@ -111,7 +123,7 @@ struct lockstep_fault {
 #define LOCKSTEP_HOURS(n)        (LOCKSTEP_MINUTES(n) * 60)
 /* clang-format on */
 
-/* A type of entities. */
+/* An entity type. */
 struct lockstep_behaviour {
     uint32_t size; /* sizeof(struct lockstep_behaviour) */
     const char *type;
@@ -120,14 +132,19 @@ struct lockstep_behaviour {
     const struct lockstep_rule *rules; /* ended by {0} */
     uint32_t on_fault;                 /* enum lockstep_strategy */
     const char *supervisor;            /* for LOCKSTEP_ESCALATE: a type. The supervisor has the same key. */
-    uint64_t count_max;                /* further entities of this type are refused; 0 = 100 million */
-    /* An upgrade is refused if a field with data is missing, unless one of these lists names the field. Both may be NULL. */
+    uint64_t count_max;                /* further entities of this type are rejected; 0 = 100 million */
+
+    /* An upgrade is rejected if a field with data is missing, unless one of these lists names the field. Both may be
+     * NULL. */
     const char *renamed; /* "fine->fee, name->title": the values move to the new name */
     const char *dropped; /* "note, colour": the values are erased */
+
     /* The orders in which entities can be listed, such as "key, phase, customer, phase+cents". May be NULL. */
     const char *indexes;
-    /* Check what must be true after every command and tick; otherwise return lockstep_broken(). The function may read entities of
-     * all types. Only the kit, the simulator and `lockstep machine replay` call the function. May be NULL. */
+
+    /* Check what must be true after every command and tick; otherwise return lockstep_broken(). The function may read
+     * entities of all types. Only the kit, the simulator and `lockstep machine replay` call the function. May be
+     * NULL. */
     int (*invariant)(struct lockstep_view *view);
 };
 
@@ -181,14 +198,15 @@ struct lockstep_turn {
     const struct lockstep_turn_calls *calls;
     const struct lockstep_rule *rule;
     struct lockstep_address self;
-    /* All zero for a client, a worker and a timer. For a returned message: the entity that did not handle the message. */
+    /* All zero for a client, a worker and a timer. For a returned message: the entity that did not handle the
+     * message. */
     struct lockstep_address sender;
     uint64_t time_ns;  /* log time, in ns since 1970 */
     uint64_t position; /* of the command that caused the turn; a good seed for random numbers */
-    int32_t code;      /* for a returned message: the code of the refusal */
+    int32_t code;      /* for a returned message: the code of the rejection */
     uint32_t steps;    /* not for handlers: the sandbox counts the work of a command or a tick here */
-    /* The name in the certificate of the client whose command caused the turn, directly or through other entities. "" for a
-     * timer, and for a client without TLS. */
+    /* The name in the certificate of the client whose command caused the turn, directly or through other entities. ""
+     * for a timer, and for a client without TLS. */
     const char *client;
     /* The log time at which the cluster last began to take commands, for example after an outage. Let a lease
      * end only when its whole length has also passed since this time. */
@@ -202,7 +220,7 @@ static inline void lockstep_tell(struct lockstep_turn *turn, struct lockstep_add
     turn->calls->tell(turn, &to, layout, message);
 }
 
-/* Ask a worker of this queue for work outside the cluster. The worker's answer is a message to this entity. */
+/* Queue a job for a worker outside the cluster. The worker's answer arrives as a message to this entity. */
 static inline void lockstep_turn_job(struct lockstep_turn *turn, const char *queue,
                                      const struct lockstep_layout *layout, const void *message)
 {
@@ -216,23 +234,25 @@ static inline void lockstep_answer(struct lockstep_turn *turn, const struct lock
     turn->calls->answer(turn, layout, message);
 }
 
-/* Give the reason for a refusal, with a code of 1 to 999: return lockstep_refuse(turn, 1, "an order needs a price"); */
+/* Set the reason for a rejection, and return `code`, which is 1 to 999:
+ *     return lockstep_refuse(turn, 1, "an order needs a price"); */
 static inline int lockstep_refuse(struct lockstep_turn *turn, int32_t code, const char *why)
 {
     turn->calls->explain(turn, why);
     return code;
 }
 
-/* Give the reason for a fault: return lockstep_fail(turn, "the sum is negative"); */
+/* Set the reason for a fault, and return the value that makes the turn a fault:
+ *     return lockstep_fail(turn, "the sum is negative"); */
 static inline int lockstep_fail(struct lockstep_turn *turn, const char *why)
 {
     return lockstep_refuse(turn, -1, why);
 }
 
-/* Do not reply to the client now: this turn or a later turn of this entity replies by the returned number. Keep the number in the
- * record, or send it along in messages. The client waits, also across a change of leader.
+/* Defer the reply to the client. This or a later turn of the entity replies using the returned number. Keep the number
+ * in the record, or send it along in messages. The client waits, also across a change of leader.
  * timeout_ns  1 ms to 24 hours of log time. The client then learns that the outcome is unknown.
- * Returns a number below 2^53, or 0 if no client has sent this turn's message. The turn is refused if the entity has
+ * Returns a number below 2^53, or 0 if no client has sent this turn's message. The turn is rejected if the entity has
  * LOCKSTEP_PENDING_REPLIES_MAX pending replies. If the entity ends or restarts, its clients are told so.
  * Source: gen_server:reply/2 of Erlang. */
 static inline uint64_t lockstep_defer(struct lockstep_turn *turn, uint64_t timeout_ns)
@@ -240,15 +260,16 @@ static inline uint64_t lockstep_defer(struct lockstep_turn *turn, uint64_t timeo
     return turn->calls->defer(turn, timeout_ns);
 }
 
-/* Give a deferred reply: the phase after this turn, and this record. The number 0 does nothing. If no client waits for the
- * number any more, the reply becomes a dead letter, and the turn still counts. */
+/* Send a deferred reply: the phase after this turn, and this record. The number 0 does nothing. If no client waits for
+ * the number any more, the reply becomes a dead letter, and the turn still counts. */
 static inline void lockstep_answer_deferred(struct lockstep_turn *turn, uint64_t number,
                                             const struct lockstep_layout *layout, const void *message)
 {
     turn->calls->answer_deferred(turn, number, layout, message);
 }
 
-/* The same with a refusal, whose code is 1 to 999. Nothing is undone, so the handler must return 0. */
+/* Send a deferred reply that is a rejection, with a code of 1 to 999. Nothing is rolled back, so the handler must
+ * return 0. `number` is as for lockstep_answer_deferred(). */
 static inline void lockstep_refuse_deferred(struct lockstep_turn *turn, uint64_t number, int32_t code, const char *why)
 {
     turn->calls->refuse_deferred(turn, number, code, why);
@@ -266,20 +287,21 @@ static inline void lockstep_timer_at(struct lockstep_turn *turn, uint64_t time_n
     turn->calls->timer_at(turn, time_ns);
 }
 
-/* Remove this entity after the turn. A later message may begin a new entity at the same address. */
+/* Remove this entity after the turn. A later message may create a new entity at the same address. */
 static inline void lockstep_end(struct lockstep_turn *turn)
 {
     turn->calls->end(turn);
 }
 
-/* As a supervisor: let the stopped entity of this type RESUME or RESTART. With STOP that entity waits for a person. */
+/* As a supervisor: let the stopped entity of this type RESUME or RESTART. With STOP that entity waits for an
+ * operator. */
 static inline void lockstep_decide(struct lockstep_turn *turn, const char *type, enum lockstep_strategy strategy)
 {
     turn->calls->decide(turn, type, strategy);
 }
 
-/* Write this entity's address and a text of up to 255 bytes to the node's log, also if the turn fails afterwards. Each replica
- * writes the line, and again when it replays the log. The call changes no state. */
+/* Write this entity's address and a text of up to 255 bytes to the node's log, even if the turn fails afterwards. Each
+ * replica writes the line, and again when it replays the log. The call changes no state. */
 __attribute__((format(printf, 2, 3))) static inline void lockstep_log(struct lockstep_turn *turn, const char *format,
                                                                       ...)
 {
@@ -291,12 +313,14 @@ __attribute__((format(printf, 2, 3))) static inline void lockstep_log(struct loc
     turn->calls->log_line(turn, line);
 }
 
+/* Return the address of the entity with this type and string key. The strings are not copied. */
 static inline struct lockstep_address lockstep_address_text(const char *type, const char *key)
 {
     struct lockstep_address address = {type, key != NULL ? key : "", 0};
     return address;
 }
 
+/* Return the address of the entity with this type and numeric key. The string is not copied. */
 static inline struct lockstep_address lockstep_address_number(const char *type, uint64_t key)
 {
     struct lockstep_address address = {type, NULL, key};
@@ -326,10 +350,11 @@ struct lockstep_view_calls {
 
 struct lockstep_view {
     uint32_t size;
-    /* No message between entities is under way. Check a sum only then, because a message may carry a part of the sum. Jobs, timers
-     * and dead letters do not count. */
+    /* No message between entities is under way. Check a sum only then, because a message may carry a part of the sum.
+     * Jobs, timers and dead letters do not count. */
     bool is_quiet;
-    /* The machine is one of several shards, so an entity that is absent may exist elsewhere. Such a view is never quiet. */
+    /* The state machine is one of several shards, so an entity that is absent may exist elsewhere. Such a view is never
+     * quiet. */
     bool is_partial;
     const struct lockstep_view_calls *calls;
     const struct lockstep_behaviour *behaviour; /* whose invariant is called */
@@ -337,7 +362,8 @@ struct lockstep_view {
     uint64_t time_ns;                           /* log time */
 };
 
-/* Copy an entity and its record. false = the entity does not exist. An unknown type, or the size of another record, breaks the invariant.
+/* Copy an entity and its record. Returns false if the entity does not exist. An unknown type, or the size of another
+ * record, breaks the invariant.
  * ret_record  NULL = the record is not wanted */
 static inline bool lockstep_entity_find(struct lockstep_view *view, struct lockstep_address address,
                                         struct lockstep_entity *ret, void *ret_record, size_t record_bytes)
@@ -345,7 +371,8 @@ static inline bool lockstep_entity_find(struct lockstep_view *view, struct locks
     return view->calls->find(view, &address, ret, ret_record, record_bytes);
 }
 
-/* The same for each entity of a type, in no promised order. *entity begins zeroed:
+/* Copy the next entity of a type and its record, as lockstep_entity_find() does. Returns false after the last one. The
+ * order is unspecified. Zero *entity before the first call:
  *     for (struct lockstep_entity at = {0}; lockstep_entity_next(view, "order", &at, &order, sizeof order);) ... */
 static inline bool lockstep_entity_next(struct lockstep_view *view, const char *type, struct lockstep_entity *entity,
                                         void *ret_record, size_t record_bytes)
@@ -353,7 +380,8 @@ static inline bool lockstep_entity_next(struct lockstep_view *view, const char *
     return view->calls->next(view, type, entity, ret_record, record_bytes);
 }
 
-/* Give the reason, as with printf: return lockstep_broken(view, "order/%s is paid twice", at.key); */
+/* Set the reason why an invariant is violated, formatted as by printf, and return 1:
+ *     return lockstep_broken(view, "order/%s is paid twice", at.key); */
 __attribute__((format(printf, 2, 3))) static inline int lockstep_broken(struct lockstep_view *view, const char *format,
                                                                         ...)
 {
@@ -366,13 +394,16 @@ __attribute__((format(printf, 2, 3))) static inline int lockstep_broken(struct l
 
 /* --- short forms --- */
 
-/* Short forms that name the message's fields: LOCKSTEP_TELL(turn, "customer", 7, charged, .payment = 5150). The key is a
- * number or a text. For a message without fields, write 0 in place of the fields. */
+/* Short forms that name the message's fields: LOCKSTEP_TELL(turn, "customer", 7, charged, .payment = 5150). The key is
+ * a number or a text. For a message without fields, write 0 in place of the fields. */
 /* clang-format off */
 #ifdef __cplusplus
 extern "C++" {
+/* Return the address for a string key. This is the C++ implementation of LOCKSTEP_ADDRESS. */
 template <typename Char> lockstep_address lockstep_address_of(const char *type, Char *key) { return lockstep_address_text(type, key); }
+/* Return the address for a numeric key. This is the C++ implementation of LOCKSTEP_ADDRESS. */
 static inline lockstep_address lockstep_address_of(const char *type, uint64_t key) { return lockstep_address_number(type, key); }
+/* Return a pointer to a temporary record, valid until the end of the full expression. For LOCKSTEP_RECORD. */
 template <typename Record> const Record *lockstep_temporary(const Record &record) { return &record; }
 }
 #define LOCKSTEP_ADDRESS(type, key)   lockstep_address_of(type, key)

@@ -1,12 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* errors.h - all error codes, each with a text that names the problem and the caller's next step.
- * Errors are negative; 0 is success. The codes with which a machine refuses a command are positive. */
+ * Errors are negative; 0 is success. The codes with which a state machine rejects a command are positive. */
 #ifndef LOCKSTEP_ERRORS_H
 #define LOCKSTEP_ERRORS_H
 
 /* X(name, value, grpc_status, exit_code, text)
  * grpc_status  how a node reports the error to a client
- * exit_code    how a command that talks to a node ends with the error, unless a proposal's outcome is unknown */
+ * exit_code    how the command line exits after the error, unless a proposal's outcome is unknown */
 #define LOCKSTEP_ERRORS(X)                                                                                             \
     X(LOCKSTEP_EFULL, -1, RESOURCE_EXHAUSTED, NOT_READY, "limit reached, retry later")                                 \
     X(LOCKSTEP_ENOTLEADER, -2, FAILED_PRECONDITION, NOT_READY, "not the leader, ask the leader")                       \
@@ -46,9 +46,10 @@ enum lockstep_error {
 #undef LOCKSTEP_ERROR_VALUE
 };
 
-/* The codes with which lockstep refuses a command for entities or for a managed machine. An author's codes are 1 to 999. */
+/* The codes with which lockstep rejects a command for entities or for a managed state machine. Your own codes are 1 to
+ * 999. */
 enum lockstep_refusal {
-    LOCKSTEP_NO_RULE = 1000,    /* the entity does not take this message in its present phase */
+    LOCKSTEP_NO_RULE = 1000,    /* the entity does not accept this message in its current phase */
     LOCKSTEP_MALFORMED = 1001,  /* the request is wrong, or names an unknown field */
     LOCKSTEP_FAULTED = 1002,    /* the handler or the query failed */
     LOCKSTEP_STOPPED = 1003,    /* the entity was stopped after a fault */
@@ -57,7 +58,7 @@ enum lockstep_refusal {
     LOCKSTEP_BAD_SIZE = 1006,   /* a key, a value, a reply or an event is beyond its limits */
     LOCKSTEP_OVER_QUOTA = 1007, /* the command would add to a state that has reached its quota */
     LOCKSTEP_READ_ONLY = 1008,  /* a query has tried to change the state, or to emit an event */
-    /* The next three are no refusals: the command was applied, and its handler has deferred the reply. */
+    /* The next three are not rejections: the command was applied, and its handler has deferred the reply. */
     LOCKSTEP_PENDING = 1009,      /* the reply has not come yet */
     LOCKSTEP_NO_REPLY = 1010,     /* the reply did not come in time, or is no longer kept: the outcome is unknown */
     LOCKSTEP_ENDED = 1011,        /* the entity has ended or restarted before it replied */
@@ -66,11 +67,11 @@ enum lockstep_refusal {
     LOCKSTEP_NO_SUCH_NAME = 1014, /* there is no such type, or the type has no such message or query */
     LOCKSTEP_MOVED = 1015,        /* another shard has the entity; nothing was done */
     LOCKSTEP_FENCED = 1016,       /* the shard was restored, and waits for an operator */
-    LOCKSTEP_NO_METHOD = 1017,    /* this kind of machine does not take such a request */
+    LOCKSTEP_NO_METHOD = 1017,    /* this kind of state machine does not accept such a request */
     LOCKSTEP_CYCLE = 1018         /* only of a dead letter: its command or timer has caused too many messages */
 };
 
-/* The text of an error code, for people. Never NULL; the string is static. Any thread. */
+/* Return the human-readable text of an error code. Never NULL; the string is static. Any thread. */
 static inline const char *lockstep_error_text(int code)
 {
     switch (code) {

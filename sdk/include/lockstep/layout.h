@@ -15,8 +15,8 @@
  *     LOCKSTEP_TEXT_LIST(24, 5) tags;                  LIST(tags)
  *     LOCKSTEP_LIST(struct line, 20) lines;            STRUCT_LIST(lines, line)
  *
- * REQUIRED(id) or REQUIRED(LIST(tags)) refuses a client's JSON without the field. Any other field that is left out is 0.
- * If the last field is a list or a text, then its unused end takes no memory in the state. */
+ * REQUIRED(id) or REQUIRED(LIST(tags)) rejects a client's JSON without the field. Any other field that is left out is
+ * 0. If the last field is a list or a text, then its unused end takes no memory in the state. */
 #ifndef LOCKSTEP_LAYOUT_H
 #define LOCKSTEP_LAYOUT_H
 
@@ -46,7 +46,7 @@ struct lockstep_field {
     uint32_t kind; /* enum lockstep_field_kind */
     uint32_t offset, bytes;
     uint32_t item_bytes; /* of one value, which is all of `bytes` unless the field is a list */
-    uint32_t items_max;  /* 0 = the field is no list */
+    uint32_t items_max;  /* 0 = the field is not a list */
     uint32_t is_required;
     const struct lockstep_layout *layout; /* of a LOCKSTEP_STRUCT */
 };
@@ -58,21 +58,25 @@ struct lockstep_layout {
 };
 
 /* clang-format off */
-/* The type of a list: `count` says how many of the `items` are in use. To assign one list to another, give both the same typedef. */
+/* The type of a list: `count` says how many of the `items` are in use. To assign one list to another, give both the
+ * same typedef. */
 #define LOCKSTEP_LIST(type, items_max)       struct { uint32_t count; type items[items_max]; }
 #define LOCKSTEP_TEXT_LIST(bytes, items_max) struct { uint32_t count; char items[items_max][bytes]; }
 
+/* Define s_layout, which describes `struct s`. List all fields in their order. */
 #define LOCKSTEP_LAYOUT(s, ...) \
     LOCKSTEP_CHECK_COUNT(s, LOCKSTEP_25TH(__VA_ARGS__,,,,,,,,,,,,,,,,,,,,,,,,,)) \
     LOCKSTEP_DEFINE(s, LOCKSTEP_COUNT(__VA_ARGS__), LOCKSTEP_EACH(LOCKSTEP_PARSE, LOCKSTEP_SKIP, s, __VA_ARGS__))
+
+/* Define `struct s` and s_layout for a message without fields. */
 #define LOCKSTEP_LAYOUT_EMPTY(s) \
     struct s { char unused; }; \
     __attribute__((unused)) static const struct lockstep_layout s##_layout = {#s, 0, 0, {{"", 0, 0, 0, 0, 0, 0, NULL}}}
 
-/* --- the parts of these macros --- */
+/* --- implementation of the macros above; not for direct use --- */
 
-/* Each argument becomes ", (struct, name, form, nested struct, is_required)". A marker is found by pasting it to a prefix. The
- * result is a macro only for a marker, and then pushes its own second argument before the default. */
+/* Each argument becomes ", (struct, name, form, nested struct, is_required)". A marker is found by pasting it to a
+ * prefix. The result is a macro only for a marker, and then pushes its own second argument before the default. */
 #define LOCKSTEP_PARSE(s, f, ...)          LOCKSTEP_CALL(LOCKSTEP_PARSE_FORM, s, LOCKSTEP_PICK(LOCKSTEP_IF_##f, (f, 0), ~))
 #define LOCKSTEP_PARSE_FORM(s, f, needed)  , (s, LOCKSTEP_PICK(LOCKSTEP_AS_##f, (f, PLAIN, ~), ~), needed)
 #define LOCKSTEP_IF_REQUIRED(f)            ~, (f, 1)
@@ -137,7 +141,8 @@ struct lockstep_layout {
 #define LOCKSTEP_GAP(s, field, until) (until - offsetof(struct s, LOCKSTEP_NAME field) - sizeof LOCKSTEP_MEMBER(s, LOCKSTEP_NAME field))
 #define LOCKSTEP_MISPLACED(s, field, how) #s "." LOCKSTEP_QUOTE(LOCKSTEP_NAME field) " " how "; a layout names all fields of its struct, in their order"
 
-/* A small field can lie where padding would be, so offsets do not show that a layout omits it. Initialisers count the fields. */
+/* A small field can lie where padding would be, so offsets do not show that a layout omits it. Initialisers count the
+ * fields. */
 #ifdef __cplusplus
 extern "C++" {
 template <typename Value, typename Wanted> inline constexpr bool lockstep_is = __is_same(Value, Wanted);
@@ -170,7 +175,8 @@ template <typename Item, size_t N> inline constexpr bool lockstep_is_array<Item[
 #define LOCKSTEP_CHECKS_END } _Pragma("GCC diagnostic pop")
 #define LOCKSTEP_HAS_TWO_FIELDS(m)   (sizeof((__typeof__(m)[]){[0].count = 0, {0}, 0}) > sizeof m)
 #define LOCKSTEP_CHECK_ORDER(s, ...) LOCKSTEP_EACH(LOCKSTEP_CHECK_NEXT, LOCKSTEP_CHECK_REST, s, __VA_ARGS__)
-/* After a zero for this field and for each later field of the layout, one more zero must begin the array's second struct. */
+/* After a zero for this field and for each later field of the layout, one more zero must begin the array's second
+ * struct. */
 #define LOCKSTEP_CHECK_REST(s, field, ...) \
     LOCKSTEP_ASSERT(__extension__ sizeof((struct s[]){[0].LOCKSTEP_NAME field = LOCKSTEP_ZEROS(field, __VA_ARGS__) 0}) > sizeof(struct s), \
                     LOCKSTEP_MISPLACED(s, field, "is followed by a field that the layout omits"))
@@ -224,7 +230,8 @@ template <typename Item, size_t N> inline constexpr bool lockstep_is_array<Item[
 #define LOCKSTEP_COUNT(...) \
     LOCKSTEP_25TH(__VA_ARGS__, 24, 23, 22, 21, 20, 19, 18, 17, 16, 15, 14, 13, 12, 11, 10, 9, 8, 7, 6, 5, 4, 3, 2, 1, 0)
 
-/* A(s, FIELD, LATER FIELDS..., LOCKSTEP_END) from the first field to the last, and then Z(the same) from the last to the first. */
+/* A(s, FIELD, LATER FIELDS..., LOCKSTEP_END) from the first field to the last, and then Z(the same) from the last to
+ * the first. */
 #define LOCKSTEP_EACH(A, Z, s, ...) LOCKSTEP_JOIN(LOCKSTEP_F, LOCKSTEP_COUNT(__VA_ARGS__))(A, Z, s, __VA_ARGS__, LOCKSTEP_END)
 #define LOCKSTEP_F1(A, Z, s, f, ...) A(s, f, __VA_ARGS__, ~) Z(s, f, __VA_ARGS__)
 #define LOCKSTEP_F2(A, Z, s, f, ...) A(s, f, __VA_ARGS__) LOCKSTEP_F1(A, Z, s, __VA_ARGS__) Z(s, f, __VA_ARGS__)

@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* machine.h - the plugin interface: the functions that a replicated state machine offers to lockstep. C11 and C++.
  *
- * A machine is a shared object that exports a single symbol, `lockstep_machine`. A plain machine needs only this header.
- * state.h and entity.h define the symbol for their kinds of machines, whose runtime is then linked into the file:
+ * A state machine is a shared object that exports a single symbol, `lockstep_machine`. A plain state machine needs only
+ * this header. state.h and entity.h define the symbol for their kinds of state machines, whose runtime is then linked
+ * into the plugin:
  *     cc -shared -fPIC -fvisibility=hidden bank.c $(pkg-config --cflags --libs lockstep-machine) -o bank.so
  *
  * Determinism. Every replica applies the same commands in the same order. All replicas must reach the same state and
@@ -10,26 +11,27 @@
  *   - depends on nothing but the state, the command with its position, term, times and client, and the values
  *     `secret` and `first_quota_bytes` of struct lockstep_host, which are the same on every replica
  *   - uses no clock, random numbers, environment, files, threads or memory addresses (not even to sort or to hash)
- *   - keeps all state in the machine that open() returned, and none in static variables: a process may
- *     run several machines
+ *   - keeps all state in the state machine that open() returned, and none in static variables: a process may
+ *     run several state machines
  *   - never iterates in an order that depends on addresses or on a hash with a seed of its own (take the seed from
  *     host->secret), and leaves no byte of a reply uninitialised
- *   - uses floating point only if every computer in the cluster computes the same result (compile with
+ *   - uses floating point only if every host in the cluster computes the same result (compile with
  *     -ffp-contract=off)
  *   - answers FATAL with the code LOCKSTEP_ENOMEM (lockstep/errors.h) when memory runs out, never REJECT: other
  *     replicas may have enough. The replica then waits for memory, and the command is not skipped
  * To find mistakes, lockstep hashes all replies and compares these hashes, and the results of hash(), between replicas.
  *
- * Faults. A machine runs in a process of its own. If the machine crashes, exits, hangs or answers FATAL, lockstep
- * ends that process and starts the machine again from the newest snapshot. A command that fails twice on most replicas
- * is skipped, and its client gets an error. A command counts as applied once the machine has asked for the next one,
- * so report a failure before that.
+ * Faults. A state machine runs in a process of its own. If the state machine crashes, exits, hangs or answers FATAL,
+ * lockstep terminates that process and starts the state machine again from the newest snapshot. A command that fails
+ * twice on most replicas is skipped, and its client gets an error. A command counts as applied once the state machine
+ * has asked for the next one, so report a failure before that.
  *
- * Threads. lockstep never makes two calls on a machine at the same time, with one exception: if the machine has
- * snapshot_begin, snapshot_write runs beside the other calls.
+ * Threads. lockstep never makes two calls on a state machine at the same time, with one exception: if the state machine
+ * has snapshot_begin, snapshot_write runs concurrently with the other calls.
  *
- * Versions. Every struct begins with `size`, which its creator sets, and grows only at its end. So a file stays usable
- * with every later lockstep. Check LOCKSTEP_HAS before you use a member that is marked with the release that added it. */
+ * Versions. Every struct begins with `size`, which its creator sets, and grows only at its end. So a plugin stays
+ * usable with every later lockstep. Check LOCKSTEP_HAS before you use a member that is marked with the release that
+ * added it. */
 #ifndef LOCKSTEP_MACHINE_H
 #define LOCKSTEP_MACHINE_H
 
@@ -40,7 +42,7 @@
 extern "C" {
 #endif
 
-/* The oldest release that runs a file which was built with this header: 10000 * major + 100 * minor. */
+/* The oldest release that runs a plugin built with this header: 10000 * major + 100 * minor. */
 #define LOCKSTEP_MACHINE_ABI    200
 #define LOCKSTEP_MACHINE_SYMBOL "lockstep_machine"
 
@@ -72,13 +74,15 @@ extern "C" {
 #define LOCKSTEP_OPTIONAL
 #endif
 
-/* The kinds of commands. Only a machine with due_ns() gets ticks. A tick has no payload, and no client gets its reply. */
+/* The kinds of commands. Only a state machine with due_ns() gets ticks. A tick has no payload, and no client gets its
+ * reply. */
 enum lockstep_kind {
     LOCKSTEP_FROM_CLIENT = 0,
     LOCKSTEP_TICK = 4, /* do the work that is due at the command's time_ns; there may be none */
-    /* The same, but the previous tick broke the machine and was skipped. The machine may now leave that work out. */
+    /* The same, but the previous tick broke the state machine and was skipped. The state machine may now leave that
+     * work out. */
     LOCKSTEP_TICK_AFTER_SKIP = 5,
-    LOCKSTEP_CALL = 6, /* a call of a method of the machine's service; the payload is the request message */
+    LOCKSTEP_CALL = 6, /* a call of a method of the state machine's service; the payload is the request message */
 };
 
 /* A command. The struct is valid until the next call of batch->next. The payload is read in place from its log entry:
@@ -89,23 +93,30 @@ struct lockstep_command {
     uint64_t index;    /* of the command's log entry */
     uint64_t position; /* the command's number in the log, from 1, without gaps */
     uint64_t term;
+
     /* Log time in ns since 1970. Every replica sees the same value. Log time follows the clocks of a majority of the
      * voters within about a second. It may stall, or jump forward by any amount, for example after an outage: do
      * not expect a command at every moment.
-     * Log time falls only if most clocks were far ahead and an operator runs `lockstep time rewind`. A machine with
-     * due_ns() then gets a tick, and may bring the times in its state forward. Other timers are late by the error. */
+     * Log time falls only if most clocks were far ahead and an operator runs `lockstep time rewind`. A state machine
+     * with due_ns() then gets a tick, and may bring the times in its state forward. Other timers are late by the
+     * error. */
     uint64_t time_ns;
-    uint64_t session,
-        seq; /* Without a session (0), seq means nothing. If `session` has bit 63, both together stand for an idempotency key. */
+    /* Without a session (0), seq is meaningless. If bit 63 of `session` is set, the pair represents an idempotency
+     * key. */
+    uint64_t session, seq;
+
     const uint8_t *payload;
     size_t payload_bytes;
+
     /* The name in the client's certificate, of up to 63 characters; valid as long as the payload. "" for a
      * client without TLS, and for a tick. */
     const char *client;
+
     /* The log time at which the cluster last began to take commands: after an outage, a change of leader or a
      * rewind. Nobody may have been able to renew a lease before then. So let a lease end only when its whole length has
      * passed since its last renewal and also since this time. Never later than time_ns. */
     uint64_t resumed_ns;
+
     /* The cluster gets another id when it is restored from a backup or recovered, and may then lack commands
      * that clients have seen. */
     uint64_t cluster_id;
@@ -124,6 +135,7 @@ struct lockstep_batch {
     uint32_t size;
     uint32_t reserved;
     const struct lockstep_command *(*next)(struct lockstep_batch *batch);
+
     /* Show the payloads of up to `capacity` commands after the current command, and return their number.
      * Use them only to prefetch memory: each replica shows other commands, and some of them are never applied. */
     size_t (*peek)(struct lockstep_batch *batch, struct lockstep_payload *ret, size_t capacity);
@@ -131,69 +143,81 @@ struct lockstep_batch {
 
 enum lockstep_outcome {
     LOCKSTEP_OK = 0,
-    LOCKSTEP_REJECT = 1, /* refused, on every replica alike; the client gets the code (not 0) and the reply */
+    LOCKSTEP_REJECT = 1, /* rejected, on every replica alike; the client gets the code (not 0) and the reply */
     LOCKSTEP_POISON = 2, /* this command must not be applied. Handled like FATAL */
     /* this replica cannot continue (out of memory, a broken invariant): the state is thrown away */
     LOCKSTEP_FATAL = 3,
 };
 
-/* Takes the machine's replies. `bytes` are copied before the call returns. More than LOCKSTEP_REPLY_BYTES_MAX
+/* Receives the state machine's replies. `bytes` are copied before the call returns. More than LOCKSTEP_REPLY_BYTES_MAX
  * bytes count as FATAL. */
 struct lockstep_replies {
     uint32_t size;
     uint32_t reserved;
+
     /* Answer the query, or the command that batch->next returned last.
-     * code   with OK: 0. With REJECT: a code of the machine's choice, 1 or more. With POISON and FATAL: any number, for the log
+     * code   with OK: 0. With REJECT: a code of the state machine's choice, 1 or more. With POISON and FATAL: any
+     *        number, for the log
      * An OK with a code, or a REJECT without, counts as FATAL. After POISON or FATAL, next returns NULL. */
     void (*answer)(struct lockstep_replies *replies, enum lockstep_outcome outcome, int32_t code, const void *bytes,
                    size_t count);
+
     /* NULL in a query. Tell watchers about an effect of the current command. Like replies, events must be the
      * same on every replica. Both arguments are copied.
      * name    1 to LOCKSTEP_EVENT_NAME_BYTES_MAX bytes; a watcher chooses events by a prefix of the name
      * bytes   at most LOCKSTEP_EVENT_BYTES_MAX
-     * A command may have any number of events, before or after its answer. An event beyond the limits counts as FATAL. */
+     * A command may have any number of events, before or after its answer. An event beyond the limits counts as
+     * FATAL. */
     void (*event)(struct lockstep_replies *replies, const void *name, size_t name_bytes, const void *bytes,
                   size_t count);
+
     /* NULL in apply(). The name of the client that gets the answer to the query, as `client` of struct
-     * lockstep_command. A machine that limits who may read what checks this name. */
+     * lockstep_command. A state machine that limits who may read what checks this name. */
     const char *client;
 };
 
-/* Functions that lockstep offers to the machine. Valid until close() returns. */
+/* Functions that lockstep offers to the state machine. Valid until close() returns. */
 struct lockstep_host {
     uint32_t size;
     uint32_t abi; /* the LOCKSTEP_MACHINE_ABI that lockstep was built with */
     void *context;
-    /* Write a line to the node's log. Call this only while lockstep is calling the machine. */
+
+    /* Write a line to the node's log. Call this only while lockstep is calling the state machine. */
     void (*log)(void *context, const char *line);
-    /* The member `definition` of the machine's table. */
+
+    /* The member `definition` of the state machine's table. */
     const void *definition;
+
     /* Set a number that this node's /metrics shows as lockstep_app_NAME{type="TYPE"}. A name that ends in
      * _total is a counter. name and type have up to 31 of a-z A-Z 0-9 _; type may be "". The first 256 pairs are shown.
-     * Call this only from open(), apply() and restore(), and from report() of a managed machine. */
+     * Call this only from open(), apply() and restore(), and from report() of a managed state machine. */
     void (*metric)(void *context, const char *name, const char *type, uint64_t value);
+
     /* Both are fixed when the cluster is bootstrapped, are
      * the same on every replica, and outlive upgrades, `backup restore` and `recover`.
-     * first_quota_bytes  for a machine that limits its state: the quota until an operator sets one. It is
+     * first_quota_bytes  for a state machine that limits its state: the quota until an operator sets one. It is
      *                    LOCKSTEP_QUOTA_BYTES_DEFAULT, or less if the first node has too little memory for that.
-     * secret             LOCKSTEP_SECRET_BYTES random bytes. Use them as the key for hashing the keys of clients, so that
-     *                    no client can choose keys that collide. Show neither the secret nor such a hash in a reply, an
-     *                    event or a log line. */
+     * secret             LOCKSTEP_SECRET_BYTES random bytes. Use them as the key for hashing the keys of clients, so
+     *                    that no client can choose keys that collide. Show neither the secret nor such a hash in a
+     *                    reply, an event or a log line. */
     uint64_t first_quota_bytes;
     const uint8_t *secret;
-    /* Say that a long call still gets on, so that lockstep does not take the call for a hang. Takes a few ns. */
+
+    /* Report that a long call is making progress, so that lockstep does not mistake the call for a hang. Takes a few
+     * ns. */
     void (*progress)(void *context);
+
     /* The cluster's id now, as in struct lockstep_command. For queries; no command may depend on the result. */
     uint64_t (*cluster_id)(void *context);
 };
 
-/* 128 bits that stand for the whole state. Equal states must have equal hashes on every computer; different states
+/* 128 bits that stand for the whole state. Equal states must have equal hashes on every host; different states
  * should have different hashes. */
 struct lockstep_hash {
     uint64_t low, high;
 };
 
-/* Takes the bytes of a snapshot. write returns 0 or a negative error; the machine then stops writing and
+/* Receives the bytes of a snapshot. write returns 0 or a negative error; the state machine then stops writing and
  * returns that error. */
 struct lockstep_writer {
     uint32_t size;
@@ -201,16 +225,19 @@ struct lockstep_writer {
     int (*write)(struct lockstep_writer *writer, const void *bytes, size_t count);
 };
 
-/* Gives the bytes of a snapshot. read sets *ret_count to 0 at the end. */
+/* Provides the bytes of a snapshot. read sets *ret_count to 0 at the end. */
 struct lockstep_reader {
     uint32_t size;
     uint32_t reserved;
     int (*read)(struct lockstep_reader *reader, void *to, size_t capacity, size_t *ret_count);
-    /* The `version` of the machine that wrote the bytes. After an upgrade this is the old version. */
+
+    /* The `version` of the state machine that wrote the bytes. After an upgrade this is the old version. */
     const char *version;
+
     /* Say why restore() is about to return an error. The operator of an upgrade sees the text. */
     void (*explain)(struct lockstep_reader *reader, const char *why);
-    /* Not 0 in the dry run of an upgrade that is no rollback. restore() may then make further checks. */
+
+    /* Not 0 in the dry run of an upgrade that is not a rollback. restore() may then make further checks. */
     uint32_t tries_upgrade;
 };
 
@@ -218,34 +245,42 @@ struct lockstep_service; /* lockstep/service.h */
 struct lockstep_call;
 struct lockstep_runtime; /* belongs to lockstep */
 
-/* A plain machine needs the members from `name` to `restore`. */
+/* A plain state machine needs the members from `name` to `restore`. */
 struct lockstep_machine {
     uint32_t size; /* sizeof(struct lockstep_machine) when the plugin was compiled */
     uint32_t abi;  /* LOCKSTEP_MACHINE_ABI when the plugin was compiled */
     /* Passed to open() as host->definition, for functions that serve several tables. */
     const void *definition LOCKSTEP_OPTIONAL;
-    /* For a runtime. Called once, after the file is loaded: fill the table that lockstep uses in place of this one, up
-     * to ret->size bytes. Returns 0; or a negative number, with the reason in `why`, if the definition has a mistake. */
+
+    /* For a runtime. Called once, after the plugin is loaded: fill the table that lockstep uses in place of this one,
+     * up to ret->size bytes. Returns 0; or a negative number, with the reason in `why`, if the definition has a
+     * mistake. */
     int (*load)(const void *definition, struct lockstep_machine *ret, char *why, size_t why_capacity) LOCKSTEP_OPTIONAL;
 
     const char *name LOCKSTEP_OPTIONAL;    /* 1..63 of a-z 0-9 - _ */
     const char *version LOCKSTEP_OPTIONAL; /* 1..63 printable characters */
-    /* Make a machine with an empty state. Returns 0, or a negative number, which counts as FATAL. */
+
+    /* Create a state machine with an empty state. Returns 0, or a negative number, which counts as FATAL. */
     int (*open)(const struct lockstep_host *host, void **ret_machine) LOCKSTEP_OPTIONAL;
-    /* Free the machine and all memory that belongs to it. Not called when the machine's process ends. */
+
+    /* Free the state machine and all memory that belongs to it. Not called when the state machine's process exits. */
     void (*close)(void *machine) LOCKSTEP_OPTIONAL;
+
     /* Apply a batch. Returns 0; a negative number counts as FATAL. Each replica divides the log into batches
      * differently, so the result must not depend on where a batch begins or ends. */
     int (*apply)(void *machine, struct lockstep_batch *batch, struct lockstep_replies *replies) LOCKSTEP_OPTIONAL;
+
     /* Hash the state. lockstep calls this often, so keep the hash up to date in apply. */
     struct lockstep_hash (*hash)(void *machine) LOCKSTEP_OPTIONAL;
-    /* Snapshots let lockstep shorten the log, and carry the state to other members and to new versions.
-     * snapshot_write is called between two commands, with snapshot = NULL, and writes the present state without changing
-     * it. The bytes go into memory, at most runner.memory of them. Commands and queries wait for this call, but not for
-     * the disk. Returns 0, or a negative number, which gives up only this snapshot.
+
+    /* Snapshots let lockstep compact the log, and carry the state to other members and to new versions.
+     * snapshot_write is called between two commands, with snapshot = NULL, and writes the current state without
+     * changing it. The bytes go into memory, at most runner.memory of them. Commands and queries wait for this call,
+     * but not for the disk. Returns 0, or a negative number, which gives up only this snapshot.
      * Another process restores each snapshot, and compares hash(), before the snapshot replaces the log. */
     int (*snapshot_write)(void *machine, void *snapshot, struct lockstep_writer *writer) LOCKSTEP_OPTIONAL;
-    /* Read a snapshot into a machine that open() has just made. A new version converts the state here. */
+
+    /* Read a snapshot into a state machine that open() has just created. A new version converts the state here. */
     int (*restore)(void *machine, struct lockstep_reader *reader) LOCKSTEP_OPTIONAL;
 
     /* Answer a query, once, without changing the state. `query` has no alignment and is valid until this function
@@ -253,25 +288,32 @@ struct lockstep_machine {
      * query. replies->client is the name of the client that asks. */
     int (*query)(void *machine, const uint8_t *query, size_t query_bytes,
                  struct lockstep_replies *replies) LOCKSTEP_OPTIONAL;
-    /* Offer these two if commands cannot wait for snapshot_write. snapshot_begin freezes the state in constant time, and
-     * returns like snapshot_write. That function then writes the frozen state from another thread, while apply
+
+    /* Offer these two if commands cannot wait for snapshot_write. snapshot_begin freezes the state in constant time,
+     * and returns like snapshot_write. That function then writes the frozen state from another thread, while apply
      * continues. snapshot_end frees the frozen state. */
     int (*snapshot_begin)(void *machine, void **ret_snapshot) LOCKSTEP_OPTIONAL;
     void (*snapshot_end)(void *machine, void *snapshot) LOCKSTEP_OPTIONAL;
-    /* The log time at which the machine wants a tick; UINT64_MAX = never. Keep the wanted times in the state.
+
+    /* The log time at which the state machine wants a tick; UINT64_MAX = never. Keep the wanted times in the state.
      * The tick comes at that time or later, after the commands that are in the log by then. If a tick leaves work
-     * undone, return the tick's time_ns + 1: an earlier time gets only a tick a second. lockstep asks after every
+     * undone, return the tick's time_ns + 1: an earlier time gets only one tick per second. lockstep asks after every
      * batch. */
     uint64_t (*due_ns)(void *machine) LOCKSTEP_OPTIONAL;
-    /* The machine's own gRPC service. Its commands come to apply(). */
+
+    /* The state machine's own gRPC service. Its commands come to apply(). */
     const struct lockstep_service *service LOCKSTEP_OPTIONAL;
+
     /* Run one step of a query of the service, without changing the state. Returns 0; a negative number
      * fails only this call. May be NULL if the service has only commands. */
     int (*serve)(void *machine, struct lockstep_call *call) LOCKSTEP_OPTIONAL;
-    /* Check what must be true of the state after every command, without changing the state. Only the kit, the simulator and
-     * `lockstep machine replay` call this, also from within batch->next. Returns 0; or another number, with the reason in `why`. */
+
+    /* Check what must be true of the state after every command, without changing the state. Only the kit, the simulator
+     * and `lockstep machine replay` call this, also from within batch->next. Returns 0; or another number, with the
+     * reason in `why`. */
     int (*invariant)(void *machine, char *why, size_t why_capacity) LOCKSTEP_OPTIONAL;
-    /* Set by a runtime: its version, and the figures that it shows to the operator. */
+
+    /* Set by a runtime: its version, and the metrics that it shows to the operator. */
     const struct lockstep_runtime *runtime LOCKSTEP_OPTIONAL;
 };
 
@@ -279,9 +321,13 @@ struct lockstep_machine {
  *     const struct lockstep_machine lockstep_machine = {.size = sizeof(struct lockstep_machine), .abi = ..., ...}; */
 extern LOCKSTEP_MACHINE_EXPORT const struct lockstep_machine lockstep_machine;
 
-/* The `load` of the two runtimes, in liblockstep-machine.a. Hidden, so that a build without that library fails. */
+/* The `load` function of the managed runtime in liblockstep-machine.a. LOCKSTEP_MANAGED refers to this function; do
+ * not call it yourself. The symbol is hidden, so that a build without the library fails. */
 __attribute__((visibility("hidden"))) int lockstep_managed_load(const void *definition, struct lockstep_machine *ret,
                                                                 char *why, size_t why_capacity);
+
+/* The `load` function of the entity runtime in liblockstep-machine.a. LOCKSTEP_ENTITIES refers to this function; do
+ * not call it yourself. The symbol is hidden, so that a build without the library fails. */
 __attribute__((visibility("hidden"))) int lockstep_entities_load(const void *definition, struct lockstep_machine *ret,
                                                                  char *why, size_t why_capacity);
 

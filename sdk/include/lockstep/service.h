@@ -1,26 +1,29 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* service.h - a machine's own protobuf service, which every node serves as gRPC and as JSON over HTTP. C11 and C++20.
+/* service.h - a state machine's own protobuf service, which every node serves as gRPC and as JSON over HTTP. C11 and
+ * C++20.
  *
- * A plain or a managed machine sets `service` in its table. lockstep never decodes a message: use protobuf-c, protobuf's
- * library for C++, or lockstep/wire.h. docs/service.md is the guide.
+ * A plain or a managed state machine sets `service` in its table. lockstep never decodes a message: use protobuf-c,
+ * protobuf's library for C++, or lockstep/wire.h. docs/service.md is the guide.
  *
- * The called node refuses a request with a wrong wire format, a proto3 string that is not UTF-8, or over 100 levels of nesting.
- * During an upgrade, that node may know only the previous version's fields, so a handler must still refuse what it cannot decode.
+ * The called node rejects a request with a wrong wire format, a proto3 string that is not UTF-8, or over 100 levels of
+ * nesting. During an upgrade, that node may know only the previous version's fields, so a handler must still reject
+ * what it cannot decode.
  *
- * Commands. A call of a command goes through the log. A managed machine's handler gets the request, and adds the response with
- * lockstep_reply(), or refuses with lockstep_reject() and a status. A plain machine's apply() gets a command of the kind
- * LOCKSTEP_CALL, and answers OK with the response, or REJECT with a status and a text. Whichever side streams, each
- * message of the client is one command with one response, and a refusal ends the call.
+ * Commands. A call of a command goes through the log. A managed state machine's handler gets the request, and adds the
+ * response with lockstep_reply(), or rejects with lockstep_reject() and a status. A plain state machine's apply() gets
+ * a command of the kind LOCKSTEP_CALL, and answers OK with the response, or REJECT with a status and a text. Whichever
+ * side streams, each message of the client is one command with one response, and a rejection ends the call.
  *
  * Queries. A query runs in steps, at the node that the client has called. A unary query has one step, unless it
- * sends its response in parts (announce()). A streaming query gets a step for each message of the client, and whenever the
- * previous step has asked for another. The machine keeps nothing about a stream: a step leaves a cursor, which the next step
- * gets. A step with a request is linearizable, and no step sees an older state than the previous one.
- * A stream ends after a step that asks for no other, once the client has closed its side.
- * An upgrade, a restore and the loss of the node end a stream with UNAVAILABLE, so a cursor never meets another version.
+ * sends its response in parts (announce()). A streaming query gets a step for each message of the client, and whenever
+ * the previous step has asked for another. The state machine keeps nothing about a stream: a step leaves a cursor,
+ * which the next step gets. A step with a request is linearizable, and no step sees an older state than the previous
+ * one. A stream ends after a step that asks for no other, once the client has closed its side.
+ * An upgrade, a restore and the loss of the node end a stream with UNAVAILABLE, so a cursor never meets another
+ * version.
  *
- * If only the requests stream, each message is a command or a step with one response, and the client gets the last of these
- * responses when it has closed its side. Without any message, the client gets an empty response. */
+ * If only the requests stream, each message is a command or a step with one response, and the client gets the last of
+ * these responses when it has closed its side. Without any message, the client gets an empty response. */
 #ifndef LOCKSTEP_SERVICE_H
 #define LOCKSTEP_SERVICE_H
 
@@ -40,7 +43,7 @@ enum {
     LOCKSTEP_RESPONSE_BYTES_MAX = INT32_MAX /* of a response in parts; the limit of protobuf */
 };
 
-/* gRPC's status codes. The client gets the status of a refusal with its text. */
+/* gRPC's status codes. The client gets the status of a rejection with its text. */
 enum lockstep_grpc_status {
     LOCKSTEP_GRPC_CANCELLED = 1,
     LOCKSTEP_GRPC_UNKNOWN = 2,
@@ -65,29 +68,31 @@ enum lockstep_method_kind {
     LOCKSTEP_METHOD_COMMAND = 1,
     /* Needs the permission `read`. */
     LOCKSTEP_METHOD_QUERY = 2,
-    /* A unary query about the called node. It runs at once on that node's state, also without a quorum, and gets `node`. */
+    /* A unary query about the called node. It runs immediately on that node's state, even without a quorum, and gets
+     * `node`. */
     LOCKSTEP_METHOD_NODE_QUERY = 3,
     /* A command that needs the permission `operate` besides `write`. */
     LOCKSTEP_METHOD_OPERATOR_COMMAND = 4,
-    /* A stream of commands that do not depend on each other, such as renewals of leases. A message goes into the log without
-     * waiting for the previous response. So when such a call ends with an error, any unanswered message may have been applied. */
+    /* A stream of commands that do not depend on each other, such as renewals of leases. A message goes into the log
+     * without waiting for the previous response. So when such a call ends with an error, any unanswered message may
+     * have been applied. */
     LOCKSTEP_METHOD_PIPELINED_COMMAND = 5
 };
 
 struct lockstep_method {
     const char *path; /* "/bank.v1.Bank/Deposit"; the descriptors say which side streams */
     uint32_t kind;    /* enum lockstep_method_kind */
-    /* Only for a managed machine: run the command, or a step of the query, as a call of lockstep/state.h. Returns 0 or a
-     * status. `request` is empty in a step without a request. */
+    /* Only for a managed state machine: run the command, or a step of the query, as a call of lockstep/state.h. Returns
+     * 0 or a status. `request` is empty in a step without a request. */
     int (*handler)(struct lockstep_state *state, struct lockstep_bytes request) LOCKSTEP_OPTIONAL;
     const char *http_paths LOCKSTEP_OPTIONAL; /* further paths for JSON, separated by spaces; may be NULL */
 };
 
-/* Calls that the machine does not serve, although its clients know them. They end with UNIMPLEMENTED and the advice.
- * Each text has at most 255 bytes. */
+/* Calls that the state machine does not serve, although its clients know them. They end with UNIMPLEMENTED and the
+ * advice. Each text has at most 255 bytes. */
 struct lockstep_unserved {
-    const char
-        *prefixes;      /* of paths for gRPC or JSON, separated by spaces. A method's own path is served all the same */
+    /* Prefixes of gRPC or JSON paths, separated by spaces. A method's own path is still served. */
+    const char *prefixes;
     const char *advice; /* what to use instead */
 };
 
@@ -98,7 +103,8 @@ struct lockstep_service {
     const struct lockstep_unserved *unserved LOCKSTEP_OPTIONAL; /* ends with a row of NULLs; may be NULL */
 };
 
-/* The service with these two arrays: static const struct lockstep_service service = LOCKSTEP_SERVICE(methods, descriptors);
+/* Initialise a service from two arrays:
+ *     static const struct lockstep_service service = LOCKSTEP_SERVICE(methods, descriptors);
  * Further members may follow, such as `.unserved = unserved`. */
 #define LOCKSTEP_SERVICE(its_methods, ...) LOCKSTEP_SERVICE_OF(its_methods, __VA_ARGS__, )
 /* clang-format off */
@@ -120,27 +126,33 @@ struct lockstep_call {
     uint64_t cluster_id;          /* as in struct lockstep_command */
     uint64_t age_ns;              /* the time since the stream's first step, by this node's clock */
 
-    /* Add bytes to the present response. In a managed machine, lockstep_reply() does this. */
+    /* Add bytes to the current response. In a managed state machine, lockstep_reply() does this. */
     void (*write)(struct lockstep_call *call, const void *bytes, size_t count);
-    /* Complete the present response, even an empty one. The end of a step completes a response that has bytes, and the one
-     * response of a step whose method does not stream its responses. */
+
+    /* Complete the current response, even an empty one. The end of a step completes a response that has bytes, and the
+     * one response of a step whose method does not stream its responses. */
     void (*send)(struct lockstep_call *call);
-    /* End the call with a status and a text, after its complete responses. A managed machine returns lockstep_reject(). */
+
+    /* End the call with a status and a text, after its complete responses. A managed state machine returns
+     * lockstep_reject(). */
     void (*fail)(struct lockstep_call *call, int32_t status, const char *message);
-    /* Ask for another step of a stream: at once if `prefix_count` is 0; otherwise after an event whose name begins with one of
-     * the prefixes, or after about a second. A step may come without a reason, but no event is missed. A client that does not
-     * read its responses gets no further step. If only the requests stream, this only leaves the cursor for the next message. */
+
+    /* Ask for another step of a stream: immediately if `prefix_count` is 0; otherwise after an event whose name begins
+     * with one of the prefixes, or after about a second. A step may come without a reason, but no event is missed. A
+     * client that does not read its responses gets no further step. If only the requests stream, this only leaves the
+     * cursor for the next message. */
     void (*resume)(struct lockstep_call *call, struct lockstep_bytes cursor, const struct lockstep_bytes *prefixes,
                    size_t prefix_count);
-    /* Send the response of a unary query in parts: it has exactly `rest_bytes` after those that are written. Call this once, in
-     * the first step. Each step then writes at least a byte, and calls resume() unless the response is complete. The client gets
-     * each part as it reads, and commands run between the parts, so read data that they do not change, or else call fail().
-     * Call announce() before resume(), and never call send(). A wrong size ends the call with INTERNAL, and a size above
-     * LOCKSTEP_RESPONSE_BYTES_MAX with RESOURCE_EXHAUSTED. */
+
+    /* Send the response of a unary query in parts: it has exactly `rest_bytes` after those that are written. Call this
+     * once, in the first step. Each step then writes at least a byte, and calls resume() unless the response is
+     * complete. The client gets each part as it reads, and commands run between the parts, so read data that they do
+     * not change, or else call fail(). Call announce() before resume(), and never call send(). A wrong size ends the
+     * call with INTERNAL, and a size above LOCKSTEP_RESPONSE_BYTES_MAX with RESOURCE_EXHAUSTED. */
     void (*announce)(struct lockstep_call *call, uint64_t rest_bytes);
 };
 
-/* --- for a managed machine's query with several steps --- */
+/* --- for a managed state machine's query with several steps --- */
 
 /* Complete the response that lockstep_reply() has written, so that the step can send another. */
 static inline void lockstep_send(struct lockstep_state *state)
@@ -156,7 +168,8 @@ static inline int lockstep_wait(struct lockstep_state *state, struct lockstep_by
     return 0;
 }
 
-/* The same for any of `count` prefixes, at least one. Other events cost the stream no step, however many prefixes there are. */
+/* Like lockstep_wait(), but wait for any of `count` prefixes (at least one). Other events cause no step, however
+ * many prefixes there are. Returns 0. */
 static inline int lockstep_wait_any(struct lockstep_state *state, struct lockstep_bytes cursor,
                                     const struct lockstep_bytes *prefixes, size_t count)
 {
@@ -164,13 +177,14 @@ static inline int lockstep_wait_any(struct lockstep_state *state, struct lockste
     return 0;
 }
 
-/* Say how many more bytes the response of a unary query has. lockstep_continue() then asks for the step of its next part. */
+/* Send the response of a unary query in parts, by declaring how many more bytes follow. Call this once, in the first
+ * step, and then lockstep_continue() for each further part. */
 static inline void lockstep_announce(struct lockstep_state *state, uint64_t rest_bytes)
 {
     state->call->announce(state->call, rest_bytes);
 }
 
-/* Ask for another step at once. Commands and other queries run between two steps. Returns 0. */
+/* Ask for another step immediately. Commands and other queries run between two steps. Returns 0. */
 static inline int lockstep_continue(struct lockstep_state *state, struct lockstep_bytes cursor)
 {
     state->call->resume(state->call, cursor, NULL, 0);

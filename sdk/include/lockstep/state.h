@@ -1,25 +1,28 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* state.h - the plugin interface for managed machines: you write apply(), and lockstep keeps the data. C11 and C++20.
+/* state.h - the plugin interface for managed state machines: you write apply(), and lockstep keeps the data. C11 and
+ * C++20.
  *
- * The state is an ordered map from keys to values, with timers and jobs. lockstep hashes the state, snapshots and restores it, limits
- * its size, and hands it to the next version. docs/managed-machine.md is the guide.
- * That runtime is linked into the machine's file, so a new lockstep never changes what a file does:
+ * The state is an ordered map from keys to values, with timers and jobs. lockstep hashes the state, snapshots and
+ * restores it, limits its size, and hands it to the next version. docs/managed-machine.md is the guide.
+ * That runtime is linked into the plugin, so upgrading lockstep never changes a plugin's behaviour:
  *     lockstep machine build bank.c
  *
- * A call is one run of a function in struct lockstep_managed. A call reads its own writes. Its changes, timers, jobs and events take effect
- * together if it returns 0. If it returns a code of 1 to 999, they are undone, and the client gets the code. The same holds
- * for LOCKSTEP_MALFORMED, and for LOCKSTEP_FAULTED, with which a call reports an exception that it has caught. Any other
- * number is a fault (see "Faults" in machine.h); a query with a fault is refused with LOCKSTEP_FAULTED.
+ * A call is one run of a function in struct lockstep_managed. A call reads its own writes. Its changes, timers, jobs
+ * and events take effect together if it returns 0. If it returns a code of 1 to 999, they are undone, and the client
+ * gets the code. The same holds for LOCKSTEP_MALFORMED, and for LOCKSTEP_FAULTED, with which a call reports an
+ * exception that it has caught. Any other number is a fault (see "Faults" in machine.h); a query with a fault is
+ * rejected with LOCKSTEP_FAULTED.
  *
- * The functions of this header copy their arguments. The bytes that they return are read-only, have no alignment (read numbers
- * with memcpy), and stay valid until the call returns, even if their key is overwritten or deleted meanwhile.
+ * The functions of this header copy their arguments. The bytes that they return are read-only, have no alignment (read
+ * numbers with memcpy), and stay valid until the call returns, even if their key is overwritten or deleted meanwhile.
  *
- * No function here returns an error. An operation that exceeds a limit, or a change in a query, does nothing, and lockstep
- * then refuses the call with a code of enum lockstep_refusal (errors.h), whatever the call returns. If memory runs out, the
- * replica starts again. In both cases every lockstep_next() of the call returns false from then on.
+ * No function here returns an error. An operation that exceeds a limit, or a change in a query, does nothing, and
+ * lockstep then rejects the call with a code of enum lockstep_refusal (errors.h), whatever the call returns. If memory
+ * runs out, the replica restarts. In both cases every lockstep_next() of the call returns false from then on.
  *
- * A call must decide only by its arguments and the map: no static variables, clock, random numbers or files (see
- * "Determinism" in machine.h). Calls run one at a time, on a single thread. Structs with a `size` grow only at their end. */
+ * A call must depend only on its arguments and the map: no static variables, clock, random numbers or files (see
+ * "Determinism" in machine.h). Calls run one at a time, on a single thread. Structs with a `size` grow only at their
+ * end. */
 #ifndef LOCKSTEP_STATE_H
 #define LOCKSTEP_STATE_H
 
@@ -44,7 +47,7 @@ enum {
     LOCKSTEP_STATE_VALUE_BYTES_MAX = 2 << 20,
     LOCKSTEP_TIMER_NAME_BYTES_MAX = 1024, /* a name has at least 1 byte */
     LOCKSTEP_WORK_BYTES_MAX = 64 << 10,   /* of a timer, of a job's request, and of a worker's answer */
-    LOCKSTEP_STATE_OVERHEAD_BYTES = 64    /* towards the quota, a pair counts so much more than its key and its value */
+    LOCKSTEP_STATE_OVERHEAD_BYTES = 64    /* what each pair adds to the quota usage besides its key and value */
 };
 
 struct lockstep_bytes {
@@ -52,19 +55,20 @@ struct lockstep_bytes {
     size_t count;
 };
 
-/* The keys that begin with `prefix` and lie in from <= key < to. An empty member sets no limit, so {0} is the whole map.
- * Keys are ordered as by memcmp, and a key comes before the longer keys that begin with it. */
+/* The keys that begin with `prefix` and lie in from <= key < to. An empty member sets no limit, so {0} is the whole
+ * map. Keys are ordered as by memcmp, and a key comes before the longer keys that begin with it. */
 struct lockstep_range {
     struct lockstep_bytes prefix LOCKSTEP_OPTIONAL, from LOCKSTEP_OPTIONAL, to LOCKSTEP_OPTIONAL;
     bool reverse LOCKSTEP_OPTIONAL; /* go from the last key to the first */
-    /* The pair that lockstep_next() has found last. Begin with an empty key, or with the key after which to go on. */
+    /* The pair that lockstep_next() has found last. Begin with an empty key, or with the key after which to
+     * continue. */
     struct lockstep_bytes key LOCKSTEP_OPTIONAL, value LOCKSTEP_OPTIONAL;
 };
 
 /* The same on every replica. */
 struct lockstep_usage {
-    uint64_t
-        bytes; /* of all keys and values, with LOCKSTEP_STATE_OVERHEAD_BYTES for each pair; and of timers, jobs and dead letters */
+    /* All keys and values, plus LOCKSTEP_STATE_OVERHEAD_BYTES per pair, plus timers, jobs and dead letters. */
+    uint64_t bytes;
     uint64_t quota_bytes;
 };
 
@@ -103,53 +107,68 @@ struct lockstep_state_calls {
 struct lockstep_state {
     uint32_t size, reserved;
     const struct lockstep_state_calls *calls;
-    /* Never NULL. The command, with its time_ns, position and client; a timer has the client "", and an answer has its worker.
-     * Every other call has the time_ns of the newest command, or 0 before the first. A query also has `client`, and in a service
-     * `method` and `cluster_id`. */
+    /* Never NULL. The command, with its time_ns, position and client; a timer has the client "", and an answer has its
+     * worker. Every other call has the time_ns of the newest command, or 0 before the first. A query also has `client`,
+     * and in a service `method` and `cluster_id`. */
     const struct lockstep_command *command;
     const struct lockstep_host *host; /* for log() and metric() */
     struct lockstep_call *call;       /* in a query of a service (lockstep/service.h): its step; otherwise NULL */
 };
 
-/* A machine needs apply or a service. All other members may be NULL. */
+/* A state machine needs apply or a service. All other members may be NULL. */
 struct lockstep_managed {
     uint32_t size;
     const char *name, *version; /* as in struct lockstep_machine */
-    /* Apply a client's command. If the command makes the state grow beyond its quota, lockstep undoes and refuses it. */
+
+    /* Apply a client's command. If the command makes the state grow beyond its quota, lockstep undoes and rejects
+     * it. */
     int (*apply)(struct lockstep_state *state, struct lockstep_bytes command) LOCKSTEP_OPTIONAL;
+
     /* Answer a query. A query may not change the map, nor emit an event. */
     int (*query)(struct lockstep_state *state, struct lockstep_bytes query) LOCKSTEP_OPTIONAL;
-    /* A timer is due, and is removed. If this call refuses or crashes, the timer becomes a dead letter, and the others fire.
-     * This call and the next two may take the state up to twice its quota. Beyond that they are undone, and made again later. */
+
+    /* A timer is due, and is removed. If this call rejects or crashes, the timer becomes a dead letter, and the others
+     * fire. This call and the next two may take the state up to twice its quota. Beyond that they are undone, and made
+     * again later. */
     int (*on_timer)(struct lockstep_state *state, struct lockstep_bytes name,
                     struct lockstep_bytes bytes) LOCKSTEP_OPTIONAL;
-    /* A worker has done a job, which is removed. Only the first answer counts. If this call refuses, the answer
-     * becomes a dead letter. So does an answer that is not empty, if this function is missing. After a crash the job stays,
-     * and lockstep's own workers send their answer again as a dead letter. */
+
+    /* A worker has done a job, which is removed. Only the first answer counts. If this call rejects, the answer
+     * becomes a dead letter. So does an answer that is not empty, if this function is missing. After a crash the job
+     * stays, and lockstep's own workers send their answer again as a dead letter. */
     int (*on_answer)(struct lockstep_state *state, const struct lockstep_job *job,
                      struct lockstep_bytes answer) LOCKSTEP_OPTIONAL;
-    /* A job's last attempt has failed, for this reason. Unless this call returns 0, the job stays for `lockstep jobs --retry`. */
+
+    /* A job's last attempt has failed, for this reason. Unless this call returns 0, the job stays for `lockstep jobs
+     * --retry`. */
     int (*on_failure)(struct lockstep_state *state, const struct lockstep_job *job,
                       struct lockstep_bytes why) LOCKSTEP_OPTIONAL;
-    /* Make the first state of a new cluster, such as a timer that repeats. The time is 0, so such a timer fires at once. No quota
-     * applies, and events are dropped. A refusal keeps the machine from starting. */
+
+    /* Create the initial state of a new cluster, such as a timer that repeats. The time is 0, so such a timer fires
+     * immediately. No quota applies, and events are dropped. A rejection keeps the state machine from starting. */
     int (*init)(struct lockstep_state *state) LOCKSTEP_OPTIONAL;
-    /* Adapt the map of a version with another `version` text. Runs once, at an upgrade or a rollback, before any other call.
-     * No quota applies, and events are dropped. To refuse the upgrade, return lockstep_reject(); the operator sees the reason.
-     * Without this function, the map is taken as it is. To find a forgotten `version` text, a dry run may also call it
-     * read-only, with this file's own text or an unknown one. It must not change the map for its own text. */
+
+    /* Adapt the map of a version with another `version` text. Runs once, at an upgrade or a rollback, before any other
+     * call. No quota applies, and events are dropped. To reject the upgrade, return lockstep_reject(); the operator
+     * sees the reason. Without this function, the map is taken as it is. To find a forgotten `version` text, a dry run
+     * may also call it read-only, with this file's own text or an unknown one. It must not change the map for its own
+     * text. */
     int (*convert)(struct lockstep_state *state, const char *from_version) LOCKSTEP_OPTIONAL;
-    /* The machine's own gRPC service, in which each method has a handler (lockstep/service.h). */
+
+    /* The state machine's own gRPC service, in which each method has a handler (lockstep/service.h). */
     const struct lockstep_service *service LOCKSTEP_OPTIONAL;
-    /* Check what must be true after every command, such as "all balances add up to zero"; otherwise return lockstep_reject().
-     * The call may only read. No node makes it, so it may visit every key. */
+
+    /* Check what must be true after every command, such as "all balances add up to zero"; otherwise return
+     * lockstep_reject(). The call may only read. Nodes never call it, so it may visit every key. */
     int (*invariant)(struct lockstep_state *state) LOCKSTEP_OPTIONAL;
-    /* Set figures of the state for /metrics, with state->host->metric(). Each node makes this call after its start, and soon after
-     * the state has changed. The call may only read, and commands wait meanwhile. */
+
+    /* Set metrics of the state for /metrics, with state->host->metric(). Each node makes this call after its start, and
+     * soon after the state has changed. The call may only read, and commands wait meanwhile. */
     void (*report)(struct lockstep_state *state) LOCKSTEP_OPTIONAL;
 };
 
-/* Export the machine, outside any namespace: LOCKSTEP_MANAGED("bank", "1", .apply = bank_apply, .query = bank_query); */
+/* Export the state machine, outside any namespace: LOCKSTEP_MANAGED("bank", "1", .apply = bank_apply, .query =
+ * bank_query); */
 #define LOCKSTEP_MANAGED(its_name, its_version, ...)                                                                   \
     static const struct lockstep_managed lockstep_definition = {                                                       \
         .size = sizeof(struct lockstep_managed), .name = (its_name), .version = (its_version), __VA_ARGS__};           \
@@ -157,25 +176,27 @@ struct lockstep_managed {
 
 /* --- the map. Each operation takes logarithmic time, whatever the keys are. --- */
 
-/* Whether the key exists. ret_value may be NULL, and is unchanged if the key does not exist. */
+/* Look up a key, and return whether it exists. ret_value may be NULL, and is unchanged if the key does not exist. */
 static inline bool lockstep_get(struct lockstep_state *state, struct lockstep_bytes key,
                                 struct lockstep_bytes *ret_value)
 {
     return state->calls->get(state, key, ret_value);
 }
 
+/* Insert a key, or replace its value. Both are copied. The key has 1 to LOCKSTEP_STATE_KEY_BYTES_MAX bytes, and the
+ * value at most LOCKSTEP_STATE_VALUE_BYTES_MAX. Not allowed in a query. */
 static inline void lockstep_put(struct lockstep_state *state, struct lockstep_bytes key, struct lockstep_bytes value)
 {
     state->calls->put(state, key, value);
 }
 
-/* Returns whether the key has existed. */
+/* Delete a key, and return whether it existed. Not allowed in a query. */
 static inline bool lockstep_delete(struct lockstep_state *state, struct lockstep_bytes key)
 {
     return state->calls->remove(state, key);
 }
 
-/* Set range->key and range->value to the next pair of the range; false = there is none. The search goes on after range->key
+/* Set range->key and range->value to the next pair of the range, or return false. The search continues after range->key
  * in the map as it is now, so a loop may put and delete, and may end early:
  *     for (struct lockstep_range bids = {.prefix = lockstep_text("bid/")}; lockstep_next(state, &bids);) ... */
 static inline bool lockstep_next(struct lockstep_state *state, struct lockstep_range *range)
@@ -183,13 +204,15 @@ static inline bool lockstep_next(struct lockstep_state *state, struct lockstep_r
     return state->calls->next(state, range);
 }
 
-/* The number of keys that lockstep_next() would still find in the range. No key is visited, so this also gives a rank. */
+/* Return the number of keys that lockstep_next() would still find in the range. No key is visited, so this also gives a
+ * rank. */
 static inline uint64_t lockstep_count(struct lockstep_state *state, const struct lockstep_range *range)
 {
     return state->calls->count(state, range);
 }
 
-/* The size of the state with the call's changes, and its quota. For a machine that makes space before lockstep refuses a command. */
+/* Return the size of the state, including this call's changes, and the quota. Use it to free space before lockstep
+ * rejects a command. */
 static inline struct lockstep_usage lockstep_usage(struct lockstep_state *state)
 {
     return state->calls->usage(state);
@@ -197,8 +220,9 @@ static inline struct lockstep_usage lockstep_usage(struct lockstep_state *state)
 
 /* --- timers and jobs. They count towards the quota, and outlive upgrades. --- */
 
-/* Let on_timer() get this name and these bytes once, at this log time or later. A timer of the same name is replaced.
- * Timers fire in the order of their times, and then of their names. A time that has passed counts as the next nanosecond.
+/* Set a timer: on_timer() receives this name and these bytes once, at this log time or later. A timer of the same name
+ * is replaced. Timers fire in the order of their times, and then of their names. A time that has passed counts as the
+ * next nanosecond.
  * time_ns  since 1970, such as state->command->time_ns + 10000000000 */
 static inline void lockstep_timer_set(struct lockstep_state *state, struct lockstep_bytes name, uint64_t time_ns,
                                       struct lockstep_bytes bytes)
@@ -206,19 +230,21 @@ static inline void lockstep_timer_set(struct lockstep_state *state, struct locks
     state->calls->timer_set(state, name, time_ns, bytes);
 }
 
-/* Whether the timer exists. ret_time_ns may be NULL, and is unchanged if the timer does not exist. */
+/* Look up a timer, and return whether it exists. ret_time_ns may be NULL, and is unchanged if the timer does not
+ * exist. */
 static inline bool lockstep_timer_get(struct lockstep_state *state, struct lockstep_bytes name, uint64_t *ret_time_ns)
 {
     return state->calls->timer_get(state, name, ret_time_ns);
 }
 
-/* Returns whether the timer has existed. */
+/* Cancel a timer, and return whether it existed. */
 static inline bool lockstep_timer_cancel(struct lockstep_state *state, struct lockstep_bytes name)
 {
     return state->calls->timer_cancel(state, name);
 }
 
-/* Ask a worker outside the cluster for work, which is done at least once. on_answer() or on_failure() then gets the request back.
+/* Queue a job for a worker outside the cluster. The job runs at least once. on_answer() or on_failure() then gets the
+ * request back.
  * queue  1 to 31 of a-z A-Z 0-9 _
  * Returns the job's id, which its worker sees, too, and which no other job gets; "" if the call has failed. */
 static inline const char *lockstep_job(struct lockstep_state *state, const char *queue, struct lockstep_bytes request)
@@ -228,21 +254,22 @@ static inline const char *lockstep_job(struct lockstep_state *state, const char 
 
 /* --- making keys and values --- */
 
-/* The bytes of a C string, without its zero. They are not copied. */
+/* Return the bytes of a C string, without the terminating zero. They are not copied. */
 static inline struct lockstep_bytes lockstep_text(const char *text)
 {
     struct lockstep_bytes bytes = {text, strlen(text)};
     return bytes;
 }
 
-/* Memory with the alignment of malloc, which lockstep frees when the call returns. NULL = memory has run out; return any code. */
+/* Allocate memory with the alignment of malloc, which lockstep frees when the call returns. Returns NULL if out of
+ * memory; your function may then return any code. */
 static inline void *lockstep_scratch(struct lockstep_state *state, size_t bytes)
 {
     return state->calls->scratch(state, bytes);
 }
 
-/* The text that printf would write, followed by a zero that does not count: lockstep_format(state, "bid/%s", name).
- * Empty if memory has run out. */
+/* Format a string as printf does, such as lockstep_format(state, "bid/%s", name). The result is followed by a zero
+ * byte that is not counted, and is valid until the call returns. It is empty if out of memory. */
 __attribute__((format(printf, 2, 3))) static inline struct lockstep_bytes lockstep_format(struct lockstep_state *state,
                                                                                           const char *format, ...)
 {
@@ -253,7 +280,7 @@ __attribute__((format(printf, 2, 3))) static inline struct lockstep_bytes lockst
     return text;
 }
 
-/* A copy of the bytes as a C string, for example for sscanf. Never NULL; "" if memory has run out. */
+/* Return a copy of the bytes as a C string, for example for sscanf. Never NULL; "" if memory has run out. */
 static inline const char *lockstep_string(struct lockstep_state *state, struct lockstep_bytes bytes)
 {
     char *copy = (char *)lockstep_scratch(state, bytes.count + 1);
@@ -265,14 +292,15 @@ static inline const char *lockstep_string(struct lockstep_state *state, struct l
 
 /* --- replies and events --- */
 
-/* Add to the reply, which may have LOCKSTEP_REPLY_BYTES_MAX in all; in a query of a service, LOCKSTEP_STEP_BYTES_MAX.
- * Both functions return 0, for `return lockstep_reply(...)`. */
+/* Append bytes to the reply. The total is limited to LOCKSTEP_REPLY_BYTES_MAX, or to LOCKSTEP_STEP_BYTES_MAX in a
+ * query of a service. Returns 0, for `return lockstep_reply(...)`. */
 static inline int lockstep_reply(struct lockstep_state *state, struct lockstep_bytes bytes)
 {
     state->calls->reply(state, bytes);
     return 0;
 }
 
+/* Append text to the reply, formatted as by printf. The limits of lockstep_reply() apply. Returns 0. */
 __attribute__((format(printf, 2, 3))) static inline int lockstep_printf(struct lockstep_state *state,
                                                                         const char *format, ...)
 {
@@ -290,13 +318,14 @@ static inline int lockstep_reject(struct lockstep_state *state, int code, const 
     return code;
 }
 
-/* Tell watchers about an effect of the call, if the call returns 0. The limits are those of `event` in machine.h. */
+/* Emit an event, which watchers receive if the call returns 0. The limits are those of `event` in machine.h. */
 static inline void lockstep_emit(struct lockstep_state *state, struct lockstep_bytes name, struct lockstep_bytes bytes)
 {
     state->calls->emit(state, name, &bytes, 1);
 }
 
-/* The same for an event that consists of `count` parts, one after the other. That saves a copy of a large event. */
+/* Like lockstep_emit(), but the event's data is the concatenation of `count` parts. This saves copying a large
+ * event. */
 static inline void lockstep_emit_parts(struct lockstep_state *state, struct lockstep_bytes name,
                                        const struct lockstep_bytes *parts, size_t count)
 {

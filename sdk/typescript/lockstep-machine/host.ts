@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// What a handler stands on: the state of a managed machine, with strings for bytes. In a node that is ../host.c, and in a unit test testing.ts.
+// The interface to the managed state, with strings in place of bytes. ../host.c implements it in a node, and testing.ts
+// in a unit test.
 
 /** A project has its own copy of this package, and is built with any later lockstep. So this interface only grows. */
 export interface Host {
@@ -40,7 +41,7 @@ export abstract class Part {
   }
 }
 
-/** lockstep's code for a request that is wrong. */
+/** lockstep's code for a malformed request. */
 export const MALFORMED = 1001;
 
 /** Ends a call, and undoes it. The client gets the code and the reason. */
@@ -54,7 +55,7 @@ export class Refused extends Error {
   }
 }
 
-/** Refuse the command, and undo all that it has done. `code` is 1 to 999, for clients that must tell refusals apart. */
+/** Reject the command, and roll back its changes. `code` is 1 to 999, for clients that must tell rejections apart. */
 export function refuse(reason: string, code = 1): never {
   if (!Number.isInteger(code) || code < 1 || code > 999)
     throw new RangeError(`the code of a refusal must be 1 to 999, but is ${code}`);

@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-// What the author of a machine imports. docs/typescript.md is the guide.
-// A machine is a module. Its exported tables, timers, queues, commands and queries have the names of their exports. It may also export:
+// The public API for writing a state machine. docs/typescript.md is the guide.
+//
+// A state machine is a module. Its tables, timers, queues, commands and queries are named after their exports. It may
+// also export:
 //   migrations   { 2() {...}, 3() {...} }: each runs once, in the upgrade that brings it
 //   init()       runs once in a new cluster
 //   invariant()  throws if the state is wrong; only tests call it, after each command
@@ -45,12 +47,16 @@ export interface Declare<Kind extends 'command' | 'query'> {
 /** @internal */
 export function checked<Handler>(handler: Handler): Handler {
   if (typeof handler !== 'function') throw new TypeError('a handler must be a function');
+
+  // Async functions and generators have other constructors.
   if (handler.constructor.name === 'Function') return handler;
   throw new TypeError(
-    'a handler cannot be async, nor a generator: it is one transaction, and waits for nothing. For work outside, add a job to a queue',
+    'a handler cannot be async, nor a generator: it is one transaction, and waits for nothing. ' +
+      'For work outside, add a job to a queue',
   );
 }
 
+// Create command() or query(), which accept either (handler) or (schema, handler).
 const declare = <Kind extends 'command' | 'query'>(kind: Kind) =>
   ((first: any, second: any) => {
     if (second && !first?.['~standard'])
@@ -58,7 +64,7 @@ const declare = <Kind extends 'command' | 'query'>(kind: Kind) =>
     return { kind, schema: second && first, handler: checked(second ?? first) };
   }) as Declare<Kind>;
 
-/** A transaction. Commands run one at a time, and an exception undoes all that its command has done. */
+/** A transaction. Commands run one at a time, and an exception rolls back the command's changes. */
 export const command = declare('command');
 
 /** Like a command, but it only reads, and is not written to the log. */
@@ -77,8 +83,10 @@ export class Timer<Key extends Id, Data> extends Part {
     this.handler = checked(handler);
   }
 
-  /** Call the handler once, at this time or later, as a transaction of its own. A timer with the same key is replaced.
-   * @param time a Date, or milliseconds since 1970 */
+  /**
+   * Call the handler once, at this time or later, as a transaction of its own. A timer with the same key is replaced.
+   * @param time a Date, or milliseconds since 1970
+   */
   set(key: Key, time: Date | number, ...[data]: undefined extends Data ? [data?: Data] : [data: Data]): void {
     if (Number.isNaN(Number(time))) throw new TypeError(`the time of the timer ${this.name} is invalid`);
     this.writer.setTimer(`${this.name}/${encode(key)}`, encode(data), Number(time));
@@ -90,7 +98,7 @@ export class Timer<Key extends Id, Data> extends Part {
     return timeMs === undefined ? undefined : new Date(timeMs);
   }
 
-  /** Returns whether the timer has existed. */
+  /** Returns whether the timer existed. */
   cancel(key: Key): boolean {
     return this.writer.cancelTimer(`${this.name}/${encode(key)}`);
   }
@@ -102,7 +110,10 @@ export const timer = <Key extends Id, Data = undefined>(handler: (key: Key, data
 
 /** Each of these is a transaction of its own. */
 export interface JobHandlers<Request, Answer> {
-  /** A worker has done the job. This runs once, even if the job has run twice. If it throws, the answer becomes a dead letter. */
+  /**
+   * A worker has done the job. This runs once, even if the job has run twice. If it throws, the answer becomes a dead
+   * letter.
+   */
   onAnswer?(request: Request, answer: Answer, context: Context & { id: string }): void;
   /** The last attempt has failed. Without this function, or if it throws, the job stays for `lockstep jobs --retry`. */
   onFailure?(request: Request, why: string, context: Context & { id: string }): void;
@@ -116,15 +127,19 @@ export class Queue<Request, Answer> extends Part {
 
   constructor(handlers: JobHandlers<Request, Answer>) {
     super();
-    Object.values((this.handlers = handlers)).forEach(checked);
+    Object.values(handlers).forEach(checked);
+    this.handlers = handlers;
   }
 
-  /** Have a worker outside the cluster do this work, at least once, if the present call succeeds. Returns the job's id. */
+  /**
+   * Queue a job for a worker outside the cluster. It runs at least once if the current call succeeds. Returns the job's
+   * id.
+   */
   add(request: Request): string {
     return this.writer.addJob(this.name, encode(request));
   }
 }
 
-/** Jobs for workers, which do all that needs I/O. */
+/** Jobs for workers, which do everything that needs I/O. */
 export const queue = <Request, Answer = void>(handlers: JobHandlers<Request, Answer> = {}) =>
   new Queue<Request, Answer>(handlers);

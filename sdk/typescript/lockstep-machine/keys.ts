@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-// Keys of the map that sort as their values do. A key is a name, and then a blank and a text for each value. No such text has a blank,
-// so all keys that begin with some values lie between `start` and `${start}!`.
+// An order-preserving encoding of values as map keys. A key is a name, followed by a space and a string for each value.
+// These strings contain no spaces, and `!` is the character after the space, so all keys that begin with certain values
+// lie between `start` and `${start}!`.
 
 /** A value that an index can hold. Absent values come first. */
 export type Ordered = string | number | bigint | boolean | Date | Uint8Array | null | undefined;
@@ -11,11 +12,16 @@ const hex = (value: number | bigint, digits: number) => value.toString(16).padSt
 // With the sign flipped, and all bits of a negative number, the bits of IEEE 754 sort as unsigned numbers.
 function ofNumber(value: number): string {
   if (Number.isNaN(value)) throw new TypeError('NaN and an invalid Date have no order');
-  float.setFloat64(0, value || 0);
+  float.setFloat64(0, value || 0); // -0 and 0 must have the same key
+
   const flipped = value < 0 ? -1 : 0;
-  return hex((float.getInt32(0) ^ (flipped | (1 << 31))) >>> 0, 8) + hex((float.getInt32(4) ^ flipped) >>> 0, 8);
+  const high = (float.getInt32(0) ^ (flipped | (1 << 31))) >>> 0;
+  const low = (float.getInt32(4) ^ flipped) >>> 0;
+  return hex(high, 8) + hex(low, 8);
 }
 
+// The sign comes first (B sorts before b), then the number of digits, then the digits. For a negative number, the last
+// two are complemented, so that a larger magnitude sorts first.
 function ofBigint(value: bigint): string {
   const digits = (value < 0n ? -value : value).toString(16).length;
   return value < 0n
@@ -24,8 +30,8 @@ function ofBigint(value: bigint): string {
 }
 
 // The map compares UTF-8. With the last code units escaped, that is the order of JavaScript's `<`.
-const ESCAPED = /[\0-!\ud7ff-\uffff]/,
-  ALL_ESCAPED = new RegExp(ESCAPED, 'g');
+const ESCAPED = /[\0-!\ud7ff-\uffff]/;
+const ALL_ESCAPED = new RegExp(ESCAPED, 'g');
 const escape = (unit: string) =>
   unit <= '!' ? `!${hex(unit.charCodeAt(0), 2)}` : `\ud7ff${hex(unit.charCodeAt(0), 4)}`;
 

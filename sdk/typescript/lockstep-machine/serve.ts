@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// Turns the calls of a managed machine into calls of a module's exports. The host undoes a call that is refused or throws.
+// Turns the calls of a managed state machine into calls of a module's exports. The host undoes a call that is rejected
+// or throws.
 import { MALFORMED, Part, Refused, present } from './host.js';
 import type { Host } from './host.js';
 import { checked } from './index.js';
@@ -7,15 +8,15 @@ import type { Context, Method, Queue, Schema, Table, Timer } from './index.js';
 import { decode, encode } from './json.js';
 import { Upgrade } from './upgrade.js';
 
-const ISSUES_MAX = 10,
-  FIELDS_MAX = 5000;
+const ISSUES_MAX = 10;
+const FIELDS_MAX = 5000;
 
 export type Kind = 'command' | 'query' | 'timer' | 'answer' | 'failure' | 'init' | 'convert' | 'invariant';
 
 export interface Served {
   version: string;
   hasInvariant: boolean;
-  /** The code is 0, or that of a refusal. Any other exception is passed on. */
+  /** The code is 0, or that of a rejection. Any other exception is passed on. */
   call(kind: Kind, client: string, ...texts: string[]): [code: number, reply: string];
 }
 
@@ -37,8 +38,10 @@ function malformed(issues: readonly Issue[]): never {
 
 // QuickJS hashes the names of fields without a secret, so a client could choose names that take quadratic time.
 function parse(text: string): any {
+  // A field takes at least four characters, so short input needs no count.
   if (text.length > 4 * FIELDS_MAX && (text.match(/"\s*:/g)?.length ?? 0) > FIELDS_MAX)
     malformed([{ message: `the JSON has more than ${FIELDS_MAX} fields` }]);
+
   try {
     return decode(text);
   } catch (error) {
@@ -46,19 +49,23 @@ function parse(text: string): any {
   }
 }
 
-/** A request is {"NAME":ARGUMENT}, or for people NAME ARGUMENT. `lockstep propose NAME '{...}'` sends the second word in quotes. */
+/**
+ * A request is {"NAME":ARGUMENT}, or for people NAME ARGUMENT. `lockstep propose NAME '{...}'` sends the second word in
+ * quotes.
+ */
 function split(request: string): { name: string; argument: unknown } {
   const text = request.trim();
   if (text[0] === '{') {
-    const fields = parse(text),
-      names = Object.keys(fields),
-      name = names[0]!;
+    const fields = parse(text);
+    const names = Object.keys(fields);
+    const name = names[0]!;
     return names.length === 1
       ? { name, argument: fields[name] }
       : malformed([{ message: 'a request is {"NAME":ARGUMENT}' }]);
   }
-  const blank = text.indexOf(' '),
-    argument = blank < 0 ? undefined : parse(text.slice(blank));
+
+  const blank = text.indexOf(' ');
+  const argument = blank < 0 ? undefined : parse(text.slice(blank));
   return {
     name: blank < 0 ? text : text.slice(0, blank),
     argument: typeof argument === 'string' && /^[{["]/.test(argument) ? parse(argument) : argument,
@@ -67,17 +74,18 @@ function split(request: string): { name: string; argument: unknown } {
 
 function validate(schema: Schema | undefined, argument: unknown): unknown {
   if (!schema) return encode(argument ?? {}) === '{}' ? undefined : malformed([{ message: 'this takes no argument' }]);
+
   const result = schema['~standard'].validate(argument) as { value: unknown; issues?: Issue[] };
   if (result instanceof Promise) throw new TypeError('the schema is async, or a check in the schema has thrown');
   return result.issues ? malformed(result.issues) : result.value;
 }
 
-/** Libraries prepare a schema at its first use. No call leaves a trace, so each call would be that first use. */
+/** Libraries prepare a schema at its first use. Trigger that now, or every call would pay for it again. */
 function prepare(schema: Schema | undefined): void {
   try {
     (schema?.['~standard'].validate({}) as Promise<unknown>)?.catch?.(() => {});
   } catch {
-    // An author's check may fail without a call.
+    // A custom check may throw when it runs outside a handler.
   }
 }
 
@@ -100,25 +108,29 @@ export function serve(exports: Record<string, any>, host: Host): Served {
         .sort(([a], [b]) => (a < b ? -1 : 1)),
     );
   const methods = { command: all<Method<any, any, any>>('command'), query: all<Method<any, any, any>>('query') };
-  const timers = all<Timer<any, any>>('timer'),
-    queues = all<Queue<any, any>>('queue');
+  const timers = all<Timer<any, any>>('timer');
+  const queues = all<Queue<any, any>>('queue');
+
   const { init, invariant, migrations = {} } = exports;
   if (methods.command.size === 0)
     throw new TypeError('the machine has no command; write: export const NAME = command(...)');
   [init, invariant, ...Object.values(migrations)].filter(Boolean).forEach(checked);
+
   nameParts(exports);
   for (const { schema } of [...methods.command.values(), ...methods.query.values()]) prepare(schema);
   const upgrade = new Upgrade([...all<Table<any>>('table').values()], migrations);
 
+  function unknownMethod(kind: string, name: string): never {
+    const commands = [...methods.command.keys()].join(', ');
+    const queries = [...methods.query.keys()].join(', ');
+    return malformed([
+      { message: `there is no ${kind} '${name.slice(0, 100)}'; commands: ${commands}; queries: ${queries}` },
+    ]);
+  }
+
   function run(kind: 'command' | 'query', context: Context, request: string): string {
     const { name, argument } = split(request);
-    const { schema, handler } =
-      methods[kind].get(name) ??
-      malformed([
-        {
-          message: `there is no ${kind} '${name.slice(0, 100)}'; commands: ${[...methods.command.keys()].join(', ')}; queries: ${[...methods.query.keys()].join(', ')}`,
-        },
-      ]);
+    const { schema, handler } = methods[kind].get(name) ?? unknownMethod(kind, name);
     return encode(handler(validate(schema, argument), context));
   }
 
@@ -126,38 +138,46 @@ export function serve(exports: Record<string, any>, host: Host): Served {
     throw new Refused(MALFORMED, `this version of the machine has no ${what}`);
   }
 
-  function dispatch(kind: Kind, client: string, first = '', second = '', request = '', answer = ''): string | void {
+  function fireTimer(fullName: string, data: string): void {
+    const slash = fullName.indexOf('/');
+    const name = fullName.slice(0, slash);
+    const timer = timers.get(name) ?? lacks(`timer ${name}`);
+    timer.handler(decode(fullName.slice(slash + 1)), decode(data));
+  }
+
+  function finishJob(client: string, id: string, name: string, request: string, answer: string): void {
+    const queue = queues.get(name) ?? lacks(`queue ${name}`);
+
+    // This state machine wrote the request, but the answer comes from outside, and needs the checks of parse().
+    queue.handlers.onAnswer?.(decode(request), parse(answer), { client, id });
+  }
+
+  function failJob(client: string, id: string, name: string, request: string, why: string): void {
+    const onFailure = queues.get(name)?.handlers.onFailure ?? lacks(`onFailure() for ${name}`);
+    onFailure(decode(request), why, { client, id });
+  }
+
+  /** The meaning of the strings depends on the kind; see struct call in engine.c. */
+  function dispatch(kind: Kind, client: string, first = '', second = '', third = '', fourth = ''): string | void {
     switch (kind) {
       case 'command':
       case 'query':
         return run(kind, { client }, first);
-      case 'timer': {
-        const slash = first.indexOf('/'),
-          name = first.slice(0, slash);
-        return void (timers.get(name) ?? lacks(`timer ${name}`)).handler(
-          decode(first.slice(slash + 1)),
-          decode(second),
-        );
-      }
+      case 'timer':
+        return fireTimer(first, second);
       case 'answer':
-        return void (queues.get(second) ?? lacks(`queue ${second}`)).handlers.onAnswer?.(
-          decode(request),
-          parse(answer),
-          { client, id: first },
-        );
+        return finishJob(client, first, second, third, fourth);
       case 'failure':
-        return void (queues.get(second)?.handlers.onFailure ?? lacks(`onFailure() for ${second}`))(
-          decode(request),
-          answer,
-          { client, id: first },
-        );
+        return failJob(client, first, second, third, fourth);
       case 'init':
         upgrade.begin(host);
-        return void init?.();
+        init?.();
+        return;
       case 'convert':
         return upgrade.convert(host);
       case 'invariant':
-        return void invariant?.();
+        invariant?.();
+        return;
     }
   }
 

@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-// A table. Each row is a pair of the map, `TABLE ID` and the row's JSON. Each entry of an index is `TABLE:FIELDS VALUES... ID` and the row's key.
-// Every command runs this code in an interpreter. So the names of indexes are made once, and the busiest loops use no iterator.
+// Tables on top of the ordered map. A row is stored as JSON under the key `TABLE ID`. An index entry has the key
+// `TABLE:FIELDS VALUES... ID`, and the row's key as its value.
+//
+// Every command runs this code in an interpreter, so index names are built once, and the hottest loops avoid iterators.
 import { Part, refuse } from './host.js';
 import type { Host } from './host.js';
 import { decode, encode } from './json.js';
@@ -12,7 +14,7 @@ export type Id = string | number | bigint;
 /** The fields that can be indexed. */
 export type Field<Row> = { [Name in keyof Row]-?: Row[Name] extends Ordered ? Name : never }[keyof Row] & string;
 
-/** Rows in the order of an index. The index must begin with the fields of `where`, and go on with `orderBy`. */
+/** Rows in the order of an index. The index must begin with the fields of `where`, and continue with `orderBy`. */
 export interface Range<Row, Order extends keyof Row> {
   /** Fields that must have exactly these values. */
   where?: Partial<Pick<Row, Field<Row>>> | undefined;
@@ -21,7 +23,7 @@ export interface Range<Row, Order extends keyof Row> {
   from?: Row[Order] | undefined;
   to?: Row[Order] | undefined;
   reverse?: boolean | undefined;
-  /** Go on after this row, the last of the previous page. */
+  /** Continue after this row, the last of the previous page. */
   after?: Row | undefined;
   limit?: number | undefined;
 }
@@ -48,7 +50,11 @@ type Fields = Record<string, unknown>;
 
 /** @internal The pairs whose keys begin with this name. */
 export function* pairsOf(host: Host, name: string): Generator<[key: string, value: string]> {
-  for (let pair; (pair = host.next(name, `${name}!`, pair?.[0] ?? '', false));) yield pair;
+  let pair = host.next(name, `${name}!`, '', false);
+  while (pair) {
+    yield pair;
+    pair = host.next(name, `${name}!`, pair[0], false);
+  }
 }
 
 function valuesOf(row: object, fields: string[], count = fields.length): string {
@@ -69,7 +75,10 @@ export class Table<Row extends { id: Id }> extends Part {
     return this;
   }
 
-  /** Declare an index in which no two rows may agree: put() refuses the second. A row that lacks one of the fields is exempt. */
+  /**
+   * Declare an index in which no two rows may agree: put() rejects the second. A row that lacks one of the fields is
+   * exempt.
+   */
   unique(...fields: [Field<Row>, ...Field<Row>[]]): this {
     this.indexes.push(indexOf(fields, true));
     return this;
@@ -89,19 +98,25 @@ export class Table<Row extends { id: Id }> extends Part {
     return row;
   }
 
-  /** Returns whether the row has existed. */
+  /** Returns whether the row existed. */
   delete(id: Row['id']): boolean {
     return this.#change(id, undefined);
   }
 
-  /** 1, 2, 3 and so on: a number above all that it has given, and above every id. A number is used up only if its command succeeds. */
+  /**
+   * 1, 2, 3 and so on: a number above all that it has given, and above every id. A number is used up only if its
+   * command succeeds.
+   */
   nextId(): number {
-    const host = this.writer,
-      key = `${this.name}#id`;
+    const host = this.writer;
+    const key = `${this.name}#id`;
     let id = Number(host.get(key) ?? 0) + 1;
+
+    // The application may have chosen higher ids itself.
     const highest = host.next(this.name + keyOf(id), this.name + AFTER_ALL_NUMBERS, '', true);
     if (highest) id = Math.floor(decode(highest[1]).id) + 1;
     if (!Number.isSafeInteger(id)) throw new RangeError(`${this.name} has no id left`);
+
     host.put(key, String(id));
     return id;
   }
@@ -110,23 +125,28 @@ export class Table<Row extends { id: Id }> extends Part {
     return [...this.scan(range)];
   }
 
-  /** As list(), but reads one row at a time. The loop may change the table, and may end early. A row that the loop moves ahead in the order comes again. */
+  /**
+   * As list(), but reads one row at a time. The loop may change the table, and may end early. A row that the loop moves
+   * ahead in the order comes again.
+   */
   *scan<Order extends Field<Row> | 'id' = 'id'>(range: Range<Row, Order> = {}): Generator<Row, void> {
-    const host = this.reader,
-      { from, to, after, isIndex } = this.#plan(range);
-    for (
-      let left = range.limit ?? Infinity, pair;
-      left > 0 && (pair = host.next(from, to, pair?.[0] ?? after, range.reverse ?? false));
-      left--
-    ) {
+    const host = this.reader;
+    const { from, to, after, isIndex } = this.#plan(range);
+
+    let cursor = after;
+    for (let left = range.limit ?? Infinity; left > 0; left--) {
+      const pair = host.next(from, to, cursor, range.reverse ?? false);
+      if (!pair) return;
+
+      cursor = pair[0];
       yield decode(isIndex ? host.get(pair[1])! : pair[1]);
     }
   }
 
   /** The length of list(), without reading a row. */
   count<Order extends Field<Row> | 'id' = 'id'>(range: Range<Row, Order> = {}): number {
-    const host = this.reader,
-      { from, to, after } = this.#plan(range);
+    const host = this.reader;
+    const { from, to, after } = this.#plan(range);
     return Math.min(host.count(from, to, after, range.reverse ?? false), range.limit ?? Infinity);
   }
 
@@ -143,69 +163,77 @@ export class Table<Row extends { id: Id }> extends Part {
 
   /** @internal */
   checkUnique(index: Index): void {
-    for (const row of index.isUnique ? this.scan() : []) this.#checkUnique(index, row, 1);
+    if (!index.isUnique) return;
+    for (const row of this.scan()) this.#checkUnique(index, row, 1);
   }
 
   #entryOf(index: Index, row: Row, key: string): string {
     return this.nameOf(index) + valuesOf(row, index.fields) + key.slice(this.name.length);
   }
 
+  /** `allowed` is 1 if the row's own entry is already in the index, and otherwise 0. */
   #checkUnique(index: Index, row: Row, allowed: number): void {
-    const start = this.nameOf(index) + valuesOf(row, index.fields),
-      values = index.fields.map((field) => (row as Fields)[field]);
-    if (
-      this.reader.count(start, `${start}!`, '', false) <= allowed ||
-      values.some((value) => value === undefined || value === null)
-    )
-      return;
+    const start = this.nameOf(index) + valuesOf(row, index.fields);
+    const values = index.fields.map((field) => (row as Fields)[field]);
+    if (this.reader.count(start, `${start}!`, '', false) <= allowed) return;
+    if (values.some((value) => value === undefined || value === null)) return;
+
     refuse(`another row of ${this.name} has the same ${index.fields.join(' and ')}: ${values.map(encode).join(', ')}`);
   }
 
-  // All that can throw comes before the first change, because a handler may catch the error and go on.
+  // All that can throw comes before the first change, because a handler may catch the error and continue.
   #change(id: Id, row: Row | undefined): boolean {
-    const host = this.writer,
-      key = this.name + keyOf(id),
-      text = encode(row);
+    const host = this.writer;
+    const key = this.name + keyOf(id);
+    const text = encode(row);
+
     if (this.indexes.length > 0) this.#changeEntries(host, key, decode(host.get(key) ?? ''), row);
     if (row) host.put(key, text);
     else if (!host.delete(key)) return false;
+
     host.emit(`${this.name}/${id}`, `{"id":${encode(id)}${row ? `,"row":${text}` : ''}}`);
     return true;
   }
 
   #changeEntries(host: Host, key: string, old: Row | undefined, row: Row | undefined): void {
-    const stale = [],
-      fresh = [];
-    for (let at = 0, index; (index = this.indexes[at]); at++) {
-      const before = old && this.#entryOf(index, old, key),
-        after = row && this.#entryOf(index, row, key);
+    // Check all unique indexes before changing any entry.
+    const stale = [];
+    const fresh = [];
+    for (let at = 0; at < this.indexes.length; at++) {
+      const index = this.indexes[at]!;
+      const before = old && this.#entryOf(index, old, key);
+      const after = row && this.#entryOf(index, row, key);
       if (before === after) continue;
       if (row && index.isUnique) this.#checkUnique(index, row, 0);
       if (before) stale.push(before);
       if (after) fresh.push(after);
     }
+
     for (let at = 0; at < stale.length; at++) host.delete(stale[at]!);
     for (let at = 0; at < fresh.length; at++) host.put(fresh[at]!, key);
   }
 
-  // The table itself is an index without fields, and every index ends with the id.
+  // Choose the first index that serves the range, and compute the bounds of its keys. The table itself counts as an
+  // index without fields, and every index ends with the id.
   #plan(range: Range<Row, any>): { from: string; to: string; after: string; isIndex: boolean } {
-    const { where = {}, from, to, after } = range,
-      equal = Object.keys(where);
+    const { where = {}, from, to, after } = range;
+    const equal = Object.keys(where);
+
     for (const part in range)
       if (!RANGE.has(part)) throw new TypeError(`a range has no '${part}'; it has ${[...RANGE].join(', ')}`);
     if (after !== undefined && after?.id === undefined)
       throw new TypeError('`after` must be a row: the last of the previous page');
+
     const order: string | undefined = range.orderBy ?? (from === undefined && to === undefined ? undefined : 'id');
     for (let at = 0, index: Index | undefined = BY_ID; index; index = this.indexes[at++]) {
       const { sortedBy } = index;
-      if (
-        (order !== undefined && order !== sortedBy[equal.length]) ||
-        !equal.every((field) => sortedBy.lastIndexOf(field, equal.length - 1) >= 0)
-      )
-        continue;
-      const name = this.nameOf(index),
-        start = name + valuesOf(where, sortedBy, equal.length);
+
+      // The index must start with the fields of `where`, in any order, followed by the field to sort by.
+      if (order !== undefined && order !== sortedBy[equal.length]) continue;
+      if (!equal.every((field) => sortedBy.lastIndexOf(field, equal.length - 1) >= 0)) continue;
+
+      const name = this.nameOf(index);
+      const start = name + valuesOf(where, sortedBy, equal.length);
       return {
         from: from === undefined ? start : start + keyOf(from),
         to: to === undefined ? `${start}!` : start + keyOf(to),
@@ -213,6 +241,7 @@ export class Table<Row extends { id: Id }> extends Part {
         isIndex: index !== BY_ID,
       };
     }
+
     const wanted = order === undefined || order === 'id' ? equal : [...equal, order];
     throw new TypeError(
       `${this.name} has no index for this range; declare .index(${wanted.map((field) => `'${field}'`).join(', ')})`,

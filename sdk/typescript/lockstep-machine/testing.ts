@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-// A machine in a unit test: the same library as in a node, but in Node.js, on a map in memory, and with a clock that the test moves.
-// Unlike in a node, variables of modules keep their values, no call has limits, and methods such as localeCompare() know languages.
+// Runs a state machine in a unit test: the same library as in a node, but in Node.js, on an in-memory map, and with a
+// clock that the test controls. Unlike in a node, module variables keep their values, calls have no limits, and methods
+// such as localeCompare() are locale-aware.
 import { Refused } from './host.js';
 import type { Host } from './host.js';
 import { decode, encode } from './json.js';
@@ -27,6 +28,7 @@ interface Timer {
   text: string;
   timeMs: number;
 }
+
 interface Job {
   queue: string;
   request: string;
@@ -44,7 +46,8 @@ class Store<Value> {
   /** How many keys are lower. */
   rank(key: string): number {
     let low = 0;
-    for (let high = this.keys.length; low < high;) {
+    let high = this.keys.length;
+    while (low < high) {
       const middle = (low + high) >> 1;
       if (this.keys[middle]! < key) low = middle + 1;
       else high = middle;
@@ -52,12 +55,17 @@ class Store<Value> {
     return low;
   }
 
-  /** `undefined` deletes. Returns whether the key has existed. */
+  /** `undefined` deletes. Returns whether the key existed. */
   set(key: string, value: Value | undefined, undo: (() => void)[] = []): boolean {
     const old = this.get(key);
-    this.keys.splice(this.rank(key), old === undefined ? 0 : 1, ...(value === undefined ? [] : [key]));
-    if (value === undefined) this.#values.delete(key);
-    else this.#values.set(key, value);
+    if (value === undefined) {
+      if (old !== undefined) this.keys.splice(this.rank(key), 1);
+      this.#values.delete(key);
+    } else {
+      if (old === undefined) this.keys.splice(this.rank(key), 0, key);
+      this.#values.set(key, value);
+    }
+
     undo.push(() => this.set(key, old));
     return old !== undefined;
   }
@@ -71,41 +79,50 @@ class State implements Host {
   undo: (() => void)[] = [];
   #jobCount = 0;
 
+  /** The range of positions in map.keys that remain to be visited. */
   #span(from: string, to: string, after: string, reverse: boolean): [number, number] {
-    return [
-      this.map.rank(!reverse && after >= from ? `${after}\0` : from),
-      this.map.rank(reverse && after && after < to ? after : to),
-    ];
+    const lower = !reverse && after >= from ? `${after}\0` : from; // appending \0 gives the next possible key
+    const upper = reverse && after && after < to ? after : to;
+    return [this.map.rank(lower), this.map.rank(upper)];
   }
 
   get(key: string) {
     return this.map.get(key);
   }
+
   put(key: string, value: string) {
     this.map.set(key, value, this.undo);
   }
+
   delete(key: string) {
     return this.map.set(key, undefined, this.undo);
   }
+
   next(from: string, to: string, after: string, reverse: boolean): [string, string] | undefined {
-    const [first, end] = this.#span(from, to, after, reverse),
-      key = this.map.keys[reverse ? end - 1 : first]!;
+    const [first, end] = this.#span(from, to, after, reverse);
+    const key = this.map.keys[reverse ? end - 1 : first]!;
     return first < end ? [key, this.get(key)!] : undefined;
   }
+
   count(from: string, to: string, after: string, reverse: boolean) {
     const [first, end] = this.#span(from, to, after, reverse);
     return Math.max(end - first, 0);
   }
+
   emit() {}
+
   setTimer(name: string, text: string, timeMs: number) {
     this.timers.set(name, { text, timeMs: Math.max(Math.ceil(timeMs), this.nowMs) }, this.undo);
   }
+
   getTimer(name: string) {
     return this.timers.get(name)?.timeMs;
   }
+
   cancelTimer(name: string) {
     return this.timers.set(name, undefined, this.undo);
   }
+
   addJob(queue: string, request: string) {
     const id = String(++this.#jobCount).padStart(9, '0');
     this.jobs.set(id, { queue, request }, this.undo);
@@ -117,11 +134,15 @@ const requestOf = (name: string, argument: unknown) => (argument === undefined ?
 
 const MISSING = ['Buffer', 'Intl', 'URL', 'URLSearchParams', 'fetch', 'setInterval', 'setTimeout', 'structuredClone'];
 
-/** Run the function with log time as `Date`, in UTC, with these random numbers, and without the globals that a node lacks. */
+/**
+ * Run the function with log time as `Date`, in UTC, with these random numbers, and without the globals that a node
+ * lacks.
+ */
 function asInANode<Result>(nowMs: number, random: () => number, run: () => Result): Result {
-  const global: any = globalThis,
-    realRandom = Math.random;
+  const global: any = globalThis;
+  const realRandom = Math.random;
   const real = ['Date', ...MISSING].map((name) => [name, Object.getOwnPropertyDescriptor(global, name)!] as const);
+
   global.process.env.TZ = 'UTC';
   Math.random = random;
   for (const name of MISSING) delete global[name];
@@ -129,6 +150,7 @@ function asInANode<Result>(nowMs: number, random: () => number, run: () => Resul
     construct: (target, values, subclass) => Reflect.construct(target, values.length > 0 ? values : [nowMs], subclass),
     get: (target, name) => (name === 'now' ? () => nowMs : Reflect.get(target, name)),
   });
+
   try {
     return run();
   } finally {
@@ -137,15 +159,20 @@ function asInANode<Result>(nowMs: number, random: () => number, run: () => Resul
   }
 }
 
-/** Every method throws what a handler throws, after the call is undone; a refusal is a `Refused`. The invariant is checked after each change. */
+/**
+ * Every method throws what a handler throws, after the call is undone; a rejection is a `Refused`. The invariant is
+ * checked after each change.
+ */
 export class Simulation<Machine extends object> {
   #state = new State();
   #served!: Served;
   #exports!: Machine;
   #seed = 1;
 
-  /** @param machine the module: `import * as machine from './machine.js'`
-   * @param now where the clock begins, as in `lockstep machine run` */
+  /**
+   * @param machine the module: `import * as machine from './machine.js'`
+   * @param now where the clock begins, as in `lockstep machine run`
+   */
   constructor(machine: Machine, now: Date | string = '2025-01-01T00:00Z') {
     this.#start(machine, 'init');
     this.#state.nowMs = new Date(now).getTime();
@@ -176,19 +203,22 @@ export class Simulation<Machine extends object> {
     return map.keys.slice(map.rank(table), map.rank(`${table}!`)).map((key) => decode(map.get(key)!));
   }
 
-  /** Let so many milliseconds pass, or the time up to a Date. Each timer fires at its moment. */
+  /** Advance the clock by some milliseconds, or up to a Date. Each timer fires at its due time. */
   advance(time: number | Date): void {
-    const state = this.#state,
-      { timers } = state,
-      endMs = time instanceof Date ? time.getTime() : state.nowMs + time;
+    const state = this.#state;
+    const { timers } = state;
+    const endMs = time instanceof Date ? time.getTime() : state.nowMs + time;
     if (!(endMs >= state.nowMs)) throw new RangeError('the clock moves only forward');
+
     for (;;) {
+      // Search again each time, because a handler may set timers. As in a node, ties go to the lower name.
       const name = timers.keys.reduce(
         (first, other) => (timers.get(other)!.timeMs < timers.get(first)!.timeMs ? other : first),
         timers.keys[0] ?? '',
       );
       const timer = timers.get(name);
       if (!timer || timer.timeMs > endMs) break;
+
       state.nowMs = Math.max(state.nowMs, timer.timeMs);
       timers.set(name, undefined);
       this.#call('timer', '', name, timer.text);
@@ -196,54 +226,73 @@ export class Simulation<Machine extends object> {
     state.nowMs = endMs;
   }
 
-  /** Play the worker for each job that waits in the queue, and return the requests. If `worker` throws, that was the job's last attempt. */
+  /**
+   * Play the worker for each job that waits in the queue, and return the requests. If `worker` throws, that was the
+   * job's last attempt.
+   */
   work<Name extends Names<Machine, 'queue'>>(
     queue: Name,
     worker?: (request: Type<Machine[Name], 'request'>) => Type<Machine[Name], 'answer'>,
   ): Type<Machine[Name], 'request'>[] {
     const { jobs } = this.#state;
-    return jobs.keys
-      .filter((id) => jobs.get(id)!.queue === queue)
-      .map((id) => {
-        const { request } = jobs.get(id)!;
-        let kind: Kind = 'answer',
-          text;
-        try {
-          text = encode(worker?.(decode(request)));
-        } catch (error) {
-          [kind, text] = ['failure' as const, error instanceof Error ? error.message : String(error)];
-        }
-        jobs.set(id, undefined);
-        this.#call(kind, '', id, queue, request, text);
-        return decode(request);
-      });
+    const waiting = jobs.keys.filter((id) => jobs.get(id)!.queue === queue);
+    const requests = [];
+
+    for (const id of waiting) {
+      const { request } = jobs.get(id)!;
+      let kind: Kind = 'answer';
+      let text;
+      try {
+        text = encode(worker?.(decode(request)));
+      } catch (error) {
+        kind = 'failure';
+        text = error instanceof Error ? error.message : String(error);
+      }
+
+      jobs.set(id, undefined);
+      this.#call(kind, '', id, queue, request, text);
+      requests.push(decode(request));
+    }
+    return requests;
   }
 
-  /** Go on with another version of the machine, whose migrations run now. If they throw, this version stays. */
+  /**
+   * Continue with another version of the state machine, whose migrations run now. If they throw, this version stays.
+   */
   upgrade<Next extends object>(next: Next): Simulation<Next> {
     const exports = this.#exports;
     try {
       this.#start(next as any, 'convert');
     } catch (error) {
-      this.#served = serve((this.#exports = exports), this.#state);
+      this.#exports = exports;
+      this.#served = serve(exports, this.#state);
       throw error;
     }
     return this as any;
   }
 
   #start(machine: Machine, kind: Kind): void {
-    this.#served = serve((this.#exports = machine), this.#state);
+    this.#exports = machine;
+    this.#served = serve(machine, this.#state);
     this.#call(kind, '');
   }
 
+  /** The MINSTD generator, so that tests are repeatable. */
+  #random(): number {
+    this.#seed = (this.#seed * 48271) % 0x7fffffff;
+    return this.#seed / 0x7fffffff;
+  }
+
   #call(kind: Kind, client: string, ...texts: string[]): string {
-    const state = this.#state,
-      random = () => (this.#seed = (this.#seed * 48271) % 0x7fffffff) / 0x7fffffff;
+    const state = this.#state;
+    const random = () => this.#random();
     const run = (what: Kind) => asInANode(state.nowMs, random, () => this.#served.call(what, client, ...texts));
+
     state.undo = [];
     try {
       const [code, reply] = run(kind);
       if (code !== 0) throw new Refused(code, reply);
+
       const [broken, why] = kind === 'query' ? [0] : run('invariant');
       if (broken !== 0) throw new Error(`the invariant is broken: ${why}`);
       return reply;
