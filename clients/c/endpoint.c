@@ -2,8 +2,8 @@
 /* endpoint.c - addresses and connections. Each endpoint has at most one connection, dialled when an operation needs it.
  * Thread: the owner's. Owns: sockets, codecs, send buffers.
  * 1  A connection accepts calls only after the server's settings have arrived. So a port that belongs to another
- *    program is recognised before a command is sent there, and the command is certainly not appended. A rejection of our
- *    certificate also arrives before the settings (K1).
+ *    program is recognised before a command is sent there, and the command is certainly not appended. A rejection of
+ *    our certificate also arrives before the settings (K1).
  * 2  If a dial takes long, the next endpoint is dialled as well. The first endpoint that is ready gets the calls.
  * 3  A connection that owes answers is pinged while it is silent (C11). After a second without a successful ping, it is
  *    avoided while another endpoint is ready. Requests on it that may be repeated are sent elsewhere; the rest wait
@@ -659,7 +659,8 @@ uint32_t client_endpoint_leave(struct lockstep_client *client)
 
 /* --- the presumed leader --- */
 
-/* Since when the presumed leader has owed an answer or a greeting without sending anything; UINT64_MAX = it owes nothing. */
+/* Since when the presumed leader has owed an answer or a greeting without sending anything; UINT64_MAX = it owes
+ * nothing. */
 uint64_t endpoint_leader_silent_ns(const struct lockstep_client *client)
 {
     const struct endpoint *leader = client->search.presumed;

@@ -48,8 +48,8 @@ enum {
     CLIENT_RETRY_MS_MIN = 10,    /* pause between attempts of an operation; doubles */
     CLIENT_RETRY_MS_MAX = 160,   /* short compared to an election, so that the new leader is found soon */
     CLIENT_LAST_ATTEMPT_MS = 50, /* no attempt begins later than this before the deadline */
-    CLIENT_FORWARD_FAILURES = 6, /* after so many failed dials of the leader (about 600 ms), a follower may forward */
-    CLIENT_FORWARD_LATE_GREETINGS = 3, /* or after so many late greetings, which take as long as six timeouts */
+    CLIENT_FORWARD_FAILURES = 6, /* after this many failed dials of the leader (about 600 ms), a follower may forward */
+    CLIENT_FORWARD_LATE_GREETINGS = 3, /* or after this many late greetings, which take as long as six timeouts */
     CLIENT_REDIRECTS_AT_ONCE = 2, /* redirects followed without a pause; more redirects mean that the nodes disagree */
     CLIENT_SEARCH_MS = 200, /* silence before the search for a new leader; by default no election ends sooner (C8) */
     CLIENT_QUIET_MS = 1000, /* a connection that owes answers and is silent for so long is avoided */
@@ -119,14 +119,14 @@ struct endpoint {
 
     uint8_t *out; /* CLIENT_IO_BYTES; the socket has not yet taken the bytes from out_at to out_end */
     size_t out_at, out_end;
-    char cause[CLIENT_WHY_BYTES_MAX]; /* the current problem, for people. "" = none is known */
+    char cause[CLIENT_WHY_BYTES_MAX]; /* the current problem, human-readable. "" = none is known */
 };
 
 typedef void call_answer_handler(void *owner, struct endpoint *from, const uint8_t *bytes, size_t n);
 typedef void call_end_handler(void *owner, struct endpoint *from, const struct grpc_client_result *result);
 
-/* Who gets the answers and the end of a call. The user pointer of a codec's call points to this struct, which is the first
- * member of an operation, a stream and a watch. Both functions may be NULL. */
+/* Who gets the answers and the end of a call. The user pointer of a codec's call points to this struct, which is the
+ * first member of an operation, a stream and a watch. Both functions may be NULL. */
 struct call_owner {
     call_answer_handler *answer;
     call_end_handler *end;
@@ -230,7 +230,7 @@ struct client_session {
     uint64_t touched_ns;      /* when the cluster last answered something in this session */
     uint64_t retry_ns;        /* no request for this session before this time */
     struct operation *asking; /* the running OpenSession or KeepAlive; NULL = none */
-    int error;                /* why the session could not be opened; 0 = no refusal yet */
+    int error;                /* why the session could not be opened; 0 = no rejection yet */
     uint64_t next_seq;
     uint64_t lowest; /* all commands with a lower seq have ended */
     bool runs[CLIENT_WINDOW_MAX];
@@ -310,7 +310,7 @@ struct lockstep_client {
     bool fresh;   /* an operation was queued, or a connection began to drain, since the last iteration */
     bool has_met; /* a connection has been established at least once (C4) */
     bool told;    /* a callback ran during this poll: return soon, because the application may have its answer now */
-    uint32_t dial_ms, quiet_ms; /* CLIENT_DIAL_MS and CLIENT_QUIET_MS; tests on slow computers use longer times */
+    uint32_t dial_ms, quiet_ms; /* CLIENT_DIAL_MS and CLIENT_QUIET_MS; tests on slow hosts use longer times */
 
     struct pool pool;
     struct pool_budget requests; /* memory for copies of requests and answers */
@@ -419,7 +419,8 @@ void endpoint_fail(struct endpoint *endpoint, const char *phase, const char *cau
 /* Start no new calls on this connection. */
 void endpoint_drain(struct endpoint *endpoint);
 
-/* grpc_client_start(), with the metadata that all calls of the client have. The second function also sends the only request. */
+/* grpc_client_start(), with the metadata that all calls of the client have. The second function also sends the only
+ * request. */
 int endpoint_start_call(struct endpoint *endpoint, const char *path, uint64_t timeout_ns, const struct grpc_pair *pairs,
                         size_t pair_count, void *owner, struct grpc_client_call **ret);
 int endpoint_start_unary(struct endpoint *endpoint, const char *path, uint64_t timeout_ns,
@@ -491,12 +492,14 @@ void attempt_read(const struct grpc_client_result *result, struct attempt *ret);
  * unreachable for a while. */
 bool client_may_be_forwarded(const struct lockstep_client *client);
 
-/* Restore the heap's order after an operation's due time has changed, or move the operation into the free place `at`. */
+/* Restore the heap's order after an operation's due time has changed, or move the operation into the free place
+ * `at`. */
 void due_heap_move(struct lockstep_client *client, uint32_t at, struct operation *operation);
 void due_heap_remove(struct lockstep_client *client, struct operation *operation);
 int due_heap_grow(struct lockstep_client *client); /* Errors  ENOMEM */
 
-/* Start an operation. The caller writes the request's request_bytes to (*ret)->request. internal: as in struct operation
+/* Start an operation. The caller writes the request's request_bytes to (*ret)->request. internal: as in struct
+ * operation
  * Errors  EFULL, ETOOBIG, ECLOSED. Allocates while the number of running operations grows. */
 int operation_start(struct lockstep_client *client, enum rpc rpc, size_t request_bytes, uint32_t deadline_ms,
                     bool internal, struct operation **ret);
@@ -515,7 +518,8 @@ void operation_drop(struct operation *operation);
 /* Send the waiting operations on the chosen endpoint. */
 void operation_place(struct lockstep_client *client, uint64_t now_ns);
 
-/* A request for the map has ended: wake the operations that await it, and move the unsent ones that are at the wrong shard. */
+/* A request for the map has ended: wake the operations that await it, and move the unsent ones that are at the wrong
+ * shard. */
 void operations_reroute(struct lockstep_client *root);
 
 /* Handle the ends of pauses and deadlines. */
@@ -588,7 +592,8 @@ struct pb_propose_request message_of_proposal(const struct lockstep_proposal *pr
 enum { MESSAGE_NUMBER_BYTES = 18 };
 
 /* Write a message of a stream, and return its size. to  NULL = write nothing
- * session  0 = every proposal has a session and seq of its own. Otherwise the seqs are first_seq, first_seq + 1, and so on. */
+ * session  0 = every proposal has a session and seq of its own. Otherwise the seqs are first_seq, first_seq + 1, and so
+ *          on. */
 size_t message_proposals_write(uint8_t *to, const struct lockstep_proposal *proposals, uint32_t count, uint64_t session,
                                uint64_t first_seq);
 

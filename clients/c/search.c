@@ -3,8 +3,8 @@
  * Thread: the owner's. Owns: client->search, and each endpoint's Locate call.
  * 1  Silence does not tell a frozen leader from a slow leader, but the other nodes do: they replace a frozen leader. So
  *    requests move only when another member says that it leads.
- * 2  The search asks one endpoint at a time, and pauses for an eighth of the silence so far. An endpoint has at most one
- *    Locate call. That call is not owed, because no request of the application waits for it. */
+ * 2  The search asks one endpoint at a time, and pauses for an eighth of the silence so far. An endpoint has at most
+ *    one Locate call. That call is not owed, because no request of the application waits for it. */
 #include <string.h>
 #include <sys/param.h>
 

@@ -2,7 +2,8 @@
 /* session.c - opens sessions, keeps them alive, closes them, and numbers the proposals that are not in a stream.
  * Thread: the owner's. Owns: nothing; sessions are members of the client and of streams.
  *
- *   NONE -> OPEN [session_step asks; session_open_completed] -> NONE [session_ended: the cluster no longer knows the session]
+ *   NONE -> OPEN [session_step asks; session_open_completed] -> NONE [session_ended: the cluster no longer knows the
+ *   session]
  *
  * 1  A session is opened when a proposal or a stream needs it. A KeepAlive is sent when the cluster has
  *    answered nothing in the session for a third of its lifetime. If OpenSession is sent twice, the unused

@@ -2,7 +2,8 @@
 /* stream.c - streams: many commands in a message, on a long call, answered in order.
  * Thread: the owner's. Owns: the ring of unanswered messages, and space for the results of a message.
  *
- *   SEEKING -> ASKING [stream_step] -> OPEN [stream_located] -> SEEKING [stream_call_end, stream_give_up, stream_leave_draining]
+ *   SEEKING -> ASKING [stream_step] -> OPEN [stream_located] -> SEEKING [stream_call_end, stream_give_up,
+ *   stream_leave_draining]
  *                                   -> SEEKING [stream_located: this node does not lead]
  *
  * 1  Before a stream opens its call, it looks for the leader with a status request, because other nodes would reject

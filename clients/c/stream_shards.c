@@ -1,12 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* stream_shards.c - a stream to a cluster that is one of several shards. Thread: the owner's. Owns: copies of the commands and
- * of their results.
+/* stream_shards.c - a stream to a sharded cluster. Thread: the owner's. Owns: copies of the commands and of their
+ * results.
  *
- * A command usually goes by a *substream*, which is a plain stream to one shard, and names its bucket's epoch. A shard that has served
- * an epoch and then refuses it never serves it again. So once a command has run, the bucket's next commands may be in flight together:
- * if one is redirected, all later ones are, too. The first of those becomes a proposal, which finds its shard by itself, and the others
- * wait for it. So does a command without a substream. Messages are answered in order.
- * Rule, worded in README.md: C10 stream-order-by-bucket. */
+ * The commands of a bucket must keep their order, even while the bucket moves (C10). A command usually travels on a
+ * *substream*, which is a plain stream to one shard, and names its bucket's epoch. Once a shard has served an epoch
+ * and then rejects it, the shard never serves that epoch again. So after one command has run, the bucket's next
+ * commands can be pipelined: if one is redirected, so are all later ones.
+ *
+ * The first redirected command becomes an ordinary proposal, which follows redirects, and the others wait for its
+ * result. A command without a substream also becomes a proposal. Messages are answered in order. */
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
@@ -52,7 +54,7 @@ struct routed_substream {
     struct routed_queue sent, unsent; /* by next_in_substream */
 };
 
-/* While commands are in flight, their results only raise the state. */
+/* How a bucket's commands are sent. While commands are in flight, their results can only raise this value. */
 enum flow {
     FLOW_PROBING, /* one command at a time */
     FLOW_STEADY,  /* a command has run by this substream and in this epoch */
@@ -97,6 +99,7 @@ static void routed_message_free(struct routed_message *message)
 static void routed_free_if_unused(struct routed_stream *routed)
 {
     if (routed->stream != NULL || routed->running > 0) return;
+
     for (struct routed_message *message = routed->first, *next; message != NULL; message = next) {
         next = message->next;
         routed_message_free(message);
@@ -108,7 +111,9 @@ static void routed_free_if_unused(struct routed_stream *routed)
 
 static void routed_keep_result(struct routed_command *command, const struct lockstep_result *result)
 {
-    size_t text_bytes = strlen(result->text) + 1, endpoint_bytes = strlen(result->endpoint) + 1;
+    /* The text, the endpoint and the reply share one allocation. */
+    size_t text_bytes = strlen(result->text) + 1;
+    size_t endpoint_bytes = strlen(result->endpoint) + 1;
     free(command->kept);
     command->result = *result;
     command->kept = malloc(text_bytes + endpoint_bytes + result->reply_bytes);
@@ -117,6 +122,7 @@ static void routed_keep_result(struct routed_command *command, const struct lock
             .error = LOCKSTEP_ENOMEM, .fate = result->fate, .endpoint = "", .text = "no memory for the result"};
         return;
     }
+
     command->result.text = memcpy(command->kept, result->text, text_bytes);
     command->result.endpoint = memcpy(command->kept + text_bytes, result->endpoint, endpoint_bytes);
     command->result.reply = (const uint8_t *)command->kept + text_bytes + endpoint_bytes;
@@ -125,28 +131,29 @@ static void routed_keep_result(struct routed_command *command, const struct lock
 }
 
 /* The result of the bucket's first command is final. */
-static struct routed_command *routed_end_first(struct routed_bucket *bucket)
+static void routed_end_first(struct routed_bucket *bucket)
 {
     struct routed_command *command = bucket->first;
     bucket->first = command->next;
     command->message->open_count--;
-    return command;
 }
 
 static bool result_may_have_run(const struct lockstep_result *result)
 {
     if (result->error != 0) return result->fate != LOCKSTEP_NOT_APPENDED;
+
+    /* Success, a handler's own code and the codes of deferred replies all mean that the handler has run. */
     return result->code < LOCKSTEP_NO_RULE || (result->code >= LOCKSTEP_PENDING && result->code <= LOCKSTEP_ENDED);
 }
 
-/* Other errors concern only their command. */
+/* Whether the error also affects the bucket's later commands. Other errors concern only one command. */
 static bool error_is_outage(int error)
 {
     return error != 0 && error != LOCKSTEP_ESKIPPED && error != LOCKSTEP_EQUARANTINED && error != LOCKSTEP_ETOOBIG &&
            error != LOCKSTEP_EDENIED && error != LOCKSTEP_EREPLIED;
 }
 
-/* A command in flight is back. If it may have run, the earlier commands that were refused stay refused. */
+/* Record the result of a command in flight, and decide how the bucket continues. */
 static void routed_take_result(struct routed_bucket *bucket, struct routed_command *command,
                                const struct lockstep_result *result)
 {
@@ -154,13 +161,17 @@ static void routed_take_result(struct routed_bucket *bucket, struct routed_comma
     enum flow flow = error_is_outage(result->error) ? FLOW_FAILED : FLOW_PROBING;
     routed_keep_result(command, result);
     bucket->in_flight--;
-    if (bucket->substream != NULL && !has_run &&
-        (result->error != 0 || result->code == LOCKSTEP_MOVED || result->code == LOCKSTEP_FENCED ||
-         command != bucket->first))
+
+    const bool is_elsewhere = result->code == LOCKSTEP_MOVED || result->code == LOCKSTEP_FENCED;
+    const bool needs_resend = !has_run && (result->error != 0 || is_elsewhere || command != bucket->first);
+    if (bucket->substream != NULL && needs_resend) {
         flow = FLOW_REFUSED;
-    else
-        while (routed_end_first(bucket) != command) {
-        }
+    } else {
+        /* Earlier commands keep their rejections, because resending them now would change the order. */
+        while (bucket->first != command) routed_end_first(bucket);
+        routed_end_first(bucket);
+    }
+
     if (bucket->substream != NULL && has_run && result->error == 0) flow = FLOW_STEADY;
     if (flow > bucket->flow) bucket->flow = flow;
 }
@@ -173,7 +184,7 @@ static struct lockstep_result routed_not_sent(int error)
 
 static void routed_send_bucket(struct routed_stream *routed, struct routed_bucket *bucket);
 
-static void routed_go_on(struct routed_command *command, const struct lockstep_result *result)
+static void routed_continue(struct routed_command *command, const struct lockstep_result *result)
 {
     struct routed_stream *routed = command->message->routed;
     routed_take_result(&routed->buckets[command->bucket], command, result);
@@ -186,7 +197,7 @@ static void routed_proposal_ended(void *context, const struct lockstep_result *r
     struct routed_stream *routed = command->message->routed;
     routed->running--;
     if (routed->stream != NULL)
-        routed_go_on(command, result);
+        routed_continue(command, result);
     else
         routed_free_if_unused(routed);
 }
@@ -196,7 +207,10 @@ static void routed_proposal_ended(void *context, const struct lockstep_result *r
 static void routed_queue_add(struct routed_queue *queue, struct routed_command *command)
 {
     command->next_in_substream = NULL;
-    *(queue->first != NULL ? &queue->last->next_in_substream : &queue->first) = command;
+    if (queue->first != NULL)
+        queue->last->next_in_substream = command;
+    else
+        queue->first = command;
     queue->last = command;
 }
 
@@ -214,30 +228,37 @@ static void routed_substream_answered(void *context, uint64_t tag, const struct 
     (void)tag;
     for (const struct lockstep_result *at = results; at < results + count && substream->routed->is_started; at++) {
         (void)shards_take_redirect(substream->routed->stream->client, KIND_ASK, at, &(struct pb_moved){0});
-        routed_go_on(routed_queue_take(&substream->sent), at);
+        routed_continue(routed_queue_take(&substream->sent), at);
     }
 }
 
-/* The substream to the command's shard. NULL = the shard is not known, or its substream does not take this command now. */
+/* The substream to the command's shard. NULL = the shard is not known, or its substream does not take this command
+ * now. */
 static struct routed_substream *routed_find_substream(struct routed_stream *routed,
                                                       const struct routed_command *command)
 {
     struct lockstep_client *root = routed->stream->client;
     if (root->routes == NULL || command->bucket == BUCKET_NONE) return NULL;
     if (command->proposal.session != 0 || command->proposal.kind != KIND_ASK) return NULL;
+
     const uint32_t shard = (uint32_t)root->routes->map.owners[command->bucket].shard;
     struct routed_substream *substream = routed->substreams;
     while (substream != NULL && substream->stream->client->shard != shard) substream = substream->next;
     if (substream != NULL)
         return substream->stream->state == STREAM_OPEN || client_now_ns() < substream->awaited_ns ? substream : NULL;
+
     struct lockstep_client *client = shards_client(root, shard);
-    if (client == NULL || (substream = calloc(1, sizeof *substream)) == NULL) return NULL;
+    if (client == NULL) return NULL;
+    substream = calloc(1, sizeof *substream);
+    if (substream == NULL) return NULL;
+
     const struct lockstep_stream_options options = {.size = sizeof options,
                                                     .messages_max = SUBSTREAM_MESSAGES_MAX,
                                                     .commands_max = SUBSTREAM_COMMANDS_MAX,
                                                     .deadline_ms = routed->stream->options.deadline_ms,
                                                     .context = substream,
                                                     .answered = routed_substream_answered};
+
     *substream = (struct routed_substream){.routed = routed,
                                            .next = routed->substreams,
                                            .awaited_ns = client_now_ns() + SUBSTREAM_OPENING_MS * CLIENT_MS_NS};
@@ -245,11 +266,14 @@ static struct routed_substream *routed_find_substream(struct routed_stream *rout
         free(substream);
         return NULL;
     }
+
     routed->substream_count++;
-    return routed->substreams = substream;
+    routed->substreams = substream;
+    return substream;
 }
 
-/* Fill `ret` with the substream's next message, which ends before a command that must not be sent. Returns the count. */
+/* Fill `ret` with the substream's next message, which ends before a command that must not be sent. Returns the
+ * count. */
 static uint32_t routed_substream_gather(const struct routed_substream *substream, struct lockstep_proposal *ret)
 {
     const struct routed_command *command = substream->unsent.first;
@@ -257,9 +281,11 @@ static uint32_t routed_substream_gather(const struct routed_substream *substream
     for (size_t bytes = 0; command != NULL && count < SUBSTREAM_COMMANDS_MAX && bytes < SUBSTREAM_BYTES; count++) {
         const struct routed_bucket *bucket = &substream->routed->buckets[command->bucket];
         if (bucket->flow > FLOW_STEADY) break;
+
+        /* Protobuf fields may come in any order, so the epoch is appended to the encoded request. */
+        const uint8_t *end = lockstep_wire_put_uint(command->end, FIELD_BELOW_EPOCH, bucket->epoch + 1);
         ret[count] = command->proposal;
-        ret[count].command_bytes +=
-            (size_t)(lockstep_wire_put_uint(command->end, FIELD_BELOW_EPOCH, bucket->epoch + 1) - command->end);
+        ret[count].command_bytes += (size_t)(end - command->end);
         bytes += command->proposal.command_bytes;
         command = command->next_in_substream;
     }
@@ -277,8 +303,10 @@ static void routed_substream_flush(struct routed_substream *substream)
             continue;
         }
         if (count > 0 && (substream->stream->message_count > 0 || client_now_ns() < substream->awaited_ns)) return;
+
+        /* The first command cannot use this substream, so hand it back to its bucket. */
         const struct lockstep_result result = routed_not_sent(LOCKSTEP_EUNAVAILABLE);
-        routed_go_on(routed_queue_take(&substream->unsent), &result);
+        routed_continue(routed_queue_take(&substream->unsent), &result);
     }
 }
 
@@ -291,23 +319,29 @@ static bool routed_send_next(struct routed_stream *routed, struct routed_bucket 
     struct routed_command *command = bucket->unsent;
     struct routed_substream *substream = bucket->flow <= FLOW_STEADY ? routed_find_substream(routed, command) : NULL;
     const uint64_t epoch = substream != NULL ? root->routes->map.owners[command->bucket].epoch : 0;
+
+    /* Pipelining is safe only on the substream and in the epoch where a command has already run. */
     const bool is_steady = bucket->flow == FLOW_STEADY && substream == bucket->substream && epoch == bucket->epoch;
     if (!is_steady && bucket->in_flight > 0) return false;
+
     int rc = 0;
-    if (substream != NULL)
+    if (substream != NULL) {
         routed_queue_add(&substream->unsent, command);
-    else if (bucket->flow == FLOW_FAILED)
+        routed->has_unsent = true;
+    } else if (bucket->flow == FLOW_FAILED) {
         rc = LOCKSTEP_EUNAVAILABLE;
-    else if ((rc = client_propose(root, &command->proposal, true, routed_proposal_ended, command,
-                                  &(struct operation *){0})) == 0)
-        routed->running++;
-    routed->has_unsent |= substream != NULL;
+    } else {
+        rc = client_propose(root, &command->proposal, true, routed_proposal_ended, command, &(struct operation *){0});
+        if (rc == 0) routed->running++;
+    }
+
     bucket->unsent = command->next;
     bucket->in_flight++;
     bucket->flow = is_steady ? FLOW_STEADY : FLOW_PROBING;
     bucket->substream = substream;
     bucket->epoch = epoch;
     if (rc == 0) return true;
+
     const struct lockstep_result result = routed_not_sent(rc);
     routed_take_result(bucket, command, &result);
     return true;
@@ -315,6 +349,7 @@ static bool routed_send_next(struct routed_stream *routed, struct routed_bucket 
 
 static void routed_send_bucket(struct routed_stream *routed, struct routed_bucket *bucket)
 {
+    /* With nothing in flight, rewind to the commands that must be resent. */
     if (bucket->in_flight == 0) bucket->unsent = bucket->first;
     while (bucket->unsent != NULL && routed_send_next(routed, bucket)) {
     }
@@ -324,9 +359,13 @@ static void routed_send_bucket(struct routed_stream *routed, struct routed_bucke
 static void routed_enqueue(struct routed_stream *routed, struct routed_command *command)
 {
     struct routed_bucket *bucket = &routed->buckets[command->bucket];
-    *(bucket->first != NULL ? &bucket->last->next : &bucket->first) = command;
+    if (bucket->first != NULL)
+        bucket->last->next = command;
+    else
+        bucket->first = command;
     bucket->last = command;
     if (bucket->unsent == NULL) bucket->unsent = command;
+
     command->message->open_count++;
     if (routed->is_started) routed_send_bucket(routed, bucket);
 }
@@ -340,7 +379,11 @@ static struct routed_message *routed_add_message(struct routed_stream *routed, u
         pool_take(routed->copies, sizeof *message + count * (sizeof *message->commands + EPOCH_BYTES) + bytes);
     if (message == NULL) return NULL;
     *message = (struct routed_message){.routed = routed, .tag = tag, .count = count};
-    *(routed->first != NULL ? &routed->last->next : &routed->first) = message;
+
+    if (routed->first != NULL)
+        routed->last->next = message;
+    else
+        routed->first = message;
     routed->last = message;
     routed->message_count++;
     routed->command_count += count;
@@ -357,6 +400,7 @@ static struct routed_command *routed_set_command(struct routed_message *message,
     uint8_t *copy_end = *end + bytes.bytes;
     *end += bytes.bytes + EPOCH_BYTES;
     proposal.deadline_ms = message->routed->stream->options.deadline_ms;
+
     *command = (struct routed_command){.message = message,
                                        .proposal = proposal,
                                        .end = copy_end,
@@ -364,7 +408,8 @@ static struct routed_command *routed_set_command(struct routed_message *message,
     return command;
 }
 
-/* The slowest shard holds up the answers. With twice the substreams' window, the other substreams stay full meanwhile. */
+/* The slowest shard holds up the answers. With twice the substreams' window, the other substreams stay full
+ * meanwhile. */
 uint32_t routed_capacity(const struct routed_stream *routed, uint32_t count)
 {
     const struct lockstep_stream_options *options = &routed->stream->options;
@@ -378,21 +423,22 @@ int routed_send(struct routed_stream *routed, const struct lockstep_proposal *pr
 {
     size_t bytes = message_proposals_write(NULL, proposals, count, 0, 0);
     if (bytes > LOCKSTEP_MESSAGE_BYTES_MAX) return LOCKSTEP_ETOOBIG;
-    struct routed_message *message = routed_capacity(routed, count) > 0 && client_has_memory(routed->stream->client)
-                                         ? routed_add_message(routed, count, bytes, tag)
-                                         : NULL;
+    if (routed_capacity(routed, count) == 0 || !client_has_memory(routed->stream->client)) return LOCKSTEP_EFULL;
+
+    struct routed_message *message = routed_add_message(routed, count, bytes, tag);
     if (message == NULL) return LOCKSTEP_EFULL;
+
     uint8_t *end = (uint8_t *)(message->commands + count);
     for (uint32_t i = 0; i < count; i++) routed_enqueue(routed, routed_set_command(message, i, proposals[i], &end));
     return 0;
 }
 
-/* A refused command is not sent again if a later command of its bucket may have been applied: it stays refused. */
 bool routed_adopt(struct routed_stream *routed, const struct stream_message *answered,
                   const struct lockstep_result *results)
 {
     struct routed_message *message = routed_add_message(routed, answered->count, answered->bytes_count, answered->tag);
     if (message == NULL) return false;
+
     struct pb_list kept = PB_ITEMS_IN(answered->bytes, answered->bytes != NULL ? answered->bytes_count : 0);
     uint8_t *end = (uint8_t *)(message->commands + message->count);
     for (uint32_t i = 0; i < message->count; i++) {
@@ -403,7 +449,11 @@ bool routed_adopt(struct routed_stream *routed, const struct stream_message *ans
             (struct lockstep_proposal){
                 .command = request.command.text, .command_bytes = request.command.bytes, .kind = request.kind},
             &end);
+
         routed_keep_result(command, &results[i]);
+
+        /* Queue a redirected command for resending. Any other command may have been applied, so the earlier commands
+         * of its bucket keep their rejections. */
         if (is_kept && results[i].error == 0 && results[i].code == LOCKSTEP_MOVED && request.kind != KIND_PLAIN)
             routed_enqueue(routed, command);
         else
@@ -450,6 +500,7 @@ void routed_step(struct routed_stream *routed)
         routed_answer(routed->stream, message);
         routed_message_free(message);
     }
+
     routed->has_unsent = false;
     for (struct routed_substream *substream = routed->substreams; substream != NULL; substream = substream->next)
         routed_substream_flush(substream);
@@ -459,17 +510,25 @@ void routed_close(struct routed_stream *routed)
 {
     if (routed == NULL) return;
     struct lockstep_stream *stream = routed->stream;
+
+    /* With is_started cleared, the callbacks of the closing substreams do nothing. */
     routed->is_started = false;
-    for (struct routed_substream *substream; (substream = routed->substreams) != NULL; free(substream)) {
+    while (routed->substreams != NULL) {
+        struct routed_substream *substream = routed->substreams;
         routed->substreams = substream->next;
         lockstep_stream_close(substream->stream);
+        free(substream);
     }
+
     for (uint32_t bucket = 0; bucket <= BUCKET_NONE; bucket++)
         for (struct routed_command *command = routed->buckets[bucket].first; command != NULL; command = command->next)
             command->result = (struct lockstep_result){
                 .error = LOCKSTEP_ECLOSED, .fate = LOCKSTEP_UNKNOWN, .endpoint = "", .text = "the stream was closed"};
+
     for (const struct routed_message *message = routed->first; message != NULL; message = message->next)
         routed_answer(stream, message);
+
+    /* Running proposals still point to their commands, so the last proposal frees the memory. */
     routed->stream = NULL;
     routed_free_if_unused(routed);
 }

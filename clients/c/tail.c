@@ -1,19 +1,19 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* tail.c - follows the commands that a node on this computer commits: from the node's ring or, for older entries,
+/* tail.c - follows the commands that a node on this host commits: from the node's ring or, for older entries,
  * from the node's log.
  * Thread: the owner's. Owns: a client for status requests, a connection to the node's local socket, the reader.
  *
  *   LOOKING -> GREETING [tail_dial: the local socket accepted our handshake]
  *   LOOKING -> PAUSING [the node is not ready]
  *   PAUSING -> LOOKING [after RETRY_MS]
- *   GREETING -> FOLLOWING [greeted: ring and page are mapped]
- *   FOLLOWING <-> ASKING [tail_ask: only the log has the entry; told]
- *   GREETING, FOLLOWING, ASKING -> PAUSING [tail_lost: the node closed the connection, or refused for now]
+ *   GREETING -> FOLLOWING [tail_read_handshake: ring and page are mapped]
+ *   FOLLOWING <-> ASKING [tail_ask: only the log has the entry; tail_read_answer]
+ *   GREETING, FOLLOWING, ASKING -> PAUSING [tail_lost: the node closed the connection, or rejected for now]
  *   any -> FAILED [tail_stop: trying again would not help]
  *
- * S6  The node does only two things for a tail: it wakes a sleeping tail with a packet (the doorbell), and it answers
- *     one question at a time. To limit the doorbells to one per millisecond, a tail that was woken does not ask for the
- *     next doorbell before a millisecond has passed.
+ * The node does only two things for a tail: it wakes a sleeping tail with a packet (the doorbell), and it answers
+ * one request at a time. To limit the doorbells to one per millisecond, a tail that was woken does not ask for the
+ * next doorbell before a millisecond has passed (S6).
  * tail_reader.h describes how entries are read and checked. */
 #include "clients/c/tail.h"
 
@@ -94,7 +94,7 @@ __attribute__((format(printf, 2, 3))) static void tail_say(struct lockstep_tail 
     va_end(arguments);
 }
 
-static void detach(struct lockstep_tail *tail)
+static void tail_detach(struct lockstep_tail *tail)
 {
     tail_reader_detach(&tail->reader);
     if (tail->socket >= 0) close(tail->socket); /* close() also removes the socket from the epoll set */
@@ -102,15 +102,15 @@ static void detach(struct lockstep_tail *tail)
     tail->status.attached = false;
 }
 
-/* Stop for good. Call tail_say() first. */
+/* Stop permanently. Call tail_say() first. */
 static void tail_stop(struct lockstep_tail *tail, int error)
 {
-    detach(tail);
+    tail_detach(tail);
     tail->error = error;
     tail->state = TAIL_FAILED;
 }
 
-/* Stop for good, with this text. */
+/* Stop permanently, with this text. */
 __attribute__((format(printf, 3, 4))) static void tail_fail(struct lockstep_tail *tail, int error, const char *format,
                                                             ...)
 {
@@ -123,7 +123,7 @@ __attribute__((format(printf, 3, 4))) static void tail_fail(struct lockstep_tail
 
 static void pause_then_look(struct lockstep_tail *tail)
 {
-    detach(tail);
+    tail_detach(tail);
     tail->state = TAIL_PAUSING;
     tail->retry_ns = client_now_ns() + RETRY_MS * CLIENT_MS_NS;
 }
@@ -136,11 +136,12 @@ static void tail_lost(struct lockstep_tail *tail, const char *why)
 }
 
 /* The node runs, but does not accept this tail now. Try again until the timeout has passed. */
-static void not_yet(struct lockstep_tail *tail, int error, const char *why, const char *advice)
+static void tail_retry_attach(struct lockstep_tail *tail, int error, const char *why, const char *advice)
 {
     uint64_t now_ns = client_now_ns();
     uint64_t timeout_ns = (tail->found ? ATTACH_TIMEOUT_AGAIN_MS : ATTACH_TIMEOUT_FIRST_MS) * CLIENT_MS_NS;
     if (tail->refused_since_ns == 0) tail->refused_since_ns = now_ns;
+
     tail_say(tail, "%s: %s; %s", tail->endpoint, why, advice);
     if (now_ns - tail->refused_since_ns >= timeout_ns)
         tail_stop(tail, error == LOCKSTEP_EFULL ? error : LOCKSTEP_EUNREACHABLE);
@@ -167,11 +168,12 @@ static void tail_dial(struct lockstep_tail *tail)
     const struct local_handshake handshake = {
         .kind = LOCAL_OBSERVER, .cluster_id = tail->cluster_id, .wanted_id = tail->member_id};
     struct epoll_event event = {.events = EPOLLIN};
+
     int rc = local_dial(&handshake, &tail->socket);
     if (rc == LOCKSTEP_ENOMEM || (rc == 0 && epoll_ctl(tail->epoll_fd, EPOLL_CTL_ADD, tail->socket, &event) != 0)) {
         no_descriptor(tail, errno);
     } else if (rc == LOCKSTEP_EUNREACHABLE) {
-        not_yet(tail, rc, "the node shares no memory with this process", ADVICE_HOST);
+        tail_retry_attach(tail, rc, "the node shares no memory with this process", ADVICE_HOST);
     } else if (rc == LOCKSTEP_EFOREIGN) {
         tail_fail(tail, LOCKSTEP_EUNREACHABLE, "%s: the node runs as another user; run this program as that user",
                   tail->endpoint);
@@ -182,16 +184,23 @@ static void tail_dial(struct lockstep_tail *tail)
     }
 }
 
+/* The Locate call has completed. Its ids identify the node's local socket. */
 static void tail_status_came(void *context, const struct lockstep_result *result, const struct lockstep_status *status)
 {
     struct lockstep_tail *tail = context;
     tail->asked_status = false;
     if (result->error == LOCKSTEP_ECLOSED) return; /* the tail is being closed */
+
+    /* The attach timeout runs only while the node is up and belongs to a cluster. */
     if (result->error != 0 || status->cluster_id == 0) tail->refused_since_ns = 0;
+
     if (result->error == LOCKSTEP_EHANDSHAKE || result->error == LOCKSTEP_EDENIED) {
         tail_fail(tail, result->error, "%s", result->text);
     } else if (result->error != 0) {
         tail_say(tail, "%s; is the node running, and is this its client address?", result->text);
+
+        /* A node that was found before is probably restarting. Otherwise an unreachable address is probably a
+         * mistake. */
         if (tail->found || result->error == LOCKSTEP_ETIMEDOUT || result->error == LOCKSTEP_EUNAVAILABLE)
             pause_then_look(tail);
         else
@@ -212,7 +221,7 @@ static void tail_status_came(void *context, const struct lockstep_result *result
     }
 }
 
-/* Make the client for status requests. It stays open until the node is found. Closing it removes its descriptor
+/* Create the client for status requests. It stays open until the node is found. Closing it removes its descriptor
  * from the epoll set. */
 static int client_open(struct lockstep_tail *tail, char *why, size_t why_capacity)
 {
@@ -225,6 +234,7 @@ static int client_open(struct lockstep_tail *tail, char *why, size_t why_capacit
                                                     .crl = tail->identity.crl,
                                                     .node_uris = tail->identity.node_uris};
     struct epoll_event event = {.events = EPOLLIN};
+
     int rc = lockstep_client_open(&options, &tail->client, why, why_capacity);
     if (rc != 0) return rc;
     if (epoll_ctl(tail->epoll_fd, EPOLL_CTL_ADD, lockstep_client_fd(tail->client), &event) == 0) return 0;
@@ -239,6 +249,7 @@ static void tail_look(struct lockstep_tail *tail)
         tail_dial(tail);
         return;
     }
+
     if (!tail->asked_status) {
         int rc = tail->client != NULL ? 0 : client_open(tail, why, sizeof why);
         if (rc == 0) rc = operation_locate(tail->client, STATUS_MS, tail_status_came, tail, &asking);
@@ -248,16 +259,17 @@ static void tail_look(struct lockstep_tail *tail)
         }
         tail->asked_status = true;
     }
-    if (lockstep_client_poll(tail->client, 0) != 0)
-        tail_fail(tail, LOCKSTEP_EIO, "the system refused to wait for sockets (epoll)");
+
+    if (lockstep_client_poll(tail->client, 0) != 0) tail_fail(tail, LOCKSTEP_EIO, "could not wait for sockets (epoll)");
 }
 
-static void attach(struct lockstep_tail *tail, const struct local_reply *reply, int ring_fd, int page_fd)
+static void tail_attach(struct lockstep_tail *tail, const struct local_reply *reply, int ring_fd, int page_fd)
 {
     bool wanted = reply->cluster_id == tail->cluster_id && reply->member_id == tail->member_id;
     int rc = wanted ? tail_reader_attach(&tail->reader, reply, ring_fd, page_fd) : LOCKSTEP_EPROTO;
     close(ring_fd);
     close(page_fd);
+
     if (rc == LOCKSTEP_EVERSION) {
         tail_fail(tail, rc, "%s: the node's memory has the layout of another version; use its version of lockstep",
                   tail->endpoint);
@@ -267,7 +279,7 @@ static void attach(struct lockstep_tail *tail, const struct local_reply *reply, 
         tail_fail(tail, LOCKSTEP_EPROTO, "%s: the memory that the node handed over is not its ring", tail->endpoint);
     } else {
         tail->state = TAIL_FOLLOWING;
-        tail->status.restarts += tail->found;
+        if (tail->found) tail->status.restarts++;
         tail->found = true;
         lockstep_client_close(tail->client); /* no more status requests are needed */
         tail->client = NULL;
@@ -278,14 +290,16 @@ static void attach(struct lockstep_tail *tail, const struct local_reply *reply, 
     }
 }
 
-static bool greeted(struct lockstep_tail *tail)
+/* Handle the node's reply to our handshake. Returns false if the reply has not arrived yet. */
+static bool tail_read_handshake(struct lockstep_tail *tail)
 {
     struct local_reply reply;
     int fds[LOCAL_FDS];
     int rc = local_greeted(tail->socket, &reply, fds);
     if (rc == LOCKSTEP_EUNAVAILABLE) return false;
+
     if (rc == LOCKSTEP_ECLOSED) {
-        not_yet(tail, LOCKSTEP_EUNREACHABLE, "the node hung up without an answer", ADVICE_HOST);
+        tail_retry_attach(tail, LOCKSTEP_EUNREACHABLE, "the node hung up without an answer", ADVICE_HOST);
     } else if (rc == LOCKSTEP_ENOMEM) {
         no_descriptor(tail, EMFILE);
     } else if (rc == LOCKSTEP_EVERSION || (rc == 0 && reply.error == LOCKSTEP_EVERSION)) {
@@ -298,17 +312,17 @@ static bool greeted(struct lockstep_tail *tail)
     } else if (reply.error == LOCKSTEP_EFULL && !tail->found) {
         tail_fail(tail, reply.error, "%s: %s; end one of them", tail->endpoint, reply.why);
     } else if (reply.error != 0) {
-        not_yet(tail, reply.error, reply.why, "look at the node's status");
+        tail_retry_attach(tail, reply.error, reply.why, "look at the node's status");
     } else {
-        attach(tail, &reply, fds[0], fds[1]);
+        tail_attach(tail, &reply, fds[0], fds[1]);
     }
     return true;
 }
 
-/* --- questions and answers of the reader -------------------------------------------------------------------------- */
+/* --- the reader's requests for log entries, and their answers --- */
 
 /* Receive a packet and skip doorbells. Returns the packet's size; 0 = there is none, or the connection is lost. */
-static size_t receive(struct lockstep_tail *tail)
+static size_t tail_receive(struct lockstep_tail *tail)
 {
     for (int doorbells = 0; doorbells < DOORBELLS_AT_ONCE_MAX; doorbells++) {
         ssize_t got = fds_receive(tail->socket, tail->packet, LOCAL_ANSWER_BYTES_MAX, NULL, 0);
@@ -317,6 +331,7 @@ static size_t receive(struct lockstep_tail *tail)
             tail_lost(tail, got == LOCKSTEP_EPROTO ? "the node broke the local protocol" : "the node hung up");
             return 0;
         }
+
         if (got > 1 || tail->packet[0] != LOCAL_DOORBELL) return (size_t)got;
         tail->rung_ns = client_now_ns();
     }
@@ -332,33 +347,37 @@ static void tail_ask(struct lockstep_tail *tail, const struct local_ask *questio
     if (fds_send(tail->socket, packet, sizeof packet, NULL, 0) != 0) tail_lost(tail, "the node hung up");
 }
 
-static void stopped(struct lockstep_tail *tail)
+static void tail_fail_from_reader(struct lockstep_tail *tail)
 {
     tail_fail(tail, tail->reader.error, "%s: cluster %016" PRIx64 ": %s", tail->endpoint, tail->cluster_id,
               tail->reader.why);
 }
 
-static bool moved(struct lockstep_tail *tail, enum tail_move move, const struct local_ask *question)
+/* Carry out the reader's decision. Returns whether the tail has made progress. */
+static bool tail_handle_move(struct lockstep_tail *tail, enum tail_move move, const struct local_ask *question)
 {
     if (move == TAIL_ASK) tail_ask(tail, question);
-    if (move == TAIL_STOPPED) stopped(tail);
+    if (move == TAIL_STOPPED) tail_fail_from_reader(tail);
     return move != TAIL_NOTHING;
 }
 
-static bool told(struct lockstep_tail *tail)
+static bool tail_read_answer(struct lockstep_tail *tail)
 {
     struct local_ask question;
-    size_t bytes = receive(tail);
+    size_t bytes = tail_receive(tail);
     if (bytes == 0) return tail->state != TAIL_ASKING;
+
     tail->state = TAIL_FOLLOWING;
-    return moved(tail, tail_reader_told(&tail->reader, tail->packet, bytes, &question), &question);
+    return tail_handle_move(tail, tail_reader_told(&tail->reader, tail->packet, bytes, &question), &question);
 }
 
 static bool tail_follow(struct lockstep_tail *tail)
 {
     struct local_ask question;
-    if (moved(tail, tail_reader_pull(&tail->reader, &question), &question)) return true;
-    if (receive(tail) == 0) return tail->state != TAIL_FOLLOWING;
+    if (tail_handle_move(tail, tail_reader_pull(&tail->reader, &question), &question)) return true;
+
+    /* The ring has nothing new. Reading the socket drains the doorbells, and detects a node that has exited. */
+    if (tail_receive(tail) == 0) return tail->state != TAIL_FOLLOWING;
     tail_fail(tail, LOCKSTEP_EPROTO, "%s: the node sent an unexpected packet", tail->endpoint);
     return true;
 }
@@ -366,7 +385,7 @@ static bool tail_follow(struct lockstep_tail *tail)
 static bool record_next(struct lockstep_tail *tail, struct lockstep_tail_record *ret)
 {
     if (tail_reader_record(&tail->reader, ret)) return true;
-    if (tail->reader.error != 0 && tail->state != TAIL_FAILED) stopped(tail);
+    if (tail->reader.error != 0 && tail->state != TAIL_FAILED) tail_fail_from_reader(tail);
     return false;
 }
 
@@ -380,9 +399,9 @@ static bool tail_step(struct lockstep_tail *tail)
         if (client_now_ns() < tail->retry_ns) return false;
         tail->state = TAIL_LOOKING;
         return true;
-    case TAIL_GREETING: return greeted(tail);
+    case TAIL_GREETING: return tail_read_handshake(tail);
     case TAIL_FOLLOWING: return tail_follow(tail);
-    case TAIL_ASKING: return told(tail);
+    case TAIL_ASKING: return tail_read_answer(tail);
     default: return true;
     }
 }
@@ -392,6 +411,7 @@ static bool tail_advance(struct lockstep_tail *tail)
 {
     if (tail_step(tail)) return true;
     if (tail->found || client_now_ns() < tail->find_deadline_ns) return false;
+
     char why[sizeof tail->text];
     memcpy(why, tail->text, sizeof why);
     tail_fail(tail, LOCKSTEP_ETIMEDOUT, "the node was not found in time%s%.400s", why[0] != 0 ? ": " : "", why);
@@ -404,9 +424,11 @@ static int until_ms(uint64_t due_ns)
     return now_ns >= due_ns ? 0 : (int)((due_ns - now_ns + CLIENT_MS_NS - 1) / CLIENT_MS_NS);
 }
 
+/* The shorter of two timeouts, where a negative value means no limit. */
 static int min_timeout(int a, int b)
 {
-    if (a < 0 || b < 0) return a < 0 ? b : a;
+    if (a < 0) return b;
+    if (b < 0) return a;
     return a < b ? a : b;
 }
 
@@ -414,6 +436,7 @@ int lockstep_tail_timeout_ms(struct lockstep_tail *tail)
 {
     int found_ms = tail->found ? -1 : until_ms(tail->find_deadline_ns);
     if (tail_reader_has_more(&tail->reader)) return 0;
+
     switch (tail->state) {
     case TAIL_LOOKING:
         return tail->client == NULL ? 0 : min_timeout(found_ms, lockstep_client_timeout_ms(tail->client));
@@ -421,6 +444,7 @@ int lockstep_tail_timeout_ms(struct lockstep_tail *tail)
     case TAIL_GREETING:
     case TAIL_ASKING: return found_ms;
     case TAIL_FOLLOWING:
+        /* Right after a doorbell, use a timer instead of requesting another wake-up (S6). */
         if (client_now_ns() - tail->rung_ns < DOORBELL_MS * CLIENT_MS_NS) return DOORBELL_MS;
         return tail_reader_sleep(&tail->reader) ? -1 : 0;
     default: return 0;
@@ -429,21 +453,24 @@ int lockstep_tail_timeout_ms(struct lockstep_tail *tail)
 
 int lockstep_tail_next(struct lockstep_tail *tail, struct lockstep_tail_record *ret, int timeout_ms)
 {
+    /* Fast path: a buffered record needs neither the clock nor a system call. */
     if (record_next(tail, ret)) return 0;
+
     uint64_t deadline_ns = timeout_ms < 0 ? UINT64_MAX : client_now_ns() + CLIENT_MS_NS * (unsigned)timeout_ms;
     tail_reader_wake(&tail->reader);
     for (int moves = 0;; moves++) {
         if (tail->state == TAIL_FAILED) return tail->error;
-        bool moved = tail_advance(tail);
+        bool has_advanced = tail_advance(tail);
         if (record_next(tail, ret)) return 0;
-        if (moved && moves < MOVES_MAX) continue;
+        if (has_advanced && moves < MOVES_MAX) continue;
+
         int left_ms = deadline_ns == UINT64_MAX ? -1 : until_ms(deadline_ns);
         if (left_ms == 0) return LOCKSTEP_EUNAVAILABLE;
         struct epoll_event event;
         int count = epoll_wait(tail->epoll_fd, &event, 1, min_timeout(left_ms, lockstep_tail_timeout_ms(tail)));
-        /* return, because the application may want to end */
+        /* Let the application handle the signal. */
         if (count < 0 && errno == EINTR) return LOCKSTEP_EUNAVAILABLE;
-        if (count < 0) tail_fail(tail, LOCKSTEP_EIO, "the system refused to wait for sockets: %s", strerror(errno));
+        if (count < 0) tail_fail(tail, LOCKSTEP_EIO, "could not wait for sockets: %s", strerror(errno));
         tail_reader_wake(&tail->reader);
     }
 }
@@ -491,13 +518,17 @@ int lockstep_tail_open(const struct lockstep_tail_options *given, struct lockste
     if (why == NULL) why_capacity = 0;
     if (given != NULL) memcpy(&options, given, given->size < sizeof options ? given->size : sizeof options);
     if (options.deadline_ms == 0) options.deadline_ms = LOCKSTEP_DEADLINE_MS_DEFAULT;
-    if (options.from_position > 1 && options.cluster_id == 0) /* C6 */
+
+    /* A restored cluster reuses positions, so a position alone is ambiguous (C6). */
+    if (options.from_position > 1 && options.cluster_id == 0)
         return text_fail(LOCKSTEP_EINVAL, why, why_capacity,
                          "position %" PRIu64 " needs the cluster_id that it belongs to; give both",
                          options.from_position);
+
     struct lockstep_tail *tail = calloc(1, sizeof *tail);
     int rc = text_fail(LOCKSTEP_ENOMEM, why, why_capacity, "no memory or descriptor for a tail; free some");
     if (tail == NULL) return rc;
+
     tail->socket = -1;
     tail->find_deadline_ns = client_now_ns() + options.deadline_ms * CLIENT_MS_NS;
     tail->cluster_id = options.cluster_id;
@@ -505,12 +536,14 @@ int lockstep_tail_open(const struct lockstep_tail_options *given, struct lockste
     tail->epoll_fd = epoll_create1(EPOLL_CLOEXEC);
     if (tail_reader_open(&tail->reader, options.from_position) != 0 || tail->packet == NULL || tail->epoll_fd < 0)
         goto fail;
+
     rc = client_identity_open(&tail->identity,
                               (struct tls_files){options.ca, options.certificate, options.key, options.crl, false},
                               options.node_uris);
     if (rc == 0) rc = endpoint_read(tail, options.endpoint, why, why_capacity);
     if (rc == 0) rc = client_open(tail, why, why_capacity); /* already here, because the client checks the address */
     if (rc != 0) goto fail;
+
     *ret = tail;
     return 0;
 fail:
@@ -533,7 +566,7 @@ int tail_open_member(const struct lockstep_tail_options *options, uint64_t clust
 void lockstep_tail_close(struct lockstep_tail *tail)
 {
     if (tail == NULL) return;
-    detach(tail);
+    tail_detach(tail);
     lockstep_client_close(tail->client);
     if (tail->epoll_fd >= 0) close(tail->epoll_fd);
     tail_reader_close(&tail->reader);

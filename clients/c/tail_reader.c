@@ -35,6 +35,7 @@ int tail_reader_attach(struct tail_reader *reader, const struct local_reply *rep
                     identity.boot == reply->boot && identity.group == reply->group;
         rc = fits ? ring_reader_page_map(page_fd, &reader->page) : LOCKSTEP_EPROTO;
     }
+
     if (rc != 0) tail_reader_detach(reader);
     reader->lapped = false;
     return rc;
@@ -66,7 +67,7 @@ static enum tail_move reader_corrupt(struct tail_reader *reader, const char *wha
                        "%s; look at the node's log ('lockstep inspect --verify'), and begin a new tail", what);
 }
 
-static enum tail_move not_asked(struct tail_reader *reader, int error)
+static enum tail_move reader_unexpected_answer(struct tail_reader *reader, int error)
 {
     return reader_stop(reader, error, "the node sent an answer that belongs to no question");
 }
@@ -78,7 +79,7 @@ static uint64_t wanted_position(const struct tail_reader *reader)
     return next > reader->from_position ? next : reader->from_position;
 }
 
-static enum tail_move gone(struct tail_reader *reader, log_position oldest)
+static enum tail_move reader_gone(struct tail_reader *reader, log_position oldest)
 {
     uint64_t wanted = wanted_position(reader);
     reader->oldest_position = oldest;
@@ -106,15 +107,18 @@ static enum tail_move reader_take(struct tail_reader *reader, const struct local
                                   size_t bytes, struct local_ask *ret_ask)
 {
     struct entry_header header;
-    bool other = reader->next_index != 0 && answer->index != reader->next_index;
-    if (other || answer->index == 0 || answer->offset != reader->part_bytes ||
-        bytes > ENTRY_BYTES_MAX - reader->part_bytes)
-        return not_asked(reader, LOCKSTEP_EPROTO);
+    bool is_wanted_index = answer->index != 0 && (reader->next_index == 0 || answer->index == reader->next_index);
+    bool fits = answer->offset == reader->part_bytes && bytes <= ENTRY_BYTES_MAX - reader->part_bytes;
+    if (!is_wanted_index || !fits) return reader_unexpected_answer(reader, LOCKSTEP_EPROTO);
+
     memcpy(reader->buffer + reader->part_bytes, from, bytes);
     reader->part_bytes += bytes;
     if (entry_header_read(reader->buffer, reader->part_bytes, &header) != 0 || header.index != answer->index)
         return reader_corrupt(reader, "the node sent bytes of its log that are not an entry");
+
     reader->next_index = answer->index;
+
+    /* An entry that is larger than a packet arrives in several answers. */
     if (reader->part_bytes < header.bytes) return reader_ask(reader, ret_ask);
     reader->buffer_at = 0;
     reader->buffer_bytes = reader->part_bytes;
@@ -128,11 +132,13 @@ enum tail_move tail_reader_told(struct tail_reader *reader, const uint8_t *packe
     struct local_answer answer;
     int rc = local_answer_read(packet, bytes, &answer);
     if (rc != 0 || answer.number != reader->ask_number)
-        return not_asked(reader, rc == LOCKSTEP_EVERSION ? rc : LOCKSTEP_EPROTO);
+        return reader_unexpected_answer(reader, rc == LOCKSTEP_EVERSION ? rc : LOCKSTEP_EPROTO);
+
     switch (answer.error) {
     case 0: return reader_take(reader, &answer, packet + LOCAL_ANSWER_BYTES, bytes - LOCAL_ANSWER_BYTES, ret_ask);
     case LOCKSTEP_EGONE:
-        if (reader->next_index == 0 || answer.oldest > wanted_position(reader)) return gone(reader, answer.oldest);
+        if (reader->next_index == 0 || answer.oldest > wanted_position(reader))
+            return reader_gone(reader, answer.oldest);
         /* the missing entry held no wanted command: continue by position */
         reader->from_position = wanted_position(reader);
         reader->chained = false;
@@ -164,18 +170,23 @@ enum tail_move tail_reader_pull(struct tail_reader *reader, struct local_ask *re
     int rc = ring_reader_look(reader->ring, &view);
     if (rc == 0) {
         reader->commit_index = view.commit;
+
+        /* The ring is addressed by index, so the node must first translate the start position. */
         if (reader->next_index == 0 && reader->from_position != LOCKSTEP_TAIL_NOW) return reader_ask(reader, ret_ask);
         if (reader->next_index == 0) reader->next_index = view.commit + 1;
         if (reader->next_index > view.commit) {
             tell_position(reader, view.tail);
             return TAIL_NOTHING;
         }
+
+        /* Copy a batch of entries, or a single entry if that alone exceeds the batch size. */
         rc = ring_reader_copy(reader->ring, &view, reader->next_index, view.commit, reader->buffer, COPY_BYTES_MAX,
                               &entries);
         if (rc == LOCKSTEP_ETOOBIG)
             rc = ring_reader_copy(reader->ring, &view, reader->next_index, reader->next_index, reader->buffer,
                                   ENTRY_BYTES_MAX, &entries);
     }
+
     switch (rc) {
     case 0:
         reader->buffer_at = 0;
@@ -202,25 +213,31 @@ enum tail_move tail_reader_pull(struct tail_reader *reader, struct local_ask *re
 static bool entry_open(struct tail_reader *reader)
 {
     struct entry_header header;
-    const size_t at = reader->buffer_at, end = reader->buffer_bytes;
+    const size_t at = reader->buffer_at;
+    const size_t end = reader->buffer_bytes;
     const uint8_t *entry = reader->buffer + at;
     size_t left = end - at;
     if (left == 0) return false;
+
     reader->buffer_at = reader->buffer_bytes = 0; /* drop the buffer's content unless the entry is good */
     if (entry_header_read(entry, left, &header) != 0 || header.bytes > left || header.index != reader->next_index ||
         entry_body_check(entry, &header) != 0) {
         reader_corrupt(reader, "a log entry does not match its checksum");
         return false;
     }
+
     if (reader->chained && entry_chain_check(&reader->base, &header) != 0) {
         reader_corrupt(reader, "the node's log does not continue the last entry that was read");
         return false;
     }
+
+    /* A first entry that starts after the wanted position would leave a silent gap. */
     if (!reader->chained && header.first_position > reader->from_position &&
         reader->from_position != LOCKSTEP_TAIL_NOW) {
-        gone(reader, header.first_position);
+        reader_gone(reader, header.first_position);
         return false;
     }
+
     reader->buffer_at = at + header.bytes;
     reader->buffer_bytes = end;
     reader->base = entry_base_after(&header);
@@ -251,6 +268,7 @@ bool tail_reader_record(struct tail_reader *reader, struct lockstep_tail_record 
             reader->handed_position = view.position;
             return true;
         }
+
         reader->cursor.at = NULL;
     } while (entry_open(reader));
     return false;
@@ -266,6 +284,8 @@ bool tail_reader_has_more(const struct tail_reader *reader)
 bool tail_reader_sleep(struct tail_reader *reader)
 {
     struct ring_view view;
+
+    /* Set the flag before looking. In the other order, a commit in between would ring no doorbell. */
     ring_sleeps_store(&reader->page->sleeps, true);
     int rc = ring_reader_look(reader->ring, &view);
     return rc == LOCKSTEP_EUNAVAILABLE || (rc == 0 && view.commit < reader->next_index);

@@ -9,9 +9,10 @@
  *       |  ^
  *       ask  told
  *
- * S1, S3  The reader copies entries from the ring only up to the commit index, and then checks that they were not
- *         overwritten during the copy (ring_reader_copy). Header, chain and body of every entry are checked as for
- *         untrusted input. A command is handed out only from the checked copy, which no other process can change (S5).
+ * The reader copies entries from the ring only up to the commit index, and then checks that they were not overwritten
+ * during the copy (S1, S3). The header, chain and body of every entry are validated as untrusted input. A command is
+ * handed out only from the validated copy, which no other process can change (S5).
+ *
  * No gaps, no repetitions: next_index and base advance when an entry is opened, and are kept while detached. After a
  * new attachment, reading continues at next_index, in the ring or in the log. If the log no longer has an entry that
  * held no wanted command, the reader continues by position. */
@@ -44,7 +45,7 @@ struct tail_reader {
 
     raft_index commit_index; /* the node's commit index at the last look */
     uint64_t lapped_count, oldest_position;
-    int error; /* ECORRUPT, EPROTO, EVERSION or EGONE when the reader has stopped for good; otherwise 0 */
+    int error; /* ECORRUPT, EPROTO, EVERSION or EGONE when the reader has stopped permanently; otherwise 0 */
     char why[LOCKSTEP_TEXT_BYTES_MAX];
 };
 
@@ -52,7 +53,7 @@ enum tail_move {
     TAIL_NOTHING, /* there is no new entry now */
     TAIL_MOVED,   /* something has changed: ask for records, then call again */
     TAIL_ASK,     /* send the question *ret_ask to the node, and pass the answer to tail_reader_told() */
-    TAIL_STOPPED, /* the reader has stopped for good; see error and why */
+    TAIL_STOPPED, /* the reader has stopped permanently; see error and why */
 };
 
 int tail_reader_open(struct tail_reader *reader, uint64_t from_position); /* Allocates ENTRY_BYTES_MAX. ENOMEM */
@@ -62,11 +63,13 @@ void tail_reader_close(struct tail_reader *reader);
  * EPROTO, EINVAL: the memory is not this node's ring; EVERSION: another layout; ENOMEM. After an error the
  * reader is not attached. */
 int tail_reader_attach(struct tail_reader *reader, const struct local_reply *reply, int ring_fd, int page_fd);
+
 /* Unmap the memory. A question that was asked will not be answered. */
 void tail_reader_detach(struct tail_reader *reader);
 
 /* Read entries from the ring. Only while attached, when no question is open and no records are left. */
 enum tail_move tail_reader_pull(struct tail_reader *reader, struct local_ask *ret_ask);
+
 /* Pass on the packet that answers the question. */
 enum tail_move tail_reader_told(struct tail_reader *reader, const uint8_t *packet, size_t bytes,
                                 struct local_ask *ret_ask);
@@ -74,10 +77,11 @@ enum tail_move tail_reader_told(struct tail_reader *reader, const uint8_t *packe
 /* Get the next command. Its payload is valid until the next call on the reader. false = there is none; `error` says
  * whether the reader has stopped. */
 bool tail_reader_record(struct tail_reader *reader, struct lockstep_tail_record *ret);
+
 /* Whether more records may be available without a pull. */
 bool tail_reader_has_more(const struct tail_reader *reader);
 
-/* S7: tell the node that this tail sleeps, then look again. false = there is something to read: do not sleep. */
+/* Ask the node for a wake-up, then check the ring again (S7). Returns false if there is data, so do not sleep. */
 bool tail_reader_sleep(struct tail_reader *reader);
 void tail_reader_wake(struct tail_reader *reader); /* also allowed while detached */
 

@@ -1,11 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* watch.c - watches: a long call that goes on from its bookmark at another member.
+/* watch.c - watches: a long call that resumes from its bookmark at another member.
  * Thread: the owner's. Owns: the watches.
  *
  *   pause -> ask any member for its status -> call Watch there -> pause, and pass to the next endpoint
  *
  * The status request finds a member that answers, and tells the addresses of the other members.
- * If the cluster is a shard, the watch *spreads*: it makes no call itself, and has a *branch* at the client of each shard. */
+ * If the cluster is a shard, the watch *spreads*: it makes no call itself, and has a *branch* at the client of each
+ * shard. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -17,7 +18,7 @@ static call_end_handler watch_call_end;
 
 enum {
     WATCH_PREFIX_BYTES_MAX = 1024,
-    /* A member is given up after so many times client->quiet_ms without a response. Each of these periods begins in a
+    /* A member is given up after this many times client->quiet_ms without a response. Each of these periods begins in a
      * poll, so an application that does not poll for a while uses up only one of them. */
     WATCH_QUIET_PERIODS = 3,
 };
@@ -57,11 +58,13 @@ int lockstep_watch_open(struct lockstep_client *client, const struct lockstep_wa
 {
     struct lockstep_watch_options o = {0};
     memcpy(&o, options, options->size < sizeof o ? options->size : sizeof o);
+
     if (client->closing) return LOCKSTEP_ECLOSED;
     if (o.event == NULL || o.ended == NULL || o.prefix_bytes > WATCH_PREFIX_BYTES_MAX) return LOCKSTEP_EINVAL;
     if (o.deadline_ms == 0) o.deadline_ms = client->options.deadline_ms;
     if (client->watch_count == LOCKSTEP_WATCHES_MAX) return LOCKSTEP_EFULL;
     if (o.start_count > SHARDS_MAX) return LOCKSTEP_EINVAL;
+
     struct lockstep_watch *watch = malloc(sizeof *watch + o.start_count * sizeof *o.starts);
     if (watch == NULL) return LOCKSTEP_ENOMEM;
     *watch = (struct lockstep_watch){.owner = {watch_answer, watch_call_end},
@@ -69,11 +72,14 @@ int lockstep_watch_open(struct lockstep_client *client, const struct lockstep_wa
                                      .next = client->watches,
                                      .options = o,
                                      .give_up_ns = client_now_ns() + o.deadline_ms * CLIENT_MS_NS};
+
     if (o.prefix_bytes > 0) memcpy(watch->prefix, o.prefix, o.prefix_bytes);
     if (o.start_count > 0) memcpy(watch->starts, o.starts, o.start_count * sizeof *o.starts);
     if (o.start_count > 0) watch->options.start = o.starts[0];
+
     client->watch_count++;
-    *ret = client->watches = watch;
+    client->watches = watch;
+    *ret = watch;
     return 0;
 }
 
@@ -90,9 +96,11 @@ void lockstep_watch_close(struct lockstep_watch *watch)
         watch->branches = branch->sibling;
         lockstep_watch_close(branch);
     }
+
     struct lockstep_watch **link = &watch->client->watches;
     while (*link != watch) link = &(*link)->next;
     *link = watch->next;
+
     if (watch->asking != NULL) operation_drop(watch->asking);
     if (watch->call != NULL) grpc_client_cancel(watch->call);
     watch->client->watch_count--;
@@ -117,8 +125,9 @@ static bool watch_is_at_removed_shard(const struct lockstep_watch *branch)
     return branch->client->root->routes->map.shards[branch->client->shard].status == SHARD_STATUS_REMOVED;
 }
 
-/* SH15: return whether this is the branch of a removed shard that needs no more of that shard's events.
- * Its bookmark then says so. Otherwise a resumed watch could not tell a bookmark from before the removal. */
+/* Return whether this branch belongs to a removed shard, and needs no more of that shard's events. If so, mark the
+ * bookmark as complete. Otherwise a resumed watch could not distinguish it from a bookmark taken before the removal
+ * (SH15). */
 static bool branch_try_complete(struct lockstep_watch *branch)
 {
     if (branch->trunk == NULL || !watch_is_at_removed_shard(branch)) return false;
@@ -145,12 +154,18 @@ static void watch_leave_removed_shard(struct lockstep_watch *branch)
         "a shard was removed and stopped before this watch had its last events; start over without a bookmark");
 }
 
+/* Schedule the next attempt after a failure, or end the watch. */
 static void watch_pause(struct lockstep_watch *watch, int error, const char *text)
 {
     uint64_t now_ns = client_now_ns();
-    bool has_tried_all = ++watch->failures > watch->client->endpoint_count;
+    watch->failures++;
+    bool has_tried_all = watch->failures > watch->client->endpoint_count;
     watch->due_ns = now_ns + (has_tried_all ? CLIENT_RETRY_MS_MAX : CLIENT_RETRY_MS_MIN) * CLIENT_MS_NS;
-    bool is_final = error == LOCKSTEP_EHANDSHAKE || error == LOCKSTEP_EDENIED; /* K1, K2 */
+
+    /* Retrying cannot fix a certificate or a missing permission (K1, K2). */
+    bool is_final = error == LOCKSTEP_EHANDSHAKE || error == LOCKSTEP_EDENIED;
+
+    /* A shard with no reachable member may have been removed, which only a new map can tell. */
     if (watch->trunk != NULL && has_tried_all) shards_want_map(watch->trunk->client);
     if (watch->trunk != NULL && has_tried_all && watch_is_at_removed_shard(watch))
         watch_leave_removed_shard(watch);
@@ -173,13 +188,17 @@ static void watch_move(struct lockstep_watch *watch, int error, const char *text
 static bool watch_is_gone(struct lockstep_watch *watch, const struct attempt *attempt)
 {
     const struct lockstep_client *client = watch->client;
-    uint64_t bit = UINT64_C(1) << (watch->at - client->endpoints), before = watch->gone_endpoints;
+    uint64_t bit = UINT64_C(1) << (watch->at - client->endpoints);
+    uint64_t before = watch->gone_endpoints;
     if (before == 0) watch->gone_ns = client_now_ns();
     if (before == 0 || attempt->position < watch->gone.position) watch->gone = *attempt;
     watch->gone_endpoints |= bit;
-    if (watch->gone_endpoints == (UINT64_C(1) << client->endpoint_count) - 1) return true;
-    return (before & bit) != 0 &&
-           client_now_ns() - watch->gone_ns >= WATCH_QUIET_PERIODS * CLIENT_MS_NS * client->quiet_ms;
+
+    uint64_t all_endpoints = (UINT64_C(1) << client->endpoint_count) - 1;
+    if (watch->gone_endpoints == all_endpoints) return true;
+
+    bool has_come_round = (before & bit) != 0;
+    return has_come_round && client_now_ns() - watch->gone_ns >= WATCH_QUIET_PERIODS * CLIENT_MS_NS * client->quiet_ms;
 }
 
 static void watch_call_end(void *owner, struct endpoint *from, const struct grpc_client_result *result)
@@ -189,6 +208,7 @@ static void watch_call_end(void *owner, struct endpoint *from, const struct grpc
     struct attempt attempt;
     attempt_read(result, &attempt);
     watch->call = NULL;
+
     if (result->status == GRPC_OUT_OF_RANGE && watch_is_gone(watch, &attempt))
         watch_finish(watch, LOCKSTEP_EGONE, watch->gone.text);
     else if (attempt.error == LOCKSTEP_ENOTFOUND || attempt.error == LOCKSTEP_EINVAL ||
@@ -213,10 +233,16 @@ static void branch_progress(void *context, const struct lockstep_bookmark *next)
     const bool had_begun = trunk->has_begun;
     for (const struct lockstep_watch *branch = trunk->branches; !had_begun && branch != NULL; branch = branch->sibling)
         if (!branch->has_begun && !watch_is_at_removed_shard(branch)) return;
+
     trunk->has_begun = true;
     if (trunk->has_ended || trunk->options.progress == NULL) return;
-    if (had_begun) trunk->options.progress(trunk->options.context, next);
-    for (struct lockstep_watch *branch = trunk->branches; !had_begun && branch != NULL; branch = branch->sibling)
+    if (had_begun) {
+        trunk->options.progress(trunk->options.context, next);
+        return;
+    }
+
+    /* Report the bookmarks that were held back, so that the application has one for every shard. */
+    for (struct lockstep_watch *branch = trunk->branches; branch != NULL; branch = branch->sibling)
         if (branch->has_begun || branch_try_complete(branch))
             trunk->options.progress(trunk->options.context, &branch->options.start);
 }
@@ -228,11 +254,14 @@ static void branch_ended(void *context, const struct lockstep_result *result)
     if (!trunk->has_ended) watch_finish(trunk, result->error, result->text);
 }
 
-/* Where the watch begins at the shard with this id. Without a bookmark, a shard that is new to the watch gives all its events. */
+/* Where the watch begins at the shard with this id. Without a bookmark, a shard that is new to the watch gives all its
+ * events. */
 static void watch_find_start(const struct lockstep_watch *trunk, uint64_t cluster_id, struct lockstep_bookmark *ret)
 {
     const struct lockstep_bookmark *start = &trunk->options.start;
-    *ret = (struct lockstep_bookmark){.position = start->position != 0 || trunk->has_begun};
+    const bool is_from_now = start->position == 0 && !trunk->has_begun;
+    *ret = (struct lockstep_bookmark){.position = is_from_now ? 0 : 1};
+
     for (uint32_t i = 0; i < trunk->options.start_count; i++)
         if (trunk->starts[i].cluster_id == cluster_id) *ret = trunk->starts[i];
     if (start->cluster_id == cluster_id) *ret = *start;
@@ -258,6 +287,7 @@ static int watch_add_branch(struct lockstep_watch *trunk, uint32_t number)
     struct lockstep_client *client = shards_client(trunk->client, number);
     int rc = client != NULL ? lockstep_watch_open(client, &options, &branch) : LOCKSTEP_ENOMEM;
     if (rc != 0) return rc;
+
     if (trunk->has_begun || shard->status == SHARD_STATUS_REMOVED) branch->give_up_ns = UINT64_MAX;
     branch->trunk = trunk;
     branch->sibling = trunk->branches;
@@ -279,10 +309,12 @@ static void watch_spread(struct lockstep_watch *trunk, uint64_t now_ns)
     int rc = routes != NULL ? 0 : LOCKSTEP_ENOMEM;
     bool is_complete = rc == 0 && routes->map.last >= trunk->shards;
     trunk->due_ns = is_complete ? UINT64_MAX : now_ns + CLIENT_RETRY_MS_MIN * CLIENT_MS_NS;
+
     if (is_complete && trunk->branches == NULL && !watch_knows_its_clusters(trunk)) {
         watch_finish(trunk, LOCKSTEP_ENOTFOUND, "a bookmark belongs to no shard; that shard was restored or recovered");
         return;
     }
+
     for (uint32_t number = 1; is_complete && rc == 0 && number <= routes->map.last; number++)
         rc = watch_add_branch(trunk, number);
     if (rc == 0 && !is_complete) {
@@ -293,13 +325,16 @@ static void watch_spread(struct lockstep_watch *trunk, uint64_t now_ns)
     if (rc != 0) watch_finish(trunk, rc, lockstep_error_text(rc));
 }
 
-/* A member has named so many shards. Returns whether the watch has left its own call. */
+/* A member has reported the number of shards. Returns true if the watch has cancelled its own call in favour of
+ * branches. */
 static bool watch_notice_shards(struct lockstep_watch *watch, uint32_t shards)
 {
     struct lockstep_watch *trunk = watch->trunk != NULL ? watch->trunk : watch;
-    if (shards <= trunk->shards || shards > SHARDS_MAX || trunk->client->root != NULL || trunk->options.commands ||
-        trunk->options.one_shard || trunk->has_ended)
-        return false;
+    if (shards <= trunk->shards || shards > SHARDS_MAX || trunk->has_ended) return false;
+
+    bool is_for_one_shard = trunk->client->root != NULL || trunk->options.commands || trunk->options.one_shard;
+    if (is_for_one_shard) return false;
+
     trunk->shards = shards;
     trunk->spreads = true;
     trunk->due_ns = 0;
@@ -323,6 +358,7 @@ static void watch_deliver(const struct lockstep_watch_options *o, const struct p
     const uint8_t *data = (const uint8_t *)event->data.text;
     char client[LOCKSTEP_NAME_BYTES_MAX] = "";
     if (o->commands) snprintf(client, sizeof client, "%.*s", WORD_WHOLE(logged->client));
+
     const struct lockstep_watched_command command = {
         .record = {.index = logged->index,
                    .position = event->position,
@@ -339,6 +375,7 @@ static void watch_deliver(const struct lockstep_watch_options *o, const struct p
         .reply = logged->reply_left_out ? NULL : (const uint8_t *)logged->reply.text,
         .reply_bytes = logged->reply_left_out ? 0 : logged->reply.bytes,
     };
+
     o->event(o->context, &(struct lockstep_event){.at = {o->start.cluster_id, event->position, event->number},
                                                   .name = (const uint8_t *)event->name.text,
                                                   .name_bytes = event->name.bytes,
@@ -352,11 +389,13 @@ static void watch_answer(void *owner, struct endpoint *from, const uint8_t *byte
     struct lockstep_watch *watch = owner;
     (void)from;
     struct lockstep_watch_options *o = &watch->options;
+
     struct pb_watch_response response;
     if (!pb_read(word_of_bytes(bytes, n), &response) || pb_bytes(&response.next) == 0) {
         watch_move(watch, LOCKSTEP_EPROTO, "protocol: the response to Watch is malformed");
         return;
     }
+
     if (response.shards != 0 && watch_notice_shards(watch, response.shards)) return; /* a branch gets these events */
     watch->has_begun = true;
     o->start = (struct lockstep_bookmark){response.next.cluster_id, response.next.position, response.next.number};
@@ -365,8 +404,11 @@ static void watch_answer(void *owner, struct endpoint *from, const uint8_t *byte
     watch->gone_endpoints = 0;
     watch->at->cause[0] = 0;
     watch->client->told = true;
+
     for (struct pb_event event; pb_next(&response.events, &event);) watch_deliver(o, &event);
     if (o->progress != NULL) o->progress(o->context, &o->start);
+
+    /* Start the timeout after the callbacks, so that their time is not blamed on the node. */
     watch_await_response(watch, 0);
 }
 
@@ -396,7 +438,10 @@ static void watch_found(void *context, const struct lockstep_result *result, con
         return;
     }
     if (watch_notice_shards(watch, status->shards)) return;
+
+    /* Learn the other members now, while this one still answers. */
     for (uint32_t i = 0; i < status->member_count; i++) client_endpoint_learn(watch->client, status->members[i].client);
+
     watch_await_response(watch, 0);
     int rc = watch_call_start(watch);
     if (rc != 0) watch_move(watch, rc, lockstep_error_text(rc));
@@ -414,8 +459,10 @@ static void watch_seek(struct lockstep_watch *watch)
 void watches_step(struct lockstep_client *client, uint64_t now_ns)
 {
     for (struct lockstep_watch *watch = client->watches; watch != NULL; watch = watch->next) {
-        if (watch->call != NULL && watch->at->draining) /* K3: let the connection end */
+        /* After GOAWAY, a watch would keep the old connection open forever (K3). */
+        if (watch->call != NULL && watch->at->draining)
             watch_move(watch, LOCKSTEP_EUNAVAILABLE, "the node ends this connection");
+
         if (now_ns < watch->due_ns) continue;
         if (watch->spreads)
             watch_spread(watch, now_ns);
