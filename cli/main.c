@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* main.c - the program `lockstep`: finds the command, reads its arguments, runs it.
- * Thread: main. Help, the check of arguments and suggestions all come from the table of commands. */
+/* main.c - entry point of the `lockstep` binary: finds the command, parses its arguments and runs it.
+ * Thread: main. Help, argument validation and suggestions all come from the command table. */
 #include <assert.h>
 #include <ctype.h>
 #include <fcntl.h>
@@ -27,13 +27,14 @@ const struct command *const cli_commands[] = {CLI_COMMANDS(COMMAND) NULL};
 #undef COMMAND
 static_assert(sizeof cli_commands / sizeof cli_commands[0] <= CLI_COMMANDS_MAX, "all names fit into a list");
 
-/* A wrong word gets a short error, not the whole help. */
+/* Report an unknown command with a suggestion. A group name alone, such as "member", prints that group's help. */
 static int no_such_command(const struct cli *cli, char **argv, int argc)
 {
     char given[128];
     bool asks_help = argc > 1 && (strcmp(argv[1], "--help") == 0 || strcmp(argv[1], "-h") == 0);
     if (asks_help && cli_help_group(cli, argv[0])) return EXIT_OK;
     if (argc == 1 && cli_help_group(cli, argv[0])) return EXIT_USAGE;
+
     for (int i = 0; cli_commands[i] != NULL; i++) {
         if (help_name_after(cli_commands[i], (const char *const *)argv, 1) == NULL) continue;
         /* The first word of a command, such as "member", has a wrong second word. */
@@ -42,8 +43,10 @@ static int no_such_command(const struct cli *cli, char **argv, int argc)
         return cli_fail(cli, EXIT_USAGE, given, "", "there is no such command; did you mean '%s'?",
                         nearest != NULL ? nearest : cli_commands[i]->name);
     }
+
     if (argv[0][0] == '-')
         return cli_fail(cli, EXIT_USAGE, argv[0], "", "flags come after the command, as in 'lockstep status -o json'");
+
     const char *nearest = help_nearest_command(argv[0]);
     snprintf(given, sizeof given, "%.100s", argv[0]);
     if (nearest != NULL)
@@ -53,7 +56,7 @@ static int no_such_command(const struct cli *cli, char **argv, int argc)
 
 /* --- flags --- */
 
-/* The place of the flag in a list, which may be NULL; -1 = the list does not have the flag. */
+/* Return the flag's index, or -1 if it is not in the list. `flags` may be NULL. */
 static int find_flag(const struct cli_flag *flags, struct word name)
 {
     for (int i = 0; flags != NULL && flags[i].name != NULL; i++)
@@ -68,6 +71,7 @@ static int no_such_flag(const struct cli *cli, const char *given)
     size_t count = 0;
     for (const struct cli_flag *flag = help_flags(command); flag->name != NULL; flag++) names[count++] = flag->name;
     names[count++] = "help";
+
     char advice[128];
     const char *nearest = text_nearest(given + strspn(given, "-"), names, count, true);
     if (nearest != NULL)
@@ -77,13 +81,14 @@ static int no_such_flag(const struct cli *cli, const char *given)
                  command->name);
     else
         snprintf(advice, sizeof advice, "'lockstep help %s' lists its flags", command->name);
+
     return cli_fail(cli, EXIT_USAGE, command->name, advice, "there is no flag %.60s", given);
 }
 
 static const char *help_of(const struct command *command)
 {
     static char text[64];
-    snprintf(text, sizeof text, "'lockstep help %s' shows how", command->name);
+    snprintf(text, sizeof text, "see 'lockstep help %s' for usage", command->name);
     return text;
 }
 
@@ -102,6 +107,7 @@ static int set_timeout(struct cli *cli, const char *value)
     if (!text_parse_duration(value, &ns) || ns < 1000000 || ns > 86400000000000ull)
         return cli_fail(cli, EXIT_USAGE, "--timeout", "give " TEXT_DURATION_FORM ", from 1ms to 1d",
                         "'%.60s' is not a duration", value);
+
     cli->timeout_ms = (uint32_t)(ns / 1000000);
     return EXIT_OK;
 }
@@ -112,6 +118,7 @@ static int set_shard(struct cli *cli, const char *value)
     if (!text_parse_u64(value, &number) || number == 0 || number > SHARDS_MAX)
         return cli_fail(cli, EXIT_USAGE, "--shard", "'lockstep shard list' shows the numbers",
                         "'%.60s' is not the number of a shard", value);
+
     cli->shard = (uint32_t)number;
     return EXIT_OK;
 }
@@ -146,28 +153,41 @@ static int set_command_flag(struct cli *cli, int flag, const char *value)
     return EXIT_OK;
 }
 
+/* Parse the flag at argv[*at]. If its value is a separate argument, advance *at to that argument. */
 static int read_flag(struct cli *cli, char **argv, int argc, int *at)
 {
     const char *given = argv[*at];
-    const char *name = strcmp(given, "-o") == 0 ? "output" : strcmp(given, "-h") == 0 ? "help" : given + 2;
-    if (given[1] != '-' && name == given + 2) return no_such_flag(cli, given);
+    const char *name = given + 2;
+    if (strcmp(given, "-o") == 0)
+        name = "output";
+    else if (strcmp(given, "-h") == 0)
+        name = "help";
+    else if (given[1] != '-')
+        return no_such_flag(cli, given);
+
     const char *equals = strchr(name, '=');
     const struct word word = word_before(word_of(name), '=');
     const struct command *command = cli->command;
+
     if (word_is(word, "help")) {
         cli_help(cli, command);
         exit(EXIT_OK);
     }
+
     int flag = find_flag(command->flags, word);
     bool is_override = command->overrides && memchr(word.text, '.', word.bytes) != NULL;
     if (!is_override && find_flag(help_flags(command), word) < 0) return no_such_flag(cli, given);
+
     if (flag >= 0 && command->flags[flag].value == NULL) {
         if (equals != NULL) return cli_fail(cli, EXIT_USAGE, given, "", "this flag takes no value");
         cli->values[flag] = "";
         return EXIT_OK;
     }
+
     const char *value = value_of(equals, argv, argc, at);
     if (value == NULL) return cli_fail(cli, EXIT_USAGE, given, help_of(command), "its value is missing");
+
+    /* A command's own flag (flag >= 0) shadows a common one: in `backup create`, --to is a file. */
     if (word_is(word, "output")) return set_output(cli, value);
     if (flag < 0 && word_is(word, "timeout")) return set_timeout(cli, value);
     if (flag < 0 && word_is(word, "shard")) return set_shard(cli, value);
@@ -175,6 +195,7 @@ static int read_flag(struct cli *cli, char **argv, int argc, int *at)
         if (word_is(word, tls->name))
             return setenv(tls->variable, value, 1) == 0 ? EXIT_OK
                                                         : cli_fail(cli, EXIT_FAILED, given, "", "out of memory");
+
     if (flag >= 0) return set_command_flag(cli, flag, value);
     if (!is_override) { /* --to or --from */
         cli->to = value;
@@ -211,14 +232,21 @@ static int read_arguments(struct cli *cli, char **argv, int argc)
             argv[words++] = argv[at];
         }
     }
+
     cli->words = (const char *const *)argv;
     cli->word_count = words;
     const struct command *command = cli->command;
+
+    /* Derive the argument count from the usage text: NAME is required, [NAME] is optional, and "..." repeats. */
     int words_min = 0, words_max = 0;
-    for (const char *at = command->words; at != NULL; at = strchr(at + 1, ' '), words_max++)
-        words_min += isupper(at[*at == ' ']) != 0;
+    for (const char *at = command->words; at != NULL; at = strchr(at + 1, ' ')) {
+        const char *word = *at == ' ' ? at + 1 : at;
+        if (isupper(word[0])) words_min++;
+        words_max++;
+    }
     if (words_max > 0 && strstr(command->words, "...") != NULL) words_max = INT_MAX;
     if (command->words_max != 0) words_max = command->words_max;
+
     if (words < words_min)
         return cli_fail(cli, EXIT_USAGE, command->name, help_of(command), "%s is missing", command->words);
     if (words > words_max)
@@ -251,11 +279,13 @@ static bool standard_descriptors_hold(void)
 
 int main(int argc, char **argv)
 {
+    /* Helper processes run this same binary. Each of these calls returns only if argv does not select its helper. */
     machine_process_main(argc, argv);
     crashes_main(argc, argv);
     json_process_main(argc, argv);
     child_main(argc, argv);
     descriptor_filter_main(argc, argv);
+
     tsan_ignore_process();
     if (!standard_descriptors_hold()) {
         fputs("lockstep: a standard descriptor is closed, and /dev/null cannot be opened in its place" TEXT_ADVICE_BREAK
@@ -263,7 +293,8 @@ int main(int argc, char **argv)
               stderr);
         return EXIT_FAILED;
     }
-    signal(SIGPIPE, SIG_IGN); /* if the reader of our output has left, the write fails; it must not kill the process */
+
+    signal(SIGPIPE, SIG_IGN); /* report a closed pipe as a write error */
     struct cli cli = {.program = argv[0], .terminal = isatty(1) == 1, .json = wants_json(argv, argc)};
     argc--;
     argv++;
@@ -271,16 +302,22 @@ int main(int argc, char **argv)
         cli_help(&cli, NULL);
         return EXIT_USAGE;
     }
+
     static char help[] = "help", version[] = "version";
     if (strcmp(argv[0], "--help") == 0 || strcmp(argv[0], "-h") == 0) argv[0] = help;
     if (strcmp(argv[0], "--version") == 0) argv[0] = version;
+
     int words;
     cli.command = help_find_command((const char *const *)argv, argc, &words);
     if (cli.command == NULL) return no_such_command(&cli, argv, argc);
+
     int rc = read_arguments(&cli, argv + words, argc - words);
     if (rc == EXIT_OK && cli.shard != 0) rc = group_client_select_shard(&cli);
     if (rc != EXIT_OK) return rc;
+
     rc = cli.command->run(&cli);
+
+    /* Buffered output can still fail here, and a script must not mistake truncated output for success. */
     bool unwritten = fflush(stdout) != 0 || ferror(stdout); /* an error now or in any earlier write */
     if (unwritten && rc == EXIT_OK) rc = cli_fail(&cli, EXIT_FAILED, "standard output", "", "cannot be written");
     return rc;

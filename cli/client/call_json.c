@@ -20,19 +20,20 @@ static struct {
     struct buffer texts[CALL_PARTS];
 } known;
 
-/* Returns true if the file was missing, and all its imports were there. */
+/* Add a file descriptor to the set, if it is new and all its imports are present. Returns whether it was added. */
 static bool call_json_add_file(struct word file)
 {
     struct lockstep_wire imports = lockstep_wire_of(file.text, file.bytes);
     struct word name, found;
     uint8_t head[2 * LOCKSTEP_WIRE_VARINT_BYTES_MAX];
+
     if (descriptors_find_file(word_of_buffer(&known.set), descriptor_field(file, DESCRIPTOR_NAME), &found))
         return false;
     while (descriptor_next(&imports, DESCRIPTOR_FILE_IMPORT, &name))
         if (!descriptors_find_file(word_of_buffer(&known.set), name, &found)) return false;
-    return buffer_append(&known.set, head,
-                         (size_t)(lockstep_wire_put_head(head, DESCRIPTOR_SET_FILE, file.bytes) - head)) &&
-           buffer_append(&known.set, file.text, file.bytes);
+
+    size_t head_bytes = (size_t)(lockstep_wire_put_head(head, DESCRIPTOR_SET_FILE, file.bytes) - head);
+    return buffer_append(&known.set, head, head_bytes) && buffer_append(&known.set, file.text, file.bytes);
 }
 
 static void call_json_take_files(void *context, const struct lockstep_result *result)
@@ -41,6 +42,8 @@ static void call_json_take_files(void *context, const struct lockstep_result *re
     if (result->error != 0) return;
     const struct word files =
         descriptor_field(word_of_bytes(result->reply, result->reply_bytes), REFLECTION_TELL_FILES);
+
+    /* Each file must come after its imports, whatever the order in the response. Repeat until a pass adds nothing. */
     for (bool has_added = files.bytes > 0; has_added;) {
         struct lockstep_wire wire = lockstep_wire_of(files.text, files.bytes);
         has_added = false;
@@ -57,10 +60,13 @@ static void call_json_fetch(const struct cli *cli, struct word symbol)
         (size_t)(lockstep_wire_put_bytes(request, REFLECTION_ASK_SYMBOL, symbol.text, symbol.bytes) - request);
     struct lockstep_client *client;
     char why[TRANSCODE_WHY_BYTES];
+
     if (cli_connect(cli, &client) != EXIT_OK) return;
     if (client_call_path(client, rpc_path(RPC_REFLECTION), request, bytes, call_json_take_files, NULL) == 0)
         cli_wait(NULL, client);
     lockstep_client_close(client);
+
+    /* A transcoder is bound to its descriptor set, so the extended set needs a new one. */
     json_process_module.close(known.transcoder);
     known.transcoder = NULL;
     if (buffer_count(&known.set) > 0)
@@ -76,10 +82,13 @@ static struct word call_json_type(const struct cli *cli, const char *path, enum 
         (size_t)snprintf(name, sizeof name, " %.*s ", LOCKSTEP_METHOD_PATH_BYTES_MAX, path + (path[0] == '/'));
     const struct word symbol = {name + 1, bytes - 2};
     for (char *slash; (slash = strchr(name, '/')) != NULL;) *slash = '.';
+
     if (cli_now_ns() >= known.fresh_until_ns) {
         buffer_clear(&known.set);
         buffer_clear(&known.asked);
     }
+
+    /* Remember failed lookups too. Otherwise every command with an unknown method would cost a round trip. */
     if (memmem(buffer_bytes(&known.asked), buffer_count(&known.asked), name, bytes) == NULL) {
         const bool is_first = buffer_count(&known.asked) == 0;
         buffer_append(&known.asked, name, bytes);
@@ -87,6 +96,7 @@ static struct word call_json_type(const struct cli *cli, const char *path, enum 
             call_json_fetch(cli, symbol);
         if (is_first) known.fresh_until_ns = cli_now_ns() + CALL_JSON_FRESH_NS;
     }
+
     const struct descriptor method = descriptors_find_symbol(word_of_buffer(&known.set), symbol);
     if (method.kind != DESCRIBES_METHOD || known.transcoder == NULL) return (struct word){0};
     return descriptor_field(method.element,
@@ -100,6 +110,7 @@ struct word call_json(const struct cli *cli, const char *path, enum call_part pa
     char why[TRANSCODE_WHY_BYTES];
     for (size_t i = 0; i < sizeof buffers / sizeof *buffers; i++)
         if (buffers[i]->limit_bytes == 0) buffer_open(buffers[i], CALL_JSON_BYTES_MAX);
+
     const struct word type = call_json_type(cli, path, part);
     buffer_clear(text);
     if (type.bytes == 0 ||

@@ -43,7 +43,7 @@ static void on_alarm(int number)
     errno = error;
 }
 
-/* SA_RESTART: interrupted calls go on, except those that wait. */
+/* With SA_RESTART an interrupted write resumes, so no record is cut short. ppoll() still returns early. */
 void follow_take_signals(const struct follow *follow)
 {
     const struct sigaction end = {.sa_handler = on_end, .sa_flags = SA_RESTART};
@@ -62,19 +62,21 @@ static int wait_unless_ended(struct pollfd *fds, nfds_t count, const struct time
     sigemptyset(&held);
     sigaddset(&held, SIGINT);
     sigaddset(&held, SIGTERM);
+
     (void)sigprocmask(SIG_BLOCK, &held, &before);
     int ready = ended ? 0 : ppoll(fds, count, timeout, &before);
     (void)sigprocmask(SIG_SETMASK, &before, NULL);
     return ready;
 }
 
-/* POSITION, or POSITION.NUMBER */
+/* Parse POSITION or POSITION.NUMBER. */
 static bool follow_read_start(const char *text, struct lockstep_bookmark *ret)
 {
     char position[32];
     uint64_t number = 0;
     int digits = (int)strcspn(text, ".");
     snprintf(position, sizeof position, "%.*s", digits, text);
+
     if (text[digits] == '.' && (!text_parse_u64(text + digits + 1, &number) || number > UINT32_MAX)) return false;
     ret->number = (uint32_t)number;
     return text_parse_u64(position, &ret->position) && ret->position > 0;
@@ -88,11 +90,13 @@ int follow_begin(const struct cli *cli, const char *things, struct follow *ret)
                            .left = UINT64_MAX,
                            .end_ns =
                                cli->timeout_ms == 0 ? UINT64_MAX : cli_now_ns() + (uint64_t)cli->timeout_ms * 1000000};
+
     if (from != NULL && !follow_read_start(from, &ret->start))
         return cli_fail(cli, EXIT_USAGE, "--from", "positions start at 1", "'%.60s' is not a position", from);
     int rc = cli_id(cli, FOLLOW_CLUSTER_ID, &ret->start.cluster_id);
     if (rc == EXIT_OK) rc = cli_number(cli, FOLLOW_COUNT, 1, UINT64_MAX, &ret->left);
     if (rc != EXIT_OK) return rc;
+
     if (ret->start.position > 1 && ret->start.cluster_id == 0)
         return cli_fail(
             cli, EXIT_USAGE, "--from", "",
@@ -128,10 +132,14 @@ void follow_wait(struct follow *follow, const char *trouble, int fd, int timeout
         snprintf(follow->said, sizeof follow->said, "%s", trouble);
         fprintf(stderr, "lockstep: %s: still trying: %s\n", follow->cli->command->name, trouble);
     }
+
+    /* Poll standard output too, to notice a closed pipe even while there is nothing to print. */
     struct pollfd fds[] = {{.fd = fd, .events = POLLIN}, {.fd = STDOUT_FILENO}};
-    uint64_t now_ns = cli_now_ns(), wait_ns = follow->end_ns > now_ns ? follow->end_ns - now_ns : 0;
+    uint64_t now_ns = cli_now_ns();
+    uint64_t wait_ns = follow->end_ns > now_ns ? follow->end_ns - now_ns : 0;
     if (timeout_ms >= 0 && wait_ns > (uint64_t)timeout_ms * 1000000) wait_ns = (uint64_t)timeout_ms * 1000000;
     const struct timespec timeout = {.tv_sec = (time_t)(wait_ns / 1000000000), .tv_nsec = (long)(wait_ns % 1000000000)};
+
     if (fflush(stdout) == 0) (void)wait_unless_ended(fds, 2, &timeout);
     if (!output_is_read((fds[1].revents & (POLLERR | POLLHUP)) != 0)) follow->left = 0;
 }
@@ -165,7 +173,7 @@ static void follow_failed(void *context, const struct lockstep_result *result)
                                                .text = follow->failure_text};
 }
 
-/* A watch that has not begun ends by its own deadline, and then names the cause. */
+/* Until the first response, leave the timeout to the client library, because its error includes the cause. */
 static bool follow_watch_is_over(const struct follow *follow)
 {
     return !follow_goes_on(follow) || follow->failure.error != 0 ||
@@ -177,24 +185,30 @@ void follow_watch(struct follow *follow, struct lockstep_client *client, struct 
     struct lockstep_watch *watch = NULL;
     const uint64_t begun_ns = cli_now_ns();
     options.size = sizeof options;
+
+    /* Pass on the remaining time plus 1 ms, because a deadline of 0 means "not set". */
     if (follow->cli->timeout_ms != 0)
         options.deadline_ms = 1 + (follow->end_ns > begun_ns ? (uint32_t)((follow->end_ns - begun_ns) / 1000000) : 0);
     options.start = follow->start;
     options.context = follow;
     options.progress = follow_progressed;
     options.ended = follow_failed;
+
     follow->failure.error = 0;
     follow->heard_ns = 0;
     follow_take_signals(follow);
+
     int rc = lockstep_watch_open(client, &options, &watch);
     while (rc == 0 && !follow_watch_is_over(follow)) {
         bool is_quiet = cli_now_ns() - (follow->heard_ns != 0 ? follow->heard_ns : begun_ns) > FOLLOW_QUIET_NS;
         const char *trouble = is_quiet && follow->said[0] == 0 ? lockstep_client_trouble(client) : "";
         follow_wait(follow, trouble, lockstep_client_fd(client), lockstep_client_timeout_ms(client));
+
         bool was_heard = follow->heard_ns != 0;
         rc = lockstep_client_poll(client, 0);
         if (!was_heard && follow->heard_ns != 0 && follow->begun != NULL) follow->begun(follow);
     }
+
     if (rc != 0) follow_failed(follow, &(struct lockstep_result){.error = rc, .text = lockstep_error_text(rc)});
     lockstep_watch_close(watch);
 }

@@ -18,7 +18,8 @@
 enum { OPERATOR, NO_SESSION, KEY };
 static const struct cli_flag flags[] = {
     [OPERATOR] = {"operator", NULL, "send messages to entities as an operator, as with 'lockstep ask'"},
-    [NO_SESSION] = {"no-session", NULL, "saves a round trip; a command with an unknown outcome is not sent again"},
+    [NO_SESSION] = {"no-session", NULL,
+                    "do not open a session; saves a round trip, but a command with an unknown outcome is not retried"},
     [KEY] = {"idempotency-key", "KEY", CLI_KEY_HELP},
     {NULL, NULL, NULL},
 };
@@ -30,6 +31,7 @@ static void propose_print_json(const struct lockstep_result *result, uint64_t li
     Output__Proposed *output =
         OUTPUT(Proposed, .line = line, .outcome = fates[result->fate], .position = result->position,
                .endpoint = result->endpoint, .exit = cli_exit_of(result));
+
     if (result->error == 0 || result->code == LOCKSTEP_PENDING) {
         output->code = result->code;
         output->reply = output_bytes(result->reply, result->reply_bytes);
@@ -41,6 +43,7 @@ static void propose_print_json(const struct lockstep_result *result, uint64_t li
         output->error = cli_error_name(result->error);
         output->text = result->text;
     }
+
     output_print(output);
 }
 
@@ -71,6 +74,7 @@ static void propose_ended(void *context, const struct lockstep_result *answer)
     struct propose_run *run = context;
     const struct lockstep_result shown = entity_text_result(run->kind, answer), *result = &shown;
     run->exit_code = cli_exit_of(result);
+
     if (run->cli->json) {
         propose_print_json(result, 0);
         if (result->error != 0) fprintf(stderr, "lockstep: propose: %s\n", result->text);
@@ -90,11 +94,13 @@ static int propose_words(const struct cli *cli, struct lockstep_client *client, 
     buffer_open(&text, SIZE_MAX / 4);
     buffer_open(&request, SIZE_MAX / 4);
     cli_join_words(cli, &text);
+
     const bool is_notation = entity_text_is_for(client, word_of_buffer(&text));
     if (is_notation) run.kind = entity_text_translate("propose", word_of_buffer(&text), propose_use(cli), &request);
     const struct word command = word_of_buffer(is_notation ? &request : &text);
     const struct lockstep_proposal proposal = {
         .command = command.text, .command_bytes = command.bytes, .kind = run.kind, .idempotency_key = key};
+
     int started = text.incomplete ? LOCKSTEP_ENOMEM : 0;
     if (started == 0 && (!is_notation || run.kind != KIND_PLAIN))
         started = lockstep_propose(client, &proposal, propose_ended, &run);
@@ -103,6 +109,7 @@ static int propose_words(const struct cli *cli, struct lockstep_client *client, 
     else
         run.exit_code = cli_fail(cli, text.incomplete ? EXIT_FAILED : EXIT_REFUSED, "propose", "", "%s",
                                  lockstep_error_text(started));
+
     buffer_close(&request);
     buffer_close(&text);
     return run.exit_code;
@@ -115,7 +122,7 @@ enum { LINES_COMMANDS_MAX = 256, LINES_MESSAGES_MAX = 16, LINES_BYTES = 2 << 20 
 struct lines {
     const struct cli *cli;
     struct lockstep_client *client;
-    bool has_looked, is_notation;                           /* at the first line */
+    bool has_looked, is_notation;                           /* decided once, from the first line */
     struct buffer requests;                                 /* of the next message, for lines in the notation */
     uint8_t kinds[LINES_COMMANDS_MAX * LINES_MESSAGES_MAX]; /* of the unanswered lines, as a ring */
     struct buffer input;                                    /* up to LINES_BYTES that are not sent yet */
@@ -130,22 +137,27 @@ struct lines {
     struct lockstep_proposal proposals[LINES_COMMANDS_MAX];
 };
 
+/* Report the result of the next line. Results arrive in input order. */
 static void line_ended(struct lines *lines, const struct lockstep_result *result)
 {
     uint64_t line = ++lines->answered;
     if (lines->cli->json) propose_print_json(result, line);
+
+    /* A line that crashes the state machine fails on its own, and the following lines are still sent. */
     if (result->fate == LOCKSTEP_SKIPPED ||
         (result->error == LOCKSTEP_EQUARANTINED && result->fate != LOCKSTEP_UNKNOWN)) {
         if (lines->exit_code == EXIT_OK) lines->exit_code = EXIT_REFUSED;
         if (!lines->cli->json) printf("not applied: %s\n", result->text);
         return;
     }
+
     if (result->error != 0 && result->fate == LOCKSTEP_APPLIED) { /* only the reply is missing */
         if (lines->exit_code == EXIT_OK) lines->exit_code = cli_exit_of(result);
         if (!lines->cli->json) printf("no reply: %s\n", result->text);
         lines->applied++;
         return;
     }
+
     if (result->error != 0) {
         /* The first line that was not applied decides the exit code; later lines were sent before its answer came. */
         int code = cli_exit_of(result);
@@ -156,18 +168,21 @@ static void line_ended(struct lines *lines, const struct lockstep_result *result
                                          : "it was definitely not applied");
         }
         lines->stopped = true;
-        lines->unnamed = lines->unnamed != 0 ? lines->unnamed : line;
+        if (lines->unnamed == 0) lines->unnamed = line;
         return;
     }
+
     if (lines->unnamed != 0) /* with shards, the lines for other partition keys go on */
         fprintf(stderr,
                 "lockstep: propose: lines %" PRIu64 " to %" PRIu64 " have failed, but line %" PRIu64 " is applied\n",
                 lines->unnamed, line - 1, line);
     lines->unnamed = 0;
+
     lines->applied++;
     int code = cli_exit_of(result);
-    lines->refused += code == EXIT_REFUSED;
+    if (code == EXIT_REFUSED) lines->refused++;
     if (lines->exit_code == EXIT_OK || code == EXIT_UNKNOWN) lines->exit_code = code;
+
     if (lines->cli->json) return;
     if (result->code == 0) {
         print_reply(lines->cli, result);
@@ -190,6 +205,7 @@ static void lines_answered(void *context, uint64_t tag, const struct lockstep_re
             entity_text_result(lines->kinds[lines->answered % sizeof lines->kinds], &results[i]);
         line_ended(lines, &shown);
     }
+
     /* A program that writes the input may wait for this answer; write errors are reported at the end. */
     (void)fflush(stdout);
     lines->heard_ns = cli_now_ns();
@@ -208,9 +224,12 @@ static bool read_some(struct lines *lines)
     struct buffer *input = &lines->input;
     const size_t capacity = LINES_BYTES - buffer_count(input);
     if (capacity == 0) return false;
+
     ssize_t n = read(0, buffer_claim(input, capacity), capacity);
     if (n > 0) buffer_commit(input, (size_t)n);
     if (n > 0 || (n < 0 && (errno == EINTR || errno == EAGAIN))) return true;
+
+    /* End of input. Terminate an unfinished last line, so that it is sent too. */
     lines->at_end = true;
     if (buffer_count(input) > 0 && buffer_bytes(input)[buffer_count(input) - 1] != '\n') buffer_append(input, "\n", 1);
     return true;
@@ -227,16 +246,19 @@ static uint32_t lines_split(struct lines *lines, size_t *ret_bytes)
         const size_t begin = buffer_count(&lines->requests);
         if (!lines->has_looked) lines->is_notation = entity_text_is_for(lines->client, line);
         lines->has_looked = true;
-        /* A wrong line is sent as it is, so that its refusal has its place among the answers. */
+
+        /* Send a malformed line untranslated, so that its rejection appears in order among the replies. */
         const enum pb_kind kind =
             lines->is_notation ? entity_text_translate("propose", line, propose_use(lines->cli), &lines->requests)
                                : KIND_PLAIN;
         if (kind != KIND_PLAIN)
             line = word_of_bytes(buffer_bytes(&lines->requests) + begin, buffer_count(&lines->requests) - begin);
+
         lines->proposals[count] =
             (struct lockstep_proposal){.command = line.text, .command_bytes = line.bytes, .kind = kind};
         lines->kinds[(lines->sent + count) % sizeof lines->kinds] = (uint8_t)kind;
     }
+
     *ret_bytes = buffer_count(&lines->input) - rest.bytes;
     return count;
 }
@@ -252,6 +274,7 @@ static void propose_send_lines(struct lines *lines, struct lockstep_stream *stre
         size_t bytes;
         uint32_t count = lines_split(lines, &bytes);
         if (count == 0 || lockstep_stream_send(stream, lines->proposals, count, 0) != 0) return;
+
         buffer_consume(&lines->input, bytes);
         lines->sent += count;
         lines->heard_ns = cli_now_ns();
@@ -259,12 +282,14 @@ static void propose_send_lines(struct lines *lines, struct lockstep_stream *stre
 }
 
 /* Whether to give up: lines are waiting, but no leader was found in time. */
-static bool in_vain(struct lines *lines, const struct lockstep_stream *stream)
+static bool lines_give_up(struct lines *lines, const struct lockstep_stream *stream)
 {
     if (lines->sent > lines->answered || !has_line(lines) || lockstep_stream_capacity(stream) > 0) return false;
+
     bool is_shut_out = cli_is_shut_out(lines->lost_error);
     uint64_t timeout_ms = lines->cli->timeout_ms != 0 ? lines->cli->timeout_ms : LOCKSTEP_DEADLINE_MS_DEFAULT;
     if (!is_shut_out && cli_now_ns() < lines->heard_ns + timeout_ms * 1000000) return false;
+
     struct lockstep_result result = {.error = is_shut_out ? lines->lost_error : LOCKSTEP_EUNAVAILABLE,
                                      .fate = LOCKSTEP_NOT_APPENDED,
                                      .text = is_shut_out ? lines->lost_text : lockstep_client_trouble(lines->client)};
@@ -279,7 +304,8 @@ static int lines_loop(struct lines *lines, struct lockstep_stream *stream)
         propose_send_lines(lines, stream);
         bool all_answered = lines->sent == lines->answered;
         if (all_answered && (lines->stopped || (lines->at_end && !has_line(lines)))) return lines->exit_code;
-        if (in_vain(lines, stream)) return lines->exit_code;
+        if (lines_give_up(lines, stream)) return lines->exit_code;
+
         /* Read only while the stream has space for more commands, so that the program that writes the input has to
          * wait. */
         bool reads = !lines->at_end && !lines->stopped && !has_line(lines);
@@ -289,6 +315,7 @@ static int lines_loop(struct lines *lines, struct lockstep_stream *stream)
                                 {.fd = reads ? 0 : -1, .events = POLLIN}};
         if (poll(fds, 2, wait_ms < 0 || wait_ms > 100 ? 100 : wait_ms) < 0 && errno != EINTR)
             return cli_fail(lines->cli, EXIT_FAILED, "poll", "", "%s", strerror(errno));
+
         if (lockstep_client_poll(lines->client, 0) != 0)
             return cli_fail(lines->cli, EXIT_FAILED, "poll", "", "epoll is not available");
         if (fds[1].revents != 0 && !read_some(lines)) {
@@ -306,6 +333,7 @@ static int propose_lines(const struct cli *cli, struct lockstep_client *client)
     buffer_open(&lines.requests, 2 * LINES_BYTES);
     (void)buffer_claim(&lines.requests, 2 * LINES_BYTES); /* so the requests never move */
     buffer_open(&lines.input, 2 * LINES_BYTES);
+
     struct lockstep_stream_options options = {
         .size = sizeof options,
         .messages_max = LINES_MESSAGES_MAX,
@@ -317,16 +345,20 @@ static int propose_lines(const struct cli *cli, struct lockstep_client *client)
     };
     struct lockstep_stream *stream = NULL;
     int rc;
+
     /* A buffer that is at most half full never grows, so no later claim fails. */
     if (buffer_claim(&lines.input, 2 * LINES_BYTES) == NULL || lockstep_stream_open(client, &options, &stream) != 0)
         rc = cli_fail(cli, EXIT_FAILED, "propose", "", "out of memory");
     else
         rc = lines_loop(&lines, stream);
     lockstep_stream_close(stream);
-    bool speaks = !cli->json || rc != EXIT_OK;
-    if (speaks) fprintf(stderr, "%s of %s lines applied", show_count(lines.applied), show_count(lines.sent));
-    if (speaks && lines.refused > 0) fprintf(stderr, ", %s refused by the machine", show_count(lines.refused));
-    if (speaks) fputc('\n', stderr);
+
+    if (!cli->json || rc != EXIT_OK) {
+        fprintf(stderr, "%s of %s lines applied", show_count(lines.applied), show_count(lines.sent));
+        if (lines.refused > 0) fprintf(stderr, ", %s refused by the machine", show_count(lines.refused));
+        fputc('\n', stderr);
+    }
+
     buffer_close(&lines.requests);
     buffer_close(&lines.input);
     return rc;
@@ -341,10 +373,12 @@ static int propose_run(struct cli *cli)
     if (key != NULL && reads_lines)
         return cli_fail(cli, EXIT_USAGE, "--idempotency-key", "give the command as an argument",
                         "a key belongs to one command");
+
     struct lockstep_client *client;
     cli->no_session = cli->values[NO_SESSION] != NULL;
     rc = cli_connect(cli, &client);
     if (rc != EXIT_OK) return rc;
+
     if (reads_lines)
         rc = propose_lines(cli, client);
     else
@@ -357,22 +391,24 @@ const struct command command_propose = {
     .name = "propose",
     .words = "COMMAND...",
     .text = "submit a command to the state machine, exactly once",
-    .details = "The arguments are joined by spaces, and each argument that contains a space or a quote is quoted. A "
-               "single argument is sent unchanged. With the machine kv, these two do the same:\n"
+    .details = "Appends a command to the replicated log, waits until it is applied, and prints the reply. If the "
+               "outcome is unknown, the command is retried until --timeout; the client session ensures that it is "
+               "applied only once.\n"
+               "A single argument is sent unchanged. Several arguments are joined with spaces, and are quoted if "
+               "they contain a space or a quote. With the kv state machine (see 'lockstep help kv'), these are "
+               "equivalent:\n"
                "  lockstep propose put \"my colour\" blue\n"
                "  lockstep propose 'put \"my colour\" blue'\n"
-               "'lockstep help kv' lists the commands of kv.\n"
-               "For entities use 'lockstep ask', or give the command as a single argument.\n"
-               "With - as the command, commands are read from standard input, one per line, and applied in that "
-               "order; with shards, in the order of each partition key. Sending stops at the first line that is not "
-               "applied, and the error names that line.\n"
-               "A command whose outcome is unknown is retried until --timeout. The client session ensures that it is "
-               "applied only once.\n"
-               "A single command waits for an entity's deferred reply, as with 'lockstep ask'. Lines do not wait: they "
-               "print 'pending:' with a query that gives the reply, and the exit code is 6.\n"
-               "A command that breaks the machine is skipped and not retried; the following lines are still sent.\n"
-               "Exit: 5 if the machine refuses or the command is skipped, 6 if the outcome is still unknown at "
-               "--timeout.\n",
+               "Pass - to read commands from standard input, one per line:\n"
+               "  lockstep propose - <commands.txt\n"
+               "The lines are applied in order; with shards, in order per partition key. Sending stops at the first "
+               "line that could not be applied, and the error reports its number. A line that the state machine "
+               "rejects, or that crashes the state machine and is skipped, does not stop the following lines.\n"
+               "For entities, use 'lockstep ask', or pass the command as a single argument. A single command waits "
+               "for a deferred reply. A line from standard input does not wait: it prints 'pending:' and a query "
+               "that fetches the reply.\n"
+               "Exit status: 5 if a command is rejected or skipped; 6 if its outcome is still unknown at --timeout, "
+               "or its reply is pending.\n",
     .talks = true,
     .flags = flags,
     .run = propose_run,

@@ -12,11 +12,12 @@ static const struct cli_flag flags[] = {
                      "linearizable (the default: the leader answers), follower (also linearizable, but the contacted "
                      "node answers), bounded-stale, or local"},
     [MAX_STALENESS] = {"max-staleness", "TIME",
-                       "with bounded-stale: how old the state may be, 10s at most; default: 1s"},
-    [LOCAL] = {"local", NULL, "the same as --consistency local: the contacted node's state, which may be stale"},
-    [MIN_INDEX] = {"min-index", "N", "answer only from a state that has applied this index; wait for it"},
+                       "maximum age of the state for a bounded-stale read, up to 10s; default: 1s"},
+    [LOCAL] = {"local", NULL, "short for --consistency local: read the contacted node's state, which may be stale"},
+    [MIN_INDEX] = {"min-index", "N",
+                   "wait until the node has applied this log index, to read your own writes; requires --cluster-id"},
     [CLUSTER_ID] = {"cluster-id", "ID",
-                    "the cluster_id that -o json showed beside that index; refused if the cluster has another"},
+                    "the cluster_id that -o json printed with that index; the query is rejected if the id has changed"},
     {NULL, NULL, NULL},
 };
 
@@ -32,6 +33,7 @@ static void query_ended(void *context, const struct lockstep_result *answer)
     const struct lockstep_result shown = entity_text_result(run->kind, answer), *result = &shown;
     const struct cli *cli = run->cli;
     run->exit_code = cli_exit_of(result);
+
     if (result->error != 0) {
         run->exit_code = cli_fail_result(cli, "query", result);
     } else if (cli->json) {
@@ -52,9 +54,12 @@ static void query_ended(void *context, const struct lockstep_result *answer)
 static void query_read_stdin(struct buffer *to)
 {
     char chunk[65536];
-    for (size_t bytes;
-         buffer_count(to) <= 2 * LOCKSTEP_MESSAGE_BYTES_MAX && (bytes = fread(chunk, 1, sizeof chunk, stdin)) > 0;)
+    while (buffer_count(to) <= 2 * LOCKSTEP_MESSAGE_BYTES_MAX) {
+        size_t bytes = fread(chunk, 1, sizeof chunk, stdin);
+        if (bytes == 0) break;
         if (!buffer_append(to, chunk, bytes)) return;
+    }
+
     if (buffer_count(to) > 0 && buffer_bytes(to)[buffer_count(to) - 1] == '\n')
         buffer_truncate(to, buffer_count(to) - 1);
 }
@@ -68,6 +73,7 @@ static int consistency_read(const struct cli *cli, struct lockstep_query *query)
     const char *text = cli->values[CONSISTENCY];
     unsigned how = LOCKSTEP_LINEARIZABLE;
     uint64_t staleness_ns = 1000000000;
+
     if (cli->values[LOCAL] != NULL) how = LOCKSTEP_LOCAL;
     if (text != NULL) {
         for (how = 0; how < sizeof names / sizeof names[0] && strcmp(text, names[how]) != 0;) how++;
@@ -77,11 +83,13 @@ static int consistency_read(const struct cli *cli, struct lockstep_query *query)
         if (cli->values[LOCAL] != NULL && how != LOCKSTEP_LOCAL)
             return cli_fail(cli, EXIT_USAGE, "--local", "omit one of them", "--consistency says %s", text);
     }
+
     int rc = cli_duration(cli, MAX_STALENESS, 1000000, 10000000000, &staleness_ns);
     if (rc != EXIT_OK) return rc;
     if (cli->values[MAX_STALENESS] != NULL && how != LOCKSTEP_BOUNDED_STALE)
         return cli_fail(cli, EXIT_USAGE, "--max-staleness", "add --consistency bounded-stale",
                         "it applies only to bounded-stale reads");
+
     query->consistency = (enum lockstep_consistency)how;
     query->max_staleness_ms = (uint32_t)(staleness_ns / 1000000);
     return EXIT_OK;
@@ -99,6 +107,7 @@ static int query_run(struct cli *cli)
                         "add --cluster-id with the cluster_id that -o json showed beside that index",
                         "a restored or recovered cluster has other commands at its indexes");
     if (rc != EXIT_OK) return rc;
+
     struct lockstep_client *client = NULL;
     struct buffer text, request;
     buffer_open(&text, SIZE_MAX / 4);
@@ -107,6 +116,7 @@ static int query_run(struct cli *cli)
         query_read_stdin(&text);
     else
         cli_join_words(cli, &text);
+
     struct word bytes = word_of_buffer(&text);
     rc = text.incomplete ? cli_fail(cli, EXIT_FAILED, "query", "", "out of memory") : cli_connect(cli, &client);
     if (rc == EXIT_OK && entity_text_is_for(client, bytes)) {
@@ -114,12 +124,14 @@ static int query_run(struct cli *cli)
         bytes = word_of_buffer(&request);
         if (run.kind == KIND_PLAIN) rc = EXIT_USAGE;
     }
+
     query.query = bytes.text;
     query.query_bytes = bytes.bytes;
     int started = rc == EXIT_OK ? lockstep_query(client, &query, query_ended, &run) : 0;
     if (started != 0) rc = cli_fail(cli, EXIT_USAGE, "query", "", "%s", lockstep_error_text(started));
     if (rc == EXIT_OK) cli_wait(cli, client);
     if (rc == EXIT_OK) rc = run.exit_code;
+
     lockstep_client_close(client);
     buffer_close(&request);
     buffer_close(&text);
@@ -129,13 +141,13 @@ static int query_run(struct cli *cli)
 const struct command command_query = {
     .name = "query",
     .words = "QUERY...",
-    .text = "read the machine's state",
-    .details = "The arguments are joined as for propose; - reads the query from standard input. With the machine "
-               "kv:\n"
+    .text = "run a read-only query against the state machine",
+    .details = "Sends a query and prints the reply. By default the read is linearizable: it reflects every command "
+               "that was acknowledged before the query started. With the kv state machine (see 'lockstep help kv'):\n"
                "  lockstep query get colour\n"
                "  lockstep query --consistency bounded-stale --max-staleness 500ms get colour\n"
-               "'lockstep help kv' lists the queries of kv.\n"
-               "Exit: 5 if the machine refuses.\n",
+               "The arguments are joined as for 'lockstep propose'. Pass - to read the query from standard input.\n"
+               "Exit status: 5 if the state machine rejects the query.\n",
     .talks = true,
     .flags = flags,
     .run = query_run,

@@ -16,10 +16,9 @@
 
 enum { RESULTS = FOLLOW_FLAGS };
 static const struct cli_flag flags[] = {
-    [FOLLOW_FROM] = {"from", "POSITION",
-                     "begin with the command at this position, counted from 1; default: from now on"},
+    [FOLLOW_FROM] = {"from", "POSITION", "start at this position, counted from 1; default: only new commands"},
     [FOLLOW_CLUSTER_ID] = {"cluster-id", "ID",
-                           "the cluster_id that -o json showed beside that position; required for a position above 1"},
+                           "the cluster_id that -o json printed with that position; required for a position above 1"},
     [FOLLOW_COUNT] = {"count", "N", "exit after N commands"},
     [RESULTS] = {"results", NULL, "show the result of each command; implied for a node on another host"},
     {NULL, NULL, NULL},
@@ -31,7 +30,7 @@ static const char *tail_effect_name(enum lockstep_effect effect)
     return names[(size_t)effect < sizeof names / sizeof names[0] ? effect : 0];
 }
 
-/* result  NULL = not known */
+/* `result` is NULL for a command read from shared memory. */
 static void tail_show_json(uint64_t cluster_id, const struct lockstep_tail_record *record, struct shown_command shown,
                            const struct lockstep_watched_command *result)
 {
@@ -67,6 +66,7 @@ static void tail_show_text(const struct lockstep_tail_record *record, struct sho
     if (record->session != 0) printf(" %s=%016" PRIx64, has_key ? "key" : "session", record->session);
     if (record->session != 0 && record->seq != 0 && !has_key) printf(" seq=%" PRIu64, record->seq);
     if (shown.method[0] != 0) printf(" method=%s", shown.method);
+
     printf(" bytes=%zu%s", shown.bytes, shown.payload.bytes > 0 ? "  " : "");
     follow_print_bytes((const uint8_t *)shown.payload.text, shown.payload.bytes);
     if (result != NULL) tail_show_result(result);
@@ -80,6 +80,8 @@ static void tail_show(struct follow *follow, uint64_t cluster_id, const struct l
     struct shown_command shown = show_command(record->kind, word_of_bytes(record->payload, record->payload_bytes));
     struct lockstep_watched_command copy;
     if (is_call) shown.payload = call_json(follow->cli, shown.method, CALL_REQUEST, shown.payload);
+
+    /* Decode the reply for display. The result belongs to the client library, so modify a copy. */
     if (result != NULL && result->effect == LOCKSTEP_EFFECT_APPLIED && result->reply != NULL) {
         const struct lockstep_result text = entity_text_result(
             record->kind, &(struct lockstep_result){
@@ -91,6 +93,7 @@ static void tail_show(struct follow *follow, uint64_t cluster_id, const struct l
         copy.reply_bytes = reply.bytes;
         result = &copy;
     }
+
     if (follow->cli->json)
         tail_show_json(cluster_id, record, shown, result);
     else
@@ -104,10 +107,11 @@ static int tail_print(struct follow *follow, struct lockstep_tail *tail)
     struct lockstep_tail_status status;
     follow_take_signals(follow);
     while (follow_goes_on(follow)) {
-        /* Read before the library looks for the node, so that its last error is known when the time is over. */
+        /* Check the deadline before the library tries the node, so that its last error is known on a timeout. */
         bool is_over = cli_now_ns() >= follow->end_ns;
         int rc = lockstep_tail_next(tail, &record, 0);
         lockstep_tail_status(tail, &status);
+
         if (rc == 0) {
             tail_show(follow, status.cluster_id, &record, NULL);
         } else if (rc != LOCKSTEP_EUNAVAILABLE) {
@@ -119,6 +123,7 @@ static int tail_print(struct follow *follow, struct lockstep_tail *tail)
             int fd = lockstep_tail_fd(tail), timeout_ms = lockstep_tail_timeout_ms(tail);
             follow_wait(follow, lockstep_tail_text(tail), fd, timeout_ms);
         }
+
         if (is_over && follow->left > 0) return follow_timeout(follow);
     }
     return EXIT_OK;
@@ -134,8 +139,10 @@ static int tail_by_memory(struct follow *follow)
                                                   .deadline_ms = cli->timeout_ms,
                                                   .from_position = follow->start.position,
                                                   .cluster_id = follow->start.cluster_id};
+
     int rc = lockstep_tail_open(&options, &tail, why, sizeof why);
     if (rc != 0) return cli_fail_open(cli, rc, why);
+
     rc = tail_print(follow, tail);
     lockstep_tail_close(tail);
     return rc;
@@ -162,8 +169,10 @@ static bool tail_is_remote(const char *endpoints)
     char first[LOCKSTEP_ENDPOINT_BYTES_MAX], host[256], port[8];
     struct addrinfo *found;
     if (endpoints == NULL) return false;
+
     snprintf(first, sizeof first, "%.*s", (int)strcspn(endpoints, ", "), endpoints);
     if (!dial_address_split(first, host, port) || getaddrinfo(host, NULL, NULL, &found) != 0) return false;
+
     bool is_remote = cli_try_bind(found->ai_addr, found->ai_addrlen) == EADDRNOTAVAIL;
     freeaddrinfo(found);
     return is_remote;
@@ -177,6 +186,7 @@ static int tail_run(struct cli *cli)
     if (follow.start.number != 0)
         return cli_fail(cli, EXIT_USAGE, "--from", "write the position alone",
                         "only events have a number after their position");
+
     bool needs_watch =
         cli->values[RESULTS] != NULL || tail_is_remote(cli->to != NULL ? cli->to : getenv("LOCKSTEP_ENDPOINTS"));
     return needs_watch ? tail_by_watch(&follow) : tail_by_memory(&follow);
@@ -185,22 +195,24 @@ static int tail_run(struct cli *cli)
 const struct command command_tail = {
     .name = "tail",
     .text = "print the commands as they are committed",
-    .details = "Reads the shared memory of a node that runs on this host as the same user, and the node's log for "
-               "older commands. This puts almost no load on the node. Each committed command is printed once, in "
-               "order, even if the node restarts.\n"
+    .details = "Prints each committed command exactly once, in log order, even across a restart of the node. Use "
+               "--to to select the node.\n"
                "  lockstep tail --to 127.0.0.1:7402 --from 1 --count 10\n"
-               "From another host, or with --results, the commands come over the client port, each with its result: "
-               "applied, refused, repeated, skipped or dropped. Then only the newest commands are available "
-               "(limits.ring), and another member takes over if the node fails.\n"
-               "The request of a method is shown as JSON. For a machine's own service, the node must describe that "
-               "service to this client.\n"
-               "To resume later, keep the position and the cluster_id that -o json shows: a cluster that was "
-               "restored or recovered has another id, and other commands at the old positions.\n"
+               "If the node runs on this host as the same user, tail reads its shared memory, and its log for older "
+               "commands. This puts almost no load on the node.\n"
+               "From another host, or with --results, tail uses the client port and also prints each result: "
+               "applied, refused, repeated, skipped or dropped. In this mode only recent commands are available "
+               "(see limits.ring), and tail switches to another member if the node fails.\n"
+               "Method calls are shown as JSON. For a state machine's own gRPC service, this requires that the "
+               "client can fetch the service description from the node.\n"
+               "To resume later, save the position and the cluster_id from -o json. You need both, because a "
+               "restored or recovered cluster reuses positions under a new id.\n"
                "  lockstep tail --from 4711 --cluster-id 8ad31085d77dff74\n"
-               "--to names one node. Exit: 0 after --count, --timeout, SIGINT or SIGTERM, or when the output pipe is "
-               "closed; 3 fewer than --count commands came within --timeout; 4 the node is unreachable or shares no "
-               "memory; 5 the position is compacted away, or belongs to another cluster_id: the message says where "
-               "to begin.\n",
+               "Exit status:\n"
+               "  0  --count or --timeout was reached, SIGINT or SIGTERM, or the pipe was closed\n"
+               "  3  fewer than --count commands arrived within --timeout\n"
+               "  4  the node is unreachable, or its shared memory is unavailable\n"
+               "  5  the position has been compacted, or belongs to another cluster id\n",
     .talks = true,
     .takes_shard = true,
     .timeout = "no limit",

@@ -13,12 +13,13 @@
 enum { EXACT = FOLLOW_FLAGS, UNTIL };
 static const struct cli_flag flags[] = {
     [FOLLOW_FROM] = {"from", "POSITION",
-                     "begin with this command (17), or with this event of it (17.2); default: from now on"},
+                     "start at this command (17), or at one of its events (17.2); default: only new events"},
     [FOLLOW_CLUSTER_ID] = {"cluster-id", "ID",
-                           "the cluster_id that -o json showed beside that position; required for a position above 1"},
+                           "the cluster_id that -o json printed with that position; required for a position above 1"},
     [FOLLOW_COUNT] = {"count", "N", "exit after N events"},
-    [EXACT] = {"exact", NULL, "PREFIX is a whole name: order/42, but not order/420"},
-    [UNTIL] = {"until", "PHASE,...", "PREFIX is an entity: show it, and end when it is in one of these phases"},
+    [EXACT] = {"exact", NULL, "match PREFIX as a whole name: order/42, but not order/420"},
+    [UNTIL] = {"until", "PHASE,...",
+               "treat PREFIX as an entity address, and exit when the entity reaches one of these phases"},
     {NULL, NULL, NULL},
 };
 
@@ -68,6 +69,7 @@ static Output__Event *watching_output_event(const struct watching *w, const stru
     const bool is_encoded =
         w->has_entities || (word_is(name, EVENT_DEAD_LETTER) && pb_read(data, &(struct pb_dead_letter){0}));
     if (is_encoded) notation_write_event(&text, name, data);
+
     Output__Event *output =
         OUTPUT(Event, .position = event->at.position, .number = event->at.number, .cluster_id = event->at.cluster_id,
                .name = output_word(name), .data = output_word(is_encoded ? word_of_buffer(&text) : data));
@@ -91,6 +93,7 @@ static void watching_show(struct watching *w, const struct lockstep_event *event
         putchar('\n');
     }
     follow_count(&w->follow);
+
     if (w->until == NULL || entity == NULL) return;
     w->was_seen = true;
     w->reached = watching_list_has(word_of(w->until), ',', entity->phase);
@@ -106,7 +109,9 @@ static void watching_event_came(void *context, const struct lockstep_event *even
     struct pb_entity entity;
     if (!follow_goes_on(&w->follow)) return;
     bool is_entity = w->has_entities && entity_event_read(name, data, &entity);
-    if (is_entity && w->until != NULL && entity.epoch < w->epoch) return; /* the entity's new shard was faster */
+
+    /* After an entity has moved, late events from its old shard can arrive after events from its new shard. */
+    if (is_entity && w->until != NULL && entity.epoch < w->epoch) return;
     if (is_entity) w->epoch = entity.epoch;
     watching_show(w, event, is_entity ? &entity : NULL);
 }
@@ -129,6 +134,7 @@ static int watching_query(struct watching *w, enum pb_kind kind, const void *req
     char bytes[LOCKSTEP_EVENT_NAME_BYTES_MAX + 16];
     const struct method_request call = {.kind = kind,
                                         .bytes = word_between(bytes, pb_write_as(method->request, bytes, request))};
+
     if (client_request_wait(w->client, &call, &result) != 0) return cli_fail_result(w->follow.cli, "watch", &result);
     w->follow.start.cluster_id = result.cluster_id;
     if (result.code == 0 && pb_read_as(method->response, result_reply(&result), ret)) return EXIT_OK;
@@ -137,7 +143,7 @@ static int watching_query(struct watching *w, enum pb_kind kind, const void *req
                     result.text);
 }
 
-/* A mistyped phase would never come. */
+/* Validate the phases in --until, because the watch would wait forever for a mistyped one. */
 static int watching_check_phases(struct watching *w)
 {
     struct pb_list_types_response response;
@@ -146,8 +152,10 @@ static int watching_check_phases(struct watching *w)
     int rc =
         watching_query(w, KIND_LIST_TYPES, &(struct pb_type_request){word_before(word_of(w->name), '/')}, &response);
     if (rc != EXIT_OK || !pb_next(&response.types, &type)) return rc;
+
     for (struct word phase; pb_next_as(NULL, &type.phases, &phase);)
         text_append(phases, sizeof phases, "%s%.*s", phases[0] != 0 ? " " : "", WORD_SHOWN(phase));
+
     struct word wanted = word_of(w->until);
     do {
         const struct word phase = word_split(&wanted, ',');
@@ -164,19 +172,22 @@ static int watching_look(struct watching *w)
     struct pb_show_response shown;
     int rc = watching_query(w, KIND_SHOW, &(struct pb_show_request){word_of(w->name), .allow_absent = true}, &shown);
     if (rc != EXIT_OK) return rc;
+
     const bool exists = shown.entity.address.bytes > 0;
     const uint64_t position = shown.position;
     w->epoch = shown.epoch;
     if (!exists && w->was_seen)
         return cli_fail(w->follow.cli, EXIT_REFUSED, "watch", "", "%s has ended, and its last phase is no longer kept",
                         w->shown);
+
     if (!follow_goes_on(&w->follow)) return EXIT_OK;
     if (exists)
         watching_show(w, NULL, &shown.entity);
     else
         fprintf(stderr, "lockstep: watch: %s does not exist yet; waiting\n", w->shown);
-    /* The position is that of the machine's last command, which may be gone. But this linearizable query also reflects all
-     * commands before the oldest position that a member has named before. */
+
+    /* The position of the state machine's last command may no longer be retained. It is then safe to start at the
+     * oldest position that a member reported earlier: this linearizable query reflects all commands before that. */
     w->follow.start.position = position < w->follow.failure.position ? w->follow.failure.position : position + 1;
     return EXIT_OK;
 }
@@ -188,12 +199,14 @@ static void watching_look_now(struct follow *follow)
     if (w->exit_code != EXIT_OK) follow->left = 0;
 }
 
-/* The position of one shard says nothing about the others. So with shards the watch begins first, and the look follows. */
+/* Read the entity and watch it without missing a change in between. Positions are not comparable across shards, so
+ * with shards the watch starts first and the read follows. */
 static int watching_look_and_follow(struct watching *w)
 {
     struct lockstep_result result;
     uint32_t first_shard = 0;
     if (lockstep_client_shards_wait(w->client, &result) != 0) return cli_fail_result(w->follow.cli, "watch", &result);
+
     (void)lockstep_client_shard(w->client, 0, &first_shard);
     w->follow.begun = first_shard != 0 ? watching_look_now : NULL;
     w->follow.start = (struct lockstep_bookmark){0};
@@ -207,10 +220,16 @@ static int watching_until(struct watching *w)
     const struct cli *cli = w->follow.cli;
     w->follow.exit_if_blocked = EXIT_NOT_READY; /* a script takes 0 to mean that the phase was reached */
     int rc = watching_check_phases(w);
-    while (rc == EXIT_OK && (rc = watching_look_and_follow(w)) == EXIT_OK) {
+
+    /* If the watch falls behind the retained events, read the entity again and resume from there. */
+    while (rc == EXIT_OK) {
+        rc = watching_look_and_follow(w);
+        if (rc != EXIT_OK) break;
         if (w->follow.failure.error != LOCKSTEP_EGONE || !follow_goes_on(&w->follow)) break;
+
         fprintf(stderr, "lockstep: watch: %s; looking at %s again\n", w->follow.failure_text, w->shown);
     }
+
     if (rc != EXIT_OK || w->reached) return rc;
     if (w->has_ended)
         return cli_fail(cli, EXIT_REFUSED, "watch", "", "%s has ended without becoming %s", w->shown, w->until);
@@ -223,6 +242,7 @@ static int watching_run(struct cli *cli)
     struct watching w = {.name = cli->word_count > 0 ? cli->words[0] : "", .until = cli->values[UNTIL]};
     why_say(w.shown, "%s", w.name);
     w.exact = cli->values[EXACT] != NULL || w.until != NULL;
+
     if (strlen(w.name) > LOCKSTEP_EVENT_NAME_BYTES_MAX)
         return cli_fail(cli, EXIT_USAGE, "watch", "", "the name of an event has at most 1024 bytes");
     if (w.exact && w.name[0] == 0)
@@ -231,9 +251,11 @@ static int watching_run(struct cli *cli)
         if (cli->values[flag] != NULL)
             return cli_fail(cli, EXIT_USAGE, "--until", "omit one of them", "it cannot be combined with --%s",
                             flags[flag].name);
+
     int rc = follow_begin(cli, "events", &w.follow);
     if (rc == EXIT_OK) rc = cli_connect(cli, &w.client);
     if (rc != EXIT_OK) return rc;
+
     w.has_entities = entity_text_probe(w.client, &(struct lockstep_result){0});
     if (w.until != NULL) {
         rc = watching_until(&w);
@@ -248,17 +270,18 @@ static int watching_run(struct cli *cli)
 const struct command command_watch = {
     .name = "watch",
     .words = "[PREFIX]",
-    .text = "print the machine's events, or wait for an entity's phase",
-    .details = "Prints the events whose names begin with PREFIX, in order and each once. If the member fails, the "
-               "watch resumes at another member. kv names its events by key, entities by address.\n"
+    .text = "stream events, or wait for an entity to reach a phase",
+    .details = "Prints the state machine's events with names that start with PREFIX, in order and exactly once. "
+               "Events are named by key in kv, and by address for entities. If a member fails, the watch resumes on "
+               "another member.\n"
                "  lockstep watch user/\n"
                "  lockstep watch order/42 --until paid,cancelled --timeout 15m\n"
-               "A line begins with the position of the command and the number of the event. To resume after event "
-               "17.2:\n"
+               "Each line starts with the command's position and the event number. To resume after event 17.2:\n"
                "  lockstep watch user/ --from 17.3 --cluster-id 8ad31085d77dff74\n"
-               "Exit: 0 after --count, --timeout or a signal, but with --until only if the phase was reached; 3 the "
-               "events or the phase did not come in time; 5 the position is no longer kept, or the entity ended in "
-               "another phase.\n",
+               "Exit status:\n"
+               "  0  the phase was reached; without --until: --count, --timeout or a signal\n"
+               "  3  the --count events or the phase did not arrive in time\n"
+               "  5  the position is no longer retained, or the entity ended in another phase\n",
     .talks = true,
     .timeout = "no limit",
     .flags = flags,

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* init.c - `lockstep cluster init`: the one act by which a cluster begins (I2). The nodes may still be starting, so the request
- * is repeated until the timeout, also if no node is reached. */
+/* init.c - `lockstep cluster init`: the only way to bootstrap a cluster (I2). The nodes may still be starting, so
+ * the request is retried until the timeout, even if no node is reachable. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
@@ -13,13 +13,14 @@
 enum { INIT_AT_ONCE };
 enum { INIT_TIMEOUT_MS = 60000, INIT_QUIET_MS = 3000, INIT_PAUSE_US_MIN = 10000, INIT_PAUSE_US_MAX = 200000 };
 
-/* A client of its own for each request has no back-off, and asks the name service again. */
+/* Use a new client for each request, which avoids the reconnect backoff and resolves host names again. */
 static int init_ask(const struct cli *cli, Lockstep__V1__InitClusterResponse **ret, struct admin_failure *failure)
 {
     Lockstep__V1__InitClusterRequest request = LOCKSTEP__V1__INIT_CLUSTER_REQUEST__INIT;
     struct lockstep_client *client;
     int code = cli_connect(cli, &client);
     if (code != EXIT_OK) return code;
+
     client_prefer_own_sockets(client, geteuid());
     request.at_once = cli->values[INIT_AT_ONCE] != NULL;
     *ret = admin_ask(cli, client, RPC_INIT_CLUSTER, &request.base, failure);
@@ -43,49 +44,61 @@ static int init_run(struct cli *cli)
     struct admin_failure failure;
     char shown[sizeof failure.text] = "";
     bool is_new = false, was_refused = false;
+
     for (useconds_t pause_us = INIT_PAUSE_US_MIN;;
          usleep(pause_us += pause_us < INIT_PAUSE_US_MAX ? pause_us / 8 : 0)) {
         Lockstep__V1__InitClusterResponse *response;
         int code = init_ask(cli, &response, &failure);
         if (code != EXIT_OK) return code;
+
         const bool is_done = response != NULL && response->cluster_id != 0;
         if (is_done) init_tell(cli, response, is_new);
+
+        /* A response without a cluster id means that the bootstrap is still in progress. */
         if (response != NULL) admin_failure_set(&failure, LOCKSTEP_EUNAVAILABLE, response->text);
         is_new |= response != NULL;
         admin_free(response);
         if (is_done) return EXIT_OK;
+
         const uint64_t waited_ms = (cli_now_ns() - began_ns) / 1000000;
         if (failure.error != LOCKSTEP_EUNAVAILABLE && failure.error != LOCKSTEP_EUNREACHABLE) {
             if (was_refused) return admin_fail(cli, &failure);
             was_refused = true; /* the node may have opened its ports after the client had looked for the own socket */
             continue;
         }
+
         if (waited_ms >= timeout_ms && !is_new) return admin_fail(cli, &failure);
         if (waited_ms >= timeout_ms)
             return cli_fail(
                 cli, EXIT_NOT_READY, cli->command->name,
                 "start all nodes of the configuration file, and run this again; their logs say why they do not meet",
                 "%s", failure.text);
+
         if (waited_ms >= INIT_QUIET_MS && !cli->json && strcmp(shown, failure.text) != 0)
             fprintf(stderr, "%s\n", strcpy(shown, failure.text));
     }
 }
 
 static const struct cli_flag init_flags[] = {
-    [INIT_AT_ONCE] = {"at-once", NULL, "do not listen for an existing cluster first; only for throwaway clusters"},
+    [INIT_AT_ONCE] = {"at-once", NULL,
+                      "do not wait to hear from an existing cluster first; only for throwaway clusters"},
     {NULL, NULL, NULL},
 };
 
 const struct command command_cluster_init = {
     .name = "cluster init",
-    .text = "begin a new, empty cluster",
-    .details = "Start all nodes of the configuration file, and run this once, against any of them. Nodes with empty "
-               "directories never begin a cluster by themselves, because their data may be lost or not mounted. So do "
-               "not put this command into a service file.\n"
-               "Nothing is changed if a listed node has a cluster, or if a member of a cluster has contacted one in "
-               "the 2 s after its start. On a node's host, the node's user needs no certificate.\n"
-               "Exit: 0 also if the asked node has a cluster already; 3 not all nodes have met; 5 the cluster exists "
-               "without the asked node.\n",
+    .text = "bootstrap a new, empty cluster",
+    .details = "Start every node in the configuration file, then run this command once against any of them. On a "
+               "node's host, the node's own user needs no certificate.\n"
+               "  lockstep cluster init --to 10.0.0.1:7401\n"
+               "Do not put this command in a service file. Nodes never bootstrap automatically, because an empty "
+               "data directory can also mean that a disk was lost or is not mounted.\n"
+               "The command changes nothing if a listed node already belongs to a cluster, or was contacted by a "
+               "member of an existing cluster within 2 s of starting.\n"
+               "Exit status:\n"
+               "  0  the cluster was created, or the contacted node already belongs to one\n"
+               "  3  the nodes have not all connected to each other\n"
+               "  5  the cluster already exists without the contacted node\n",
     .talks = true,
     .timeout = "60s",
     .flags = init_flags,

@@ -30,7 +30,7 @@ enum { FOLLOW = 0, CONFIRM = 0, CONFIGURED = 1, LIST = 1 }; /* places in the com
 struct action {
     const struct cli *cli;
     struct lockstep_client *client;
-    uid_t user;                                  /* U8: only this user's nodes are dialled by their Unix sockets */
+    uid_t user;                                  /* use Unix sockets only for nodes that this user runs (U8) */
     struct plugin_file plugin;                   /* file.bytes NULL = the action has no file */
     Lockstep__V1__DescribeMachineResponse *node; /* of the node that is asked first */
     Lockstep__V1__ChangeMachineRequest request;
@@ -69,6 +69,7 @@ static void action_progress(struct action *a, const char *text)
 {
     if (text[0] == 0 || cli_now_ns() < a->progress_ns + PROGRESS_MS * MS_NS) return;
     if (strncmp(a->progress, text, sizeof a->progress - 1) == 0) return;
+
     snprintf(a->progress, sizeof a->progress, "%s", text);
     a->progress_ns = cli_now_ns();
     fprintf(stderr, "%s: %s\n", show_duration(a->progress_ns - a->began_ns), text);
@@ -87,30 +88,37 @@ static int action_ask(struct action *a, const Lockstep__V1__ChangeMachineRequest
     struct admin_failure failure = {LOCKSTEP_ETIMEDOUT, "not done within --timeout"};
     admin_free(a->response);
     a->response = NULL;
+
     if (request->follow || !action_is_late(a))
         a->response = admin_ask(cli, a->client, RPC_CHANGE_MACHINE, &request->base, &failure);
     if (a->response != NULL)
         return a->response->failed ? cli_fail(cli, EXIT_REFUSED, cli->command->name, "", "%s", a->response->text)
                                    : EXIT_OK;
+
+    /* Once a leader has started the change, a failed request no longer means that nothing happened. */
     if (!a->may_have_changed) return admin_fail(cli, &failure);
     return cli_fail(cli, EXIT_UNKNOWN, cli->command->name,
                     "the change may still complete; it is safe to repeat this command", "%s", failure.text);
 }
 
+/* Upload the plugin in chunks. The node dictates the next offset, so an upload can restart on a new leader. */
 static int action_store(struct action *a)
 {
     const struct version_file *file = &a->plugin.file;
     Lockstep__V1__ChangeMachineRequest request = a->request;
     request.action = ACTION(STORE);
     request.total_bytes = file->count;
+
     for (;;) {
         size_t left = file->count - request.offset;
-        request.chunk = (ProtobufCBinaryData){left < CHUNK_BYTES ? left : CHUNK_BYTES, file->bytes + request.offset};
+        request.chunk = (ProtobufCBinaryData){MIN(left, (size_t)CHUNK_BYTES), file->bytes + request.offset};
         int code = action_ask(a, &request);
         if (code != EXIT_OK || a->response->done) return code;
+
         if (a->response->offset == request.offset)
             usleep(ASK_AGAIN_US); /* the node writes this file, or receives another */
-        request.offset = a->response->offset < file->count ? a->response->offset : file->count;
+        request.offset = MIN(a->response->offset, file->count);
+
         char text[128];
         snprintf(text, sizeof text, "sent %s of %s", show_bytes(request.offset), show_bytes(file->count));
         action_progress(a, text);
@@ -148,19 +156,23 @@ static void try_show(struct action *a)
     char text[128], *rest;
     for (char *line = strtok_r(a->response->text, "\n", &rest); line != NULL; line = strtok_r(NULL, "\n", &rest))
         action_print_step(a, "difference", line);
+
     snprintf(text, sizeof text, "%s has compared %s commands", a->node->node, show_count(a->response->commands));
     if (!a->response->done) action_progress(a, text);
+
     if (a->request.follow && (follow_is_over || action_is_late(a))) {
         a->request.follow = false;
         a->began_ns = cli_now_ns();
     }
 }
 
+/* Repeat the request until the action is done, supplying the plugin or a confirmation when the node asks. */
 static int action_repeat(struct action *a)
 {
     for (;;) {
         int code = action_ask(a, &a->request);
         if (code != EXIT_OK) return code;
+
         if (a->response->needs_file && a->plugin.file.bytes != NULL) {
             code = action_store(a);
         } else if (a->response->needs_file) {
@@ -200,12 +212,14 @@ static void action_print_result(const struct action *a)
                  a->node->node);
     else
         snprintf(text, sizeof text, "%s", r->text);
+
     if (!a->cli->json) {
         if (a->shard != 0) printf("shard %" PRIu32 ": ", a->shard);
         puts(text);
         fflush(stdout);
         return;
     }
+
     bool has_file = a->plugin.file.bytes != NULL, is_try = a->request.action == ACTION(TRY);
     output_print(OUTPUT(MachineStep, .step = a->request.dry_run ? "dry_run" : "done", .shard = a->shard, .text = text,
                         .version = has_file ? a->plugin.version : NULL, .sha256 = has_file ? id.text : NULL,
@@ -227,9 +241,11 @@ static int action_connect(struct action *a)
     admin_free(a->node);
     a->client = NULL;
     a->node = NULL;
+
     int code = cli_connect(a->cli, &a->client);
     if (code != EXIT_OK) return code;
     if (action_needs_deploy(a)) client_prefer_own_sockets(a->client, a->user);
+
     a->node = admin_ask(a->cli, a->client, RPC_DESCRIBE_MACHINE, NULL, &failure);
     if (a->node != NULL && a->node->active != NULL && a->node->configured != NULL) return EXIT_OK;
     if (a->node != NULL) admin_failure_set(&failure, LOCKSTEP_EPROTO, NULL);
@@ -241,7 +257,7 @@ static int action_connect_as_user(struct action *a)
     a->user = geteuid();
     int code = action_connect(a);
     if (code != EXIT_OK || a->user != 0 || a->node->may_change || !action_needs_deploy(a)) return code;
-    a->user = a->node->user_id; /* root may use every node's socket, but must not believe every socket */
+    a->user = a->node->user_id; /* root can open any socket, but must trust only those of the node's user */
     return action_connect(a);
 }
 
@@ -251,6 +267,7 @@ static bool try_moves_to(struct action *a, const char *address)
     struct lockstep_client *client;
     struct admin_failure failure;
     if (cli_open_client(address, FOLLOWER_MS, &client, NULL, 0) != 0) return false;
+
     client_prefer_own_sockets(client, a->user);
     Lockstep__V1__DescribeMachineResponse *node = admin_ask(a->cli, client, RPC_DESCRIBE_MACHINE, NULL, &failure);
     lockstep_client_close(client);
@@ -260,6 +277,7 @@ static bool try_moves_to(struct action *a, const char *address)
         admin_free(node);
         return false;
     }
+
     lockstep_client_close(a->client);
     admin_free(a->node);
     client_prefer_own_sockets(client, a->user);
@@ -268,7 +286,7 @@ static bool try_moves_to(struct action *a, const char *address)
     return true;
 }
 
-/* A comparison runs two more machines, which should not slow the leader down. */
+/* A comparison runs two more state machines, so keep that load off the leader if possible. */
 static void try_prefer_follower(struct action *a)
 {
     if (!a->node->leads && a->node->may_change) return;
@@ -300,8 +318,8 @@ static int action_find_version(struct action *a, const char *prefix)
                     "%.64s is not a file, and %s has no such version", prefix, a->node->node);
 }
 
-/* MS7: say what an upgrade to this file does with the map, before anything changes. Another version text without a
- * convert() may be a mistake that spoils the data, so a person at a terminal is asked. A script is never asked. */
+/* Report how the upgrade treats the map before anything changes (MS7). A new version string without convert() may be
+ * a mistake that corrupts data, so an interactive user must confirm. Scripts are never prompted. */
 static int action_announce_map(struct action *a)
 {
     const char *old = a->node->active->version, *new = a->plugin.version;
@@ -323,11 +341,13 @@ static int action_announce_map(struct action *a)
     return EXIT_OK;
 }
 
-/* U11: an upgrade has no way back if the active file's runtime cannot read the snapshots of the new one. */
+/* Require confirmation if rollback will be impossible, because the active runtime cannot read the new snapshots
+ * (U11). */
 static int action_announce_format(struct action *a, uint32_t format)
 {
     const Lockstep__V1__MachineVersion *active = a->node->active;
     if (active->runtime[0] == 0 || format <= active->snapshot_format) return EXIT_OK;
+
     fprintf(stderr,
             "warning: the active version's runtime, %s, cannot read the new file's snapshots, so only a backup leads "
             "back\n",
@@ -342,23 +362,28 @@ static uint32_t members_newest_level(const Lockstep__V1__DescribeMachineResponse
     return level;
 }
 
+/* Load the plugin, connect, and run the checks and prompts that must precede any change. `word` is a path, a version
+ * id or NULL. */
 static int action_prepare(struct action *a, const char *word)
 {
     const struct cli *cli = a->cli;
     struct admin_failure failure;
     bool is_id = word != NULL && a->request.action == ACTION(UPGRADE) && word_is_version_id(word);
     const char *path = is_id ? NULL : word;
+
     if (path != NULL) {
         if (plugin_describe(path, confinement_is_wanted(), &a->plugin, failure.text, sizeof failure.text) != 0)
             return cli_fail(cli, EXIT_USAGE, cli->command->name, "", "%s", failure.text);
         a->request.sha256 = (ProtobufCBinaryData){sizeof a->plugin.file.id.sha256, a->plugin.file.id.sha256};
     }
+
     int code = action_connect_as_user(a);
     if (code != EXIT_OK) return code;
     if (path != NULL && strcmp(a->plugin.name, a->node->machine) != 0)
         return cli_fail(cli, EXIT_REFUSED, cli->command->name, "check the file and --to",
                         "%s is the machine %s, but cluster %s runs %s", path, a->plugin.name, a->node->cluster,
                         a->node->machine);
+
     if (a->request.action == ACTION(TRY)) try_prefer_follower(a);
     if (path != NULL) lint_warn(&a->plugin);
     if (a->request.action == ACTION(CONFIGURED)) return action_announce_format(a, a->node->configured->snapshot_format);
@@ -366,6 +391,7 @@ static int action_prepare(struct action *a, const char *word)
         members_newest_level(a->node) == a->node->format_level)
         return cli_fail(cli, EXIT_REFUSED, cli->command->name, "restart them with this program, one at a time",
                         "the nodes still run lockstep %s or older", format_release(a->node->format_level).text);
+
     if (a->request.action == ACTION(STORE)) return EXIT_OK;
     code = action_announce_format(a, a->plugin.runtime.format);
     if (code != EXIT_OK) return code;
@@ -381,7 +407,8 @@ static int action_perform(struct action *a)
     return code;
 }
 
-/* A shard whose members all run the old release has nothing to finalize, so its dry run passes. *level: of the shards before; 0 = none. */
+/* Check that all shards run the same release. The dry run cannot tell: a shard that is entirely on the old release
+ * has nothing to finalize, and passes. *level is the level of the previous shards, or 0 for the first. */
 static int finalize_compare_shard(const struct action *a, uint32_t *level)
 {
     const uint32_t here = members_newest_level(a->node);
@@ -393,7 +420,8 @@ static int finalize_compare_shard(const struct action *a, uint32_t *level)
                     format_release(*level).text);
 }
 
-/* No shard switches before all shards have passed their dry runs. A shard that has the version already passes at once, so the command can be repeated. */
+/* Make two passes, so that no shard switches until all have passed their dry runs. A shard that already has the
+ * version passes immediately, so the command can be repeated. */
 static int upgrade_shards(struct action *a, const struct shard_map *map)
 {
     const struct cli *given = a->cli;
@@ -401,12 +429,16 @@ static int upgrade_shards(struct action *a, const struct shard_map *map)
     int code = EXIT_OK;
     uint32_t level = 0;
     a->cli = &cli;
+
     for (uint32_t step = 0; code == EXIT_OK && step < 2 * map->last; step++) {
-        const struct shard *shard = &map->shards[a->shard = step % map->last + 1];
+        a->shard = step % map->last + 1;
+        const struct shard *shard = &map->shards[a->shard];
         if (!shard_map_has(map, a->shard)) continue;
+
         cli.to = shard->endpoints;
         a->request.dry_run = step < map->last;
         a->request.confirmed = a->may_have_changed = false;
+
         code = action_connect_as_user(a);
         if (code == EXIT_OK && shard->cluster_id != 0 && shard->cluster_id != a->node->cluster_id)
             code = cli_fail(&cli, EXIT_REFUSED, cli.command->name, "see 'lockstep shard list'",
@@ -414,6 +446,7 @@ static int upgrade_shards(struct action *a, const struct shard_map *map)
         if (code == EXIT_OK && a->request.action == ACTION(FINALIZE_UPGRADE)) code = finalize_compare_shard(a, &level);
         if (code == EXIT_OK) code = action_perform(a);
     }
+
     if (code != EXIT_OK)
         fprintf(stderr, "  this concerns shard %" PRIu32 "; %s\n", a->shard,
                 a->request.dry_run ? "no shard has switched"
@@ -431,14 +464,17 @@ static int action_run(const struct cli *cli, Lockstep__V1__MachineAction kind, c
     a.request.action = kind;
     a.request.position = position;
     a.request.follow = kind == ACTION(TRY) && cli->values[FOLLOW] != NULL;
+
     int code = action_prepare(&a, path);
     if (a.request.follow) signal(SIGINT, follow_on_signal);
     if (is_upgrade) signal(SIGINT, upgrade_on_signal);
+
     if (code == EXIT_OK && (is_upgrade || kind == ACTION(FINALIZE_UPGRADE)) && cli->shard == 0)
         code = group_client_find_shards(cli, a.client, &map);
     const bool is_for_all = map != NULL && map->last != 0;
     a.request.of_shard = is_for_all || cli->shard != 0;
     if (code == EXIT_OK) code = is_for_all ? upgrade_shards(&a, map) : action_perform(&a);
+
     admin_free(a.response);
     admin_free(a.node);
     lockstep_client_close(a.client);
@@ -456,7 +492,8 @@ static void versions_print_members(const Lockstep__V1__DescribeMachineResponse *
         const Lockstep__V1__MachineMember *member = d->members[i];
         table_row(&table);
         table_cell(&table, "%s", member->name);
-        table_cell(&table, "%s", !member->heard ? "not heard" : member->has_active ? "yes" : "no");
+        const char *has_active = member->has_active ? "yes" : "no";
+        table_cell(&table, "%s", member->heard ? has_active : "not heard");
         table_cell(&table, "%.12s", member->configured);
         table_cell(&table, "%s", member->heard ? show_count(member->format_level) : "-");
     }
@@ -478,6 +515,7 @@ static void versions_print(const void *response)
            d->format_level);
     versions_print_one("previous", d->machine, d->previous);
     versions_print_one("configured", d->machine, d->configured);
+
     printf("%-12son %s:", "stored", d->node);
     for (size_t i = 0; i < d->n_stored; i++)
         printf("%s %.12s", i > 0 && i % 4 == 0 ? "\n           " : "", d->stored[i]);
@@ -496,6 +534,7 @@ static void skipped_print_reason(const Lockstep__V1__SkippedCommand *skipped)
         text_printable(to->function, sizeof to->function, from->function, strlen(from->function));
         text_printable(to->file, sizeof to->file, from->file, strlen(from->file));
     }
+
     frames_append(&frames, FRAMES_INDENTED, text, sizeof text);
     printf(": %s%s\n", skipped->reason, text);
 }
@@ -510,6 +549,7 @@ static void skipped_print(const void *response)
         if (d->skipped[i]->method[0] != 0) printf(", a call of %s", d->skipped[i]->method);
         skipped_print_reason(d->skipped[i]);
     }
+
     printf("%s %s skipped since the cluster was bootstrapped\n", show_count(d->skipped_total),
            d->skipped_total == 1 ? "command was" : "commands were");
     if (d->n_skipped > 0)
@@ -540,7 +580,7 @@ static int machine_upgrade_run(struct cli *cli)
                          : action_run(cli, ACTION(UPGRADE), cli->words[0], 0);
 }
 
-/* A node looks the functions of the backtraces up when it is first asked for them. */
+/* A node symbolizes backtraces on demand, so the first response may be incomplete. */
 static bool skipped_are_pending(const void *response)
 {
     const Lockstep__V1__DescribeMachineResponse *d = response;
@@ -557,6 +597,7 @@ static int machine_skip_run(struct cli *cli)
                         "give either a POSITION or --list");
     if (cli->values[LIST] != NULL)
         return admin_call_until_done(cli, RPC_DESCRIBE_MACHINE, NULL, skipped_are_pending, skipped_print);
+
     if (!text_parse_u64(cli->words[0], &position) || position == 0)
         return cli_fail(cli, EXIT_USAGE, cli->command->name, "'lockstep status' says where a machine is halted",
                         "'%.60s' is not a position", cli->words[0]);
@@ -564,44 +605,45 @@ static int machine_skip_run(struct cli *cli)
 }
 
 static const struct cli_flag try_flags[] = {
-    [FOLLOW] = {"follow", NULL, "continue with new commands, until Ctrl-C or --timeout"},
+    [FOLLOW] = {"follow", NULL, "keep comparing new commands until Ctrl-C or --timeout"},
     {NULL, NULL, NULL},
 };
 
 static const struct cli_flag skip_flags[] = {
-    [CONFIRM] = {"confirm", "CLUSTER", "the cluster's name, instead of typing it when a confirmation is needed"},
-    [LIST] = {"list", NULL,
-              "skip nothing; show the last 64 skipped commands, newest first, with reasons and backtraces"},
+    [CONFIRM] = {"confirm", "CLUSTER", "confirm with the cluster name instead of being prompted"},
+    [LIST] = {"list", NULL, "only list the last 64 skipped commands, newest first, with reasons and backtraces"},
     {NULL, NULL, NULL},
 };
 
 static const struct cli_flag upgrade_flags[] = {
-    [CONFIRM] = {"confirm", "CLUSTER", "the cluster's name, instead of typing it when a confirmation is needed"},
-    [CONFIGURED] = {"configured", NULL,
-                    "switch to the file that all members were started with; does not need the permission \"deploy\""},
+    [CONFIRM] = {"confirm", "CLUSTER", "confirm with the cluster name instead of being prompted"},
+    [CONFIGURED] =
+        {"configured", NULL,
+         "switch to the plugin that all members were started with; does not require the \"deploy\" permission"},
     {NULL, NULL, NULL},
 };
 
 #define DETAILS_DEPLOY                                                                                                 \
-    "A node accepts code from a client with the permission \"deploy\", or from its own user or root on "               \
-    "the same host.\n"
+    "To upload a plugin, you need the \"deploy\" permission, or you must be root or the node's user on "               \
+    "the node's host.\n"
 #define DETAILS_LEADER                                                                                                 \
-    "Exit: 5 refused or not confirmed; 6 started, but the outcome is unknown: it is safe to repeat the "               \
-    "command.\n"
+    "Exit status: 5 if the change is rejected or not confirmed; 6 if the outcome is unknown, in which "                \
+    "case you can safely run the command again.\n"
 
 const struct command command_machine_try = {
     .name = "machine try",
     .words = "FILE.so",
     .text = "show which commands a new version would answer differently",
-    .details = "A dry run: the active and the new version apply the commands after the newest snapshot, each in a "
-               "process of its own. A follower does the work, if one accepts the file. All differences are counted; "
-               "if they come quickly, only some are shown.\n"
-               "This does not test restore() with the present state; the dry run of 'lockstep machine upgrade' "
-               "does.\n" DETAILS_DEPLOY
-               "Exit: 0 even if answers differ; 2 the file is not a machine; 5 the new version does not start, "
-               "or fails.\n"
-               "\n"
-               "  lockstep machine try ./bank-2.so\n",
+    .details = "Replays the commands since the latest snapshot through both the active version and FILE.so, in "
+               "separate processes, and compares the replies. The cluster's state does not change.\n"
+               "  lockstep machine try ./bank-2.so\n"
+               "The comparison runs on a follower if one accepts the plugin. All differences are counted, but only "
+               "some are printed if they occur in quick succession.\n"
+               "This command does not test restore() against the current state. 'lockstep machine upgrade' does "
+               "that in its dry run.\n" DETAILS_DEPLOY "Exit status:\n"
+               "  0  the comparison ran, even if replies differ\n"
+               "  2  the file is not a state machine plugin\n"
+               "  5  the new version failed or did not start\n",
     .talks = true,
     .takes_shard = true,
     .timeout = "no limit while the cluster answers",
@@ -613,22 +655,23 @@ const struct command command_machine_try = {
 const struct command command_machine_upgrade = {
     .name = "machine upgrade",
     .words = "[FILE.so|SHA256]",
-    .text = "switch all replicas to another version of the machine",
-    .details =
-        "First every reachable member starts the file in a dry run, with the present state. Then all replicas "
-        "switch at one position; commands wait meanwhile. Earlier commands keep their effects and answers. "
-        "To roll back, name the older file, or its SHA-256 from 'lockstep machine versions'. That works even "
-        "if the active version crashes on new commands. If the new file's runtime writes snapshots that the "
-        "active file cannot read, the upgrade needs a confirmation.\n"
-        "With shards, all make their dry runs first, and then one after the other switches. Repeat the command if it "
-        "is interrupted.\n"
-        "With a FILE, the diagnostics of 'lockstep machine check' are shown as warnings; they do not stop the "
-        "upgrade. For a managed machine, a line says whether convert() runs; -o json has it as \"map\": converted, "
-        "same_version or no_convert. At a terminal, no_convert needs a confirmation.\n" DETAILS_DEPLOY
-        "The file is uploaded to the leader. Other hosts receive it only over TLS; otherwise run "
-        "'lockstep machine store' first.\n" DETAILS_LEADER "\n"
-        "  lockstep machine upgrade ./bank-2.so\n"
-        "  lockstep machine upgrade --configured     # after a new package or image\n",
+    .text = "switch all replicas to another state machine version",
+    .details = "Upgrades the state machine while the cluster runs. First, every reachable member loads the current "
+               "state into the new plugin as a dry run. Then all replicas switch at the same log position. New "
+               "commands wait during the switch, and earlier commands keep their effects and replies.\n"
+               "  lockstep machine upgrade ./bank-2.so\n"
+               "  lockstep machine upgrade --configured     # after a new package or image\n"
+               "To roll back, pass the older plugin, or its SHA-256 from 'lockstep machine versions'. This works "
+               "even if the active version crashes on new commands. If the active plugin cannot read the snapshots "
+               "that the new plugin's runtime writes, you could not roll back, so you must confirm the "
+               "upgrade.\n" DETAILS_DEPLOY
+               "The plugin is uploaded to the leader, which sends it to other hosts only over TLS. Without TLS, run "
+               "'lockstep machine store' on each host first.\n"
+               "Diagnostics from 'lockstep machine check' are printed as warnings and do not stop the upgrade. For "
+               "a managed state machine, the output also reports whether convert() runs; with -o json, \"map\" is "
+               "converted, same_version or no_convert. On a terminal, you must confirm no_convert.\n"
+               "With shards, every shard completes its dry run before the shards switch one at a time. If the "
+               "command is interrupted, run it again.\n" DETAILS_LEADER,
     .talks = true,
     .takes_shard = true,
     .timeout = "no limit while the cluster answers",
@@ -639,10 +682,11 @@ const struct command command_machine_upgrade = {
 const struct command command_machine_store = {
     .name = "machine store",
     .words = "FILE.so",
-    .text = "upload a version of the machine to one node",
-    .details = "Without TLS, files are not sent between hosts. In that case, run this command on each node's host, "
-               "with that node as --to, before 'lockstep machine upgrade'. The active version does not "
-               "change.\n" DETAILS_DEPLOY "A node removes a file that has not been needed for an hour.\n",
+    .text = "upload a state machine plugin to one node",
+    .details = "Stores a plugin on the node in --to without activating it. Clusters without TLS do not send plugins "
+               "between hosts, so run this command on each node's host before 'lockstep machine upgrade'.\n"
+               "  lockstep machine store ./bank-2.so --to 10.0.0.2:7401\n"
+               "A node deletes a plugin that has not been needed for an hour.\n" DETAILS_DEPLOY,
     .talks = true,
     .takes_shard = true,
     .timeout = "no limit while the cluster answers",
@@ -652,9 +696,10 @@ const struct command command_machine_store = {
 
 const struct command command_machine_versions = {
     .name = "machine versions",
-    .text = "list the machine's active, configured and stored versions",
-    .details = "A version is named by the SHA-256 of its file. The log decides which version is active. A restart with "
-               "another file changes nothing until 'lockstep machine upgrade --configured'.\n",
+    .text = "list the active, configured and stored plugin versions",
+    .details = "Each version is identified by the SHA-256 of its plugin file. The replicated log determines which "
+               "version is active, so restarting a node with another plugin has no effect until you run 'lockstep "
+               "machine upgrade --configured'.\n",
     .talks = true,
     .takes_shard = true,
     .run = machine_versions_run,
@@ -663,12 +708,15 @@ const struct command command_machine_versions = {
 const struct command command_machine_skip = {
     .name = "machine skip",
     .words = "[POSITION]",
-    .text = "skip the command that has halted the machine, or list skips",
-    .details = "The leader skips a faulty command by itself if no client can have seen its result. Otherwise the "
-               "machine halts, and 'lockstep status' names the position. Skipping may then invalidate a reply that a "
-               "client has seen, so this command says why and asks for the cluster's name. One confirmation also "
-               "allows skipping every other failing command that is already in the log.\n"
-               "Better, if possible: upgrade to a fixed version.\n" DETAILS_LEADER,
+    .text = "skip a command that halts the state machine, or list skips",
+    .details = "If a command crashes or hangs the state machine, the leader skips it automatically, provided that "
+               "no client can have seen its result. Otherwise the state machine halts, and 'lockstep status' "
+               "reports the position. If you can, upgrade to a fixed version instead of skipping.\n"
+               "  lockstep machine skip --list\n"
+               "  lockstep machine skip 4711\n"
+               "A manual skip may invalidate a reply that a client has received, so the command explains the risk "
+               "and prompts for the cluster name. Your confirmation also covers any other failing commands that are "
+               "already in the log.\n" DETAILS_LEADER,
     .talks = true,
     .takes_shard = true,
     .timeout = "no limit while the cluster answers",
@@ -679,10 +727,10 @@ const struct command command_machine_skip = {
 const struct command command_cluster_finalize_upgrade = {
     .name = "cluster finalize-upgrade",
     .text = "enable the newest formats once all members are upgraded",
-    .details = "After an upgrade of lockstep, a cluster keeps its format level, so that you can go back to the "
-               "previous release.\n"
-               "This command raises the level. From then on, only a backup from before leads back.\n"
-               "It is refused unless every member, of all shards, answers and reads the new level.\n" DETAILS_LEADER,
+    .details = "Raises the cluster's format level, as the last step of a rolling upgrade of lockstep. Until then "
+               "the cluster keeps its old formats, so you can downgrade to the previous release. Afterwards, you "
+               "can downgrade only by restoring an earlier backup.\n"
+               "Every member of every shard must be reachable and must support the new level.\n" DETAILS_LEADER,
     .talks = true,
     .takes_shard = true,
     .timeout = "no limit while the cluster answers",

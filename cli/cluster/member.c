@@ -14,7 +14,7 @@
 
 #define CHANGE(kind) LOCKSTEP__V1__MEMBER_CHANGE__MEMBER_CHANGE_##kind
 
-enum { DEADLINE_MS = 60000, LOOK_MS = 300 };
+enum { DEADLINE_MS = 60000, LOOK_MS = 300, MEMBER_STATUS_MS = 2000 };
 
 struct member_run {
     const struct cli *cli;
@@ -52,6 +52,7 @@ static void member_change_ended(void *context, const struct lockstep_result *res
     const char *name = run->cli->command->name;
     char text[LOCKSTEP_TEXT_BYTES_MAX];
     run->done = true;
+
     Lockstep__V1__ChangeMemberResponse *response = admin_unpack(RPC_CHANGE_MEMBER, result);
     const uint64_t index = response != NULL ? response->configuration_index : 0;
     snprintf(text, sizeof text, "%s", response != NULL ? response->text : "");
@@ -80,6 +81,7 @@ static void member_change_ended(void *context, const struct lockstep_result *res
         snprintf(text, sizeof text, "%s", learner ? "is a learner now" : done[run->change.change]);
         if (run->change.sets_priority) text_append(text, sizeof text, ", with priority %" PRIu32, run->change.priority);
     }
+
     /* The leader died after removing the member, and the repeated call found no such member: that is a
      * success. */
     bool gone = result->error == LOCKSTEP_ENOTFOUND && run->change.change == CHANGE(REMOVE) && run->was_there;
@@ -99,14 +101,14 @@ static void member_change_ended(void *context, const struct lockstep_result *res
 
 /* --- progress --- */
 
-/* The problem that keeps a member from catching up; NULL = there is none. Every node that joins has the problems that are left out. */
+/* Return the problem that keeps the member from catching up, or NULL. Ignore problems that every joining node has. */
 static const char *progress_obstacle(const struct member_run *run, const Lockstep__V1__OverviewResponse *overview)
 {
-    static const char usual[] = "not_bootstrapped not_admitted member_unreachable apply_lag_high settings_differ";
+    static const char expected[] = "not_bootstrapped not_admitted member_unreachable apply_lag_high settings_differ";
     for (size_t i = 0; run->change.change != CHANGE(REMOVE) && i < overview->n_problems; i++) {
         const Lockstep__V1__Problem *problem = overview->problems[i];
         if (strcmp(problem->node, run->change.name) == 0 && strcmp(problem->level, "info") != 0 &&
-            strstr(usual, problem->code) == NULL)
+            strstr(expected, problem->code) == NULL)
             return problem->text;
     }
     return NULL;
@@ -116,11 +118,13 @@ static void progress_came(void *context, const struct lockstep_result *result)
 {
     struct member_run *run = context;
     if (result->error != 0 || run->done) return;
+
     Lockstep__V1__OverviewResponse *overview = admin_unpack(RPC_OVERVIEW, result);
     const char *change = overview != NULL && overview->cluster != NULL ? overview->cluster->change : "";
     const char *obstacle = change[0] != 0 ? progress_obstacle(run, overview) : NULL;
     run->is_held_up = obstacle != NULL;
     if (obstacle != NULL) change = obstacle;
+
     if (change[0] != 0 && strcmp(change, run->shown) != 0) {
         snprintf(run->shown, sizeof run->shown, "%s", change);
         fprintf(stderr, "%s\n", run->shown);
@@ -137,6 +141,7 @@ static void member_show_progress(struct member_run *run, struct lockstep_client 
                                 {.fd = watch != NULL ? lockstep_client_fd(watch) : -1, .events = POLLIN}};
         if (watch != NULL && lockstep_client_running(watch) == 0)
             (void)admin_start(watch, RPC_OVERVIEW, NULL, progress_came, run);
+
         int wait_ms = lockstep_client_timeout_ms(client);
         if (wait_ms < 0 || wait_ms > LOOK_MS) wait_ms = LOOK_MS;
         (void)poll(fds, 2, wait_ms);
@@ -177,27 +182,34 @@ static int member_run(struct member_run *run)
     static struct lockstep_status status;
     struct lockstep_result result;
     char old_id[17];
+
     int rc = cli_connect(cli, &client);
     if (rc != EXIT_OK) return rc;
-    if (lockstep_status_wait(client, 2000, &result, &status) == 0) {
+
+    /* Record the membership before the change, so that the result of a retried request can be interpreted. */
+    if (lockstep_status_wait(client, MEMBER_STATUS_MS, &result, &status) == 0) {
         if (status.cluster_id == 0) member_find_leader(&status);
         for (uint32_t i = 0; i < status.member_count; i++)
             if (strcmp(status.members[i].name, run->change.name) == 0) run->was_there = true;
         if (status.leader_client[0] != 0 && cli_open_client(status.leader_client, LOOK_MS * 3, &watch, NULL, 0) != 0)
-            watch = NULL; /* go on without progress */
+            watch = NULL; /* continue without progress reports */
     }
+
     /* The old and the new node may have the same name. So name the old node by its id: the leader can then tell them
      * apart, also in a repeated call. */
     if (run->change.change == CHANGE(REPLACE) && watch != NULL &&
-        lockstep_status_wait(watch, 2000, &result, &status) == 0 && id_of(&status, run->change.old_name) != 0) {
+        lockstep_status_wait(watch, MEMBER_STATUS_MS, &result, &status) == 0 &&
+        id_of(&status, run->change.old_name) != 0) {
         snprintf(old_id, sizeof old_id, "%016" PRIx64, id_of(&status, run->change.old_name));
         run->change.old_name = old_id;
     }
+
     int started = admin_start(client, RPC_CHANGE_MEMBER, &run->change.base, member_change_ended, run);
     if (started == 0)
         member_show_progress(run, client, cli->json ? NULL : watch);
     else
         run->exit_code = cli_fail(cli, EXIT_FAILED, cli->command->name, "", "%s", lockstep_error_text(started));
+
     lockstep_client_close(watch);
     lockstep_client_close(client);
     return run->exit_code;
@@ -214,6 +226,7 @@ static int member_command_run(struct cli *cli)
     struct member_run run = {.cli = cli, .change = LOCKSTEP__V1__CHANGE_MEMBER_REQUEST__INIT};
     uint64_t priority = 0;
     if (cli->timeout_ms == 0) cli->timeout_ms = DEADLINE_MS;
+
     run.change.change = change;
     run.change.name = (char *)cli->words[cli->word_count - 1]; /* a replacement may have the old member's name */
     if (change == CHANGE(REPLACE)) run.change.old_name = (char *)cli->words[0];
@@ -224,6 +237,7 @@ static int member_command_run(struct cli *cli)
         run.change.client = (char *)cli->values[FLAG_CLIENT];
         run.change.peer = (char *)cli->values[FLAG_PEER];
     }
+
     if (change == CHANGE(ADD) && (run.change.client == NULL || run.change.peer == NULL))
         return cli_fail(cli, EXIT_USAGE, cli->command->name, "give --client HOST:PORT and --peer HOST:PORT",
                         "%s is missing", run.change.client == NULL ? "--client" : "--peer");
@@ -239,6 +253,7 @@ static int member_command_run(struct cli *cli)
             rc = cli_fail(cli, EXIT_USAGE, cli->command->name, "", "'%.60s' is not a priority from 0 to 255",
                           cli->words[1]);
     }
+
     run.change.sets_priority = change == CHANGE(SET_PRIORITY) || cli->values[priority_flag] != NULL;
     run.change.priority = (uint32_t)priority;
     return rc != EXIT_OK ? rc : member_run(&run);
@@ -247,9 +262,11 @@ static int member_command_run(struct cli *cli)
 #define MEMBER_COMMAND(kind)                                                                                           \
     .talks = true, .takes_shard = true, .timeout = "60s", .variant = CHANGE(kind), .run = member_command_run
 #define DETAILS_ENDS                                                                                                   \
-    "Progress is shown on standard error. Repeating the command resumes an unfinished change. Exit: 3 not "            \
-    "ready (another change is in progress, or the new node is unreachable), 5 refused, with the reason, "              \
-    "6 not done in time.\n"
+    "Progress is printed to standard error. To resume an unfinished change, run the command again.\n"                  \
+    "Exit status:\n"                                                                                                   \
+    "  3  no leader, another change is in progress, or the new node is unreachable\n"                                  \
+    "  5  the change was rejected\n"                                                                                   \
+    "  6  the change did not finish in time, or its outcome is unknown\n"
 
 static const struct cli_flag add_flags[] = {
     [FLAG_CLIENT] = {"client", "HOST:PORT", "the node's client address"},
@@ -260,7 +277,7 @@ static const struct cli_flag add_flags[] = {
 };
 
 static const struct cli_flag remove_flags[] = {
-    [FLAG_FORCE] = {"force", NULL, "even if the member is unreachable; still refused if the quorum would be lost"},
+    [FLAG_FORCE] = {"force", NULL, "remove the member even if it is unreachable, unless the cluster would lose quorum"},
     {NULL, NULL, NULL},
 };
 
@@ -282,10 +299,12 @@ const struct command command_member_add = {
     .name = "member add",
     .words = "NAME",
     .text = "add a node as a learner; promote it once it has caught up",
-    .details = "Start the node first, with an empty data directory and a configuration file that has its [node.NAME] "
-               "section. The node waits to be added.\n"
-               "The leader connects to the node, and changes nothing unless cluster, versions, machine and "
-               "durability match. For an existing member, --priority sets its priority.\n" DETAILS_ENDS,
+    .details =
+        "First start the new node with an empty data directory and a configuration file that contains its "
+        "[node.NAME] section. The node waits until you add it:\n"
+        "  lockstep member add n4 --client 10.0.0.4:7401 --peer 10.0.0.4:7501\n"
+        "Before changing the membership, the leader checks that the node's cluster name, versions, state "
+        "machine and durability match. If NAME is already a member, --priority updates its priority.\n" DETAILS_ENDS,
     .flags = add_flags,
     MEMBER_COMMAND(ADD),
 };
@@ -294,7 +313,8 @@ const struct command command_member_promote = {
     .name = "member promote",
     .words = "NAME",
     .text = "promote a learner to a voter once it has caught up",
-    .details = DETAILS_ENDS,
+    .details = "Gives a vote to a member that you added with --learner.\n"
+               "  lockstep member promote n4\n" DETAILS_ENDS,
     MEMBER_COMMAND(PROMOTE),
 };
 
@@ -302,9 +322,11 @@ const struct command command_member_remove = {
     .name = "member remove",
     .words = "NAME",
     .text = "remove a member; its process then exits",
-    .details = "NAME can also be the id that 'lockstep member list' shows. Removing an unreachable voter needs "
-               "--force. A removal that would lose the quorum is always refused. The member's data directory cannot "
-               "be used again.\n" DETAILS_ENDS,
+    .details = "NAME is a member name, or an id from 'lockstep member list'. You cannot reuse the member's data "
+               "directory afterwards.\n"
+               "  lockstep member remove n4\n"
+               "To remove an unreachable voter, add --force. A removal that would cost the cluster its quorum is "
+               "always rejected.\n" DETAILS_ENDS,
     .flags = remove_flags,
     MEMBER_COMMAND(REMOVE),
 };
@@ -313,10 +335,12 @@ const struct command command_member_replace = {
     .name = "member replace",
     .words = "OLD [NEW]",
     .text = "replace a member whose host or data was lost",
-    .details = "Without NEW the new node has the name and the addresses of the old one: start it with an empty "
-               "directory.\n"
-               "The new node catches up as a learner, and then replaces the old member by joint consensus, so the "
-               "number of voters never drops.\n" DETAILS_ENDS,
+    .details = "First start the new node with an empty data directory. If you omit NEW, the new node takes over the "
+               "name and addresses of OLD.\n"
+               "  lockstep member replace n2\n"
+               "  lockstep member replace n2 n4 --client 10.0.0.4:7401 --peer 10.0.0.4:7501\n"
+               "The new node catches up as a learner and then replaces the old member through joint consensus, so "
+               "the number of voters never drops.\n" DETAILS_ENDS,
     .flags = replace_flags,
     MEMBER_COMMAND(REPLACE),
 };
@@ -325,11 +349,12 @@ const struct command command_member_move = {
     .name = "member move",
     .words = "NAME",
     .text = "update a member's addresses",
-    .details = "Stop the member, write its new addresses into its configuration file, move its data directory, and "
-               "start it at the new addresses. The member cannot rejoin until you run this command. Its log, the "
-               "leader's log and 'lockstep status' show the exact command line.\n"
-               "Move one member at a time, or write the new addresses into all files first: without a majority "
-               "nothing can be changed.\n" DETAILS_ENDS,
+    .details = "Stop the member, update the addresses in its configuration file, move its data directory, and start "
+               "it at the new addresses. Then run this command so that the member can rejoin. 'lockstep status' and "
+               "the logs of the member and the leader print the exact command line.\n"
+               "  lockstep member move n2 --client 10.0.1.2:7401 --peer 10.0.1.2:7501\n"
+               "The change requires a quorum. Move one member at a time, or update the addresses in all "
+               "configuration files first.\n" DETAILS_ENDS,
     .flags = move_flags,
     MEMBER_COMMAND(MOVE),
 };
@@ -338,8 +363,9 @@ const struct command command_member_set_priority = {
     .name = "member set-priority",
     .words = "NAME PRIORITY",
     .text = "prefer a member as leader",
-    .details = "PRIORITY is 0 to 255; members start with 0. The leader hands over to a voter with a higher priority "
-               "once that voter has caught up and has been reachable for ten election timeouts. Any voter can still be "
-               "elected.\n" DETAILS_ENDS,
+    .details = "PRIORITY ranges from 0, the default, to 255. The leader transfers leadership to a voter with a "
+               "higher priority once that voter has caught up and has been reachable for ten election timeouts. Any "
+               "voter can still be elected.\n"
+               "  lockstep member set-priority n1 10\n" DETAILS_ENDS,
     MEMBER_COMMAND(SET_PRIORITY),
 };

@@ -24,6 +24,7 @@ Lockstep__V1__OverviewResponse *status_ask(const struct cli *cli, struct lockste
     request.clients = cli->command == &command_status && cli->values[CLIENTS] != NULL;
     Lockstep__V1__OverviewResponse *overview = admin_ask(cli, client, RPC_OVERVIEW, &request.base, ret_failure);
     if (overview == NULL) return NULL;
+
     if (overview->health != NULL && overview->cluster != NULL && overview->n_nodes <= LOCKSTEP_MEMBERS_MAX)
         return overview;
     admin_free(overview);
@@ -39,6 +40,7 @@ static int status_call(struct cli *cli, int (*show)(const struct cli *, const Lo
     if (cli->timeout_ms == 0) cli->timeout_ms = STATUS_TIMEOUT_MS;
     int code = cli_connect(cli, &client);
     if (code != EXIT_OK) return code;
+
     Lockstep__V1__OverviewResponse *overview = status_ask(cli, client, &failure);
     lockstep_client_close(client);
     code = overview != NULL ? show(cli, overview) : admin_fail(cli, &failure);
@@ -55,6 +57,7 @@ static const char *status_headline(const Lockstep__V1__OverviewResponse *overvie
     char shard[24] = "";
     if (overview->application != NULL && overview->application->shard != NULL)
         snprintf(shard, sizeof shard, ", shard %" PRIu32, overview->application->shard->number);
+
     char *headline = line + snprintf(line, sizeof line, "%.63s%s: ", overview->cluster->name, shard);
     snprintf(headline, sizeof line - (size_t)(headline - line), "%s", overview->health->text);
     headline[0] = (char)tolower((unsigned char)headline[0]);
@@ -85,6 +88,7 @@ void status_print_positions(const Lockstep__V1__OverviewResponse *overview, FILE
         const Lockstep__V1__NodeView *node = overview->nodes[i];
         status_row(&table, overview, node);
         if (!node->reachable) continue;
+
         table_cell(&table, "%s", node->version);
         table_cell(&table, "%" PRIu64, node->term);
         table_cell(&table, "%" PRIu64, node->commit);
@@ -101,8 +105,10 @@ void status_print_positions(const Lockstep__V1__OverviewResponse *overview, FILE
 /* --- status --- */
 
 static const struct cli_flag status_flags[] = {
-    [WIDE] = {"wide", NULL, "add terms, positions, hashes and links (tcp or shared memory), and shorten nothing"},
-    [CLIENTS] = {"clients", NULL, "show only which clients hold the connections and requests of the asked node"},
+    [WIDE] = {"wide", NULL,
+              "also show terms, positions, hashes and links (tcp or shared memory), and do not truncate columns"},
+    [CLIENTS] = {"clients", NULL,
+                 "show only the contacted node's clients, with their connections, requests and quota usage"},
     {NULL, NULL, NULL},
 };
 
@@ -128,7 +134,7 @@ static bool status_builds_are_equal(const Lockstep__V1__NodeView *a, const Locks
     return strcmp(a->version, b->version) == 0 && strcmp(a->build_commit, b->build_commit) == 0;
 }
 
-/* A sentence for each build that the members have reported. */
+/* Print one sentence per distinct build, when reaching the first member that runs it. */
 static void status_print_builds(const Lockstep__V1__OverviewResponse *overview)
 {
     for (size_t i = 0; i < overview->n_nodes; i++) {
@@ -142,6 +148,7 @@ static void status_print_builds(const Lockstep__V1__OverviewResponse *overview)
             has_others |= !is_equal && overview->nodes[k]->version[0] != 0;
             if (is_equal) text_append(names, sizeof names, "%s%s", count++ > 0 ? ", " : "", overview->nodes[k]->name);
         }
+
         if (!is_told)
             status_say("%s run%s lockstep %s (%s).", has_others ? names : "The cluster",
                        has_others && count > 1 ? "" : "s", first->version, first->build_commit);
@@ -161,14 +168,17 @@ static void status_print_health(const Lockstep__V1__OverviewResponse *overview)
         status_say("%s", headline);
         status_say("%s", about);
     }
+
     if (overview->health->sentence[0] != 0) status_say("%s", overview->health->sentence);
     status_print_builds(overview);
     if (cluster->machine_runtime[0] != 0) status_say("The machine's runtime is %s.", cluster->machine_runtime);
+
     if (cluster->backup_ms != 0)
         status_say("The %s backup is %s old.", cluster->backup_is_continuous ? "continuous" : "newest",
                    text_about_duration(overview->time_ms - cluster->backup_ms).text);
     else if (cluster->id[0] != 0)
         status_say("No backup is known.");
+
     if (cluster->change[0] != 0) status_say("Members are being changed: %s.", cluster->change);
     if (cluster->joint)
         status_say("Configuration %" PRIu64 " is in joint consensus: old and new voters must both agree.",
@@ -186,16 +196,19 @@ static void status_print_nodes(const Lockstep__V1__OverviewResponse *overview, b
         table_cell(&table, "%s", node->client);
         table_cell(&table, "%s", status_role(node));
         if (!node->reachable || node->started_ms == 0) continue; /* connected, but no report yet */
+
         if (node->apply_lag_us >= 1000000)
             table_cell(&table, "%s behind", text_about_duration(node->apply_lag_us / 1000).text);
         else
             table_cell(&table, "%s", node->applied > 0 && overview->cluster->leader[0] != 0 ? "up to date" : "");
-        table_cell(&table, "%s", !node->same ? "differs" : node->hash_index > 0 ? "same" : "");
+        const char *agreement = node->hash_index > 0 ? "same" : "";
+        table_cell(&table, "%s", node->same ? agreement : "differs");
         table_cell(&table, "%s", text_about_bytes(node->disk_free_bytes).text);
         table_cell(&table, "%s", text_about_duration(overview->time_ms - node->started_ms).text);
     }
+
     if (!is_wide && table_width(&table) > PROSE_COLUMNS) {
-        table_drop_column(&table, ADDRESS); /* a part of an address is of no use */
+        table_drop_column(&table, ADDRESS); /* a truncated address would be useless */
         table_shorten(&table, NAME, PROSE_COLUMNS);
     }
     table_print(&table, stdout);
@@ -240,14 +253,18 @@ static void status_print_notes(const Lockstep__V1__OverviewResponse *overview)
     bool is_apart = overview->n_notes > 0;
     if (is_apart) putchar('\n');
     for (size_t i = 0; i < overview->n_notes; i++) status_say("%s", overview->notes[i]);
+
     for (size_t i = 0; i < overview->n_nodes; i++) {
         const Lockstep__V1__NodeView *node = overview->nodes[i];
+
+        /* Omit a note that one of the problems already includes. */
         bool has_note = node->note[0] != 0;
         for (size_t k = 0; has_note && k < overview->n_problems; k++)
             has_note = strcasestr(overview->problems[k]->text, node->note) == NULL;
         bool runs_other = node->reachable && node->machine_version[0] != 0 &&
                           strcmp(node->machine_version, overview->cluster->machine_version) != 0;
         if (!has_note && !runs_other) continue;
+
         if (!is_apart) putchar('\n');
         is_apart = true;
         if (has_note) status_say("%s: %s", node->name, node->note);
@@ -270,6 +287,7 @@ static void status_print_clients(const Lockstep__V1__OverviewResponse *overview)
         table_cell(&table, "%s", text_about_bytes(client->memory_bytes).text);
         table_cell(&table, "%" PRIu32 "%%%s%s", client->quota_percent, client->quota[0] != 0 ? " " : "", client->quota);
     }
+
     table_shorten(&table, 0, PROSE_COLUMNS);
     printf("Clients of %s (--to chooses the node):\n", overview->node);
     table_print(&table, stdout);
@@ -293,6 +311,7 @@ static Lockstep__V1__OverviewResponse *status_ask_shard(const struct cli *cli, c
     if (cli_open_client(shard->endpoints, cli->timeout_ms, &client, why, capacity) != 0) return NULL;
     Lockstep__V1__OverviewResponse *overview = status_ask(cli, client, &failure);
     lockstep_client_close(client);
+
     const Lockstep__V1__Application *application = overview != NULL ? overview->application : NULL;
     if (application != NULL && application->shard != NULL && application->shard->number == shard->number)
         return overview;
@@ -302,13 +321,13 @@ static Lockstep__V1__OverviewResponse *status_ask_shard(const struct cli *cli, c
     return NULL;
 }
 
-/* The worst problem comes first. */
+/* Problems are sorted by severity, so checking the first one is enough. */
 static bool status_has_trouble(const Lockstep__V1__OverviewResponse *overview)
 {
     return overview == NULL || (overview->n_problems > 0 && strcmp(overview->problems[0]->level, "info") != 0);
 }
 
-/* all  in the order of own->map; NULL = the shard has not answered */
+/* Summarize all shards. `all` is in shard map order, with NULL for a shard that did not respond. */
 static void status_print_shards_together(const Lockstep__V1__OverviewResponse *asked,
                                          Lockstep__V1__OverviewResponse *const *all, bool is_wide)
 {
@@ -317,15 +336,18 @@ static void status_print_shards_together(const Lockstep__V1__OverviewResponse *a
     size_t troubled = 0;
     uint64_t backup_age_ms = 0; /* of the oldest; UINT64_MAX = a shard has none */
     bool versions_differ = false;
+
     for (size_t i = 0; i < own->n_map; i++) {
-        troubled += status_has_trouble(all[i]);
-        if (all[i] != NULL)
-            backup_age_ms = MAX(backup_age_ms, all[i]->cluster->backup_ms != 0
-                                                   ? all[i]->time_ms - MIN(all[i]->time_ms, all[i]->cluster->backup_ms)
-                                                   : UINT64_MAX);
-        versions_differ |=
-            all[i] != NULL && strcmp(all[i]->cluster->machine_sha256, asked->cluster->machine_sha256) != 0;
+        if (status_has_trouble(all[i])) troubled++;
+        if (all[i] == NULL) continue;
+
+        const Lockstep__V1__ClusterView *cluster = all[i]->cluster;
+        uint64_t age_ms = UINT64_MAX;
+        if (cluster->backup_ms != 0) age_ms = all[i]->time_ms - MIN(all[i]->time_ms, cluster->backup_ms);
+        backup_age_ms = MAX(backup_age_ms, age_ms);
+        if (strcmp(cluster->machine_sha256, asked->cluster->machine_sha256) != 0) versions_differ = true;
     }
+
     char trouble[64] = "working normally";
     if (versions_differ) strcpy(trouble, "with different versions");
     if (troubled > 0) snprintf(trouble, sizeof trouble, "%zu with problems", troubled);
@@ -334,10 +356,13 @@ static void status_print_shards_together(const Lockstep__V1__OverviewResponse *a
     if (versions_differ)
         status_say(
             "The shards run different versions of the machine. 'lockstep machine upgrade' gives all of them the same.");
+
     if (backup_age_ms == UINT64_MAX)
         status_say("No backup of all shards is known.");
     else
         status_say("The newest backup is %s old.", text_about_duration(backup_age_ms).text);
+
+    /* A table has a fixed capacity, so a long list is printed as several tables. */
     for (size_t i = 0; i < own->n_map; i++) {
         if (i % (TABLE_ROWS_MAX - 1) == 0) table_begin(&table, " |SHARD|BUCKETS|LEADER|VERSION|QUOTA USED|HEALTH");
         table_row(&table);
@@ -357,6 +382,7 @@ static void status_print_shards_together(const Lockstep__V1__OverviewResponse *a
     }
     if (own->n_map < own->shards)
         status_say("'lockstep shard list' has the further shards, which are not counted here.");
+
     status_print_sum(asked, all, own->n_map, is_wide);
     for (size_t i = 0; i < own->n_map; i++) {
         char prefix[32];
@@ -373,11 +399,13 @@ static int status_show_shards(const struct cli *cli, const Lockstep__V1__Overvie
     Lockstep__V1__OverviewResponse *all[APPLICATION_SHARDS_MAX];
     const Lockstep__V1__Shard *own = asked->application->shard;
     int code = EXIT_OK;
+
     for (size_t i = 0; i < own->n_map; i++) {
         all[i] = status_ask_shard(cli, own->map[i], reasons[i], sizeof reasons[i]);
         code = MAX(code, all[i] != NULL ? status_exit(all[i]) : EXIT_NOT_READY);
         if (cli->json && all[i] != NULL) output_print(all[i]);
     }
+
     if (!cli->json) status_print_shards_together(asked, all, cli->values[WIDE] != NULL);
     fflush(stdout);
     for (size_t i = 0; i < own->n_map; i++) {
@@ -389,7 +417,7 @@ static int status_show_shards(const struct cli *cli, const Lockstep__V1__Overvie
     return code;
 }
 
-/* SH14: the map of a fenced shard may name the shards from which it was copied. */
+/* A fenced shard is shown alone, because its map may still list the shards from which it was copied (SH14). */
 static bool status_means_all_shards(const struct cli *cli, const Lockstep__V1__OverviewResponse *overview)
 {
     const Lockstep__V1__Shard *own = overview->application != NULL ? overview->application->shard : NULL;
@@ -400,6 +428,7 @@ static bool status_means_all_shards(const struct cli *cli, const Lockstep__V1__O
 static int status_show(const struct cli *cli, const Lockstep__V1__OverviewResponse *overview)
 {
     if (status_means_all_shards(cli, overview)) return status_show_shards(cli, overview);
+
     int code = status_exit(overview);
     if (cli->json) {
         output_print(overview);
@@ -409,6 +438,7 @@ static int status_show(const struct cli *cli, const Lockstep__V1__OverviewRespon
         status_print_clients(overview);
         return code;
     }
+
     bool is_wide = cli->values[WIDE] != NULL;
     status_print_health(overview);
     putchar('\n');
@@ -421,6 +451,7 @@ static int status_show(const struct cli *cli, const Lockstep__V1__OverviewRespon
     status_print_application(overview, is_wide);
     status_print_problems(overview, "");
     status_print_notes(overview);
+
     fflush(stdout);
     if (code == EXIT_DIVERGED)
         cli_complain("status", "the states of the nodes differ", "if this persists, the machine is not deterministic");
@@ -438,11 +469,14 @@ static int status_run(struct cli *cli)
 const struct command command_status = {
     .name = "status",
     .text = "show the cluster's health, fault tolerance and problems",
-    .details = "Asks one node, which answers for all members; its figures for the other members are up to a second "
-               "old. * marks the leader. 'lockstep explain CODE' says more about a problem. -o json prints the "
-               "object of /status.json.\n"
-               "With shards, asks one node of each shard; -o json then prints a line for each.\n"
-               "Exit: 3 without a leader, 7 if states differ; other problems do not change the exit code.\n",
+    .details = "Contacts one node, which reports on all members. Its figures for other members can be up to one "
+               "second old. The leader is marked with *. To learn more about a problem, run 'lockstep explain "
+               "CODE'.\n"
+               "  lockstep status --to 10.0.0.1:7401\n"
+               "With -o json, the output is the same object as /status.json. With shards, the command contacts one "
+               "node per shard, and -o json prints one line per shard.\n"
+               "Exit status: 3 if there is no leader; 7 if replicas have diverged. Other problems do not affect the "
+               "exit status.\n",
     .talks = true,
     .takes_shard = true,
     .timeout = "2s",
@@ -467,7 +501,12 @@ static int member_list_show(const struct cli *cli, const Lockstep__V1__OverviewR
         table_cell(&table, "%s", node->member);
         table_cell(&table, "%" PRIu32, node->priority);
     }
-    if (!cli->json) (table_width(&table) <= PROSE_COLUMNS ? table_print : table_print_blocks)(&table, stdout);
+    if (cli->json) return EXIT_OK;
+
+    if (table_width(&table) <= PROSE_COLUMNS)
+        table_print(&table, stdout);
+    else
+        table_print_blocks(&table, stdout);
     return EXIT_OK;
 }
 
@@ -479,7 +518,7 @@ static int member_list_run(struct cli *cli)
 const struct command command_member_list = {
     .name = "member list",
     .text = "list the members with their ids, addresses and roles",
-    .details = "Any node answers, even without a leader.\n",
+    .details = "Shows the membership as the contacted node knows it. This works even if the cluster has no leader.\n",
     .talks = true,
     .takes_shard = true,
     .timeout = "2s",

@@ -27,6 +27,7 @@ static const char *status_usage(const Lockstep__V1__Application *application)
              text_about_bytes(application->bytes).text,
              100 * (double)application->bytes / (double)MAX(application->quota_bytes, 1),
              text_about_bytes(application->quota_bytes).text);
+
     if (application->dead_letters > 0)
         text_append(text, sizeof text, " Dead letters: %s.", text_write_count(application->dead_letters).text);
     if (application->waiting_messages > 0)
@@ -34,13 +35,14 @@ static const char *status_usage(const Lockstep__V1__Application *application)
     return text;
 }
 
-/* The phases continue below their heading, so these rows are no struct table. */
+/* The phase list wraps onto further lines, which struct table does not support. */
 static void status_print_types(const Lockstep__V1__Application *application, bool is_wide)
 {
     size_t count = is_wide ? application->n_types : MIN(application->n_types, ROWS_SHOWN);
     int width = (int)strlen("TYPE");
     for (size_t i = 0; i < count; i++) width = MAX(width, (int)strnlen(application->types[i]->name, 31));
     if (count > 0) printf("\n   %-*s  %-11s  PHASES\n", width, "TYPE", "ENTITIES");
+
     for (size_t i = 0; i < count; i++) {
         const Lockstep__V1__EntityType *type = application->types[i];
         char label[80], phases[4096] = "";
@@ -50,6 +52,7 @@ static void status_print_types(const Lockstep__V1__Application *application, boo
                             text_write_count(type->phases[k]->entities).text, type->phases[k]->name);
         if (type->stopped > 0)
             text_append(phases, sizeof phases, " (%s stopped)", text_write_count(type->stopped).text);
+
         snprintf(label, sizeof label, "   %-*.31s  %s", width, type->name, text_write_count(type->entities).text);
         prose_print_beside(label, width + 18, phases[0] != 0 ? phases : "-");
     }
@@ -62,6 +65,7 @@ static void status_print_queues(const Lockstep__V1__OverviewResponse *overview, 
     static struct table table;
     const Lockstep__V1__Application *application = overview->application;
     size_t count = is_wide ? application->n_queues : MIN(application->n_queues, ROWS_SHOWN);
+
     for (size_t i = 0; i < count; i++) {
         const Lockstep__V1__JobQueue *queue = application->queues[i];
         if (i % (TABLE_ROWS_MAX - 1) == 0) table_begin(&table, headings);
@@ -76,6 +80,7 @@ static void status_print_queues(const Lockstep__V1__OverviewResponse *overview, 
         putchar('\n');
         table_print(&table, stdout);
     }
+
     status_print_left_out(application->n_queues - count + application->queues_left_out, "queue", ": lockstep jobs");
 }
 
@@ -90,6 +95,7 @@ static void status_print_shards(const Lockstep__V1__Shard *shard, bool is_wide)
         text_append(text, sizeof text, " Messages for other shards: %s.",
                     text_write_count(shard->outbox_messages).text);
     text_append(text, sizeof text, " For the load of all shards, run 'lockstep shard list'.");
+
     putchar('\n');
     prose_print_beside("", 0, text);
     printf("\n   SHARD  BUCKETS  ENDPOINTS\n");
@@ -112,7 +118,7 @@ void status_print_application(const Lockstep__V1__OverviewResponse *overview, bo
     status_print_queues(overview, is_wide);
 }
 
-/* --- the sum of shards. The first type or queue with a name takes the figures of the others. --- */
+/* --- totals across shards, accumulated in place in the first type or queue of each name --- */
 
 static void status_add_type(Lockstep__V1__Application *sum, Lockstep__V1__EntityType *type)
 {
@@ -122,6 +128,7 @@ static void status_add_type(Lockstep__V1__Application *sum, Lockstep__V1__Entity
         if (sum->n_types < LOCKSTEP_TYPES_MAX) sum->types[sum->n_types++] = type;
         return;
     }
+
     (*found)->entities += type->entities;
     (*found)->stopped += type->stopped;
     for (size_t i = 0; i < (*found)->n_phases; i++)
@@ -135,10 +142,13 @@ static void status_add_queue(Lockstep__V1__Application *sum, Lockstep__V1__JobQu
     Lockstep__V1__JobQueue **found = sum->queues, **end = found + sum->n_queues;
     while (found < end && strcmp((*found)->name, queue->name) != 0) found++;
     if (found == end) {
-        if (sum->n_queues < APPLICATION_QUEUES_MAX) sum->queues[sum->n_queues++] = queue;
-        sum->queues_left_out += found == sum->queues + sum->n_queues;
+        if (sum->n_queues < APPLICATION_QUEUES_MAX)
+            sum->queues[sum->n_queues++] = queue;
+        else
+            sum->queues_left_out++;
         return;
     }
+
     if (queue->jobs > 0 && ((*found)->jobs == 0 || queue->oldest_ms < (*found)->oldest_ms))
         (*found)->oldest_ms = queue->oldest_ms;
     (*found)->jobs += queue->jobs;
@@ -154,6 +164,7 @@ void status_print_sum(const Lockstep__V1__OverviewResponse *asked, Lockstep__V1_
     Lockstep__V1__JobQueue *queues[APPLICATION_QUEUES_MAX];
     Lockstep__V1__Application sum = {.types = types, .queues = queues};
     Lockstep__V1__OverviewResponse whole = {.time_ms = asked->time_ms, .application = &sum};
+
     for (size_t i = 0; i < count; i++) {
         if (shards[i] == NULL) continue;
         const Lockstep__V1__Application *application = shards[i]->application;
@@ -166,5 +177,6 @@ void status_print_sum(const Lockstep__V1__OverviewResponse *asked, Lockstep__V1_
         for (size_t k = 0; k < application->n_types; k++) status_add_type(&sum, application->types[k]);
         for (size_t k = 0; k < application->n_queues; k++) status_add_queue(&sum, application->queues[k]);
     }
+
     status_print_application(&whole, is_wide);
 }

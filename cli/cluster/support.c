@@ -31,7 +31,7 @@ struct bundle {
 
 /* --- asking --- */
 
-/* The names become paths in the archive, so none may lead out of its folder. */
+/* The names become paths in the archive, so reject any that could escape its directory. */
 static bool support_names_are_valid(const Lockstep__V1__SupportResponse *response)
 {
     bool valid =
@@ -41,12 +41,13 @@ static bool support_names_are_valid(const Lockstep__V1__SupportResponse *respons
     return valid;
 }
 
-/* Closes the client. */
+/* Fetch one node's files, and close the client. */
 static void bundle_ask(const struct cli *cli, struct lockstep_client *client, struct bundle_node *node)
 {
     node->response = admin_ask(cli, client, RPC_SUPPORT, NULL, &node->failure);
     lockstep_client_close(client);
     if (node->response == NULL || support_names_are_valid(node->response)) return;
+
     node->failure = (struct admin_failure){LOCKSTEP_EPROTO, "the node's answer has an invalid name"};
     admin_free(node->response);
     node->response = NULL;
@@ -59,6 +60,8 @@ static void bundle_ask_member(const struct cli *cli, const char *cluster, const 
     node->name = member->name;
     if (cli_open_client(member->client, cli->timeout_ms, &client, node->failure.text, sizeof node->failure.text) == 0)
         bundle_ask(cli, client, node);
+
+    /* Another node may now be listening at the member's address. Do not store its files under this member's name. */
     const Lockstep__V1__SupportResponse *r = node->response;
     if (r == NULL || (strcmp(r->node, member->name) == 0 && strcmp(r->cluster, cluster) == 0)) return;
     snprintf(node->failure.text, sizeof node->failure.text, "its address leads to %s of cluster %s", r->node,
@@ -72,9 +75,11 @@ static int bundle_collect(const struct cli *cli, struct bundle *bundle)
     struct lockstep_client *client;
     int code = cli_connect(cli, &client);
     if (code != EXIT_OK) return code;
+
     bundle_ask(cli, client, &bundle->nodes[0]);
     const Lockstep__V1__SupportResponse *first = bundle->nodes[0].response;
     if (first == NULL) return admin_fail(cli, &bundle->nodes[0].failure);
+
     bundle->nodes[bundle->count++].name = first->node;
     for (size_t i = 0; i < first->n_members; i++)
         if (strcmp(first->members[i]->name, first->node) != 0)
@@ -97,16 +102,20 @@ static void tar_add(FILE *to, const char *folder, const char *name, const void *
     struct tar_header header = {
         .mode = "0000600", .uid = "0000000", .gid = "0000000", .type = '0', .magic = "ustar", .version = {'0', '0'}};
     unsigned sum = 0;
+
     text_append(header.prefix, sizeof header.prefix, "%s", folder);
     text_append(header.name, sizeof header.name, "%s", name);
     text_append(header.size, sizeof header.size, "%011zo", count);
     text_append(header.mtime, sizeof header.mtime, "%011llo", (unsigned long long)time(NULL));
+
+    /* The checksum is computed as if its own field were filled with spaces. */
     memset(header.checksum, ' ', sizeof header.checksum);
     for (size_t i = 0; i < sizeof header; i++) sum += ((const uint8_t *)&header)[i];
     snprintf(header.checksum, sizeof header.checksum, "%06o", sum & 0777777);
+
     fwrite(&header, sizeof header, 1, to);
     if (count > 0) fwrite(bytes, 1, count, to);
-    fwrite(tar_zeros, 1, -count % TAR_BLOCK_BYTES, to);
+    fwrite(tar_zeros, 1, -count % TAR_BLOCK_BYTES, to); /* pad to a whole block */
 }
 
 static void bundle_write_node(FILE *to, const struct bundle *bundle, const struct bundle_node *node)
@@ -118,6 +127,7 @@ static void bundle_write_node(FILE *to, const struct bundle *bundle, const struc
         tar_add(to, folder, "no-answer.txt", line, strlen(line));
         return;
     }
+
     for (size_t i = 0; i < node->response->n_files; i++) {
         const Lockstep__V1__SupportFile *file = node->response->files[i];
         tar_add(to, folder, file->name, file->content.data, file->content.len);
@@ -126,15 +136,18 @@ static void bundle_write_node(FILE *to, const struct bundle *bundle, const struc
 
 static int bundle_write(const struct cli *cli, const struct bundle *bundle)
 {
+    /* The archive reveals names and addresses, so keep it private. Mode "x" never overwrites an existing file. */
     umask(0077);
     FILE *to = fopen(bundle->path, "wxe");
     if (to == NULL)
         return cli_fail(cli, EXIT_FAILED, bundle->path, "name a new file with --file", "cannot be created: %s",
                         strerror(errno));
+
     for (unsigned i = 0; i < bundle->count; i++) bundle_write_node(to, bundle, &bundle->nodes[i]);
     fwrite(tar_zeros, sizeof tar_zeros, 1, to);
     bool failed = ferror(to) != 0;
     if (fclose(to) == 0 && !failed) return EXIT_OK;
+
     int error = errno;
     unlink(bundle->path);
     return cli_fail(cli, EXIT_FAILED, bundle->path, "name another place with --file", "cannot be written: %s",
@@ -167,6 +180,7 @@ static void bundle_print(const struct bundle *bundle)
             text_append(text, sizeof text, "%s%s", i > 0 ? ", " : "", node->response->files[i]->name);
         prose_print_beside(label, BUNDLE_TEXT_COLUMN, text);
     }
+
     prose_print("It has no commands, no state and no keys. It does have the names and addresses of nodes and clients, "
                 "paths, and the machine's metrics. 'tar xf' unpacks it.");
 }
@@ -179,27 +193,31 @@ static int bundle_run(struct cli *cli)
     strftime(bundle.folder, sizeof bundle.folder, "lockstep-support-%Y%m%dT%H%M%SZ", gmtime(&now));
     snprintf(bundle.path, sizeof bundle.path, "%s%s", given != NULL ? given : bundle.folder,
              given != NULL ? "" : ".tar");
+
     if (cli->timeout_ms == 0) cli->timeout_ms = BUNDLE_TIMEOUT_MS;
     int code = bundle_collect(cli, &bundle);
     if (code == EXIT_OK) code = bundle_write(cli, &bundle);
     if (code == EXIT_OK) (cli->json ? bundle_print_json : bundle_print)(&bundle);
+
     for (unsigned i = 0; i < bundle.count; i++) admin_free(bundle.nodes[i].response);
     return code;
 }
 
 static const struct cli_flag flags[] = {
-    [BUNDLE_FILE] = {"file", "FILE", "a new file; default: lockstep-support-TIME.tar"},
+    [BUNDLE_FILE] = {"file", "FILE", "the archive to create; default: lockstep-support-TIME.tar"},
     {NULL, NULL, NULL},
 };
 
 const struct command command_support_bundle = {
     .name = "support bundle",
     .text = "collect diagnostics from all nodes into one file",
-    .details = "Asks any node for the members, and each member for its status, metrics, last 2,000 log lines, "
-               "settings, versions, kernel and mounts. Needs the permission \"operate\", but no leader.\n"
-               "The file is a tar archive of text files, and contains no commands, state or keys. Log lines and "
-               "error texts that the machine itself has written are left out, because they may quote your data.\n"
-               "Exit: 0 if the file was written, even if some members did not answer.\n",
+    .details = "Writes a tar archive of text files with each member's status, metrics, last 2,000 log lines, "
+               "settings, versions, kernel and mounts. The command requires the \"operate\" permission, and works "
+               "without a leader.\n"
+               "  lockstep support bundle --file incident.tar\n"
+               "The archive contains no commands, state or keys. Log lines and error messages written by the state "
+               "machine are omitted, because they may quote your data.\n"
+               "Exit status: 0 if the archive was written, even if some members did not respond.\n",
     .talks = true,
     .timeout = "5s for each node",
     .flags = flags,

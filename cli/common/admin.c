@@ -17,7 +17,8 @@ struct admin_question {
     struct admin_failure *failure;
 };
 
-/* Replace the control characters but the newline, also those of U+0080 to U+009F: a terminal would obey them. */
+/* Replace control characters, including U+0080 to U+009F, so that a node cannot inject terminal escape sequences.
+ * Newlines are kept. */
 static void admin_text_clean(char *text)
 {
     for (uint8_t *at = (uint8_t *)text; *at != 0; at++) {
@@ -26,17 +27,21 @@ static void admin_text_clean(char *text)
     }
 }
 
-/* Clean every string of a response, so that no command has to think of it. Messages do not nest without end. */
+/* Sanitize every string in a response, so that commands can print them directly. The schema bounds the recursion. */
 static void admin_message_clean(ProtobufCMessage *message)
 {
     for (unsigned f = 0; message != NULL && f < message->descriptor->n_fields; f++) {
         const ProtobufCFieldDescriptor *field = &message->descriptor->fields[f];
         const void *quantifier = (char *)message + field->quantifier_offset;
         void *member = (char *)message + field->offset;
+
+        /* The members of a oneof share their storage, so only the selected member is valid. */
         if ((field->flags & PROTOBUF_C_FIELD_FLAG_ONEOF) && *(const uint32_t *)quantifier != field->id) continue;
+
         bool is_list = field->label == PROTOBUF_C_LABEL_REPEATED;
         void *values = is_list ? *(void **)member : member;
-        for (size_t i = 0; i < (is_list ? *(const size_t *)quantifier : 1); i++) {
+        size_t count = is_list ? *(const size_t *)quantifier : 1;
+        for (size_t i = 0; i < count; i++) {
             if (field->type == PROTOBUF_C_TYPE_STRING) admin_text_clean(((char **)values)[i]);
             if (field->type == PROTOBUF_C_TYPE_MESSAGE) admin_message_clean(((ProtobufCMessage **)values)[i]);
         }
@@ -67,6 +72,7 @@ static void admin_question_ended(void *context, const struct lockstep_result *re
         admin_failure_set(question->failure, result->error, result->text);
         return;
     }
+
     question->response = admin_unpack(question->rpc, result);
     if (question->response == NULL) admin_failure_set(question->failure, LOCKSTEP_EPROTO, NULL);
 }
@@ -75,8 +81,10 @@ int admin_start(struct lockstep_client *client, enum rpc rpc, const ProtobufCMes
                 lockstep_result_callback *callback, void *context)
 {
     if (request == NULL) return client_call(client, rpc, (const uint8_t *)"", 0, callback, context);
+
     uint8_t *bytes = malloc(protobuf_c_message_get_packed_size(request) + 1); /* a message may be empty */
     if (bytes == NULL) return LOCKSTEP_ENOMEM;
+
     int rc = client_call(client, rpc, bytes, protobuf_c_message_pack(request, bytes), callback, context);
     free(bytes);
     return rc;
@@ -117,8 +125,10 @@ int admin_call_until_done(const struct cli *cli, enum rpc rpc, const ProtobufCMe
     enum { PAUSE_MS = 50, REPETITIONS_MAX = 30000 / PAUSE_MS };
     struct lockstep_client *client;
     struct admin_failure failure;
+
     int code = cli_connect(cli, &client);
     if (code != EXIT_OK) return code;
+
     void *response = admin_ask(cli, client, rpc, request, &failure);
     for (int i = 0; i < REPETITIONS_MAX && response != NULL && is_pending != NULL && is_pending(response); i++) {
         admin_free(response);
@@ -127,6 +137,7 @@ int admin_call_until_done(const struct cli *cli, enum rpc rpc, const ProtobufCMe
     }
     lockstep_client_close(client);
     if (response == NULL) return admin_fail(cli, &failure);
+
     if (cli->json)
         output_print(response);
     else
@@ -154,8 +165,10 @@ const struct command command_leader_transfer = {
     .name = "leader transfer",
     .words = "[NAME]",
     .text = "transfer leadership to another member",
-    .details = "Without NAME, the most up-to-date voter is chosen. Waits until the transfer has succeeded or failed. "
-               "Exit: 5 if there is no such member.\n",
+    .details = "Hands leadership to the voter NAME, for example before maintenance on the leader's host, and waits "
+               "for the result. If you omit NAME, the most up-to-date voter is chosen.\n"
+               "  lockstep leader transfer n2\n"
+               "Exit status: 5 if there is no such member.\n",
     .talks = true,
     .run = transfer_run,
 };
@@ -178,22 +191,25 @@ static int rewind_run(struct cli *cli)
     if (request.cluster == NULL)
         return cli_fail(cli, EXIT_REFUSED, cli->command->name,
                         "check that the hosts' clocks are right, then give --confirm with the cluster's name",
-                        "nothing was changed: the machine would see time go backwards");
+                        "nothing was changed: the state machine would see time go backwards");
+
     return admin_call(cli, RPC_REWIND_TIME, &request.base, rewind_print);
 }
 
 static const struct cli_flag rewind_flags[] = {
-    [REWIND_CONFIRM] = {"confirm", "CLUSTER", "the cluster's name"},
+    [REWIND_CONFIRM] = {"confirm", "CLUSTER", "confirm with the cluster name; required"},
     {NULL, NULL, NULL},
 };
 
 const struct command command_time_rewind = {
     .name = "time rewind",
-    .text = "set log time back after most clocks ran ahead",
-    .details = "Use it when `status` shows log_time_ahead and the hosts' clocks are right again. Sessions and job\n"
-               "leases restart. The timers of entities move back with log time. Timers that fired are not undone,\n"
-               "and times that the machine has stored stay as they are. Exit: 5 not confirmed.\n\n"
-               "  lockstep time rewind --confirm demo\n",
+    .text = "reset log time after a majority of clocks ran ahead",
+    .details = "Moves log time, the clock that the state machine sees, back to the majority's clocks. Use this "
+               "command when 'lockstep status' reports log_time_ahead and you have corrected the hosts' clocks.\n"
+               "  lockstep time rewind --confirm demo\n"
+               "Session timeouts and job leases restart, and entity timers move back with log time. Timers that "
+               "have already fired are not undone, and timestamps that the state machine has stored do not change.\n"
+               "Exit status: 5 if you do not confirm.\n",
     .talks = true,
     .flags = rewind_flags,
     .run = rewind_run,

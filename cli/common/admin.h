@@ -13,7 +13,7 @@ struct admin_failure {
     char text[2048];
 };
 
-/* text  NULL = the error's default text */
+/* Record a failure. If `text` is NULL, use the error's default text. */
 void admin_failure_set(struct admin_failure *failure, int error, const char *text);
 /* Decode the reply of an RPC, and make its strings safe for a terminal. Returns a response for admin_free(); NULL = malformed. */
 void *admin_unpack(enum rpc rpc, const struct lockstep_result *result);
@@ -21,7 +21,7 @@ void *admin_unpack(enum rpc rpc, const struct lockstep_result *result);
 /* Send the request and wait. Returns the decoded response, for admin_free(); or NULL, with the reason in ret_failure. */
 void *admin_ask(const struct cli *cli, struct lockstep_client *client, enum rpc rpc, const ProtobufCMessage *request,
                 struct admin_failure *ret_failure);
-/* Takes NULL. */
+/* Free a response, which may be NULL. */
 void admin_free(void *response);
 /* Print the failure. Returns the exit code. */
 int admin_fail(const struct cli *cli, const struct admin_failure *failure);

@@ -1,6 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* arguments.c - reads the values of flags, finds the nearest word, prints errors with their exit codes, connects to
- * a cluster. See cli.h. */
+/* arguments.c - flag values, error reporting with exit codes, and cluster connections. See cli.h. */
 #include <errno.h>
 #include <inttypes.h>
 #include <signal.h>
@@ -70,9 +69,12 @@ int cli_error_exit(int error)
 
 int cli_exit_of(const struct lockstep_result *result)
 {
-    /* Only the refusal of a method has a text. A plain machine may use these codes for anything. */
+    /* These codes mean "applied, but no reply" only in a method's rejection, which has a text. A plain state machine
+     * may use the same numbers for anything. */
     if (result->code >= LOCKSTEP_PENDING && result->code <= LOCKSTEP_ENDED && result->text[0] != 0) return EXIT_UNKNOWN;
     if (result->error == 0) return result->code == 0 ? EXIT_OK : EXIT_REFUSED;
+
+    /* An unknown outcome takes precedence over the error, because a script must not assume that a retry is safe. */
     if (result->fate == LOCKSTEP_UNKNOWN) return EXIT_UNKNOWN;
     return cli_error_exit(result->error);
 }
@@ -90,6 +92,8 @@ int cli_fail_code(const char *what, const struct lockstep_result *result)
 int cli_fail_result(const struct cli *cli, const char *what, const struct lockstep_result *result)
 {
     int code = cli_exit_of(result);
+
+    /* Later matches override earlier ones, so the warning about a possibly applied command is never hidden. */
     const char *advice = "";
     if (result->error == LOCKSTEP_EHANDSHAKE) advice = "check --ca, --certificate and --key";
     if (result->error == LOCKSTEP_EUNREACHABLE)
@@ -98,10 +102,11 @@ int cli_fail_result(const struct cli *cli, const char *what, const struct lockst
     if (code == EXIT_NOT_READY) advice = "nothing was changed; 'lockstep status' says what is missing";
     if (result->error == LOCKSTEP_ESKIPPED || result->error == LOCKSTEP_EQUARANTINED ||
         result->error == LOCKSTEP_EMACHINE)
-        advice = "repair the machine before you send it again; the node's log may say more";
+        advice = "fix the state machine before you retry; see the node's log for details";
     if (result->error == LOCKSTEP_EGONE)
         advice = "read the state again and resume from there; a watched cluster keeps half of limits.ring";
     if (code == EXIT_UNKNOWN) advice = "it may have been applied: check before you send it again";
+
     char query[1024];
     if (result->code == LOCKSTEP_PENDING) { /* the reply is in the notation */
         strcpy(query, "do not send it again; wait on with: lockstep query '");
@@ -111,6 +116,7 @@ int cli_fail_result(const struct cli *cli, const char *what, const struct lockst
         text_append(query, sizeof query, "'");
         advice = query;
     }
+
     return error_print(cli, code, cli_error_name(result->error), what, advice, result->text);
 }
 
@@ -120,14 +126,14 @@ int cli_key(const struct cli *cli, int flag, const char **ret)
 {
     const char *key = cli->values[flag];
     if (key != NULL && !client_key_is_valid(key))
-        return cli_fail(cli, EXIT_USAGE, "--idempotency-key",
-                        "write 1 to 128 printable ASCII characters without blanks", "'%.60s' is no idempotency key",
-                        key);
+        return cli_fail(cli, EXIT_USAGE, "--idempotency-key", "use 1 to 128 printable ASCII characters without spaces",
+                        "'%.60s' is not a valid idempotency key", key);
+
     *ret = key;
     return EXIT_OK;
 }
 
-/* "--count". Valid until the next call. */
+/* Return the flag's name with its dashes, in a buffer that is valid until the next call. */
 static const char *cli_flag_name(const struct cli *cli, int flag)
 {
     static char name[64];
@@ -160,6 +166,7 @@ int cli_id(const struct cli *cli, int flag, uint64_t *ret)
     if (strlen(text) != 16 || strspn(text, "0123456789abcdefABCDEF") != 16)
         return cli_fail(cli, EXIT_USAGE, cli_flag_name(cli, flag), "", "'%.60s' is not an id of 16 hexadecimal digits",
                         text);
+
     *ret = strtoull(text, NULL, 16);
     return EXIT_OK;
 }
@@ -190,6 +197,7 @@ int cli_confirm(const struct cli *cli, int flag, const char *cluster)
         return cli_fail(cli, EXIT_REFUSED, cli->command->name,
                         "if the plan is right, give --confirm with the cluster's name",
                         "nothing was changed: nobody confirmed it");
+
     if (given == NULL) {
         printf("to continue, type the cluster's name: ");
         fflush(stdout);
@@ -197,6 +205,7 @@ int cli_confirm(const struct cli *cli, int flag, const char *cluster)
         line[strcspn(line, "\r\n")] = 0;
         given = line;
     }
+
     if (strcmp(given, cluster) == 0) return EXIT_OK;
     return cli_fail(cli, EXIT_REFUSED, cli->command->name, "", "nothing was changed: the cluster's name is not '%s'",
                     given);
@@ -260,6 +269,7 @@ int cli_connect(const struct cli *cli, struct lockstep_client **ret)
                                               .deadline_ms = cli->timeout_ms,
                                               .no_session = cli->no_session,
                                               .reply_deadline_ms = cli->timeout_ms == 0 ? CLI_REPLY_TIMEOUT_MS : 0};
+
     char why[1024];
     int rc = lockstep_client_open(&options, ret, why, sizeof why);
     return rc == 0 ? EXIT_OK : cli_fail_open(cli, rc, why);
@@ -269,6 +279,7 @@ int cli_try_bind(const struct sockaddr *address, socklen_t bytes)
 {
     int fd = socket(address->sa_family, SOCK_STREAM | SOCK_CLOEXEC, 0), on = 1;
     if (fd < 0) return errno;
+
     (void)setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &on, sizeof on);
     int error = bind(fd, address, bytes) == 0 ? 0 : errno;
     close(fd);
@@ -283,6 +294,7 @@ int cli_signals_open(void)
     sigaddset(&set, SIGTERM);
     sigaddset(&set, SIGHUP);
     sigaddset(&set, SIGCHLD);
+
     sigprocmask(SIG_BLOCK, &set, NULL);
     signal(SIGCHLD, SIG_DFL); /* if our parent ignores the signal, waitpid() would never report a child */
     return signalfd(-1, &set, SFD_NONBLOCK | SFD_CLOEXEC);
@@ -300,10 +312,12 @@ uint64_t cli_wall_ns(void)
 
 void cli_wait(const struct cli *cli, struct lockstep_client *client)
 {
+    /* Explain a long wait only once. UINT64_MAX means that there is nothing left to report, so the poll may block. */
     uint64_t say_ns = cli == NULL ? UINT64_MAX : cli_now_ns() + 900 * UINT64_C(1000000);
     while (lockstep_client_running(client) > 0) {
         if (lockstep_client_poll(client, say_ns == UINT64_MAX ? -1 : 100) != 0) break;
         if (cli_now_ns() < say_ns || lockstep_client_running(client) == 0) continue;
+
         const char *trouble = lockstep_client_trouble(client);
         if (trouble[0] == 0) continue;
         fprintf(stderr, "lockstep: %s: still trying: %s\n", cli->command->name, trouble);

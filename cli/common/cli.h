@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* cli.h - shared by all commands of the program: the table of commands, their arguments, exit codes, errors. Each
- * command is a `const struct command` in a folder of cli/; CLI_COMMANDS lists them. Help, the check of
- * arguments and the suggestion for a mistyped word are made from that table.
+/* cli.h - the command table, argument parsing, exit codes and error reporting that all commands share.
+ * Each command is a `const struct command` listed in CLI_COMMANDS. Help, argument validation and spelling
+ * suggestions are generated from that table.
  * Thread: main. */
 #ifndef LOCKSTEP_CLI_COMMON_CLI_H
 #define LOCKSTEP_CLI_COMMON_CLI_H
@@ -18,11 +18,11 @@ enum {
     EXIT_OK = 0,
     EXIT_FAILED = 1,
     EXIT_USAGE = 2,       /* the command line or the configuration is wrong; nothing was tried */
-    EXIT_NOT_READY = 3,   /* a node answers, but has no leader, starts, stops or is full */
+    EXIT_NOT_READY = 3,   /* a node responds, but has no leader or capacity, or is starting or stopping */
     EXIT_UNREACHABLE = 4, /* no endpoint answers */
-    EXIT_REFUSED = 5,     /* by the machine, or because the cluster's state forbids the command */
+    EXIT_REFUSED = 5,     /* rejected by the state machine, or not allowed in the cluster's state */
     EXIT_UNKNOWN = 6,     /* the command may have been applied or not */
-    EXIT_DIVERGED = 7,    /* corrupt data, or nodes with different states */
+    EXIT_DIVERGED = 7,    /* corrupt data, or diverged replicas */
 };
 
 enum { CLI_COMMANDS_MAX = 96, CLI_FLAGS_MAX = 16, CLI_OVERRIDES_MAX = 64 };
@@ -173,7 +173,7 @@ const char *cli_error_name(int error);
 int cli_number(const struct cli *cli, int flag, uint64_t min, uint64_t max, uint64_t *ret);
 int cli_id(const struct cli *cli, int flag, uint64_t *ret);     /* 16 hexadecimal digits */
 int cli_key(const struct cli *cli, int flag, const char **ret); /* an idempotency key */
-#define CLI_KEY_HELP "a repetition with the same key is not applied again, and gets the first reply"
+#define CLI_KEY_HELP "deduplicate retries: a command with the same key is applied once and returns the original reply"
 int cli_bytes(const struct cli *cli, int flag, uint64_t min, uint64_t max, uint64_t *ret);
 int cli_duration(const struct cli *cli, int flag, uint64_t min_ns, uint64_t max_ns, uint64_t *ret_ns);
 
@@ -193,7 +193,7 @@ bool cli_help_group(const struct cli *cli, const char *word);
 
 /* --- talking to a cluster --- */
 
-/* Each of these flags sets a variable of the environment, where every client of this process finds the path. */
+/* Each of these flags sets an environment variable, so that it applies to every client in this process. */
 enum { CLI_TLS_FLAGS = 5, CLI_TLS_LOCAL_FILES = 3 };
 extern const struct cli_tls_flag {
     const char *name, *variable;
@@ -213,10 +213,11 @@ int cli_connect(const struct cli *cli, struct lockstep_client **ret);
  * long, unless cli is NULL. */
 void cli_wait(const struct cli *cli, struct lockstep_client *client);
 
-/* Whether a node could bind this address. The test does not listen, so it keeps no node from the address. ret  0, or errno */
+/* Test whether a node could bind this address. The probe does not listen, so it cannot block a starting node.
+ * Returns 0 or an errno value. */
 int cli_try_bind(const struct sockaddr *address, socklen_t bytes);
 
-/* Block SIGINT, SIGTERM, SIGHUP and SIGCHLD. ret  a signalfd for them that never waits, or -1 */
+/* Block SIGINT, SIGTERM, SIGHUP and SIGCHLD. Returns a nonblocking signalfd for them, or -1. */
 int cli_signals_open(void);
 
 /* Monotonic time. */

@@ -21,6 +21,9 @@ bool entity_text_is_for(struct lockstep_client *client, struct word text)
     struct scan scan = scan_of(text.text, text.bytes, NULL);
     const struct word first = scan_word(&scan);
     struct lockstep_result result;
+
+    /* The notation starts with ".verb" or "type/key". Check that first, to spare other commands the probe's round
+     * trip. */
     if (first.bytes == 0 || (first.text[0] != '.' && word_before(first, '/').bytes == first.bytes)) return false;
     return entity_text_probe(client, &result);
 }
@@ -38,9 +41,11 @@ struct lockstep_result entity_text_result(uint32_t kind, const struct lockstep_r
     static struct buffer text;
     struct lockstep_result shown = *result;
     if (pb_method_of(kind) == NULL || (result->error != 0 && result->code == 0)) return shown;
+
     if (text.limit_bytes == 0) buffer_open(&text, SIZE_MAX / 4);
     buffer_clear(&text);
     notation_write_reply(&text, (enum pb_kind)kind, result->code, result_reply(result));
+
     shown.reply = buffer_bytes(&text);
     shown.reply_bytes = buffer_count(&text);
     if (shown.code != 0 && shown.error == 0) shown.text = "refused";
@@ -70,7 +75,8 @@ static void address_print(FILE *to, const char *before, struct word address)
 
 static const char *entity_condition(const struct pb_entity *entity)
 {
-    return entity->ended ? "ended" : entity->stopped ? "stopped" : "running";
+    if (entity->ended) return "ended";
+    return entity->stopped ? "stopped" : "running";
 }
 
 struct word entity_text_bare_list(struct word value)
@@ -79,7 +85,7 @@ struct word entity_text_bare_list(struct word value)
     return (struct word){value.text + 1, value.bytes - 2};
 }
 
-/* A text loses its quotes if it has no blank and no escape. */
+/* Strip the quotes from a string that has no spaces or escapes, and the brackets from a simple list. */
 static struct word value_shortened(struct word value)
 {
     if (value.bytes < 2 || value.text[0] != '"') return entity_text_bare_list(value);
@@ -99,7 +105,11 @@ void entity_text_print_fields(FILE *to, struct word fields)
 
 struct span_text entity_text_span(uint64_t ns)
 {
-    uint64_t seconds = ns / 1000000000 + (ns % 1000000000 != 0), minutes = seconds / 60, hours = minutes / 60;
+    uint64_t seconds = ns / 1000000000;
+    if (ns % 1000000000 != 0) seconds++;
+    uint64_t minutes = seconds / 60;
+    uint64_t hours = minutes / 60;
+
     struct span_text span;
     if (hours >= 24)
         snprintf(span.text, sizeof span.text, "%" PRIu64 "d%" PRIu64 "h", hours / 24, hours % 24);
@@ -147,6 +157,7 @@ void job_print(FILE *to, const struct pb_job *job)
         address_print(to, ": ", job->data);
         return;
     }
+
     address_print(to, " of ", job->origin);
     word_print(to, ": ", job->message);
     entity_text_print_fields(to, job->fields);
@@ -158,6 +169,7 @@ static void dead_letter_print_managed(FILE *to, const struct pb_kept_message *ke
     if (kept->timer.bytes > 0) address_print(to, " ", kept->timer);
     if (kept->timer.bytes == 0 || kept->data.bytes > 0) address_print(to, " ", kept->data);
     if (kept->timer.bytes > 0) return;
+
     word_print(to, " to job ", kept->job);
     word_print(to, " of ", kept->queue);
     address_print(to, ", ", kept->request);
@@ -172,6 +184,7 @@ static void dead_letter_print_message(FILE *to, const struct pb_kept_message *ke
         entity_text_print_fields(to, kept->fields);
     else if (kept->fields.bytes > 0)
         word_print(to, " ", kept->fields);
+
     if (kept->from.bytes != 0 && !is_reply) address_print(to, " from ", kept->from);
     address_print(to, is_reply ? " of " : " to ", kept->to);
 }
@@ -182,7 +195,12 @@ void dead_letter_print(FILE *to, const struct pb_dead_letter *dead_letter)
     fprintf(to, "dead letter %" PRIu64, dead_letter->id);
     if (dead_letter->copies > 1) fprintf(to, ", %s times", show_count(dead_letter->copies));
     fputc(':', to);
-    (kept->timer.bytes + kept->job.bytes > 0 ? dead_letter_print_managed : dead_letter_print_message)(to, kept);
+
+    bool is_managed = kept->timer.bytes > 0 || kept->job.bytes > 0;
+    if (is_managed)
+        dead_letter_print_managed(to, kept);
+    else
+        dead_letter_print_message(to, kept);
     word_print(to, ": ", dead_letter->why);
 }
 
@@ -220,6 +238,9 @@ Output__DeadLetter *output_dead_letter(const struct pb_dead_letter *dead_letter)
         OUTPUT(DeadLetter, .dead_letter = output_word(word_between(id, format_number(id, dead_letter->id))),
                .count = dead_letter->copies, .kind = output_word(kept->kind), .code = kept->code,
                .why = output_word(dead_letter->why));
+
+    /* Dead letters of a managed state machine are timers or job results with raw data. Those of entities are
+     * messages. */
     if (kept->timer.bytes > 0) ret->timer = output_word(kept->timer);
     if (kept->job.bytes > 0) {
         ret->queue = output_word(kept->queue);
@@ -230,6 +251,7 @@ Output__DeadLetter *output_dead_letter(const struct pb_dead_letter *dead_letter)
         ret->data = output_word(kept->data);
         return ret;
     }
+
     ret->to = output_word(kept->to);
     ret->message = output_word(kept->message);
     ret->fields = output_json(is_read ? kept->fields : word_of(""));

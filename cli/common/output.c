@@ -27,7 +27,8 @@ struct output_block {
 };
 static struct output_block *output_blocks;
 
-/* Returns `capacity` zeroed bytes that begin with a copy. Without memory, the command ends. */
+/* Allocate `capacity` zeroed bytes that live until output_print(), and copy `count` bytes in. Exits if out of
+ * memory. */
 static void *output_keep(const void *bytes, size_t count, size_t capacity)
 {
     struct output_block *block = calloc(1, sizeof *block + capacity);
@@ -35,6 +36,7 @@ static void *output_keep(const void *bytes, size_t count, size_t capacity)
         fputs("lockstep: out of memory\n", stderr);
         exit(EXIT_FAILURE);
     }
+
     block->next = output_blocks;
     output_blocks = block;
     return count > 0 ? memcpy(block->bytes, bytes, count) : block->bytes;
@@ -54,6 +56,8 @@ void *output_new(const ProtobufCMessageDescriptor *type, const void *fields)
 {
     ProtobufCMessage *message = output_keep(fields, type->sizeof_message, type->sizeof_message);
     message->descriptor = type;
+
+    /* Copy the strings, because callers often pass temporary or reused static buffers. */
     for (const ProtobufCFieldDescriptor *field = type->fields; field < type->fields + type->n_fields; field++) {
         const char **text = (void *)((char *)message + field->offset);
         if (field->type == PROTOBUF_C_TYPE_STRING && field->label != PROTOBUF_C_LABEL_REPEATED)
@@ -64,7 +68,8 @@ void *output_new(const ProtobufCMessageDescriptor *type, const void *fields)
 
 void *output_grow(void *items, size_t count, size_t item_bytes)
 {
-    bool is_full = (count & (count - 1)) == 0; /* the capacity doubles */
+    /* The capacity is not stored. Instead, the array grows whenever the count is zero or a power of two. */
+    bool is_full = (count & (count - 1)) == 0;
     return is_full ? output_keep(items, count * item_bytes, (2 * count + 1) * item_bytes) : items;
 }
 
@@ -77,7 +82,12 @@ void output_print_only(const void *message)
 void output_print(const void *message)
 {
     output_print_only(message);
-    for (struct output_block *block; (block = output_blocks) != NULL; free(block)) output_blocks = block->next;
+
+    while (output_blocks != NULL) {
+        struct output_block *block = output_blocks;
+        output_blocks = block->next;
+        free(block);
+    }
 }
 
 /* --- tables --- */
@@ -91,14 +101,17 @@ void table_row(struct table *table)
 void table_cell(struct table *table, const char *format, ...)
 {
     lk_assert(table->rows > 0);
+
     int column = 0;
     while (column < table->columns && table->cells[table->rows - 1][column][0] != 0) column++;
     lk_assert(column < table->columns);
+
     char *cell = table->cells[table->rows - 1][column];
     va_list arguments;
     va_start(arguments, format);
     vsnprintf(cell, TABLE_CELL_BYTES_MAX, format, arguments);
     va_end(arguments);
+
     /* An empty cell would be filled by the next value, and look like a mistake. */
     if (cell[0] == 0) memcpy(cell, "-", 2);
 }
@@ -139,7 +152,10 @@ void table_drop_column(struct table *table, int column)
 void table_shorten(struct table *table, int column, int width)
 {
     int capacity = table_column_width(table, column) + width - table_width(table);
-    size_t kept = (size_t)MAX(capacity, 8), head = (kept - 2) / 2, tail = kept - 2 - head;
+    size_t kept = (size_t)MAX(capacity, 8);
+    size_t head = (kept - 2) / 2;
+    size_t tail = kept - 2 - head;
+
     for (int row = 0; row < table->rows; row++) {
         char *cell = table->cells[row][column];
         if (strlen(cell) <= kept) continue;
@@ -171,6 +187,7 @@ void table_print_blocks(const struct table *table, FILE *to)
 
 enum { SHOWN = 16, SHOWN_BYTES = 40 };
 
+/* Rotate through several buffers, so that one printf() can take several formatted numbers. */
 static char *next_shown(void)
 {
     static char shown[SHOWN][SHOWN_BYTES];
@@ -186,13 +203,20 @@ const char *show_count(uint64_t value)
 /* Print a value with three significant digits. */
 static void show_scaled(char *shown, double value, const char *unit)
 {
-    int digits = value < 9.995 ? 2 : value < 99.95 ? 1 : 0;
+    int digits = 0;
+    if (value < 9.995)
+        digits = 2;
+    else if (value < 99.95)
+        digits = 1;
+
     snprintf(shown, SHOWN_BYTES, "%.*f %s", digits, value, unit);
 }
 
 const char *show_duration(uint64_t ns)
 {
     char *shown = next_shown();
+
+    /* Switch units at the rounding boundary, so that 999.7 us prints as 1.00 ms and not as 1000 us. */
     if (ns < 1000)
         snprintf(shown, SHOWN_BYTES, "%" PRIu64 " ns", ns);
     else if (ns < 999500)
@@ -214,6 +238,7 @@ const char *show_bytes(uint64_t bytes)
         value /= 1024;
         unit++;
     }
+
     if (unit == 0)
         snprintf(shown, SHOWN_BYTES, "%" PRIu64 " B", bytes);
     else
@@ -235,7 +260,7 @@ const char *show_command_kind(uint32_t kind)
     }
 }
 
-/* The size of the character at `at` if a terminal may get the character unchanged, else 0. */
+/* Return the size of the character at `at` if it is safe to print on a terminal, or 0 if it must be escaped. */
 static size_t plain_bytes(const uint8_t *at, const uint8_t *end)
 {
     if (*at >= 0x20 && *at < 0x7f) return 1;
@@ -251,13 +276,17 @@ struct shown_command show_command(uint32_t kind, struct word payload)
     const struct pb_method *method = pb_method_of(kind);
     struct shown_command shown = {"", payload, payload.bytes};
     union pb_any request;
+
     if (kind == COMMAND_CALL) {
         const struct call_view call = call_view_of((const uint8_t *)payload.text, payload.bytes);
         text_printable(shown.method, sizeof shown.method, call.path, call.path_bytes);
-        shown.payload = word_of_bytes(call.request, shown.bytes = call.request_bytes);
+        shown.bytes = call.request_bytes;
+        shown.payload = word_of_bytes(call.request, call.request_bytes);
     }
+
     if (method != NULL) strcpy(shown.method, method->path);
     if (method == NULL || !pb_read_as(method->request, payload, &request)) return shown;
+
     if (text.limit_bytes == 0) buffer_open(&text, SIZE_MAX / 4);
     buffer_clear(&text);
     struct json json = json_to_buffer(&text);
@@ -281,6 +310,7 @@ void show_reply(FILE *to, bool terminal, const uint8_t *bytes, size_t count)
         fwrite(bytes, 1, count, to);
         return;
     }
+
     const uint8_t *end = bytes + count;
     while (bytes < end) {
         const uint8_t *at = bytes;
@@ -295,11 +325,14 @@ void show_word(FILE *to, const uint8_t *bytes, size_t count)
 {
     static const char specials[] = "\"\\\n\t", escapes[] = "\"\\nt";
     const uint8_t *at = bytes, *end = bytes + count;
+
+    /* Quotes are needed only if the word is empty, or has a space or a character that must be escaped. */
     for (size_t n; at != end && *at > ' ' && strchr(specials, *at) == NULL && (n = plain_bytes(at, end)) > 0;) at += n;
     if (at == end && count > 0) {
         fwrite(bytes, 1, count, to);
         return;
     }
+
     fputc('"', to);
     for (at = bytes; at < end;) {
         const char *special = memchr(specials, *at, strlen(specials));
@@ -325,7 +358,9 @@ bool shown_word_read(const char *text, char *to, size_t capacity, struct word *r
             text += 3;
         } else if (byte == '\\') {
             if (*text == 0 || strchr("\"\\nt", *text) == NULL) return false;
-            byte = (uint8_t)(*text == 'n' ? '\n' : *text == 't' ? '\t' : *text);
+            byte = (uint8_t)*text;
+            if (byte == 'n') byte = '\n';
+            if (byte == 't') byte = '\t';
             text++;
         }
         to[ret->bytes++] = (char)byte;
@@ -338,6 +373,7 @@ void show_progress(uint64_t *shown_ns, const char *what, uint64_t done, uint64_t
     enum { BAR_COLUMNS = 30, BAR_PAUSE_NS = 100000000 };
     char bar[BAR_COLUMNS + 1] = "";
     if (done != total && cli_now_ns() < *shown_ns + BAR_PAUSE_NS) return;
+
     double ratio = total > 0 ? (double)done / (double)total : 0;
     for (int i = 0; i < BAR_COLUMNS; i++) bar[i] = i < ratio * BAR_COLUMNS ? '#' : '.';
     fprintf(stderr, "\r\033[K%-8s [%s] %3.0f%% %s", what, bar, 100 * ratio, amount);
@@ -363,6 +399,7 @@ void show_replay_progress(const char *stage, uint64_t done, uint64_t total)
 bool output_is_read(bool left)
 {
     if (!left && !ferror(stdout)) return true;
+
     left = left || errno == EPIPE;
     /* Drop the unwritten output; otherwise the end of the program would report an error. */
     if (left && freopen("/dev/null", "w", stdout) == NULL) clearerr(stdout);

@@ -8,16 +8,26 @@
 bool prose_next(const char **text, struct paragraph *ret)
 {
     if (*text == NULL) return false;
-    const char *first = *text + strspn(*text, "\n"), *end = strchrnul(first, '\n');
+
+    const char *first = *text + strspn(*text, "\n");
+    const char *end = strchrnul(first, '\n');
     bool is_example = first[0] == ' ';
-    for (; end[0] != 0 && end[1] != 0 && end[1] != '\n'; end = strchrnul(end + 1, '\n'))
-        if ((end[1] == ' ') != is_example || (!is_example && end[-1] == '.')) break;
+
+    /* Add lines up to the end of the text or a blank line. `end` is the newline after the last line added. */
+    while (end[0] != 0 && end[1] != 0 && end[1] != '\n') {
+        bool next_is_example = end[1] == ' ';
+        if (next_is_example != is_example) break;
+        if (!is_example && end[-1] == '.') break;
+
+        end = strchrnul(end + 1, '\n');
+    }
+
     *ret = (struct paragraph){first, (size_t)(end - first), is_example};
     *text = end;
     return end > first;
 }
 
-/* The cursor is at the margin. */
+/* Print word-wrapped text. The caller has already moved the cursor to the margin. */
 static void prose_wrap(int margin, const char *text, const char *end)
 {
     int column = margin;

@@ -48,6 +48,7 @@ static void backup_summary_show(const char *file, const struct backup_summary *s
                head->snapshot.base.index, show_bytes(head->snapshot.bytes), s->entries);
     else
         printf("          the whole log, %" PRIu64 " entries\n", s->entries);
+
     offline_show_machine(members, &s->versions);
     printf("members  ");
     for (uint32_t i = 0; i < members->member_count; i++) printf(" %s", members->members[i].name);
@@ -65,6 +66,7 @@ static int create_offline(const struct cli *cli, const struct backup_target *tar
     int code = offline_open(cli, cli->words[0], cli->values[CREATE_JOURNAL], &inspection);
     if (code == EXIT_REFUSED) fputs("  or omit the directory to back up the running cluster\n", stderr);
     if (code != EXIT_OK) return code;
+
     int rc = backup_create(inspection, target, cli_wall_ns(), ret, why, sizeof why);
     inspect_close(inspection);
     return rc == 0 ? EXIT_OK : offline_fail(cli, rc, why);
@@ -77,9 +79,11 @@ static int create_online(const struct cli *cli, const struct backup_target *targ
     backup_link_prepare(&link, cli, isatty(STDERR_FILENO));
     int code = cli_connect(cli, &link.client);
     if (code != EXIT_OK) return code;
+
     struct backup_fetch fetch = {.client = &link.face, .why = why, .why_capacity = sizeof why};
     int rc = backup_fetch_create(&fetch, cli->values[CREATE_STALE] != NULL, target, ret);
     backup_link_close(&link);
+
     if (rc == LOCKSTEP_EUNAVAILABLE && fetch.cluster_id == 0 && cli->values[CREATE_STALE] == NULL)
         return cli_fail(cli, EXIT_NOT_READY, cli->command->name,
                         "see 'lockstep status'; --stale takes what a member knows to be committed", "%s", why);
@@ -99,6 +103,8 @@ int backup_path_check(const struct cli *cli, const char *path)
 {
     const char *what = cli->command->name;
     if (path == NULL) return cli_fail(cli, EXIT_USAGE, what, "give --to FILE", "--to is missing");
+
+    /* In most commands --to names the cluster, so catch the mistake of passing an address as the file name. */
     const char *colon = strrchr(path, ':');
     uint64_t port;
     if (colon == NULL || strchr(path, '/') != NULL || !text_parse_u64(colon + 1, &port)) return EXIT_OK;
@@ -111,42 +117,48 @@ static int create_run(struct cli *cli)
     static struct backup_summary summary;
     const char *path = cli->values[CREATE_TO], *what = cli->command->name;
     bool is_offline = cli->word_count > 0;
+
     int code = backup_path_check(cli, path);
     if (code != EXIT_OK) return code;
     if (is_offline && (cli->to != NULL || cli->values[CREATE_STALE] != NULL))
         return cli_fail(cli, EXIT_USAGE, what, "omit the directory", "--from and --stale are for a running cluster");
     if (!is_offline && cli->values[CREATE_JOURNAL] != NULL)
         return cli_fail(cli, EXIT_USAGE, what, "name its directory", "--journal is for a stopped node");
+
+    const bool is_single_cluster = is_offline || cli->values[CREATE_STALE] != NULL || cli->values[CREATE_ALONE] != NULL;
     bool has_shards = false;
-    code = is_offline || cli->values[CREATE_STALE] != NULL || cli->values[CREATE_ALONE] != NULL
-               ? EXIT_OK
-               : backup_ask_for_shards(cli, &has_shards);
+    if (!is_single_cluster) code = backup_ask_for_shards(cli, &has_shards);
     if (code != EXIT_OK) return code;
     if (has_shards && strcmp(path, "-") == 0)
         return cli_fail(cli, EXIT_USAGE, what, "name a new folder",
                         "the backup of shards is a folder, and cannot go to standard output");
     if (has_shards) return backup_create_of_shards(cli, path);
+
     struct backup_target target = {disk_posix(), path, NULL};
     if (strcmp(path, "-") == 0) {
         if (cli->terminal)
             return cli_fail(cli, EXIT_USAGE, what, "add a pipe, or name a file",
                             "a backup is not written to a terminal");
-        /* From here on, all that is printed goes to standard error. */
+        /* Keep the real standard output for the backup, and redirect all other output to standard error. */
         target = (struct backup_target){NULL, "standard output", fdopen(fcntl(STDOUT_FILENO, F_DUPFD_CLOEXEC, 3), "w")};
         if (target.stream == NULL || dup2(STDERR_FILENO, STDOUT_FILENO) < 0)
             return cli_fail(cli, EXIT_FAILED, what, "name a file", "standard output cannot be used: %s",
                             strerror(errno));
     }
+
+    /* Remove the partial file on a signal. Skip this if the path was truncated, because it could name another file. */
     if (target.stream == NULL &&
         snprintf(unfinished_path, sizeof unfinished_path, "%s.new", path) < (int)sizeof unfinished_path) {
         signal(SIGINT, create_on_signal);
         signal(SIGTERM, create_on_signal);
     }
-    code = (is_offline ? create_offline : create_online)(cli, &target, &summary);
+
+    code = is_offline ? create_offline(cli, &target, &summary) : create_online(cli, &target, &summary);
     if (target.stream != NULL && fclose(target.stream) != 0 && code == EXIT_OK)
         code = cli_fail(cli, EXIT_FAILED, what, "check the disk", "standard output cannot be written: %s",
                         strerror(errno));
     if (code != EXIT_OK) return code;
+
     if (cli->json)
         output_print(output_backup(target.path, &summary));
     else
@@ -156,23 +168,26 @@ static int create_run(struct cli *cli)
 
 /* --- the backup that a command reads ------------------------------------------------------------------------------------ */
 
-#define UNTIL_FLAG "until", "POSITION|TIME", "the last command to keep; a time is written as 2031-05-17T09:30:00Z"
-#define SHARD_FLAG "shard", "N", "of a backup with shards: only this shard's part of the restore point"
-#define ALONE_FLAG "alone", NULL, "with --shard: take all that the backup has of that shard, and no restore point"
+#define UNTIL_FLAG "until", "POSITION|TIME", "stop after this position, or at a time such as 2031-05-17T09:30:00Z"
+#define SHARD_FLAG "shard", "N", "in a sharded backup, use only this shard's part of the restore point"
+#define ALONE_FLAG "alone", NULL, "with --shard, use that shard's whole backup and ignore restore points"
 
 static int backup_until_read(const struct cli *cli, int flag, struct backup_until *ret)
 {
     const char *text = cli->values[flag];
     *ret = (struct backup_until){BACKUP_UNTIL_END, 0};
     if (text == NULL) return EXIT_OK;
+
     ret->kind = text_parse_u64(text, &ret->value) ? BACKUP_UNTIL_POSITION : BACKUP_UNTIL_TIME;
     if (ret->kind == BACKUP_UNTIL_POSITION) return EXIT_OK;
     if (text_parse_time(text, &ret->value)) {
+        /* Times are printed rounded down to milliseconds. Cover the whole millisecond, so that a copied time
+         * includes its command. */
         const char *dot = strchr(text, '.');
-        if (dot != NULL && strspn(dot + 1, "0123456789") == 3)
-            ret->value += 999999; /* printed times are rounded down */
+        if (dot != NULL && strspn(dot + 1, "0123456789") == 3) ret->value += 999999;
         return EXIT_OK;
     }
+
     return cli_fail(cli, EXIT_USAGE, "--until",
                     "give a position, or a time with its zone: 2031-05-17T09:30:00Z or 2031-05-17T11:30:00+02:00",
                     "'%.60s' is neither a position nor a time", text);
@@ -182,6 +197,8 @@ int backup_temporary_open(char ret_path[STORAGE_PATH_BYTES_MAX])
 {
     snprintf(ret_path, STORAGE_PATH_BYTES_MAX, "%s/lockstep-backup-XXXXXX",
              getenv("TMPDIR") != NULL ? getenv("TMPDIR") : "/var/tmp");
+
+    /* Unlink the file immediately, so that no data is left behind after a crash. /proc still provides a path. */
     int fd = mkostemp(ret_path, O_CLOEXEC);
     if (fd < 0 || unlink(ret_path) != 0) return -1;
     snprintf(ret_path, STORAGE_PATH_BYTES_MAX, "/proc/self/fd/%d", fd);
@@ -193,6 +210,7 @@ static const char *backup_input_path(const struct cli *cli)
 {
     static char path[STORAGE_PATH_BYTES_MAX], bytes[1 << 16];
     if (strcmp(cli->words[0], "-") != 0) return cli->words[0];
+
     int fd = backup_temporary_open(path);
     ssize_t count = fd >= 0 ? 1 : -1;
     while (count > 0 && (count = read(STDIN_FILENO, bytes, sizeof bytes)) > 0) {
@@ -200,6 +218,7 @@ static const char *backup_input_path(const struct cli *cli)
         if (write(fd, bytes, (size_t)count) != count) count = -1;
     }
     if (count == 0) return path;
+
     (void)cli_fail(cli, EXIT_FAILED, cli->command->name, BACKUP_TEMPORARY_ADVICE,
                    "standard input cannot be copied to a temporary file: %s", strerror(errno));
     return NULL;
@@ -216,22 +235,27 @@ struct backup_input {
     uint64_t first, count; /* in chosen.point.shards */
 };
 
-/* flags  the place of --until, after which come --shard and --alone */
+/* Select the backups to read. `flags` is the index of --until, which --shard and --alone must follow. */
 static int backup_input_open(const struct cli *cli, int flags, struct backup_input *in)
 {
     const struct restore_point *point = &in->chosen.point;
     const bool is_alone = cli->values[flags + 2] != NULL;
     uint64_t shard = 0;
+
     if (backup_until_read(cli, flags, &in->until) != EXIT_OK ||
         cli_number(cli, flags + 1, 1, SHARDS_MAX, &shard) != EXIT_OK)
         return EXIT_USAGE;
     if (is_alone && shard == 0) return cli_fail(cli, EXIT_USAGE, "--alone", "give --shard N", "it needs a shard");
-    if ((in->path = backup_input_path(cli)) == NULL) return EXIT_FAILED;
+
+    in->path = backup_input_path(cli);
+    if (in->path == NULL) return EXIT_FAILED;
+
     in->all = in->part = points_shard_folder(in->path, is_alone ? (uint32_t)shard : 1);
     in->name = is_alone ? in->part.text : cli->words[0];
     in->count = 1;
     int code = is_alone ? EXIT_OK : backup_point_choose(cli, in->path, in->until, &in->chosen);
     if (code != EXIT_OK || is_alone || (point->count == 0 && shard <= 1)) return code;
+
     if (point->count != 0) backup_point_show(cli, in->path, point, in->chosen.ends);
     if (shard == 0) in->count = point->count;
     while (shard != 0 && in->first < point->count && point->shards[in->first].number != shard) in->first++;
@@ -256,11 +280,14 @@ static int backup_input_plan(const struct cli *cli, const struct backup_input *i
 {
     const char *path = in->part.text;
     int rc = backup_plan_open(plan, disk_posix(), path, in->until, why, BACKUP_WHY_BYTES);
+
+    /* The path of the temporary file means nothing to the user, so replace it in the error message. */
     if (rc != 0 && in->path != cli->words[0] && strncmp(why, path, strlen(path)) == 0) {
         char rest[BACKUP_WHY_BYTES];
         snprintf(rest, sizeof rest, "%s", why + strlen(path));
         (void)text_fail(rc, why, BACKUP_WHY_BYTES, "standard input%s", rest);
     }
+
     if (rc == 0 && plan->avoided[0] != 0) cli_complain(cli->command->name, plan->avoided, "an older base is used");
     for (char *rest = plan->doubts, *line; rc == 0 && (line = strsep(&rest, "\n"))[0] != 0;)
         cli_complain(cli->command->name, line, NULL);
@@ -277,11 +304,13 @@ static void backup_replay_show(Output__Backup *output, const struct backup_head 
     char hash[40] = "";
     if (replay->hash.high != 0 || replay->hash.low != 0)
         snprintf(hash, sizeof hash, "%016" PRIx64 "%016" PRIx64, replay->hash.high, replay->hash.low);
+
     if (output != NULL) {
         output->restored = OUTPUT(Replay, .hash_compared = replay->compared_hash, .commands = replay->commands,
                                   .skipped = replay->skipped, .versions = replay->versions, .state_hash = hash);
         return;
     }
+
     if (head->snapshot.base.index != 0)
         printf("restored  the machine has read the whole snapshot, %s\n",
                replay->compared_hash ? "and has the hash() that the snapshot names"
@@ -315,16 +344,19 @@ static int backup_verify_part(const struct cli *cli, const struct backup_input *
     char why[BACKUP_WHY_BYTES];
     const bool restores = cli->values[VERIFY_RESTORE] != NULL, is_whole = cli->values[VERIFY_UNTIL] == NULL;
     const char *path = in->name;
+
     int rc = backup_input_plan(cli, in, &plan, why);
     if (rc == 0 && plan.is_folder && is_whole) rc = backup_verify_folders(in->all.text, why);
     if (rc == 0 && restores) rc = replay_whole(&plan, call_timeout_ns, show_replay_progress, &replay, why, sizeof why);
     backup_plan_close(&plan);
+
     if (rc != 0) {
         if (!cli->json) return offline_fail(cli, rc, why);
         output_print(OUTPUT(Issue, .error = cli_error_name(rc), .file = path, .offset = (int64_t)plan.summary.bytes,
                             .text = why));
         return offline_exit_of(rc);
     }
+
     const char *name = plan.is_folder ? plan.archive.folder.text : path;
     Output__Backup *output = cli->json ? output_backup(name, &plan.summary) : NULL;
     if (!cli->json) backup_summary_show(name, &plan.summary);
@@ -346,6 +378,7 @@ static int backup_verify_run(struct cli *cli)
         return cli_fail(cli, EXIT_USAGE, "--list", "omit it",
                         "it checks nothing, so it takes no --restore, --until or --shard");
     if (cli->values[VERIFY_LIST] != NULL) return backup_list_run(cli);
+
     int code = cli_duration(cli, VERIFY_CALL_TIMEOUT, CALL_TIMEOUT_NS_MIN, CALL_TIMEOUT_NS_MAX, &call_timeout_ns);
     if (code == EXIT_OK) code = backup_input_open(cli, VERIFY_UNTIL, &in);
     if (code == EXIT_OK && cli->values[VERIFY_UNTIL] == NULL) code = backup_points_verify(cli, in.path);
@@ -360,7 +393,7 @@ static int backup_verify_run(struct cli *cli)
 
 enum { RESTORE_CONFIG, RESTORE_NODE, RESTORE_UNTIL, RESTORE_SHARD, RESTORE_ALONE };
 
-/* The nth item of a list with commas, or its last item. NULL stays NULL. */
+/* Return the nth item of a comma-separated list, or the last item if the list is shorter. `list` may be NULL. */
 static const char *restore_item(const char *list, uint64_t nth, char ret[STORAGE_PATH_BYTES_MAX])
 {
     if (list == NULL) return NULL;
@@ -369,7 +402,7 @@ static const char *restore_item(const char *list, uint64_t nth, char ret[STORAGE
     return ret;
 }
 
-/* Call this for each shard in turn. */
+/* Check that the directory holds no node, and is not the target of an earlier shard. Call once per shard, in order. */
 static int restore_check_directory(const char *directory, uint64_t nth, char why[BACKUP_WHY_BYTES])
 {
     static struct archive_path taken[SHARDS_MAX];
@@ -378,6 +411,7 @@ static int restore_check_directory(const char *directory, uint64_t nth, char why
         if (strcmp(taken[i].text, directory) == 0)
             return text_fail(LOCKSTEP_EEXIST, why, BACKUP_WHY_BYTES,
                              "%s: is the directory of two shards; restore each on its host, with --shard", directory);
+
     snprintf(taken[nth].text, sizeof taken[nth].text, "%s", directory);
     if (storage_path(identity, directory, "identity") != 0 || access(identity, F_OK) != 0) return 0;
     return text_fail(LOCKSTEP_EEXIST, why, BACKUP_WHY_BYTES, "%s: has the files of a node; move them away", directory);
@@ -398,7 +432,7 @@ static void restore_warn_of_architecture(const struct storage_options *storage, 
     free(file.bytes);
 }
 
-/* only_checks  create nothing */
+/* Restore one cluster or shard. With `only_checks`, validate the directory and the backup but create nothing. */
 static int restore_part(const struct cli *cli, const struct backup_input *in, uint64_t nth, bool only_checks)
 {
     static struct server_options server;
@@ -407,12 +441,16 @@ static int restore_part(const struct cli *cli, const struct backup_input *in, ui
     struct restore_options options;
     struct restore_result result;
     char why[BACKUP_WHY_BYTES], items[2][STORAGE_PATH_BYTES_MAX];
-    const char *config = cli->values[RESTORE_CONFIG] != NULL ? cli->values[RESTORE_CONFIG] : "lockstep.toml",
-               *node = cli->values[RESTORE_NODE];
-    if (in->count > 1) config = restore_item(config, nth, items[0]);
-    if (in->count > 1) node = restore_item(node, nth, items[1]);
+
+    const char *config = cli->values[RESTORE_CONFIG] != NULL ? cli->values[RESTORE_CONFIG] : "lockstep.toml";
+    const char *node = cli->values[RESTORE_NODE];
+    if (in->count > 1) {
+        config = restore_item(config, nth, items[0]);
+        node = restore_item(node, nth, items[1]);
+    }
     int code = offline_restore_options(cli, config, node, &server, &options);
     if (code != EXIT_OK) return code;
+
     int rc = only_checks ? restore_check_directory(options.storage.directory, nth, why) : 0;
     if (rc == 0) rc = backup_input_plan(cli, in, &plan, why);
     const struct archive_path folder = plan.archive.folder;
@@ -420,6 +458,7 @@ static int restore_part(const struct cli *cli, const struct backup_input *in, ui
     backup_plan_close(&plan);
     if (rc != 0) return offline_fail(cli, rc, why);
     if (only_checks) return EXIT_OK;
+
     restore_warn_of_architecture(&options.storage, &result.configuration.configuration.machine.active);
     const uint64_t old_id = summary->configuration.configuration.cluster_id;
     if (!cli->json) {
@@ -432,6 +471,7 @@ static int restore_part(const struct cli *cli, const struct backup_input *in, ui
         printf("overdue timers fire at the start; to read the state first, use `serve --read-only`, or the setting "
                "read_only\n");
     }
+
     offline_print_restored(
         cli, &server, config,
         OUTPUT(Restored, .directory = options.storage.directory, .node = options.node, .member_id = result.member_id,
@@ -447,16 +487,20 @@ static int restore_run(struct cli *cli)
     const struct restore_point *point = &in.chosen.point;
     uint64_t configs = 1;
     int code = backup_input_open(cli, RESTORE_UNTIL, &in);
-    for (const char *at = cli->values[RESTORE_CONFIG]; at != NULL && *at != 0; at++) configs += *at == ',';
+    for (const char *at = cli->values[RESTORE_CONFIG]; at != NULL && *at != 0; at++)
+        if (*at == ',') configs++;
     if (code == EXIT_OK && in.count > 1 && configs != in.count)
         return cli_fail(cli, EXIT_USAGE, cli->command->name, "",
                         "the restore point needs these %" PRIu64 " shards; give --config their files, "
                         "with commas, or restore each on its host with --shard N --until %s",
                         in.count, offline_time(point->time_ns));
+
+    /* Check every shard before restoring any, so that a mistake does not leave the application partly restored. */
     for (uint64_t i = 0; code == EXIT_OK && in.count > 1 && i < in.count; i++) {
         backup_input_select(&in, i);
         code = restore_part(cli, &in, i, true);
     }
+
     for (uint64_t i = 0; code == EXIT_OK && i < in.count; i++) {
         backup_input_select(&in, i);
         code = restore_part(cli, &in, i, false);
@@ -464,6 +508,7 @@ static int restore_run(struct cli *cli)
             fprintf(stderr, "  the shards before are restored; go on with --shard %" PRIu32 " --until %s\n",
                     point->shards[i].number, offline_time(point->time_ns));
     }
+
     if (code != EXIT_OK || cli->json || (point->count == 0 && cli->values[RESTORE_ALONE] == NULL)) return code;
     if (in.count < point->count) printf("restore the other shards with --until %s\n", offline_time(point->time_ns));
     if (point->count != 0) puts("stop all shards that this restore point lacks");
@@ -472,16 +517,18 @@ static int restore_run(struct cli *cli)
 }
 
 static const struct cli_flag create_flags[] = {
-    [CREATE_TO] = {"to", "FILE", "the backup: a new file, or with shards a new folder; - is standard output"},
-    [CREATE_STALE] = {"stale", NULL, "back up what one member knows to be committed; needs no leader"},
-    [CREATE_ALONE] = {"alone", NULL, "of shards, back up only the shard of --from, to a file; so does --stale"},
+    [CREATE_TO] = {"to", "FILE", "the file to create, or with shards the directory; - for standard output"},
+    [CREATE_STALE] = {"stale", NULL,
+                      "back up one member's committed data, which may be out of date; works without a leader"},
+    [CREATE_ALONE] = {"alone", NULL, "back up only the shard in --from, to a file; implied by --stale"},
     [CREATE_JOURNAL] = {OFFLINE_JOURNAL_FLAG},
     {NULL, NULL, NULL},
 };
 
 static const struct cli_flag verify_flags[] = {
     [VERIFY_RESTORE] = {"restore", NULL, "also restore the snapshot and apply the log; runs the backup's code"},
-    [VERIFY_CALL_TIMEOUT] = {"call-timeout", "TIME", "with --restore: a longer call counts as hanging; default: 30s"},
+    [VERIFY_CALL_TIMEOUT] = {"call-timeout", "TIME",
+                             "with --restore, treat a longer state machine call as a hang; default: 30s"},
     [VERIFY_UNTIL] = {UNTIL_FLAG},
     [VERIFY_SHARD] = {SHARD_FLAG},
     [VERIFY_ALONE] = {ALONE_FLAG},
@@ -502,15 +549,18 @@ const struct command command_backup_create = {
     .name = "backup create",
     .words = "[DIR]",
     .text = "write a full backup of the cluster to one file",
-    .details = "The backup has every command that was acknowledged before it began: snapshot, log and the machine's "
-               "files, with checksums. Any member serves it, while the cluster keeps running. Needs the permission "
-               "\"backup\". The file appears when it is complete and durable.\n"
-               "With shards, the backup is a folder with a restore point of all shards. No client waits for that.\n"
-               "With DIR, the backup is made from the data directory of a stopped node. DIR is not modified.\n"
-               "Exit: 3 no leader; 5 DIR is in use, or the file exists; 7 DIR is corrupt.\n"
-               "\n"
+    .details = "Backs up a running cluster through any member. The backup includes every command acknowledged "
+               "before it started, and consists of a snapshot, the log and the plugins, with checksums. The file "
+               "appears only when it is complete and durable. You need the \"backup\" permission.\n"
                "  lockstep backup create --from 10.0.0.2:7401 --to demo.backup\n"
-               "  lockstep backup create --to - | gpg --encrypt -r ops >demo.backup.gpg\n",
+               "  lockstep backup create --to - | gpg --encrypt -r ops >demo.backup.gpg\n"
+               "With shards, the backup is a directory that holds a consistent restore point for all shards. "
+               "Clients are not blocked while it is taken.\n"
+               "To back up a stopped node, pass its data directory as DIR. The directory is not modified.\n"
+               "Exit status:\n"
+               "  3  the cluster has no leader\n"
+               "  5  DIR is in use, or the backup file already exists\n"
+               "  7  DIR is corrupt\n",
     .talks = true,
     .reads_from = true,
     .timeout = "10s for each request",
@@ -522,16 +572,18 @@ const struct command command_backup_verify = {
     .name = "backup verify",
     .words = "FILE|DIR",
     .text = "check every byte of a backup, and show its contents",
-    .details = "DIR is the folder of a continuous backup; - is standard input. You can restore to any point within a "
-               "range of --list. After `recover` or a restore, positions are reused, so each incarnation has a folder "
-               "of its own, the newest last.\n"
-               "With --restore, the machine in the backup runs in a child process, as your user and with the memory "
-               "that its state needs. It restores the snapshot, must have the snapshot's hash(), and applies the log "
-               "with its upgrades and skipped commands. Nothing is written.\n"
-               "Exit: 7 corrupt, with the location, or the machine fails; 2 it needs a newer release; 1 "
-               "unreadable.\n"
-               "\n"
-               "  lockstep backup verify --restore /backup/demo-2026-11-21\n",
+    .details = "Verifies a backup file, a backup directory, or standard input (-). The backup is not modified.\n"
+               "  lockstep backup verify --restore /backup/demo-2026-11-21\n"
+               "With --restore, the command also loads the snapshot, compares its hash(), and replays the log, "
+               "including upgrades and skipped commands. The backup's plugin runs in a child process, as your user, "
+               "and needs enough memory for the whole state.\n"
+               "With --list, the command shows the ranges of a continuous backup. You can restore to any point in a "
+               "range. A recovered or restored cluster reuses positions, so each incarnation has its own "
+               "subdirectory; the latest is listed last.\n"
+               "Exit status:\n"
+               "  1  the backup cannot be read\n"
+               "  2  the backup requires a newer release\n"
+               "  7  the backup is corrupt, or the state machine failed\n",
     .flags = verify_flags,
     .run = backup_verify_run,
 };
@@ -540,18 +592,21 @@ const struct command command_backup_restore = {
     .name = "backup restore",
     .words = "FILE|DIR",
     .text = "create a new one-node cluster from a backup",
-    .details = "Creates the node's data directory, which must be new or empty. The cluster gets a new id, so nodes "
-               "of the old cluster are refused. Add the other nodes afterwards, with empty directories.\n"
-               "DIR is the folder of a continuous backup; - is standard input. --until goes back to before a "
-               "mistake: 'lockstep tail' shows positions, and 'lockstep backup verify --list' what can be reached.\n"
-               "A backup of shards is restored to its last restore point, or the last before the time of --until. Give "
-               "--config and "
-               "--node an item for each shard, with commas, or restore each shard on its own host with --shard.\n"
-               "Exit: 5 the directory holds a node's files, or that point is not in the backup; 7 the backup is "
-               "corrupt; 2 it needs a newer release. In these cases nothing is created.\n"
-               "\n"
+    .details = "Creates the first node's data directory from a backup file, a backup directory, or standard input "
+               "(-). The data directory must be new or empty.\n"
                "  lockstep backup restore demo.backup --config lockstep.toml --node n1\n"
-               "  lockstep backup restore /backup --node n1 --until 2031-05-17T09:30:00Z\n",
+               "The restored cluster gets a new id and rejects nodes of the old cluster. Add the other nodes "
+               "afterwards, with empty data directories.\n"
+               "For point-in-time recovery, use --until. 'lockstep tail' shows the positions of commands, and "
+               "'lockstep backup verify --list' shows the ranges that you can restore.\n"
+               "  lockstep backup restore /backup --node n1 --until 2031-05-17T09:30:00Z\n"
+               "A sharded backup is restored to its latest restore point, or the latest one up to --until. Pass "
+               "comma-separated lists to --config and --node, with one item per shard, or restore each shard on its "
+               "own host with --shard.\n"
+               "Exit status (nothing is created in these cases):\n"
+               "  2  the backup requires a newer release\n"
+               "  5  the directory contains a node's files, or the point is not in the backup\n"
+               "  7  the backup is corrupt\n",
     .flags = restore_flags,
     .run = restore_run,
 };

@@ -16,6 +16,7 @@ static void link_progress(void *context, const struct backup_summary *summary, u
     char amount[48] = "";
     const struct storage_snapshot *snapshot = &summary->head.snapshot;
     uint64_t total = summary->head.last - snapshot->base.index;
+
     if (summary->entries == 0) {
         text_append(amount, sizeof amount, "of %s", show_bytes(snapshot->bytes));
         show_progress(&link->shown_ns, "snapshot", snapshot_bytes, snapshot->bytes, amount);
@@ -31,11 +32,14 @@ static int link_call(struct backup_link *link, const Lockstep__V1__BackupRequest
     struct admin_failure failure;
     if (link->meanwhile != NULL && !link->meanwhile(link->context))
         return text_fail(LOCKSTEP_ECLOSED, why, why_capacity, "stopped");
+
     admin_free(link->response);
     link->response = admin_ask(link->is_quiet || link->shown_ns != 0 ? NULL : link->cli, link->client, RPC_BACKUP,
                                &request->base, &failure);
     link->has_failed = link->response == NULL;
     if (link->has_failed) return text_fail(failure.error, why, why_capacity, "%s", failure.text);
+
+    /* Learn the other members' addresses, so that the backup can fail over even if --from names only one. */
     for (size_t i = 0; i < link->response->n_members && i < LOCKSTEP_MEMBERS_MAX; i++)
         client_endpoint_learn(link->client, link->response->members[i]);
     return 0;
@@ -46,6 +50,7 @@ static int link_ask(void *context, const struct backup_request *request, struct 
 {
     struct backup_link *link = context;
     struct version_id id = request->sha256;
+
     Lockstep__V1__BackupRequest message = LOCKSTEP__V1__BACKUP_REQUEST__INIT;
     message.part = (Lockstep__V1__BackupPart)request->part;
     message.continuous = request->is_continuous;
@@ -57,13 +62,17 @@ static int link_ask(void *context, const struct backup_request *request, struct 
     message.checksum = request->checksum;
     message.age_ms = request->age_ms;
     if (request->part == BACKUP_FILE) message.sha256 = (ProtobufCBinaryData){sizeof id.sha256, id.sha256};
+
+    /* Members compact their logs independently, so data is gone only if no endpoint can serve it. */
     bool is_gone = false;
     for (uint32_t refusals = 0;;) {
         int rc = link_call(link, &message, why, why_capacity);
         if (rc != 0) return rc;
+
         const Lockstep__V1__BackupResponse *r = link->response;
         *ret = (struct backup_answer){r->cluster_id, r->index,    r->total_bytes, r->chunk_bytes,
                                       r->data.data,  r->data.len, r->time_ns};
+
         /* A member of an earlier incarnation may still run. */
         bool is_foreign = request->part != BACKUP_NEWEST && r->cluster_id != request->cluster_id;
         is_gone |= r->gone && !is_foreign;
@@ -91,6 +100,7 @@ int backup_link_redirect(struct backup_link *link, const char *endpoints, uint64
     struct lockstep_client *client;
     int rc = cli_open_client(endpoints, link->cli->timeout_ms, &client, why, why_capacity);
     if (rc != 0) return rc;
+
     lockstep_client_close(link->client);
     link->client = client;
     if (cluster_id != 0) client_expect_shard(client, cluster_id);
@@ -107,9 +117,11 @@ void backup_link_close(struct backup_link *link)
 int backup_link_fail(const struct backup_link *link, int error, const char *why)
 {
     struct admin_failure failure;
-    /* U9: a service manager starts a continuous backup again after this exit code, with the program that is installed by then. */
+    /* The cluster has a newer format. EXIT_FAILED makes a service manager restart the continuous backup, with the
+     * binary that is installed by then (U9). */
     if (error == LOCKSTEP_EVERSION && link->cli->command == &command_backup_follow)
         return cli_fail(link->cli, EXIT_FAILED, link->cli->command->name, "", "%s", why);
+
     if (!link->has_failed) return offline_fail(link->cli, error, why);
     admin_failure_set(&failure, error, why);
     return admin_fail(link->cli, &failure);

@@ -18,7 +18,7 @@ struct backup_link {
     const struct cli *cli;
     struct lockstep_client *client;
     Lockstep__V1__BackupResponse *response; /* the newest */
-    bool has_failed;                        /* the newest request has */
+    bool has_failed;                        /* the latest request failed */
     uint64_t shown_ns;                      /* when the progress bar was drawn; 0 = it is not on the screen */
 };
 
@@ -26,7 +26,7 @@ struct backup_link {
  * Returns an error of errors.h. */
 int backup_link_redirect(struct backup_link *link, const char *endpoints, uint64_t cluster_id, char *why,
                          size_t why_capacity);
-/* The link has no client yet. shows_progress  draw a bar on standard error */
+/* Initialize a link without a client. With `shows_progress`, it draws a progress bar on standard error. */
 void backup_link_prepare(struct backup_link *link, const struct cli *cli, bool shows_progress);
 void backup_link_close(struct backup_link *link); /* also takes a zeroed link */
 /* Write the error of a backup that has used this link. Returns the exit code. */

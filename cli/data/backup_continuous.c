@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* backup_continuous.c - `lockstep backup follow | list`: keeps a continuous backup, and shows what it can restore. A single
- * backup of shards is a continuous one that ends with its first restore point.
+/* backup_continuous.c - `lockstep backup follow` and `backup verify --list`: maintains a continuous backup, and lists
+ * the ranges that it can restore. A one-time backup of shards is a continuous backup that stops at its first restore
+ * point. Each round takes these steps, so that the shards' positions are consistent with each other (SH10, BK8):
  *
- *   a round   read the marks ─> raise them ─> copy each shard's log ─> write the restore point (SH10, BK8) */
+ *   read the marks ─> raise them ─> copy each shard's log ─> write the restore point */
 #include <errno.h>
 #include <inttypes.h>
 #include <poll.h>
@@ -80,14 +81,16 @@ static void follower_on_event(void *context, enum follow_event event, const char
     follower_say(event == FOLLOW_GAP || event == FOLLOW_CORRUPT ? "warn" : "info", names[event], line);
 }
 
-/* Tell of a failure once a minute, and of its end unless `resumed` is NULL. */
+/* Log a failure at most once per minute, and log the recovery unless `resumed` is NULL. */
 static void follower_judge(uint64_t *complained_ns, const char *name, const char *failure, const char *resumed,
                            int error, const char *why)
 {
     char text[BACKUP_WHY_BYTES + 128] = "";
     const uint64_t now_ns = cli_now_ns();
-    if (error == 0 ? *complained_ns == 0 : *complained_ns != 0 && now_ns < *complained_ns + LOCKSTEP_SECONDS(REMIND_S))
-        return;
+    const bool was_failing = *complained_ns != 0;
+    if (error == 0 && !was_failing) return;
+    if (error != 0 && was_failing && now_ns < *complained_ns + LOCKSTEP_SECONDS(REMIND_S)) return;
+
     *complained_ns = error != 0 ? now_ns : 0;
     if (error != 0)
         text_append(text, sizeof text, "%s%s, and is tried again: %s", name, failure, why);
@@ -96,15 +99,16 @@ static void follower_judge(uint64_t *complained_ns, const char *name, const char
     if (text[0] != 0) follower_say(error != 0 ? "warn" : "info", error != 0 ? "stalls" : "resumes", text);
 }
 
-/* Returns whether the error ends the process. A wrong certificate or a missing permission is told at once. Later such an error may be a mistake
- * that is soon fixed. */
+/* Return whether the error is fatal, and record the first fatal error. A certificate or permission error is fatal
+ * only at startup. Later it may be a brief misconfiguration, which should not stop the backup. */
 static bool follower_is_final(int error, const struct backup_link *link, const char *why)
 {
     const bool is_refused = !backup.has_begun && (error == LOCKSTEP_EDENIED || error == LOCKSTEP_EHANDSHAKE);
     const bool needs_person = error == LOCKSTEP_ECORRUPT || error == LOCKSTEP_EVERSION || error == LOCKSTEP_EEXIST;
-    if (error == 0 ||
-        !(is_refused || needs_person || backup.stops || (backup.options.is_single && error != LOCKSTEP_EGONE)))
-        return false;
+    const bool fails_single_backup = backup.options.is_single && error != LOCKSTEP_EGONE;
+    const bool is_fatal = is_refused || needs_person || backup.stops || fails_single_backup;
+    if (error == 0 || !is_fatal) return false;
+
     if (backup.final != 0) return true;
     backup.final = error;
     backup.failed = link;
@@ -128,26 +132,35 @@ static int follower_open(uint32_t number, char *why, size_t why_capacity)
     struct follower *f = calloc(1, sizeof *f);
     struct follow_options options = backup.options;
     if (f == NULL) return text_fail(LOCKSTEP_ENOMEM, why, why_capacity, "out of memory; free some");
+
     f->directory = points_shard_folder(options.directory, number);
     options.directory = f->directory.text;
     options.for_log = &f->for_log.face;
     options.for_bases = &f->for_bases.face;
     options.takes_any_cluster = number > 1; /* after a restore, another cluster may get a shard's number */
     options.context = f;
+
+    /* A base backup can take a long time. It gets its own connection, and log rounds run between its requests. */
     backup_link_prepare(&f->for_log, backup.cli, false);
     backup_link_prepare(&f->for_bases, backup.cli, false);
     f->for_log.is_quiet = f->for_bases.is_quiet = true;
     f->for_bases.meanwhile = follower_step;
     f->for_bases.context = f;
+
     int rc = backup_follow_open(&options, &f->follow, why, why_capacity);
-    if (rc != 0) follower_close(f);
-    if (rc == 0) backup.followers[number] = f;
-    if (rc == 0) backup.last = MAX(backup.last, number);
-    return rc;
+    if (rc != 0) {
+        follower_close(f);
+        return rc;
+    }
+
+    backup.followers[number] = f;
+    backup.last = MAX(backup.last, number);
+    return 0;
 }
 
 /* --- restore points --- */
 
+/* Tell each follower its part of the latest restore point, so that expiry keeps the files for that point (BK8). */
 static void round_tell_followers(void)
 {
     for (uint32_t number = 1; number <= backup.last; number++) {
@@ -170,10 +183,12 @@ static int round_follow_map(const struct shard_map *map, uint32_t last, char *wh
             rc = follower_open(number, why, why_capacity);
         struct follower *f = backup.followers[number];
         if (f == NULL) continue;
+
         f->is_idle = !shard_map_has(map, number);
         if (f->is_idle ||
             (f->shard.cluster_id == shard->cluster_id && strcmp(f->shard.endpoints, shard->endpoints) == 0))
             continue;
+
         snprintf(f->name, sizeof f->name, "shard %" PRIu32 ": ", number);
         rc = backup_link_redirect(&f->for_log, shard->endpoints, shard->cluster_id, why, why_capacity);
         if (rc == 0) rc = backup_link_redirect(&f->for_bases, shard->endpoints, shard->cluster_id, why, why_capacity);
@@ -183,15 +198,17 @@ static int round_follow_map(const struct shard_map *map, uint32_t last, char *wh
     return rc;
 }
 
-/* The cluster of --from is no shard, perhaps after a restore from before its first `shard add`. */
+/* Back up the cluster in --from as unsharded. It may have been restored to a time before its first `shard add`. */
 static int round_follow_cluster(char *why, size_t why_capacity)
 {
     struct follower *f = backup.followers[1];
     int rc = 0;
-    if (backup.source == SOURCE_SHARDS) rc = backup_link_redirect(&f->for_log, backup.cli->to, 0, why, why_capacity);
-    if (backup.source == SOURCE_SHARDS && rc == 0)
-        rc = backup_link_redirect(&f->for_bases, backup.cli->to, 0, why, why_capacity);
-    if (rc != 0) return rc;
+    if (backup.source == SOURCE_SHARDS) {
+        rc = backup_link_redirect(&f->for_log, backup.cli->to, 0, why, why_capacity);
+        if (rc == 0) rc = backup_link_redirect(&f->for_bases, backup.cli->to, 0, why, why_capacity);
+        if (rc != 0) return rc;
+    }
+
     for (uint32_t number = 1; number <= backup.last; number++)
         if (backup.followers[number] != NULL) backup.followers[number]->is_idle = number != 1;
     f->shard.cluster_id = 0;
@@ -199,7 +216,7 @@ static int round_follow_cluster(char *why, size_t why_capacity)
     return 0;
 }
 
-/* BK3: shard 1 shows whether the folder is this application's, before anything else is written there. */
+/* Use shard 1 to verify that the directory belongs to this application, before writing anything else there (BK3). */
 static int round_take_folder(const struct shard_map *map, char *why, size_t why_capacity)
 {
     int rc = round_follow_map(map, 1, why, why_capacity);
@@ -211,13 +228,14 @@ static int round_take_folder(const struct shard_map *map, char *why, size_t why_
     return rc;
 }
 
-/* Learn what is backed up. If the asked cluster tells no map, the next round asks another shard. */
+/* Discover whether the source is a single cluster or a set of shards, and update the followers to match. */
 static int round_read(char *why, size_t why_capacity)
 {
     struct group *group = &backup.group->group;
     const struct follower *asked = backup.followers[backup.asked];
     int rc = group_read_marks(group, asked != NULL ? asked->shard.endpoints : group_client_endpoints(backup.cli));
     snprintf(why, why_capacity, "%s", group->why);
+
     if (backup.source == SOURCE_UNKNOWN && rc == LOCKSTEP_ENOTFOUND) backup.source = SOURCE_WITHOUT_ENTITIES;
     if (rc == 0 && group->first == 0 && asked == NULL) return round_follow_cluster(why, why_capacity);
     if (group->first != 0 && backup.source != SOURCE_SHARDS) {
@@ -225,6 +243,8 @@ static int round_read(char *why, size_t why_capacity)
         backup.source = SOURCE_SHARDS;
     }
     if (backup.source != SOURCE_SHARDS) return backup.source == SOURCE_UNKNOWN ? rc : 0;
+
+    /* No shard map came back, so the next round asks the next active shard, or the endpoints in --from. */
     if (group->map.last == 0) {
         do backup.asked = (backup.asked + 1) % (backup.last + 1);
         while (backup.asked != 0 &&
@@ -232,9 +252,11 @@ static int round_read(char *why, size_t why_capacity)
         return rc != 0 ? rc
                        : text_fail(LOCKSTEP_EFOREIGN, why, why_capacity, "another cluster answers in place of a shard");
     }
+
     if (backup.point.count != 0 && backup.point.application != group->map.group)
         return text_fail(LOCKSTEP_EEXIST, why, why_capacity,
                          "%s: has the backup of another application; name another folder", backup.options.directory);
+
     int followed = backup.has_folder ? 0 : round_take_folder(&group->map, why, why_capacity);
     if (followed == 0) followed = round_follow_map(&group->map, MAX(group->map.last, backup.last), why, why_capacity);
     return followed != 0 ? followed : rc;
@@ -259,9 +281,11 @@ static int round_write_point(const struct group *group, char *why, size_t why_ca
     point.time_ns = group->map.last == 0 ? cli_wall_ns() : 0;
     point.application = group->map.group;
     point.count = 0;
+
     for (uint32_t number = 1; number <= group->map.last; number++) {
         const struct group_member *member = &group->members[number];
         if (!shard_map_has(&group->map, number)) continue;
+
         struct point_shard *shard = &point.shards[point.count++];
         *shard = (struct point_shard){number,
                                       (uint32_t)backup_follow_folder_with(backup.followers[number]->follow,
@@ -274,6 +298,7 @@ static int round_write_point(const struct group *group, char *why, size_t why_ca
         point.time_ns = MAX(point.time_ns, member->time_ns);
         backup.followers[number]->mark = member->mark;
     }
+
     int rc = points_add(&backup.points, &point, cli_wall_ns(), why, why_capacity);
     if (rc == 0) backup.point = point;
     return rc;
@@ -296,6 +321,7 @@ static bool followers_copy_logs(void)
     for (uint32_t number = 1; number <= backup.last; number++) {
         struct follower *f = backup.followers[number];
         if (f == NULL || f->is_idle) continue;
+
         int rc = backup_follow_log(f->follow, why, sizeof why);
         if (!follower_is_final(rc, &f->for_log, why))
             follower_judge(&f->complained_ns[0], f->name, "the log is not copied", "the log is copied again", rc, why);
@@ -305,7 +331,8 @@ static bool followers_copy_logs(void)
     return have_copied;
 }
 
-/* Returns whether all logs were copied. A round that another backup has overtaken is no fault. */
+/* Run one round, and return whether all logs were copied. Being overtaken by a concurrent backup is not reported as
+ * a failure. */
 static bool round_run(void)
 {
     char why[BACKUP_WHY_BYTES];
@@ -316,34 +343,51 @@ static bool round_run(void)
             follower_judge(&backup.followers[1]->complained_ns[0], "", "the log is not copied", NULL, rc, why);
         return false;
     }
-    const bool has_shards = backup.source == SOURCE_SHARDS, has_bases = followers_are_whole();
-    bool writes = rc == 0 && has_bases &&
-                  (has_shards ? !round_is_needless(group) : backup.source == SOURCE_CLUSTER && backup.point.count != 0);
-    if (writes && has_shards && (rc = group_raise_marks(group)) != 0) snprintf(why, sizeof why, "%s", group->why);
+
+    const bool has_shards = backup.source == SOURCE_SHARDS;
+    const bool has_bases = followers_are_whole();
+    const bool was_sharded = backup.source == SOURCE_CLUSTER && backup.point.count != 0;
+    bool writes = false;
+    if (rc == 0 && has_bases) writes = has_shards ? !round_is_needless(group) : was_sharded;
+
+    /* Raise the marks before copying, so that the copied logs reach the restore point. */
+    if (writes && has_shards) {
+        rc = group_raise_marks(group);
+        if (rc != 0) snprintf(why, sizeof why, "%s", group->why);
+    }
     const bool is_overtaken = rc == LOCKSTEP_EGONE;
     if (follower_is_final(rc, NULL, why) && !backup.stops) return false;
+
+    /* Copy the logs even if no restore point is possible, so that one failed shard does not stall the others. */
     backup.has_point &= rc == 0;
     const bool have_copied = followers_copy_logs();
-    if (!has_shards) writes &= have_copied && followers_are_whole(); /* BK3: the cluster may be another one */
+
+    /* An unsharded source may be a different cluster altogether. Only a successful copy proves that it is ours
+     * (BK3). */
+    if (!has_shards) writes &= have_copied && followers_are_whole();
     if (rc == 0 && writes) rc = round_write_point(group, why, sizeof why);
     backup.has_point = rc == 0 && has_bases;
+
     if (!follower_is_final(rc, NULL, why) && has_bases && !is_overtaken)
         follower_judge(&backup.complained_ns, "", "no restore point is made", "restore points are made again", rc, why);
     round_tell_followers();
     return have_copied && !is_overtaken;
 }
 
-/* Make a round if that is due. Returns whether the process goes on.
- * context  not NULL while a base is copied, which gets as much time as a shard that is down has cost */
+/* Run a round if one is due. Returns false when the process should exit.
+ * `context` is not NULL during a base backup. The next round is then delayed by the duration of a failed round, so
+ * that timeouts on an unreachable shard do not starve the base backup. */
 static bool follower_step(void *context)
 {
     struct signalfd_siginfo signal;
     const uint64_t now_ns = cli_now_ns();
     if (backup.stops) return false;
+
     while (read(backup.signals, &signal, sizeof signal) == sizeof signal)
         backup.stops |= signal.ssi_signo == SIGINT || signal.ssi_signo == SIGTERM;
     if (now_ns < backup.due_ns + (context != NULL ? backup.failed_for_ns : 0) && !backup.stops) return true;
-    /* The pause leaves time for a base, however long the log takes. */
+
+    /* Always pause after a round, however long it took, so that base backups make progress. */
     const bool has_copied = round_run();
     backup.due_ns =
         has_copied ? MAX(now_ns + backup.every_ns, cli_now_ns() + backup.every_ns / 4) : cli_now_ns() + RETRY_NS;
@@ -352,7 +396,7 @@ static bool follower_step(void *context)
     return !backup.stops;
 }
 
-/* Tend the archives, and wait for the next round. */
+/* Take base backups and maintain the archives, then wait for the next round. */
 static void followers_tend(void)
 {
     char why[BACKUP_WHY_BYTES];
@@ -360,10 +404,12 @@ static void followers_tend(void)
     for (uint32_t number = 1; number <= backup.last && !backup.stops && backup.source != SOURCE_UNKNOWN; number++) {
         struct follower *f = backup.followers[number];
         if (f == NULL || f->is_idle || (f->complained_ns[0] != 0 && f->for_log.has_failed)) continue;
+
         int rc = backup_follow_tend(f->follow, why, sizeof why);
         if (backup.options.is_single && follower_is_final(rc, &f->for_bases, why)) backup.stops = true;
         if (!backup.stops) follower_judge(&f->complained_ns[1], f->name, "a base is not copied", NULL, rc, why);
     }
+
     const uint64_t now_ns = cli_now_ns();
     if (backup.source == SOURCE_SHARDS && !were_whole && followers_are_whole()) backup.due_ns = now_ns;
     if (!backup.stops && now_ns < backup.due_ns)
@@ -376,7 +422,7 @@ static bool backup_keep_point(void *context, const struct restore_point *point)
     return false;
 }
 
-/* Call followers_end() in any case. */
+/* The caller must call followers_end(), even after a failure. */
 static int followers_begin(const struct cli *cli, const char *directory)
 {
     backup.cli = cli;
@@ -386,13 +432,16 @@ static int followers_begin(const struct cli *cli, const char *directory)
     backup.options.meanwhile = follower_step;
     backup.points =
         (struct points_writer){.disk = disk_posix(), .directory = directory, .keep_ns = backup.options.keep_ns};
+
     backup.signals = cli_signals_open();
     if (backup.signals < 0)
         return cli_fail(cli, EXIT_FAILED, cli->command->name, "raise the limit of open files", "signalfd() failed");
+
     int rc = follower_open(1, backup.why, sizeof backup.why);
     if (rc != 0) return offline_fail(cli, rc, backup.why);
     rc = points_read(disk_posix(), directory, backup_keep_point, &backup.point, backup.why, sizeof backup.why);
     if (rc != 0 && rc != LOCKSTEP_ENOTFOUND && rc != LOCKSTEP_ECORRUPT) return offline_fail(cli, rc, backup.why);
+
     int code = cli_connect(cli, &backup.followers[1]->for_log.client);
     if (code == EXIT_OK) code = cli_connect(cli, &backup.followers[1]->for_bases.client);
     return code == EXIT_OK ? group_client_make(cli, &backup.group) : code;
@@ -405,6 +454,7 @@ static int followers_end(int code)
     if (code == EXIT_OK && backup.final != 0)
         code = backup.failed != NULL ? backup_link_fail(backup.failed, backup.final, backup.why)
                                      : admin_fail(backup.cli, &failure);
+
     for (uint32_t number = 1; number <= backup.last; number++) follower_close(backup.followers[number]);
     group_client_close(backup.group);
     buffer_close(&backup.points.points);
@@ -419,13 +469,15 @@ static int backup_follow_run(struct cli *cli)
     *options =
         (struct follow_options){.base_every_ns = day_ns, .keep_ns = 7 * day_ns, .base_after_bytes = UINT64_C(1) << 30};
     backup.every_ns = LOCKSTEP_SECONDS(1);
-    if (cli_duration(cli, FOLLOW_EVERY, LOCKSTEP_MILLISECONDS(50), LOCKSTEP_SECONDS(120), &backup.every_ns) !=
-            EXIT_OK ||
-        cli_duration(cli, FOLLOW_BASE_EVERY, LOCKSTEP_SECONDS(1), 365 * day_ns, &options->base_every_ns) != EXIT_OK ||
-        cli_bytes(cli, FOLLOW_BASE_AFTER, 4096, UINT64_C(1) << 39, &options->base_after_bytes) != EXIT_OK ||
-        cli_duration(cli, FOLLOW_KEEP, LOCKSTEP_SECONDS(1), 3650 * day_ns, &options->keep_ns) != EXIT_OK)
-        return EXIT_USAGE;
-    int code = followers_begin(cli, cli->words[0]);
+
+    int code = cli_duration(cli, FOLLOW_EVERY, LOCKSTEP_MILLISECONDS(50), LOCKSTEP_SECONDS(120), &backup.every_ns);
+    if (code == EXIT_OK)
+        code = cli_duration(cli, FOLLOW_BASE_EVERY, LOCKSTEP_SECONDS(1), 365 * day_ns, &options->base_every_ns);
+    if (code == EXIT_OK) code = cli_bytes(cli, FOLLOW_BASE_AFTER, 4096, UINT64_C(1) << 39, &options->base_after_bytes);
+    if (code == EXIT_OK) code = cli_duration(cli, FOLLOW_KEEP, LOCKSTEP_SECONDS(1), 3650 * day_ns, &options->keep_ns);
+    if (code != EXIT_OK) return code;
+
+    code = followers_begin(cli, cli->words[0]);
     while (code == EXIT_OK && follower_step(NULL)) followers_tend();
     if (code == EXIT_OK && backup.final == 0 && !followers_are_whole())
         code = cli_fail(cli, EXIT_FAILED, cli->command->name, "start it again, and wait for the base",
@@ -438,36 +490,43 @@ int backup_ask_for_shards(const struct cli *cli, bool *ret)
     struct group_client *client;
     struct admin_failure failure;
     if (group_client_make(cli, &client) != EXIT_OK) return EXIT_FAILED;
+
     const int rc = group_read_marks(&client->group, group_client_endpoints(cli));
     *ret = client->group.first != 0;
     admin_failure_set(&failure, rc, client->group.why);
     group_client_close(client);
+
     if (rc == 0 || rc == LOCKSTEP_ENOTFOUND) return EXIT_OK;
     if (cli_error_exit(rc) != EXIT_NOT_READY) return admin_fail(cli, &failure);
     return cli_fail(cli, EXIT_NOT_READY, cli->command->name,
                     "see 'lockstep status'; --stale takes what a member knows to be committed", "%s", failure.text);
 }
 
-/* The next run goes on in a folder that an interrupted run has left. */
+/* Build the backup in DIRECTORY.new, and rename it when complete. After an interruption, the next run resumes there. */
 int backup_create_of_shards(const struct cli *cli, const char *directory)
 {
     static char unfinished[STORAGE_PATH_BYTES_MAX];
     if (access(directory, F_OK) == 0)
         return cli_fail(cli, EXIT_REFUSED, cli->command->name, "name a new folder", "%s: already exists", directory);
+
     size_t name_bytes = strlen(directory);
     while (name_bytes > 1 && directory[name_bytes - 1] == '/') name_bytes--;
     text_append(unfinished, sizeof unfinished, "%.*s.new", (int)name_bytes, directory);
     backup.options = (struct follow_options){
         .base_every_ns = UINT64_MAX, .keep_ns = UINT64_MAX, .base_after_bytes = UINT64_MAX, .is_single = true};
     backup.every_ns = RETRY_NS;
+
     int code = followers_begin(cli, unfinished);
     for (unsigned rounds = 0; code == EXIT_OK && rounds < SINGLE_ROUNDS_MAX && follower_step(NULL) && !backup.has_point;
          rounds++)
         followers_tend();
     if (code == EXIT_OK && backup.final == 0 && (!backup.has_point || backup.source != SOURCE_SHARDS))
         code = cli_fail(cli, EXIT_FAILED, cli->command->name, "run the command again", "no restore point was made");
-    if (code == EXIT_OK && backup.final == 0) (void)followers_copy_logs(); /* BK5 */
+
+    /* One more copy reports to the members that a restorable backup now exists (BK5). */
+    if (code == EXIT_OK && backup.final == 0) (void)followers_copy_logs();
     code = followers_end(code);
+
     if (code == EXIT_OK && (rename(unfinished, directory) != 0 || storage_name_flush(disk_posix(), directory) != 0))
         code = cli_fail(cli, EXIT_FAILED, cli->command->name, "check the disk", "%s: cannot be written: %s", directory,
                         strerror(errno));
@@ -476,29 +535,32 @@ int backup_create_of_shards(const struct cli *cli, const char *directory)
 }
 
 static const struct cli_flag follow_flags[] = {
-    [FOLLOW_EVERY] = {"every", "TIME", "write the new log entries to a file this often; default: 1s"},
-    [FOLLOW_BASE_EVERY] = {"base-every", "TIME", "fetch a new base backup this often; default: 1d"},
-    [FOLLOW_BASE_AFTER] = {"base-after", "SIZE",
-                           "or after this much log, but at least four times the size of the base; default: 1GiB"},
-    [FOLLOW_KEEP] = {"keep", "TIME", "how far back a restore can go; default: 7d"},
+    [FOLLOW_EVERY] = {"every", "TIME", "interval between copies of new log entries; default: 1s"},
+    [FOLLOW_BASE_EVERY] = {"base-every", "TIME", "interval between base backups; default: 1d"},
+    [FOLLOW_BASE_AFTER] =
+        {"base-after", "SIZE",
+         "also take a base backup after this much log, or four times the base size if that is more; default: 1GiB"},
+    [FOLLOW_KEEP] = {"keep", "TIME", "retention period: how far back you can restore; default: 7d"},
     {NULL, NULL, NULL},
 };
 
 const struct command command_backup_follow = {
     .name = "backup follow",
     .words = "DIR",
-    .text = "keep a continuous backup of a running cluster in a folder",
-    .details = "Copies a base backup, which is a member's snapshot, and then streams the log. It continues across "
-               "failovers and its own restarts. If the members no longer have the next entries, it reports the gap "
-               "and continues with a new base. A file never changes once it has its name, so any tool can copy DIR. "
-               "Needs the permission \"backup\".\n"
-               "With shards, DIR gets all of them, and a restore point for each round. No client waits for that.\n"
-               "It runs until SIGTERM or Ctrl-C, and then copies the log one last time; exit 0 means that this copy "
-               "succeeded.\n"
-               "Exit: 5 DIR is in use or has another cluster's backup; 7 the cluster has lost entries that DIR "
-               "has.\n"
-               "\n"
-               "  lockstep backup follow /backup --from 10.0.0.2:7401 --keep 30d\n",
+    .text = "back up a running cluster continuously to a directory",
+    .details = "Copies a member's snapshot to DIR as a base backup, and then streams the log, which enables "
+               "point-in-time recovery. You need the \"backup\" permission.\n"
+               "  lockstep backup follow /backup --from 10.0.0.2:7401 --keep 30d\n"
+               "The backup resumes after a failover or a restart. If the members have already compacted the next "
+               "entries, it reports the gap and takes a new base backup. Completed files never change, so you can "
+               "copy DIR with any tool.\n"
+               "With shards, DIR holds all shards, and each round adds a consistent restore point without blocking "
+               "clients.\n"
+               "On SIGTERM or Ctrl-C, the command copies the log one last time and exits.\n"
+               "Exit status:\n"
+               "  0  the final copy succeeded\n"
+               "  5  DIR is in use, or contains another cluster's backup\n"
+               "  7  the cluster has lost entries that DIR contains\n",
     .talks = true,
     .reads_from = true,
     .timeout = "10s for each request",
@@ -521,6 +583,7 @@ static void range_show(Output__Incarnation *output, const struct archive_range *
                           .to = output_restore_point(&range->to), .bases = range->bases, .log_files = range->logs));
         return;
     }
+
     if (follows_gap) puts("  GAP");
     printf("  from  position %-12" PRIu64 " %s\n", range->from.next_position - 1,
            range->from.index != 0 ? offline_time(range->from.time_ns) : "the bootstrap");
@@ -539,10 +602,13 @@ static int archive_show(Output__Incarnations *all, const char *folder, char why[
     if (rc == 0) rc = archive_ranges(&archive, &ranges, why, BACKUP_WHY_BYTES);
     if (rc == 0) {
         const struct archive_range *range = ARCHIVE_ITEMS(struct archive_range, ranges);
-        size_t count = ARCHIVE_COUNT(struct archive_range, ranges),
-               logs = ARCHIVE_COUNT(struct archive_log, archive.logs);
-        bool lacks_base = count == 0 || (logs > 0 && ARCHIVE_ITEMS(struct archive_log, archive.logs)[logs - 1].last >
-                                                         range[count - 1].to.index);
+        const struct archive_log *logs = ARCHIVE_ITEMS(struct archive_log, archive.logs);
+        size_t count = ARCHIVE_COUNT(struct archive_range, ranges);
+        size_t log_count = ARCHIVE_COUNT(struct archive_log, archive.logs);
+
+        /* Log files beyond the last range cannot be restored. */
+        bool lacks_base = count == 0 || (log_count > 0 && logs[log_count - 1].last > range[count - 1].to.index);
+
         Output__Incarnation *output =
             all != NULL ? OUTPUT(Incarnation, .folder = folder, .newest_log_lacks_base = lacks_base) : NULL;
         if (all != NULL)
@@ -553,6 +619,7 @@ static int archive_show(Output__Incarnations *all, const char *folder, char why[
         if (all == NULL && lacks_base)
             puts(count > 0 ? "  GAP: the later log files are corrupt, or have no base yet" : "  no base yet");
     }
+
     buffer_close(&ranges);
     archive_close(&archive);
     return rc;
@@ -567,7 +634,7 @@ static int archives_show(Output__Incarnations *output, const char *directory, si
     for (size_t i = 0; rc == 0 && (i < count || i == 0); i++) {
         rc = archive_show(output, count > 0 ? ARCHIVE_ITEMS(struct archive_folder, folders)[i].path.text : directory,
                           why);
-        *shown += rc == 0;
+        if (rc == 0) (*shown)++;
         if (rc == LOCKSTEP_ENOTFOUND) rc = 0;
     }
     buffer_close(&folders);
@@ -593,15 +660,18 @@ int backup_list_run(const struct cli *cli)
             cli, EXIT_FAILED, cli->words[0],
             "name a folder that 'lockstep backup follow' has written; 'lockstep backup verify' shows a file",
             "cannot be read as a folder");
+
     Output__Incarnations *all = OUTPUT(Incarnations, .n_incarnations = 0), *output = cli->json ? all : NULL;
     int rc = points_read(disk_posix(), cli->words[0], points_count, all, why, sizeof why);
     const bool has_shards = rc != LOCKSTEP_ENOTFOUND;
     if (rc == LOCKSTEP_ECORRUPT) cli_complain(cli->command->name, why, NULL);
     if (rc == LOCKSTEP_ENOTFOUND || rc == LOCKSTEP_ECORRUPT) rc = 0;
+
     for (uint32_t shard = 1; rc == 0 && shard <= (has_shards ? SHARDS_MAX : 1); shard++) {
         const struct archive_path folder = points_shard_folder(cli->words[0], shard);
         if (access(folder.text, F_OK) == 0) rc = archives_show(output, folder.text, &shown, why);
     }
+
     if (output != NULL)
         output_print(output);
     else if (has_shards && all->restore_points == 0)
@@ -610,8 +680,14 @@ int backup_list_run(const struct cli *cli)
         printf("restore points of all shards: %s, from %s to %s\n", show_count(all->restore_points),
                offline_time(all->first_point_ns), offline_time(all->last_point_ns));
     fflush(stdout);
-    if (rc != 0) cli_complain(cli->command->name, why, NULL);
-    if (rc == 0 && shown == 0)
-        cli_complain(cli->words[0], "has no continuous backup", "'lockstep backup follow' makes one");
-    return rc != 0 ? offline_exit_of(rc) : shown > 0 ? EXIT_OK : EXIT_FAILED;
+
+    if (rc != 0) {
+        cli_complain(cli->command->name, why, NULL);
+        return offline_exit_of(rc);
+    }
+    if (shown == 0) {
+        cli_complain(cli->words[0], "has no continuous backup", "create one with 'lockstep backup follow'");
+        return EXIT_FAILED;
+    }
+    return EXIT_OK;
 }

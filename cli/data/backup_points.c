@@ -19,11 +19,11 @@ struct point_choice {
     struct backup_point *ret;
     bool is_found;
     char passed_over[BACKUP_WHY_BYTES]; /* why a newer point is not used */
-    char refusal[BACKUP_WHY_BYTES];     /* U9: an archive needs a newer release; "" = none does */
+    char refusal[BACKUP_WHY_BYTES];     /* set if an archive requires a newer release (U9) */
     struct point_archive {
         uint32_t folder;
         struct buffer ranges;
-    } archives[SHARDS_MAX + 1]; /* that was read last, for each shard */
+    } archives[SHARDS_MAX + 1]; /* cache of the last archive read for each shard */
 };
 
 struct archive_path backup_point_archive(const char *directory, const struct point_shard *shard)
@@ -32,12 +32,13 @@ struct archive_path backup_point_archive(const char *directory, const struct poi
     return archive_folder_of(folder.text, shard->folder, shard->cluster_id).path;
 }
 
-/* An archive that cannot be read reaches nothing. */
+/* Return whether the shard's archive can be restored to the point's position. An unreadable archive cannot. */
 static bool point_is_reached(struct point_choice *choice, const struct point_shard *shard, log_position *ret_end)
 {
     struct point_archive *known = &choice->archives[shard->number];
     const struct archive_path path = backup_point_archive(choice->directory, shard);
     bool is_reached = false;
+
     if (known->folder != shard->folder) {
         struct archive archive;
         buffer_close(&known->ranges);
@@ -48,23 +49,27 @@ static bool point_is_reached(struct point_choice *choice, const struct point_sha
         if (rc == LOCKSTEP_EVERSION) memcpy(choice->refusal, why, sizeof why);
         archive_close(&archive);
     }
+
     for (size_t i = 0; i < ARCHIVE_COUNT(struct archive_range, known->ranges); i++) {
         const struct archive_range *range = &ARCHIVE_ITEMS(struct archive_range, known->ranges)[i];
         *ret_end = range->to.next_position - 1;
         is_reached |= range->from.next_position - 1 <= shard->position && shard->position <= *ret_end;
     }
+
     if (!is_reached && choice->passed_over[0] == 0)
         text_append(choice->passed_over, sizeof choice->passed_over, "%s does not reach position %" PRIu64, path.text,
                     shard->position);
     return is_reached;
 }
 
+/* Called for each restore point, newest first. Returns false to stop at the first point that every shard reaches. */
 static bool point_consider(void *context, const struct restore_point *point)
 {
     struct point_choice *choice = context;
     if (point->time_ns > choice->until_ns) return true;
     for (uint64_t i = 0; i < point->count; i++)
         if (!point_is_reached(choice, &point->shards[i], &choice->ret->ends[i])) return true;
+
     choice->ret->point = *point;
     choice->is_found = true;
     return false;
@@ -78,13 +83,17 @@ int backup_point_choose(const struct cli *cli, const char *directory, struct bac
     choice = (struct point_choice){
         .directory = directory, .until_ns = until.kind == BACKUP_UNTIL_TIME ? until.value : UINT64_MAX, .ret = ret};
     ret->point.count = 0;
+
     const int rc = points_read(disk_posix(), directory, point_consider, &choice, why, sizeof why);
     for (uint32_t shard = 1; shard <= SHARDS_MAX; shard++) buffer_close(&choice.archives[shard].ranges);
+
+    /* Do not fall back to an older point because this binary is too old: that would discard intact data. */
     if (choice.refusal[0] != 0) return offline_fail(cli, LOCKSTEP_EVERSION, choice.refusal);
     if (rc == LOCKSTEP_ECORRUPT && choice.is_found)
         cli_complain(cli->command->name, why, "an older restore point may be used");
     else if (rc != 0)
         return rc == LOCKSTEP_ENOTFOUND ? EXIT_OK : offline_fail(cli, rc, why);
+
     if (!choice.is_found)
         return cli_fail(cli, EXIT_REFUSED, cli->command->name, ALONE_ADVICE,
                         "%s: has no restore point of all shards%s%s%s", directory,
@@ -93,6 +102,7 @@ int backup_point_choose(const struct cli *cli, const char *directory, struct bac
     if (ret->point.count != 0 && until.kind == BACKUP_UNTIL_POSITION)
         return cli_fail(cli, EXIT_USAGE, "--until", "give a time, or add --shard N --alone",
                         "a position belongs to one shard");
+
     if (choice.passed_over[0] != 0)
         cli_complain(cli->command->name, choice.passed_over, "an older restore point is used");
     return EXIT_OK;
@@ -112,9 +122,10 @@ void backup_point_show(const struct cli *cli, const char *directory, const struc
     if (!cli->json)
         printf("%s: restore point %s\nSHARD  CLUSTER ID            POSITION  %sVERSION\n", directory,
                offline_time(point->time_ns), ends != NULL ? "COMMANDS LOST  " : "");
+
     for (uint64_t i = 0; i < point->count; i++) {
         const struct point_shard *shard = &point->shards[i];
-        /* The command that has raised the mark is no loss. */
+        /* The command that raised the mark does not count as lost. */
         const uint64_t later = ends != NULL && ends[i] > shard->position + 1 ? ends[i] - shard->position : 0;
         char version[sizeof shard->version];
         text_printable(version, sizeof version, shard->version, strlen(shard->version));
@@ -122,6 +133,7 @@ void backup_point_show(const struct cli *cli, const char *directory, const struc
                    OUTPUT(BackedUpShard, .shard = shard->number, .cluster_id = shard->cluster_id,
                           .version = shard->version, .position = shard->position, .later_commands = later));
         if (cli->json) continue;
+
         printf("%5" PRIu32 "  %016" PRIx64 "  %12" PRIu64 "  ", shard->number, shard->cluster_id, shard->position);
         if (ends != NULL) printf("%13s  ", show_count(later));
         puts(version);

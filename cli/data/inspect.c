@@ -39,6 +39,7 @@ static Output__Directory *output_directory(struct inspection *inspection, const 
                .tail_bytes = v->tail_bytes, .data_bytes = v->data_bytes, .journal_bytes = v->journal.bytes,
                .journal_from = v->table.checkpoint.seq, .journal_to = v->journal_end_seq,
                .configuration = v->configuration.index);
+
     if (v->has_identity) {
         ret->node = v->identity.name;
         ret->member_id = v->identity.member_id;
@@ -50,6 +51,7 @@ static Output__Directory *output_directory(struct inspection *inspection, const 
         ret->machine = v->identity.bootstrap.machine;
         ret->durability = offline_level_name(v->identity.bootstrap.configuration.level);
     }
+
     if (v->has_table && members->member_count > 0)
         ret->versions = output_machine(&v->committed.configuration, &v->versions);
     for (const struct configuration_member *m = members->members; m < members->members + members->member_count; m++) {
@@ -62,7 +64,7 @@ static Output__Directory *output_directory(struct inspection *inspection, const 
     return ret;
 }
 
-/* Show the snapshot that counts, or the one that is arriving. output  NULL = for people */
+/* Show the current or the incoming snapshot. If `output` is NULL, print text. */
 static void snapshot_show(struct inspection *inspection, enum storage_which which, Output__Directory *output)
 {
     char file[SNAPSHOT_NAME_BYTES] = SNAPSHOT_NAME_INCOMING;
@@ -70,13 +72,17 @@ static void snapshot_show(struct inspection *inspection, enum storage_which whic
     struct storage_configuration there;
     uint64_t held = is.bytes;
     const bool counts = which == STORAGE_SNAPSHOT_NEWEST;
+
     if (!counts) inspect_incoming(inspection, &is, &held);
     if (is.base.index == 0 && counts && output == NULL) printf("snapshot  none\n");
     if (is.base.index == 0) return;
+
     inspect_configuration(inspection, is.base.index, &there);
     const struct machine_version *version = &there.configuration.machine.active;
-    const char *state = counts ? "counts" : held == is.bytes ? "arrived" : "arriving";
+    const char *state = "counts";
+    if (!counts) state = held == is.bytes ? "arrived" : "arriving";
     if (counts) snapshot_file_name(file, is.base.index);
+
     if (output != NULL) {
         OUTPUT_ADD(output, snapshots,
                    OUTPUT(Snapshot, .file = file, .state = state, .index = is.base.index, .term = is.base.term,
@@ -85,6 +91,7 @@ static void snapshot_show(struct inspection *inspection, enum storage_which whic
                           .version = counts ? output_version(version) : NULL));
         return;
     }
+
     printf("snapshot  of entry %" PRIu64 ", %s, %s\n          %s", is.base.index, show_bytes(is.bytes),
            offline_time(is.base.time_ns), file);
     if (counts)
@@ -98,11 +105,13 @@ static void members_show(const struct inspect_view *v)
     static struct table table;
     const struct storage_configuration *c = &v->configuration;
     if (c->configuration.member_count == 0) return;
+
     if (c->index != 0)
         printf("\nmembers, by log entry %" PRIu64 "%s\n", c->index,
                c->index > v->commit ? ", not known to be committed" : "");
     else
         printf("\ninitial members\n");
+
     table_begin(&table, "NODE|MEMBER|ROLE|CLIENT|PEER");
     for (uint32_t i = 0; i < c->configuration.member_count; i++) {
         const struct configuration_member *m = &c->configuration.members[i];
@@ -123,17 +132,20 @@ static void log_show(const struct inspect_view *v)
         printf(", voted for %016" PRIx64 "\n", v->hard_state.vote);
     else
         printf(", voted for nobody\n");
+
     if (v->last >= v->first)
         printf("log       entries %" PRIu64 "..%" PRIu64 ", the last of term %" PRIu64
                "\n          known to be committed up to %" PRIu64 "\n",
                v->first, v->last, v->last_term, v->commit);
     else
         printf("log       no entry after %" PRIu64 " of term %" PRIu64 "\n", v->last, v->last_term);
+
     if (v->stored >= v->first)
         printf("          in data.mdb: ..%" PRIu64 ", %s\n", v->stored, show_bytes(v->table.entries_bytes));
     if (v->last > v->stored)
         printf("          only in the journal: %" PRIu64 "..%" PRIu64 ", %s\n", v->stored + 1, v->last,
                show_bytes(v->tail_bytes));
+
     printf("journal   %s, ", show_bytes(v->journal.bytes));
     if (v->journal_end_seq > v->table.checkpoint.seq)
         printf("frames %" PRIu64 "..%" PRIu64 " are replayed at the next start\n", v->table.checkpoint.seq + 1,
@@ -155,6 +167,7 @@ static void log_summary_show(struct inspection *inspection, const char *director
                    is->state == IDENTITY_PENDING ? " (not bootstrapped yet)" : "", log_cluster_id(v),
                    is->bootstrap.machine, offline_level_name(is->bootstrap.configuration.level));
     }
+
     if (v->has_boot) printf("starts    %" PRIu64 "\n", boot_counter(v->boot.boot));
     if (v->has_table) log_show(v);
     if (v->has_table) snapshot_show(inspection, STORAGE_SNAPSHOT_NEWEST, NULL);
@@ -191,6 +204,7 @@ static void commands_show(Output__Entry *output, const uint8_t *entry, const str
             OUTPUT_ADD(output, commands_in, output_command(command, shown));
             continue;
         }
+
         printf("%16" PRIu64 "  %s", view.position, show_command_kind(c->kind));
         if (view.client[0] != 0) printf(" client=%s", view.client);
         if (session_is_key(c->session))
@@ -198,6 +212,7 @@ static void commands_show(Output__Entry *output, const uint8_t *entry, const str
         else if (c->session != 0)
             printf(" session=%016" PRIx64 " seq=%" PRIu64, c->session, c->seq);
         if (shown.method[0] != 0) printf(" method=%s", shown.method);
+
         enum { SHOWN_BYTES_MAX = 120 };
         printf(" bytes=%zu%s", shown.bytes, shown.payload.bytes > 0 ? "  " : "");
         show_reply(stdout, true, (const uint8_t *)shown.payload.text, MIN(shown.payload.bytes, SHOWN_BYTES_MAX));
@@ -214,6 +229,7 @@ static void machine_change_show(Output__Entry *output, const uint8_t *entry, con
         configuration_read(entry + ENTRY_HEADER_BYTES, header->bytes - ENTRY_HEADER_BYTES, &configuration) != 0 ||
         record->newest.index != header->index)
         return;
+
     bool skips = record->newest.kind == MACHINE_CHANGE_SKIP;
     if (output != NULL && skips) {
         output->machine_change =
@@ -232,7 +248,7 @@ static void machine_change_show(Output__Entry *output, const uint8_t *entry, con
     }
 }
 
-/* ret  EXIT_OK, EXIT_DIVERGED */
+/* Show one log entry, and return an exit code. */
 static int entry_show(const struct cli *cli, struct inspection *inspection, raft_index index, bool commands)
 {
     const uint8_t *entry;
@@ -240,6 +256,7 @@ static int entry_show(const struct cli *cli, struct inspection *inspection, raft
     const char *file = "";
     uint64_t offset = UINT64_MAX;
     int rc = inspect_entry(inspection, index, &entry, &header, &file, &offset);
+
     Output__Entry *output = NULL;
     if (cli->json && rc != 0) {
         output = OUTPUT(Entry, .index = index, .file = file, .offset = (int64_t)offset, .error = cli_error_name(rc));
@@ -259,6 +276,7 @@ static int entry_show(const struct cli *cli, struct inspection *inspection, raft
         printf("%10" PRIu64 " %5" PRIu64 "  %-14s %12" PRIu64 " %8" PRIu32 "  %s\n", index, header.term, content,
                header.first_position, header.bytes, offline_time(header.time_ns));
     }
+
     if (rc == 0) machine_change_show(output, entry, &header);
     if (rc == 0 && commands && header.type == ENTRY_COMMANDS) commands_show(output, entry, &header);
     if (output != NULL) output_print(output);
@@ -273,6 +291,8 @@ static int entries_show(const struct cli *cli, struct inspection *inspection, ui
     if (to > v->last) to = v->last;
     if (!v->has_table || from > to) return EXIT_OK;
     if (!cli->json) printf("\n%10s %5s  %-14s %12s %8s  TIME\n", "ENTRY", "TERM", "CONTENT", "POSITION", "BYTES");
+
+    /* Continue past an unreadable entry, because the entries after it may be intact. */
     for (uint64_t index = from; index <= to; index++) {
         bool is_first_uncertain = index > v->commit && (index == from || index == v->commit + 1);
         if (is_first_uncertain && !cli->json) printf("not known to be committed:\n");
@@ -290,6 +310,7 @@ static void verification_show(struct inspection *inspection, const char *directo
     const bool has_snapshot = v->table.snapshot.base.index != 0;
     size_t count;
     (void)inspect_issues(inspection, &count);
+
     if (code != EXIT_OK)
         printf("%s: not intact: %zu issue%s\n", directory, count, count == 1 ? "" : "s");
     else if (v->has_table && v->last >= v->first)
@@ -308,6 +329,7 @@ static int inspect_run(struct cli *cli)
     if (code == EXIT_OK) code = cli_number(cli, INSPECT_TO, 1, UINT64_MAX, &to);
     if (code == EXIT_OK) code = offline_open(cli, cli->words[0], cli->values[INSPECT_JOURNAL], &inspection);
     if (code != EXIT_OK) return code;
+
     const bool verifies = cli->values[INSPECT_VERIFY] != NULL;
     int error = verifies ? inspect_verify(inspection) : 0;
     if (error != 0) {
@@ -315,6 +337,7 @@ static int inspect_run(struct cli *cli)
         return offline_fail(cli, error, "out of memory; free some memory");
     }
     if (verifies) inspect_verify_versions(inspection);
+
     if (cli->json) {
         Output__Directory *output = output_directory(inspection, cli->words[0]);
         snapshot_show(inspection, STORAGE_SNAPSHOT_NEWEST, output);
@@ -326,31 +349,39 @@ static int inspect_run(struct cli *cli)
         code = offline_issues(cli, inspection, NULL);
         if (verifies) verification_show(inspection, cli->words[0], code);
     }
+
     bool commands = cli->values[INSPECT_COMMANDS] != NULL;
     if (commands || cli->values[INSPECT_FROM] != NULL || cli->values[INSPECT_TO] != NULL) {
         int entries = entries_show(cli, inspection, from, to, commands);
         if (code == EXIT_OK) code = entries;
     }
+
     inspect_close(inspection);
     return code;
 }
 
 static const struct cli_flag inspect_flags[] = {
-    [INSPECT_VERIFY] = {"verify", NULL, "check every byte of the log, the snapshot and the machine's files"},
+    [INSPECT_VERIFY] = {"verify", NULL, "verify every byte of the log, the snapshot and the plugins"},
     [INSPECT_JOURNAL] = {OFFLINE_JOURNAL_FLAG},
-    [INSPECT_FROM] = {"from", "INDEX", "list log entries, from this one on"},
-    [INSPECT_TO] = {"to", "INDEX", "list log entries, up to this one"},
-    [INSPECT_COMMANDS] = {"commands", NULL, "list log entries with the commands in them"},
+    [INSPECT_FROM] = {"from", "INDEX", "list log entries starting at this index"},
+    [INSPECT_TO] = {"to", "INDEX", "list log entries up to this index"},
+    [INSPECT_COMMANDS] = {"commands", NULL, "list log entries with their commands"},
     {NULL, NULL, NULL},
 };
 
 const struct command command_inspect = {
     .name = "inspect",
     .words = "DIR",
-    .text = "show or check the contents of a stopped node's data directory",
-    .details = OFFLINE_DETAILS "\n"
-                               "  lockstep inspect --verify /var/lib/lockstep\n"
-                               "  lockstep inspect data/n1 --from 100 --to 120 --commands\n",
+    .text = "show or verify the data directory of a stopped node",
+    .details = "Prints the identity, term, log, snapshots, plugin versions and membership stored in DIR. The node "
+               "must be stopped. The directory is not modified.\n"
+               "  lockstep inspect --verify /var/lib/lockstep\n"
+               "  lockstep inspect data/n1 --from 100 --to 120 --commands\n"
+               "Exit status:\n"
+               "  1  the directory cannot be read\n"
+               "  2  the data requires another release\n"
+               "  5  a running node is using the directory\n"
+               "  7  the data is corrupt; each location is reported\n",
     .flags = inspect_flags,
     .run = inspect_run,
 };

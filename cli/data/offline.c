@@ -57,12 +57,15 @@ int offline_open(const struct cli *cli, const char *directory, const char *journ
     const struct inspect_options options = {
         .directory = directory, .journal_directory = journal, .disk = disk_posix(), .kv = kv_lmdb()};
     char why[2048];
+
     signals_json = cli->json;
     (void)sigaction(SIGBUS, &action, NULL);
     (void)sigaction(SIGSEGV, &action, NULL);
+
     int rc = inspect_open(&options, ret, why, sizeof why);
     if (rc != 0) return offline_fail(cli, rc, why);
-    /* U9: this build cannot judge a directory of another release, and must not call it corrupt. */
+
+    /* This build cannot validate another release's format, so it must not report the directory as corrupt (U9). */
     size_t count;
     const struct inspect_issue *issues = inspect_issues(*ret, &count);
     for (const struct inspect_issue *f = issues; f < issues + count; f++) {
@@ -81,6 +84,7 @@ int offline_issues(const struct cli *cli, const struct inspection *inspection, O
     const struct inspect_issue *issues = inspect_issues(inspection, &count);
     int code = EXIT_OK;
     for (const struct inspect_issue *f = issues; f < issues + count; f++) {
+        /* Corruption determines the exit code, whichever issues follow. */
         int now = f->error == LOCKSTEP_EFOREIGN ? EXIT_DIVERGED : offline_exit_of(f->error);
         if (code != EXIT_DIVERGED) code = now;
         if (output != NULL) {
@@ -89,6 +93,7 @@ int offline_issues(const struct cli *cli, const struct inspection *inspection, O
                               .index = f->index, .text = f->text));
             continue;
         }
+
         char place[4096] = "";
         text_append(place, sizeof place, "%s: %s", cli->command->name, f->file);
         if (f->offset != UINT64_MAX && f->offset != 0) text_append(place, sizeof place, " at byte %" PRIu64, f->offset);
@@ -134,8 +139,10 @@ int offline_restore_options(const struct cli *cli, const char *config, const cha
     uint64_t random[2];
     int rc = server_options_read(config, node, NULL, 0, server, why);
     if (rc != 0) return cli_fail(cli, rc == LOCKSTEP_ENOMEM ? EXIT_FAILED : EXIT_USAGE, what, "", "%s", why);
+
     if (getrandom(random, sizeof random, 0) != (ssize_t)sizeof random || random[0] == 0 || random[1] == 0)
         return cli_fail(cli, EXIT_FAILED, what, "run it again", "the system cannot provide random numbers");
+
     const struct node_options *o = &server->node;
     const struct node_member_options *self = &o->members[o->self];
     *ret = (struct restore_options){
@@ -157,12 +164,14 @@ int offline_restore_options(const struct cli *cli, const char *config, const cha
     return EXIT_OK;
 }
 
-/* The image and the unit set STATE_DIRECTORY, and so must the operator who uses their directories. */
+/* Suggest how to start the node in this environment. The container image and the systemd unit both set
+ * STATE_DIRECTORY. */
 static void offline_write_start(char *line, size_t capacity, const char *config, const char *node)
 {
     const char *directory = getenv("STATE_DIRECTORY");
     char of_unit[128];
     snprintf(of_unit, sizeof of_unit, "/var/lib/lockstep/%s", node);
+
     if (getenv("KUBERNETES_SERVICE_HOST") != NULL)
         snprintf(line, capacity,
                  "start the pod %s; with the Helm chart, an upgrade without restore.enabled does all of this", node);
@@ -180,9 +189,11 @@ void offline_print_restored(const struct cli *cli, const struct server_options *
     const struct node_options *o = &server->node;
     const struct node_member_options *self = &o->members[o->self];
     char line[1024];
+
     offline_write_start(line, sizeof line, config, self->name);
     OUTPUT_ADD(output, next, output_text(line));
     if (!cli->json) printf("next, in this order:\n  %s\n", line);
+
     for (const struct node_member_options *m = o->members; m < o->members + o->member_count; m++) {
         if (m == self) continue;
         line[0] = 0;

@@ -12,13 +12,9 @@
 
 #define OFFLINE_JOURNAL_FLAG                                                                                           \
     "journal", "DIR", "the directory of the node's journal, if the configuration names a journal_dir"
-#define OFFLINE_DETAILS                                                                                                \
-    "DIR is the data directory of a stopped node, and is not modified.\n"                                              \
-    "Exit: 5 in use by a running node, 7 corrupt, with each location; 1 unreadable, or written by a newer "            \
-    "version.\n"
 
-/* Open a data directory. journal  its folder; NULL = in the data directory. ret  EXIT_OK, or the exit code after
- * writing the error */
+/* Open a data directory. `journal` is the journal's directory, or NULL if that is the data directory. Returns
+ * EXIT_OK, or an exit code after printing the error. */
 int offline_open(const struct cli *cli, const char *directory, const char *journal, struct inspection **ret);
 /* The exit code that belongs to an error of storage/. */
 int offline_exit_of(int error);

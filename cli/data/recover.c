@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* recover.c - `lockstep recover`: after a majority is lost for good, a surviving node goes on alone with its own
- * data. The node must be stopped. First the plan is printed, with what may be lost. Nothing is changed until the user has given the cluster's name. */
+/* recover.c - `lockstep recover`: after permanent quorum loss, makes a stopped survivor the only member.
+ * The command first prints its plan and the possible data loss, and changes nothing until the user confirms. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
@@ -15,6 +15,7 @@ static void recover_plan_show(const Output__RecoveryPlan *plan)
            plan->node, plan->directory);
     for (size_t i = 0; i < plan->n_left_behind; i++) printf("%s%s", i > 0 ? ", " : "", plan->left_behind[i]);
     printf("%s: their data directories will be refused\n", plan->n_left_behind == 0 ? "nobody" : "");
+
     printf("  log kept            up to entry %" PRIu64 " of term %" PRIu64 "%s%s\n", plan->last, plan->last_term,
            plan->last_time_ns != 0 ? ", " : "", plan->last_time_ns != 0 ? offline_time(plan->last_time_ns) : "");
     if (plan->last > plan->commit)
@@ -22,6 +23,7 @@ static void recover_plan_show(const Output__RecoveryPlan *plan)
                "even if a client was\n"
                "                      told that their outcome is unknown\n",
                plan->commit + 1, plan->last);
+
     printf("  what may be lost    every entry after %" PRIu64 " that the other members committed without this "
            "node, even if it was\n"
            "                      acknowledged to a client; this node cannot tell whether such entries exist\n",
@@ -29,6 +31,7 @@ static void recover_plan_show(const Output__RecoveryPlan *plan)
     if (plan->power_lost)
         puts("                      This host crashed, and at durability \"os\" the newest entries were only in its\n"
              "                      memory: the log ends where its journal cannot be read");
+
     printf(
         "better options, if possible\n"
         "%s  recover another survivor: choose the most up-to-date log, which has the highest term of the last entry,\n"
@@ -36,7 +39,7 @@ static void recover_plan_show(const Output__RecoveryPlan *plan)
         plan->power_lost ? "" : "  restart a majority of the members: then nothing is lost\n");
 }
 
-/* last  the header of the last entry; index 0 = the log has no entries after its base */
+/* `last` is the header of the last log entry. Its index is 0 if the log has no entries after its base. */
 static Output__RecoveryPlan *recover_plan(const char *directory, const struct inspect_view *v,
                                           const struct entry_header *last)
 {
@@ -51,18 +54,22 @@ static Output__RecoveryPlan *recover_plan(const char *directory, const struct in
     return output;
 }
 
-/* Read the directory. Refuses a directory that cannot be read completely. */
+/* Build the recovery plan. Reject a directory that cannot be read completely. */
 static int recover_look(const struct cli *cli, const struct restore_options *options, Output__RecoveryPlan **ret)
 {
     const char *word = options->storage.directory;
     struct inspection *inspection;
     int code = offline_open(cli, word, options->storage.journal_directory, &inspection);
     if (code != EXIT_OK) return code;
+
     const struct inspect_view *view = inspect_view(inspection);
     struct entry_header last = {0};
     size_t count;
     (void)inspect_issues(inspection, &count);
-    if (count > view->power_lost) /* a loss of power also counts as an issue, but is not corruption */
+
+    /* A journal cut short by a power loss is reported as one issue, but is not corruption. */
+    const size_t expected_issues = view->power_lost ? 1 : 0;
+    if (count > expected_issues)
         code = cli_fail(cli, EXIT_DIVERGED, "recover",
                         "'lockstep inspect --verify' says where; recover another survivor, or restore a backup",
                         "%s is corrupt", word);
@@ -73,6 +80,7 @@ static int recover_look(const struct cli *cli, const struct restore_options *opt
         int rc = inspect_entry(inspection, view->last, &entry, &last, NULL, NULL);
         if (rc != 0) code = offline_fail(cli, rc, "the last log entry cannot be read");
     }
+
     if (code == EXIT_OK) *ret = recover_plan(word, view, &last);
     inspect_close(inspection);
     return code;
@@ -86,6 +94,7 @@ static int recover_run(struct cli *cli)
     struct restore_result result;
     const char *config = cli->values[CONFIG] != NULL ? cli->values[CONFIG] : "lockstep.toml";
     char why[1024];
+
     int code = offline_restore_options(cli, config, cli->values[NODE], &server, &options);
     if (code == EXIT_OK) code = recover_look(cli, &options, &plan);
     if (code != EXIT_OK) return code;
@@ -93,14 +102,17 @@ static int recover_run(struct cli *cli)
         return cli_fail(cli, EXIT_REFUSED, "recover", "give the configuration file of that cluster",
                         "%s belongs to cluster \"%s\", %s says \"%s\"", plan->directory, plan->cluster, config,
                         options.cluster);
+
     if (cli->json)
         output_print_only(plan);
     else
         recover_plan_show(plan);
     code = cli_confirm(cli, CONFIRM, options.cluster);
     if (code != EXIT_OK) return code;
+
     int rc = restore_from_survivor(&options, &result, why, sizeof why);
     if (rc != 0) return offline_fail(cli, rc, why);
+
     const uint64_t cluster_id = result.configuration.configuration.cluster_id;
     if (!cli->json)
         printf("done: cluster %s has the new id %016" PRIx64 ", and %s is its only member\n", result.bootstrap.cluster,
@@ -117,22 +129,25 @@ static int recover_run(struct cli *cli)
 static const struct cli_flag flags[] = {
     [CONFIG] = {"config", "FILE", "the configuration file; default: lockstep.toml"},
     [NODE] = {"node", "NAME", "the surviving node; run the command on its host; default: LOCKSTEP_NODE"},
-    [CONFIRM] = {"confirm", "CLUSTER", "the cluster's name, instead of typing it"},
+    [CONFIRM] = {"confirm", "CLUSTER", "confirm with the cluster name instead of being prompted"},
     {NULL, NULL, NULL},
 };
 
 const struct command command_recover = {
     .name = "recover",
     .text = "force a new one-node cluster after permanent quorum loss",
-    .details = "Prints its plan and what may be lost, and asks for the cluster's name before it changes anything. "
-               "Stop all remaining nodes first. The cluster gets a new id, so the other members' data directories "
-               "are refused; add those nodes again with empty directories. An interrupted recovery can be "
-               "repeated.\n"
-               "Exit: 5 not confirmed, or in use by a running node; 7 the directory is corrupt. In these cases nothing "
-               "was changed.\n"
-               "\n"
+    .details = "Makes one surviving node the only member of the cluster. This is a last resort: acknowledged "
+               "commands that did not reach this node are lost. Stop all remaining nodes first, and use 'lockstep "
+               "inspect' to find the survivor with the most up-to-date log.\n"
                "  lockstep recover --config lockstep.toml --node n2\n"
-               "  lockstep recover --config lockstep.toml --node n2 --confirm demo -o json\n",
+               "  lockstep recover --config lockstep.toml --node n2 --confirm demo -o json\n"
+               "Before changing anything, the command prints its plan and the possible data loss, and prompts for "
+               "the cluster name. If recovery is interrupted, run it again.\n"
+               "The cluster gets a new id and rejects the other members' data directories. Add those nodes again "
+               "with empty directories.\n"
+               "Exit status (nothing is changed in these cases):\n"
+               "  5  you did not confirm, or a running node is using the directory\n"
+               "  7  the data directory is corrupt\n",
     .flags = flags,
     .run = recover_run,
 };

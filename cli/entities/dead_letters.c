@@ -9,7 +9,7 @@
 
 enum { AGAIN, DROP, CONFIRM };
 static const struct cli_flag flags[] = {
-    [AGAIN] = {"again", "ID|all", "send this dead letter again, or all; it stays if it fails again"},
+    [AGAIN] = {"again", "ID|all", "resend this dead letter, or all; a dead letter that fails again is kept"},
     [DROP] = {"drop", "ID|all", "delete this dead letter, or all"},
     [CONFIRM] = {"confirm", "CLUSTER", "the cluster's name, to drop all without a prompt"},
     {NULL, NULL, NULL},
@@ -45,7 +45,8 @@ struct listed_dead_letter {
     bool has_failed;
 };
 
-/* The dead letters at the beginning. Later ones are left alone, so the work ends even if it causes new dead letters. */
+/* The dead letters that existed at the start. Later ones are ignored, so the command terminates even if resending
+ * creates more. */
 struct listed_dead_letters {
     struct buffer dead_letters; /* of struct listed_dead_letter */
     uint64_t count, settled;    /* copies */
@@ -76,7 +77,7 @@ struct dead_letters_batch {
     struct lockstep_proposal proposals[BATCH_COMMANDS_MAX];
 };
 
-/* A dead letter that fails again is passed over, also if it breaks the machine. Any other error ends the work. */
+/* Skip a dead letter that fails again, even if it crashes the state machine. Any other error stops the command. */
 static void dead_letters_take_result(struct dead_letters_batch *batch, const struct dead_letter_command *command,
                                      const struct lockstep_result *result)
 {
@@ -112,22 +113,24 @@ static void dead_letters_flush(struct dead_letters_batch *batch)
     uint64_t end_ns =
         cli_now_ns() + LOCKSTEP_MILLISECONDS(cli->timeout_ms != 0 ? cli->timeout_ms : LOCKSTEP_DEADLINE_MS_DEFAULT);
     bool is_sent = false;
+
     while (batch->count > 0 && batch->exit_code == EXIT_OK) {
-        is_sent = is_sent || lockstep_stream_send(batch->stream, batch->proposals, batch->count, 0) == 0;
+        if (!is_sent) is_sent = lockstep_stream_send(batch->stream, batch->proposals, batch->count, 0) == 0;
         if ((!is_sent && cli_now_ns() > end_ns) || lockstep_client_poll(client, 100) != 0)
             batch->exit_code = cli_fail(cli, EXIT_NOT_READY, "dead-letters", "'lockstep status' says what is missing",
                                         "no leader accepts the commands: %s", lockstep_client_trouble(client));
     }
 }
 
-/* All copies of a dead letter go before the next one. One more is sent than have passed, so that a dead letter that
- * fails is not tried thousands of times. */
+/* Queue the commands for all copies of a dead letter. The number in flight grows with the number that succeeded, as
+ * in TCP slow start, so a dead letter that still fails is not tried thousands of times. */
 static void dead_letters_add_commands(struct dead_letters_batch *batch, struct listed_dead_letter *listed)
 {
     const uint64_t step = batch->flag == DROP || listed->is_timer ? listed->count : 1;
     for (uint64_t sent = 0; sent < listed->count; sent += step) {
         if (batch->count == BATCH_COMMANDS_MAX || sent > 2 * listed->settled) dead_letters_flush(batch);
         if (batch->exit_code != EXIT_OK || listed->has_failed) return;
+
         struct dead_letter_command *command = &batch->commands[batch->count];
         *command = (struct dead_letter_command){.listed = listed, .copies = step};
         const char *end = batch->flag == DROP
@@ -140,7 +143,7 @@ static void dead_letters_add_commands(struct dead_letters_batch *batch, struct l
     }
 }
 
-/* shard  the number of the client's shard; 0 = the cluster is no shard */
+/* Resend or drop the listed dead letters of one shard. `shard` is 0 for an unsharded cluster. */
 static int dead_letters_settle_listed(struct entity_client *entities, struct lockstep_client *client, uint32_t shard,
                                       int flag, struct listed_dead_letters *all)
 {
@@ -153,10 +156,13 @@ static int dead_letters_settle_listed(struct entity_client *entities, struct loc
                                                     .answered = dead_letters_answered};
     if (lockstep_stream_open(client, &options, &batch.stream) != 0)
         return cli_fail(entities->cli, EXIT_FAILED, "dead-letters", "", "out of memory");
+
+    /* Each shard allocates ids from its own range, so the id identifies the shard. */
     struct listed_dead_letter *items = (void *)all->dead_letters.memory;
     for (size_t i = 0; i < buffer_count(&all->dead_letters) / sizeof *items; i++)
         if (shard == 0 || items[i].id / DEAD_LETTERS_OF_A_SHARD + 1 == shard)
             dead_letters_add_commands(&batch, &items[i]);
+
     dead_letters_flush(&batch);
     lockstep_stream_close(batch.stream);
     return batch.exit_code;
@@ -180,17 +186,22 @@ static int dead_letters_settle_all(struct entity_client *entities)
     struct listed_dead_letters all = {.count = 0};
     struct entity_list list = {
         .entities = entities, .kind = KIND_LIST_DEAD_LETTERS, .visit = dead_letters_note, .context = &all};
+
     buffer_open(&all.dead_letters, SIZE_MAX / 4);
     int rc = entity_list_read(&list);
     if (rc == EXIT_OK && flag == DROP && all.count > 0)
         rc = entity_confirm_drop(entities, CONFIRM, all.count, "dead letters");
-    struct lockstep_client *client;
-    for (uint32_t nth = 0, shard;
-         rc == EXIT_OK && all.count > 0 && (client = lockstep_client_shard(entities->client, nth, &shard)) != NULL;
-         nth++)
+
+    for (uint32_t nth = 0; rc == EXIT_OK && all.count > 0; nth++) {
+        uint32_t shard;
+        struct lockstep_client *client = lockstep_client_shard(entities->client, nth, &shard);
+        if (client == NULL) break;
+
         rc = dead_letters_settle_listed(entities, client, shard, flag, &all);
+    }
     buffer_close(&all.dead_letters);
     if (rc != EXIT_OK) return rc;
+
     dead_letters_print_settled(cli, flag, &all);
     return all.settled == all.count ? EXIT_OK : EXIT_REFUSED;
 }
@@ -206,11 +217,13 @@ static int dead_letters_settle(struct entity_client *entities)
     if (number == 0)
         return cli_fail(cli, EXIT_REFUSED, "dead-letters", "'lockstep dead-letters' shows the ids",
                         "there is no dead letter %.60s", id);
+
     int rc = flag == AGAIN
                  ? ENTITY_CALL(entities, KIND_RESEND_DEAD_LETTER, "dead-letters", &(struct pb_dead_letter_id){number})
                  : ENTITY_CALL(entities, KIND_DROP_DEAD_LETTER, "dead-letters",
                                &(struct pb_drop_dead_letter_request){.id = number});
     if (rc != EXIT_OK) return rc;
+
     if (cli->json) {
         output_print(OUTPUT(Settled, .target = id, .count = 1, .outcome = flag == AGAIN ? "handled" : "dropped",
                             .phase = flag == AGAIN ? output_word(entities->response.ask_response.phase)
@@ -230,6 +243,7 @@ static int dead_letters_run(struct cli *cli)
     if (again && drop)
         return cli_fail(cli, EXIT_USAGE, "dead-letters", "give one of them", "--again and --drop exclude each other");
     if (!again && !drop) return entity_client_run(cli, dead_letters_print, NULL);
+
     bool is_all = strcmp(cli->values[again ? AGAIN : DROP], "all") == 0;
     if (!is_all && cli->shard != 0) return entity_refuse_shard_flag(cli);
     return entity_client_run(cli, is_all ? dead_letters_settle_all : dead_letters_settle, NULL);
@@ -237,11 +251,15 @@ static int dead_letters_run(struct cli *cli)
 
 const struct command command_dead_letters = {
     .name = "dead-letters",
-    .text = "list, resend or drop messages, timers and answers that have failed",
-    .details = "Prints each dead letter with its reason, oldest first. Identical ones are listed once, with a count. "
-               "A dead letter stays until you resend or drop it: remove the cause, for example by an upgrade, and "
-               "then use --again. --again ID sends one of the counted copies, and --drop ID deletes all copies.\n"
-               "Exit: 5 if there is no such dead letter, a message fails again, or nobody has confirmed --drop "
+    .text = "list, resend or drop failed messages, timers and job results",
+    .details = "Prints each dead letter with the reason for its failure, oldest first. Identical dead letters are "
+               "listed once, with a count.\n"
+               "A dead letter is kept until you resend or drop it. Fix the cause first, for example with an "
+               "upgrade, and then resend:\n"
+               "  lockstep dead-letters --again all\n"
+               "If a dead letter has several copies, --again ID resends one copy, whereas --drop ID deletes them "
+               "all.\n"
+               "Exit status: 5 if there is no such dead letter, a message fails again, or you do not confirm --drop "
                "all.\n",
     .talks = true,
     .takes_shard = true,

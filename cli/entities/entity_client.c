@@ -10,7 +10,7 @@
 #include "base/text.h"
 #include "cli/common/explain.h"
 
-/* A refusal is written like every error, and has the machine's code besides. */
+/* A rejection is printed like any other error, followed by the state machine's code. */
 int entity_fail_call(const struct entity_client *entities, const char *what)
 {
     const struct lockstep_result shown = entity_text_result(KIND_ASK, &entities->result);
@@ -20,13 +20,16 @@ int entity_fail_call(const struct entity_client *entities, const char *what)
             entities->cli, EXIT_REFUSED, entities->cli->command->name,
             "use 'lockstep propose' and 'lockstep query', or 'lockstep state list' for the keys of a managed machine",
             "%s", entities->result.text);
+
     const struct word why = word_of(entities->result.text);
     fprintf(stderr, "lockstep: %s: ", what);
     show_reply(stderr, true, (const uint8_t *)why.text, why.bytes);
     fprintf(stderr, " (code %" PRId32 ")%s\n", entities->result.code,
             entities->result.code == LOCKSTEP_INTERNAL ? TEXT_ADVICE_BREAK "an operator adds --operator" : "");
+
     int rc = cli_exit_of(&entities->result);
     if (!entities->cli->json) return rc;
+
     char text[1024];
     snprintf(text, sizeof text, "%.*s", WORD_WHOLE(why));
     output_print_only(OUTPUT(Error, .error = explain_exit_name(rc), .what = what, .text = text,
@@ -41,6 +44,7 @@ int entity_call(struct entity_client *entities, enum pb_kind kind, const char *w
     struct lockstep_result *result = &entities->result;
     struct buffer bytes;
     lk_assert(type == method->request);
+
     buffer_open(&bytes, SIZE_MAX / 4);
     *result = (struct lockstep_result){.error = LOCKSTEP_ENOMEM, .text = "out of memory"};
     if (pb_append_as(type, &bytes, request))
@@ -49,10 +53,12 @@ int entity_call(struct entity_client *entities, enum pb_kind kind, const char *w
             &(struct method_request){.kind = kind, .bytes = word_of_buffer(&bytes), .idempotency_key = entities->key},
             result);
     buffer_close(&bytes);
+
     if (result->error == 0 && result->code == 0 &&
         !pb_read_as(method->response, result_reply(result), &entities->response))
         *result = (struct lockstep_result){
             .error = LOCKSTEP_EPROTO, .fate = result->fate, .text = "the reply is no valid message"};
+
     int rc = cli_exit_of(result);
     return rc == EXIT_OK || what == NULL ? rc : entity_fail_call(entities, what);
 }
@@ -80,24 +86,32 @@ static int entity_list_compare(const void *one, const void *other)
     return strcmp(one, other);
 }
 
-/* ids  a tree of the ids that were visited */
+/* Visit an item unless its id is already in the tree `ids`. Duplicates occur because the state machine restarts a
+ * listing when the next item has been deleted. */
 static int entity_list_visit(struct entity_list *list, const union pb_any *item, void **ids)
 {
     char number[24];
-    const struct word name = list->kind == KIND_LIST_JOBS ? item->listed_job.job.id
-                             : list->kind == KIND_LIST_QUEUES
-                                 ? item->queue.settings.queue
-                                 : word_between(number, format_number(number, item->dead_letter.id));
+    struct word name;
+    if (list->kind == KIND_LIST_JOBS)
+        name = item->listed_job.job.id;
+    else if (list->kind == KIND_LIST_QUEUES)
+        name = item->queue.settings.queue;
+    else
+        name = word_between(number, format_number(number, item->dead_letter.id));
+
     char *id = strndup(name.text, name.bytes);
     char **found = id != NULL ? tsearch(id, ids, entity_list_compare) : NULL;
     const bool is_new = found != NULL && *found == id;
-    if (!is_new) free(id);
-    list->count += is_new;
+    if (is_new)
+        list->count++;
+    else
+        free(id);
+
     if (found != NULL && (!is_new || list->visit(list, item))) return EXIT_OK;
     return cli_fail(list->entities->cli, EXIT_FAILED, list->entities->cli->command->name, "", "out of memory");
 }
 
-/* The three responses have the same form. */
+/* The responses for jobs, queues and dead letters have the same layout, so all are read as a page of jobs. */
 static int entity_list_read_shard(struct entity_list *list)
 {
     struct entity_client *entities = list->entities;
@@ -107,13 +121,18 @@ static int entity_list_read_shard(struct entity_list *list)
     union pb_any item;
     void *ids = NULL;
     int rc;
+
     do {
         rc = list->kind == KIND_LIST_JOBS
                  ? ENTITY_CALL(entities, list->kind, what, &request)
                  : ENTITY_CALL(entities, list->kind, what, &(struct pb_page_request){request.page});
         while (rc == EXIT_OK && pb_next_as(pb_method_of(list->kind)->response->fields->message, &page->jobs, &item))
             rc = entity_list_visit(list, &item, &ids);
-    } while (rc == EXIT_OK && (request.page = page->next) != 0 && !ferror(stdout));
+        if (rc != EXIT_OK) break;
+
+        request.page = page->next;
+    } while (request.page != 0 && !ferror(stdout));
+
     tdestroy(ids, free);
     return rc;
 }
@@ -121,6 +140,8 @@ static int entity_list_read_shard(struct entity_list *list)
 int entity_list_read(struct entity_list *list)
 {
     int rc = EXIT_OK;
+
+    /* Finish the iteration even after an error, because its end resets entities->shard. */
     for (uint32_t nth = 0; entity_client_visit(list->entities, nth); nth++)
         if (rc == EXIT_OK) rc = entity_list_read_shard(list);
     return rc;
@@ -132,6 +153,7 @@ int entity_confirm_drop(struct entity_client *entities, int flag, uint64_t count
     const struct cli *cli = entities->cli;
     if (lockstep_status_wait(entities->client, 0, &entities->result, &status) != 0)
         return cli_fail_result(cli, cli->command->name, &entities->result);
+
     if (!cli->json && cli->values[flag] == NULL)
         printf("%s to delete from cluster %s: %s. Their work will never be done.\n", things, status.cluster,
                show_count(count));

@@ -10,13 +10,13 @@
 
 enum { FAILED, RETRY, DROP, CONFIRM, ATTEMPTS, BACKOFF, BACKOFF_MAX };
 static const struct cli_flag flags[] = {
-    [FAILED] = {"failed", NULL, "the queue's failed jobs instead of its open jobs"},
+    [FAILED] = {"failed", NULL, "list the queue's failed jobs instead of its open jobs"},
     [RETRY] = {"retry", "ID|QUEUE", "offer this failed job, or all failed jobs of this queue, to the workers again"},
     [DROP] = {"drop", "ID|QUEUE", "delete this job, or all failed jobs of this queue"},
     [CONFIRM] = {"confirm", "CLUSTER", "the cluster's name, to drop many jobs without a prompt"},
-    [ATTEMPTS] = {"attempts", "N", "set how often a job of the queue is tried; initially 20"},
-    [BACKOFF] = {"backoff", "TIME", "set the pause after the first failure, which then doubles; initially 1s"},
-    [BACKOFF_MAX] = {"backoff-max", "TIME", "set the longest pause; initially 5m"},
+    [ATTEMPTS] = {"attempts", "N", "set the queue's maximum number of attempts per job; initially 20"},
+    [BACKOFF] = {"backoff", "TIME", "set the first retry delay, which doubles with each failure; initially 1s"},
+    [BACKOFF_MAX] = {"backoff-max", "TIME", "set the maximum retry delay; initially 5m"},
     {NULL, NULL, NULL},
 };
 
@@ -47,6 +47,7 @@ static void queue_print(const struct cli *cli, const struct pb_queue *queue, boo
                             .backoff_max_ms = queue->settings.backoff_max_ms));
         return;
     }
+
     if (is_first)
         printf(QUEUE_ROW, WORD_WHOLE(word_of("QUEUE")), "OPEN", "WAITING", "FAILED", "OLDEST", "ATTEMPTS", "BACKOFF");
     snprintf(backoff, sizeof backoff, "%s to %s", jobs_show_pause(queue->settings.backoff_ms).text,
@@ -87,15 +88,18 @@ static bool jobs_visit_queue(struct entity_list *list, const union pb_any *item)
     struct named_queues *all = list->context;
     struct named_queue *queue = calloc(1, sizeof *queue);
     if (queue == NULL) return false;
+
     snprintf(queue->name, sizeof queue->name, "%.*s", WORD_SHOWN(item->queue.settings.queue));
     queue->sum = item->queue;
     queue->sum.settings.queue = word_of(queue->name);
+
     struct named_queue **found = tsearch(queue, &all->tree, named_queue_compare);
     if (found != NULL && *found == queue) {
         *all->end = queue;
         all->end = &queue->next;
         return true;
     }
+
     if (found != NULL) queue_add_part(&(*found)->sum, &queue->sum);
     free(queue);
     return found != NULL;
@@ -106,6 +110,7 @@ static int jobs_list_queues(struct entity_client *entities)
     struct named_queues all = {.end = &all.first};
     struct entity_list list = {
         .entities = entities, .kind = KIND_LIST_QUEUES, .visit = jobs_visit_queue, .context = &all};
+
     int rc = entity_list_read(&list);
     for (const struct named_queue *queue = all.first; rc == EXIT_OK && queue != NULL; queue = queue->next)
         queue_print(entities->cli, &queue->sum, queue == all.first);
@@ -142,6 +147,7 @@ static bool jobs_visit_job(struct entity_list *list, const union pb_any *item)
         output_print(output);
         return true;
     }
+
     job_print(stdout, &job.job);
     if (job.state == JOB_STATE_FAILED)
         printf("  failed %s ago", jobs_show_age(job.since_ns).text);
@@ -154,15 +160,17 @@ static bool jobs_visit_job(struct entity_list *list, const union pb_any *item)
     return true;
 }
 
-/* ret_each  the number for each shard. Returns the exit code. */
+/* Count the queue's failed jobs, per shard in `ret_each` and in total in *ret. Returns an exit code. */
 static int jobs_count_failed(struct entity_client *entities, const char *queue, uint64_t ret_each[SHARDS_MAX],
                              uint64_t *ret)
 {
     *ret = 0;
-    for (uint32_t nth = 0; entity_client_visit(entities, nth); *ret += ret_each[nth++]) {
+    for (uint32_t nth = 0; entity_client_visit(entities, nth); nth++) {
         int rc = ENTITY_CALL(entities, KIND_GET_QUEUE, "jobs", &(struct pb_queue_name){word_of(queue)});
         if (rc != EXIT_OK) return rc;
+
         ret_each[nth] = entities->response.queue.failed;
+        *ret += ret_each[nth];
     }
     return EXIT_OK;
 }
@@ -177,8 +185,10 @@ static int jobs_list_queue(struct entity_client *entities)
                                .kind = KIND_LIST_JOBS,
                                .jobs = {word_of(queue), lists_failed, 0},
                                .visit = jobs_visit_job};
+
     int rc = entity_list_read(&list);
     if (rc != EXIT_OK || cli->json) return rc;
+
     fflush(stdout);
     if (list.count == 0) fprintf(stderr, "the queue %s has no %s jobs\n", queue, lists_failed ? "failed" : "open");
     if (!lists_failed) rc = jobs_count_failed(entities, queue, (uint64_t[SHARDS_MAX]){0}, &failed);
@@ -209,20 +219,28 @@ static void jobs_print_settled(const struct cli *cli, int flag, uint64_t count, 
     }
 }
 
-/* A command takes only the oldest failed jobs. The number at the beginning ends the loop, because jobs may fail again
- * as fast as they are retried, and nobody has confirmed that later jobs are dropped. */
+/* Retry or drop up to `wanted` jobs. Each command handles only the oldest few, so this loops. The initial count
+ * bounds the loop, because retried jobs may fail again immediately, and the user has not confirmed dropping later
+ * failures. */
 static int jobs_settle_some(struct entity_client *entities, int flag, uint64_t wanted, uint64_t *total,
                             uint64_t *total_left)
 {
     uint64_t count = 0, left = wanted;
     for (uint64_t settled = 1; settled > 0 && left > 0 && count < wanted; count += settled) {
         struct pb_job_choice choice = {.count = wanted - count};
-        *(jobs_is_id(entities->cli->values[flag]) ? &choice.id : &choice.queue) = word_of(entities->cli->values[flag]);
+        const char *target = entities->cli->values[flag];
+        if (jobs_is_id(target))
+            choice.id = word_of(target);
+        else
+            choice.queue = word_of(target);
+
         int rc = ENTITY_CALL(entities, flag == RETRY ? KIND_RETRY : KIND_DISCARD, "jobs", &choice);
         if (rc != EXIT_OK) return rc;
+
         settled = entities->response.job_count.count;
         left = entities->response.job_count.left;
     }
+
     *total += count;
     *total_left += left;
     return EXIT_OK;
@@ -234,9 +252,11 @@ static int jobs_settle(struct entity_client *entities)
     int flag = *(const int *)entities->context;
     const bool is_id = jobs_is_id(cli->values[flag]);
     uint64_t each[SHARDS_MAX] = {0}, wanted = 0, count = 0, left = 0;
+
     int rc = is_id ? jobs_settle_some(entities, flag, 1, &count, &left)
                    : jobs_count_failed(entities, cli->values[flag], each, &wanted);
     if (rc == EXIT_OK && flag == DROP && wanted > 0) rc = entity_confirm_drop(entities, CONFIRM, wanted, "failed jobs");
+
     for (uint32_t nth = 0; rc == EXIT_OK && !is_id && entity_client_visit(entities, nth); nth++)
         rc = jobs_settle_some(entities, flag, each[nth], &count, &left);
     if (rc == EXIT_OK) jobs_print_settled(cli, flag, count, left);
@@ -255,6 +275,7 @@ static int jobs_run_settle(const struct cli *cli, int flag)
         return cli_fail(cli, EXIT_USAGE, "jobs", "'lockstep jobs' lists the queues",
                         "'%.60s' is neither a job nor a queue", target);
     if (jobs_is_id(target) && cli->shard != 0) return entity_refuse_shard_flag(cli);
+
     return entity_client_run(cli, jobs_settle, &flag);
 }
 
@@ -265,6 +286,7 @@ static int jobs_run_configure(const struct cli *cli)
     int rc = cli_number(cli, ATTEMPTS, 1, UINT32_MAX, &attempts);
     if (rc == EXIT_OK) rc = cli_duration(cli, BACKOFF, min_ns, max_ns, &backoff_ns);
     if (rc == EXIT_OK) rc = cli_duration(cli, BACKOFF_MAX, min_ns, max_ns, &backoff_max_ns);
+
     struct pb_queue_settings settings = {word_of(cli->words[0]), (uint32_t)attempts, (uint32_t)(backoff_ns / min_ns),
                                          (uint32_t)(backoff_max_ns / min_ns)};
     return rc == EXIT_OK ? entity_client_run(cli, jobs_configure_queue, &settings) : rc;
@@ -277,6 +299,7 @@ static int jobs_command_run(struct cli *cli)
     if (configures + (values[FAILED] != NULL) + (values[RETRY] != NULL) + (values[DROP] != NULL) > 1)
         return cli_fail(cli, EXIT_USAGE, "jobs", "give one of them",
                         "--failed, --retry, --drop and the settings exclude each other");
+
     if (values[RETRY] != NULL || values[DROP] != NULL)
         return jobs_run_settle(cli, values[RETRY] != NULL ? RETRY : DROP);
     if (cli->word_count == 0 && (configures || values[FAILED] != NULL))
@@ -291,14 +314,14 @@ const struct command command_jobs = {
     .name = "jobs",
     .words = "[QUEUE]",
     .text = "list queues and their jobs; retry or drop failed jobs",
-    .details = "  lockstep jobs\n"
+    .details = "Lists all queues, or the open jobs in QUEUE, oldest first.\n"
+               "  lockstep jobs\n"
                "  lockstep jobs payments --failed\n"
                "  lockstep jobs --retry payments\n"
                "  lockstep jobs payments --attempts 100 --backoff-max 1h\n"
-               "Without QUEUE, prints all queues. With a queue, prints its open jobs, oldest first. A job that has "
-               "used up its attempts, and whose failure no rule handles, remains as a failed job until you retry or "
-               "drop it. A retried job keeps its id, and has all its attempts again.\n"
-               "Exit: 5 if there is no such job, or nobody has confirmed --drop QUEUE.\n",
+               "If a job runs out of attempts and no rule handles the failure, it is kept as a failed job until you "
+               "retry or drop it. A retried job keeps its id and gets a full set of attempts.\n"
+               "Exit status: 5 if there is no such job, or you do not confirm --drop QUEUE.\n",
     .talks = true,
     .takes_shard = true,
     .flags = flags,

@@ -11,13 +11,13 @@ enum { PHASE, STOPPED, BY, EQUAL, FROM, BELOW, REVERSE, COUNT, TYPES };
 static const struct cli_flag flags[] = {
     [PHASE] = {"phase", "NAME", "only entities in this phase"},
     [STOPPED] = {"stopped", NULL, "only entities that were stopped after a fault"},
-    [BY] = {"by", "FIELD", "list in the order of this field, or of the key; needs an index"},
-    [EQUAL] = {"equal", "VALUE", "only entities with this value of --by"},
-    [FROM] = {"from", "VALUE", "only entities with this value, or a higher value"},
-    [BELOW] = {"below", "VALUE", "only entities with a lower value"},
-    [REVERSE] = {"reverse", NULL, "begin with the highest value"},
+    [BY] = {"by", "FIELD", "sort by this field, or by key; requires an index"},
+    [EQUAL] = {"equal", "VALUE", "only entities where the --by field equals VALUE"},
+    [FROM] = {"from", "VALUE", "only entities where the --by field is at least VALUE"},
+    [BELOW] = {"below", "VALUE", "only entities where the --by field is less than VALUE"},
+    [REVERSE] = {"reverse", NULL, "sort in descending order"},
     [COUNT] = {"count", "N", "list at most N entities"},
-    [TYPES] = {"types", NULL, "list the types instead, with their phases and numbers of entities"},
+    [TYPES] = {"types", NULL, "list the types instead, with their phases and entity counts"},
     {NULL, NULL, NULL},
 };
 
@@ -39,6 +39,7 @@ static int show_run(struct cli *cli)
     if (strchr(cli->words[0], '/') == NULL || cli->words[0][0] == '.')
         return cli_fail(cli, EXIT_USAGE, "show", "'lockstep list' prints many entities", "'%.60s' is not TYPE/KEY",
                         cli->words[0]);
+
     struct entity_client entities = {.cli = cli};
     int rc = cli_connect(cli, &entities.client);
     if (rc == EXIT_OK)
@@ -52,11 +53,13 @@ const struct command command_show = {
     .name = "show",
     .words = "ADDRESS [QUERY...]",
     .text = "show an entity's phase, record and timer",
-    .details = "The read is linearizable: it shows every message that was answered before.\n"
+    .details = "Prints the entity at ADDRESS. The read is linearizable: it reflects every message that has been "
+               "acknowledged.\n"
                "  lockstep show order/42\n"
-               "With the name of a query rule and its fields, prints the phase and that rule's answer instead.\n"
+               "To run one of the entity's query rules, add its name and fields. The command then prints the phase "
+               "and the reply.\n"
                "  lockstep show cart/ada total currency=eur\n"
-               "Exit: 5 if the entity does not exist, or refuses the query.\n",
+               "Exit status: 5 if the entity does not exist or rejects the query.\n",
     .talks = true,
     .run = show_run,
 };
@@ -72,31 +75,39 @@ static void list_print_type(const struct cli *cli, struct pb_type_summary *type)
         text_append(phases, sizeof phases, " %.*s", WORD_SHOWN(phase));
         if (cli->json) OUTPUT_ADD(output, phases, output_word(phase));
     }
-    if (cli->json)
+
+    if (cli->json) {
         output_print(output);
-    else
-        prose_print_beside(
-            left, 2 + snprintf(left, sizeof left, "%-16.*s %9" PRIu64, WORD_SHOWN(type->name), type->entities), phases);
+        return;
+    }
+
+    int width = snprintf(left, sizeof left, "%-16.*s %9" PRIu64, WORD_SHOWN(type->name), type->entities);
+    prose_print_beside(left, width + 2, phases);
 }
 
-/* The types are those of the last shard. */
+/* Sum the entity counts across shards, and print the totals while visiting the last shard's types. */
 static int list_types(struct entity_client *entities)
 {
     struct type_count {
         char name[LOCKSTEP_WORD_BYTES];
         uint64_t entities;
-    } counts[2 * LOCKSTEP_TYPES_MAX] = {0}, *const end = counts + 2 * LOCKSTEP_TYPES_MAX - 1;
+    } counts[2 * LOCKSTEP_TYPES_MAX] = {0};
+    struct type_count *const end = counts + 2 * LOCKSTEP_TYPES_MAX - 1;
+
     for (uint32_t nth = 0; entity_client_visit(entities, nth); nth++) {
         const bool is_last = lockstep_client_shard(entities->client, nth + 1, NULL) == NULL;
         int rc = ENTITY_CALL(entities, KIND_LIST_TYPES, "list", &(struct pb_type_request){0});
         if (rc != EXIT_OK) return rc;
+
         if (is_last && !entities->cli->json) printf("%-16s %9s  %s\n", "TYPE", "ENTITIES", "PHASES");
         for (struct pb_type_summary type; pb_next(&entities->response.list_types_response.types, &type);) {
             const struct word name = type.name;
             struct type_count *count = counts;
             while (count < end && count->name[0] != 0 && !word_is(name, count->name)) count++;
             snprintf(count->name, sizeof count->name, "%.*s", WORD_SHOWN(name));
-            type.entities = count->entities += type.entities;
+
+            count->entities += type.entities;
+            type.entities = count->entities;
             if (is_last) list_print_type(entities->cli, &type);
         }
     }
@@ -108,12 +119,13 @@ static struct word list_flag(const struct cli *cli, int flag)
     return cli->values[flag] != NULL ? word_of(cli->values[flag]) : (struct word){NULL, 0};
 }
 
-/* Y18: each page ends with the place where the next page begins. */
+/* Print the matching entities. Each page carries the cursor for the next page (Y18). */
 static int list_entities(struct entity_client *entities)
 {
     const struct cli *cli = entities->cli;
     struct pb_list_response *page = &entities->response.list_response;
-    struct word prefix = word_of(cli->word_count > 0 ? cli->words[0] : ""), type = word_split(&prefix, '/');
+    struct word prefix = word_of(cli->word_count > 0 ? cli->words[0] : "");
+    struct word type = word_split(&prefix, '/');
     struct pb_list_request request = {.type = type,
                                       .prefix = prefix,
                                       .phase = list_flag(cli, PHASE),
@@ -123,15 +135,18 @@ static int list_entities(struct entity_client *entities)
                                       .from = list_flag(cli, FROM),
                                       .to = list_flag(cli, BELOW),
                                       .reverse = cli->values[REVERSE] != NULL};
+
     uint64_t count = 0, count_max = *(const uint64_t *)entities->context;
     do {
         request.count = count_max - count;
         int rc = ENTITY_CALL(entities, KIND_LIST, "list", &request);
         if (rc != EXIT_OK) return rc;
+
         for (struct pb_entity entity; count < count_max && pb_next(&page->entities, &entity); count++)
             list_print_entity(cli, &entity);
         request.page = page->next;
     } while (request.page.bytes > 0 && count < count_max && !ferror(stdout));
+
     if (count == 0 && !cli->json) fputs("no such entities\n", stderr);
     return EXIT_OK;
 }
@@ -145,6 +160,7 @@ static int list_command_run(struct cli *cli)
     if (values[PHASE] != NULL && !name_is_valid(values[PHASE]))
         return cli_fail(cli, EXIT_USAGE, "--phase", "'lockstep list --types' names the phases",
                         "'%.60s' is not a valid name", values[PHASE]);
+
     bool selects = cli->word_count > 0;
     for (int flag = PHASE; flag < TYPES; flag++) selects |= values[flag] != NULL;
     if (values[TYPES] == NULL) return entity_client_run(cli, list_entities, &count_max);
@@ -157,13 +173,15 @@ const struct command command_list = {
     .name = "list",
     .words = "[TYPE[/PREFIX]]",
     .text = "list entities by type, phase, key or the value of a field",
-    .details = "  lockstep list order --phase paid\n"
+    .details = "Prints one line per matching entity.\n"
+               "  lockstep list order --phase paid\n"
                "  lockstep list line/42/\n"
                "  lockstep list order --by customer --equal 7\n"
                "  lockstep list order --by cents --from 1000 --below 5000 --reverse --count 10\n"
-               "An order or a range needs an index, which the type's behaviour declares in .indexes. Without a fitting "
-               "index, listing scans all entities, and their order is arbitrary. The list is not a snapshot, but an "
-               "entity that matches throughout and keeps its value of --by is listed exactly once.\n",
+               "Sorting and ranges require an index, which you declare in .indexes of the type's behaviour. Without "
+               "a suitable index, the command scans all entities in arbitrary order.\n"
+               "The list is not a snapshot. However, an entity appears exactly once if it matches for the whole "
+               "listing and its --by field does not change.\n",
     .talks = true,
     .flags = flags,
     .run = list_command_run,

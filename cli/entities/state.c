@@ -16,9 +16,9 @@ enum { MANAGED_MEMORY_PER_QUOTA = 2, ENTITIES_MEMORY_PER_QUOTA = 4 };
 
 enum { MESSAGES, TURNS };
 static const struct cli_flag limits_flags[] = {
-    [MESSAGES] = {"messages", "N", "how many messages one command may cause in all; initially 1000000"},
+    [MESSAGES] = {"messages", "N", "maximum total number of messages that one command may cause; initially 1000000"},
     [TURNS] = {"turns", "N",
-               "how many messages a command or a timer tick handles before the rest wait; initially 10000"},
+               "number of messages handled per command or timer tick before the rest are deferred; initially 10000"},
     {NULL, NULL, NULL},
 };
 
@@ -39,6 +39,7 @@ static void state_usage_print(const struct pb_usage *usage)
                   {"kept replies", usage->kept_replies, !usage->managed},
                   {"limit of turns", usage->turns, !usage->managed},
                   {"limit of messages", usage->messages, !usage->managed}};
+
     printf("%-18s %s of %s (%.0f %%)\n", "state", show_bytes(usage->bytes), show_bytes(usage->quota),
            100.0 * (double)usage->bytes / (double)usage->quota);
     if (usage->index_bytes > 0) printf("%-18s %s\n", "of that, indexes", show_bytes(usage->index_bytes));
@@ -52,6 +53,7 @@ static int state_open(const struct cli *cli, struct entity_client *ret)
     *ret = (struct entity_client){.cli = cli};
     int rc = cli_connect(cli, &ret->client);
     if (rc != EXIT_OK || ENTITY_CALL(ret, KIND_GET_USAGE, NULL, &(struct pb_empty){0}) == EXIT_OK) return rc;
+
     if (ret->result.error != 0) return cli_fail_result(cli, cli->command->name, &ret->result);
     return cli_fail(cli, EXIT_REFUSED, cli->command->name,
                     "read its state with 'lockstep query', and limit its memory with runner.memory",
@@ -62,6 +64,8 @@ static void state_usage_add(struct pb_usage *sum, const struct pb_usage *usage)
 {
     for (const struct pb_field *field = pb_usage.fields; field < pb_usage.fields + pb_usage.field_count; field++)
         (void)pb_set_number(field, sum, pb_number(field, sum) + pb_number(field, usage));
+
+    /* These two are limits per command, so their sum would be meaningless. */
     sum->turns = usage->turns;
     sum->messages = usage->messages;
 }
@@ -75,13 +79,16 @@ static int state_call_shard(struct entity_client *entities, const struct pb_limi
     int rc = pb_bytes(change) > 0 ? ENTITY_CALL(entities, KIND_SET_LIMITS, what, change)
                                   : ENTITY_CALL(entities, KIND_GET_USAGE, what, &(struct pb_empty){0});
     if (rc != EXIT_OK) return rc;
+
     state_usage_add(sum, usage);
+
+    /* Compare bytes / quota by cross-multiplying, because `fullest` starts with a quota of 0. */
     if ((double)usage->bytes * (double)fullest->quota >= (double)fullest->bytes * (double)usage->quota)
         *fullest = *usage;
     return EXIT_OK;
 }
 
-/* change  all zero = only show the usage */
+/* Apply the new limits and print the usage. An all-zero `change` only prints. */
 static int state_call(struct entity_client *entities, const struct pb_limits *change)
 {
     const struct cli *cli = entities->cli;
@@ -92,6 +99,7 @@ static int state_call(struct entity_client *entities, const struct pb_limits *ch
     if (before.managed && cli->command == &command_state_limits)
         return cli_fail(cli, EXIT_REFUSED, cli->command->name,
                         "'lockstep state quota SIZE' sets the only limit of a managed machine", RUNTIME_NO_ENTITIES);
+
     const bool is_alone = before.managed || cli->shard != 0;
     int rc = is_alone ? state_call_shard(entities, change, &sum, &fullest) : entity_client_read_shards(entities);
     while (rc == EXIT_OK && !is_alone && entity_client_visit(entities, shards)) {
@@ -99,10 +107,12 @@ static int state_call(struct entity_client *entities, const struct pb_limits *ch
         shards++;
     }
     if (rc != EXIT_OK) return rc;
+
     if (cli->json) {
         pb_json_write(&json, NULL, &pb_usage, &sum);
         return EXIT_OK;
     }
+
     state_usage_print(&sum);
     if (shards > 1)
         printf("Each of the %" PRIu32 " shards has a quota of its own. The fullest uses %s of %s.\n", shards,
@@ -147,7 +157,7 @@ static int state_limits_run(struct cli *cli)
 enum { LIMIT, TIMERS };
 static const struct cli_flag list_flags[] = {
     [LIMIT] = {"limit", "N", "list at most N keys"},
-    [TIMERS] = {"timers", NULL, "list the timers by their names, in place of the keys"},
+    [TIMERS] = {"timers", NULL, "list timers by name instead of keys"},
     {NULL, NULL, NULL},
 };
 
@@ -170,16 +180,19 @@ static int state_list_pages(struct entity_client *entities, struct pb_list_keys_
     const struct cli *cli = entities->cli;
     struct pb_list_keys_response *page = &entities->response.list_keys_response;
     uint64_t count = 0;
+
     do {
         request.count = (uint32_t)MIN(limit - count, UINT32_MAX);
         int rc = ENTITY_CALL(entities, KIND_LIST_KEYS, cli->command->name, &request);
         if (rc != EXIT_OK) return rc;
+
         for (struct pb_stored_pair pair; pb_next(&page->pairs, &pair); count++) {
             state_pair_print(cli, &pair);
             if (!output_is_read(false)) return EXIT_OK;
             request.after = pair.key;
         }
     } while (page->left > 0 && count < limit);
+
     fflush(stdout);
     if (!output_is_read(false) || cli->json) return EXIT_OK;
     if (count == 0)
@@ -200,6 +213,7 @@ static int state_list_run(struct cli *cli)
     if (!shown_word_read(cli->word_count > 0 ? cli->words[0] : "", prefix, sizeof prefix, &request.prefix))
         return cli_fail(cli, EXIT_USAGE, "state list", KEY_ADVICE, "'%.60s' is not the beginning of a key",
                         cli->words[0]);
+
     rc = state_open(cli, &entities);
     if (rc == EXIT_OK && !entities.response.usage.managed)
         rc = cli_fail(cli, EXIT_REFUSED, "state list", "use 'lockstep list'",
@@ -211,22 +225,18 @@ static int state_list_run(struct cli *cli)
 
 /* --- the commands --- */
 
-#define STATE_EXIT(machine) "Exit: 5 for " machine ", or if the client lacks the permission `operate`.\n"
-
 const struct command command_state_list = {
     .name = "state list",
     .words = "[PREFIX]",
-    .text = "list the keys and values of a managed machine",
-    .details =
-        "  lockstep state list account/ --limit 20\n"
-        "  lockstep state list 'bid/\\x00\\x2a' -o json\n"
-        "Prints a line for each key that begins with PREFIX, in the order of the keys, with the first 256 bytes of its "
-        "value. "
-        "A key or a value with spaces or unprintable bytes is quoted, with the escapes \\xHH, \\n, \\t, \\\" and \\\\. "
-        "PREFIX takes the same escapes. In JSON, bytes that are not UTF-8 are in key_base64 or value_base64, and "
-        "value_bytes is the size of the whole value.\n"
-        "The list is not a snapshot, but a key that exists throughout is listed exactly once.\n" STATE_EXIT(
-            "entities or a plain machine"),
+    .text = "list the keys and values of a managed state machine",
+    .details = "Prints each key that starts with PREFIX, in key order, with the first 256 bytes of its value.\n"
+               "  lockstep state list account/ --limit 20\n"
+               "  lockstep state list 'bid/\\x00\\x2a' -o json\n"
+               "Keys and values that contain spaces or unprintable bytes are quoted, with the escapes \\xHH, \\n, "
+               "\\t, \\\" and \\\\. PREFIX accepts the same escapes. In JSON, data that is not UTF-8 appears in "
+               "key_base64 or value_base64, and value_bytes is the full size of the value.\n"
+               "The list is not a snapshot, but a key that exists for the whole listing appears exactly once.\n"
+               "Exit status: 5 if the state machine is not a managed one, or you lack the \"operate\" permission.\n",
     .talks = true,
     .flags = list_flags,
     .run = state_list_run,
@@ -235,20 +245,20 @@ const struct command command_state_list = {
 const struct command command_state_quota = {
     .name = "state quota",
     .words = "[SIZE]",
-    .text = "show the size of the state, or set how large it may grow",
-    .details =
-        "  lockstep state quota 8GiB\n"
-        "Keys and values count towards the quota, with 64 bytes more for each key. So do entities, timers, jobs, dead "
-        "letters and waiting messages.\n"
-        "With shards, SIZE is the quota of each shard, and the figures are sums.\n"
-        "When the quota is reached, commands that make the state grow are refused. Reads and deletions are "
-        "always accepted, and lockstep deletes nothing.\n"
-        "A managed machine, such as kv, refuses each command that would take the state above the quota. Its "
-        "timers and the answers of its workers may add data up to twice the quota. Allow each member's machine twice "
-        "its state in memory.\n"
-        "Entities refuse commands once the state is above the quota, but accept the answers of workers. Above "
-        "twice the quota, timers and waiting messages are paused. Allow each member's machine four times the "
-        "quota in memory.\n" STATE_EXIT("a plain machine"),
+    .text = "show the size of the state, or set its quota",
+    .details = "Shows the current usage, or sets the quota to SIZE. With shards, SIZE applies to each shard, and "
+               "the figures shown are totals.\n"
+               "  lockstep state quota 8GiB\n"
+               "The quota covers keys and values (plus 64 bytes per key), entities, timers, jobs, dead letters and "
+               "waiting messages. Once it is reached, commands that grow the state are rejected. Reads and "
+               "deletions always work, and lockstep never evicts data.\n"
+               "A managed state machine, such as kv, rejects any command that would exceed the quota. Timers and "
+               "job results can still add data, up to twice the quota. On each member, provision memory for twice "
+               "the size of the state.\n"
+               "Entities reject commands once the state exceeds the quota, but still accept job results. Above "
+               "twice the quota, timers and waiting messages are paused. On each member, provision memory for four "
+               "times the quota.\n"
+               "Exit status: 5 if the cluster runs a plain state machine, or you lack the \"operate\" permission.\n",
     .talks = true,
     .takes_shard = true,
     .run = state_quota_run,
@@ -257,9 +267,11 @@ const struct command command_state_quota = {
 const struct command command_state_limits = {
     .name = "state limits",
     .text = "set how much work a command may cause among entities",
-    .details = "  lockstep state limits --messages 5000000\n"
-               "Messages beyond --turns wait in the state, and the next ticks handle them. Messages beyond --messages\n"
-               "become dead letters, which ends a cycle of messages.\n" STATE_EXIT("a machine without entities"),
+    .details = "Limits the messages that entities send each other as a result of one command. Messages beyond "
+               "--turns are stored and handled by later ticks. Messages beyond --messages become dead letters, "
+               "which breaks infinite message loops.\n"
+               "  lockstep state limits --messages 5000000\n"
+               "Exit status: 5 if the state machine has no entities, or you lack the \"operate\" permission.\n",
     .talks = true,
     .takes_shard = true,
     .flags = limits_flags,

@@ -1,9 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* work.c - `lockstep work`: takes the jobs of a queue, runs a program for each, and sends the program's answer.
- * Thread: main. The worker outlives every outage of the cluster. It keeps an answer until the cluster has taken the answer,
- * which is safe because only the first answer counts (Y17). An idle worker only reads, so the log does not grow.
- * A job whose program has succeeded is never reported as failed, because it would run again. If the output is no answer, or
- * the cluster cannot take it, the output is sent as a dead letter. */
+/* work.c - `lockstep work`: takes jobs from a queue, runs a program for each, and reports the program's answer.
+ * Thread: main.
+ *
+ * The worker survives cluster outages. It resends an answer until the cluster accepts it, which is safe because only
+ * the first answer counts (Y17). An idle worker only sends queries, so the log does not grow.
+ *
+ * A successful program is never reported as failed, because the job would run again. Output that is invalid, or that
+ * the cluster rejects, is reported as a dead letter instead. */
 #include <poll.h>
 #include <signal.h>
 #include <stdlib.h>
@@ -23,14 +26,21 @@ enum { WORK_PARALLEL_MAX = 256, WORK_ROUND_MS = 100, WORK_LOOK_MS = 1000, WORK_A
 /* How much of an output is kept as a dead letter. The second size fits into the lowest limits.command. */
 enum { DEAD_LETTER_BYTES_MAX = 90000, DEAD_LETTER_BYTES_SHORT = 640 };
 
+/* A rejected answer is resent as a dead letter, and after this many rejections as a short one. If that is rejected too,
+ * the worker gives up. */
+enum { REFUSALS_BEFORE_SHORT = 2 };
+
+/* Renew a lease well before it expires, which leaves time to retry. */
+enum { RENEWALS_PER_LEASE = 3 };
+
 static_assert((int)LINE_BYTES_MAX > LOCKSTEP_WORK_BYTES_MAX, "a managed machine gets no truncated output as an answer");
 
 enum { EXEC, PARALLEL, LEASE, LIMIT, COUNT, DRAIN };
 static const struct cli_flag flags[] = {
-    [EXEC] = {"exec", "COMMAND", "the shell command that does a job"},
-    [PARALLEL] = {"parallel", "N", "how many jobs run at the same time; default: 1"},
-    [LEASE] = {"lease", "TIME", "how long a job stays with this worker if the worker dies; default: 30s"},
-    [LIMIT] = {"limit", "TIME", "kill a program that runs longer, and let its job fail"},
+    [EXEC] = {"exec", "COMMAND", "the shell command to run for each job; required"},
+    [PARALLEL] = {"parallel", "N", "number of jobs to run concurrently; default: 1"},
+    [LEASE] = {"lease", "TIME", "how long a job stays reserved if this worker dies; default: 30s"},
+    [LIMIT] = {"limit", "TIME", "kill a program that runs longer than this, and fail the attempt"},
     [COUNT] = {"count", "N", "exit after N jobs, done or failed"},
     [DRAIN] = {"drain", NULL, "exit when the queue has no open job"},
     {NULL, NULL, NULL},
@@ -39,9 +49,9 @@ static const struct cli_flag flags[] = {
 /* A job that this worker has taken. */
 struct task {
     struct pb_job job;
-    uint64_t keep_ns; /* when the lease is prolonged next */
+    uint64_t keep_ns; /* when to renew the lease */
     uint64_t started_ns;
-    unsigned refusals;           /* how often the cluster has not taken the answer */
+    unsigned refusals;           /* how often the cluster has rejected the answer */
     char remark[FAIL_WHY_BYTES]; /* why the output is sent as a dead letter; "" = it is sent as an answer */
     struct work_program program;
     char bytes[]; /* `job` points here */
@@ -56,7 +66,7 @@ struct work {
     bool is_denied;           /* running programs may finish, but their results cannot be reported */
     uint64_t parallel, lease_ns, limit_ns;
     uint64_t jobs_left;                    /* that may still be taken; 0 = the worker ends with its last task */
-    uint64_t look_ns;                      /* when the queue is looked at next */
+    uint64_t look_ns;                      /* when to poll the queue next */
     uint64_t unanswered;                   /* calls since the last answer of the cluster */
     uint32_t turn;                         /* selects the shard that is looked at first */
     uint64_t avoided_until_ns[SHARDS_MAX]; /* a shard that does not answer must not hold up the jobs of others */
@@ -72,23 +82,28 @@ static void work_give_up(struct work *work, int exit_code)
     work->exit_code = exit_code;
 }
 
-/* Whether the last call has ended for good. */
+/* Return whether the last call has a final result. If not, the caller must retry. Logs the start and end of an
+ * outage. */
 static bool work_was_answered(struct work *work)
 {
     const struct lockstep_result *result = &work->entities->result;
     bool is_final = result->error == LOCKSTEP_ESKIPPED || result->error == LOCKSTEP_EQUARANTINED ||
                     result->error == LOCKSTEP_EINVAL; /* such as an answer over limits.command */
     bool is_unreachable = result->error != 0 && !is_final;
+
     if (result->code == LOCKSTEP_FENCED) {
         if (!work->has_met_fence) fprintf(stderr, "lockstep: work: still trying: %s\n", result->text);
         work->has_met_fence = true;
         return false;
     }
-    if (result->error == LOCKSTEP_EDENIED) { /* K2 */
+
+    /* Retrying cannot fix a missing permission (K2), so stop taking jobs. */
+    if (result->error == LOCKSTEP_EDENIED) {
         if (!work->is_denied) work_give_up(work, cli_fail_result(work->cli, "work", result));
         work->is_denied = true;
         return false;
     }
+
     if (is_unreachable && work->unanswered == 0) fprintf(stderr, "lockstep: work: still trying: %s\n", result->text);
     if (!is_unreachable && work->unanswered > 0) fputs("lockstep: work: the cluster answers again\n", stderr);
     work->unanswered = is_unreachable ? work->unanswered + 1 : 0;
@@ -122,17 +137,19 @@ static void task_print(const struct cli *cli, const struct pb_job *job, const st
     fflush(stdout);
 }
 
-/* Returns false if the cluster has to be told again. */
+/* Returns false if the report must be retried. */
 static bool task_report_failure(struct work *work, const struct task *task)
 {
     char why[FAIL_WHY_BYTES];
     struct task_end end = {.outcome = "failed", .answer = word_of(""), .fields = word_of("")};
     snprintf(why, sizeof why, "%.*s", FAIL_WHY_BYTES - 1, task->program.failure);
+
     int rc = ENTITY_CALL(
         work->entities, KIND_FAIL, NULL,
         &(struct pb_fail_request){word_of(work->cli->words[0]), task->job.id, task->job.attempt, word_of(why)});
     const uint64_t again_ms = work->entities->response.fail_response.again_ms;
     if (!work_was_answered(work)) return false;
+
     if (rc != EXIT_OK)
         snprintf(end.why, sizeof end.why, "%s; %.255s", why, work->entities->result.text);
     else if (again_ms == 0)
@@ -140,18 +157,19 @@ static bool task_report_failure(struct work *work, const struct task *task)
     else
         snprintf(end.why, sizeof end.why, "%s; the next attempt is in %g s", why, (double)again_ms / 1000);
     task_print(work->cli, &task->job, &end);
+
     if (task->program.advice != NULL && work->exit_code == EXIT_OK)
         work_give_up(work, cli_fail(work->cli, EXIT_FAILED, "--exec", task->program.advice, "'%.200s' cannot be run",
                                     work->cli->values[EXEC]));
     return true;
 }
 
-/* For a managed machine the output is the answer. If the cluster cannot take the output, a part is sent as a text, which no
- * operator can hand to the machine. */
+/* For a managed state machine, the output is the answer. A truncated output is sent as text and not as data, so that
+ * an operator cannot resend it as if it were the real answer. */
 static void task_answer_bytes(struct task *task, struct pb_finish_request *ret)
 {
     const struct work_program *program = &task->program;
-    if (task->refusals < 2)
+    if (task->refusals < REFUSALS_BEFORE_SHORT)
         ret->data = (struct word){program->output, program->output_bytes};
     else
         ret->fields = (struct word){program->output, MIN(program->output_bytes, DEAD_LETTER_BYTES_SHORT)};
@@ -162,14 +180,20 @@ static void task_answer_bytes(struct task *task, struct pb_finish_request *ret)
 static char *task_answer(struct task *task, struct pb_finish_request *ret)
 {
     const struct work_program *program = &task->program;
-    const char *flaw = program->is_truncated                              ? "too long"
-                       : strlen(program->output) != program->output_bytes ? "with a zero byte"
-                                                                          : NULL;
-    char why[WHY_BYTES],
-        *text = flaw == NULL && task->refusals < 2 ? entity_text_from_line(program->output, why) : NULL;
+    const bool is_short = task->refusals >= REFUSALS_BEFORE_SHORT;
+    const size_t bytes_max = is_short ? DEAD_LETTER_BYTES_SHORT : DEAD_LETTER_BYTES_MAX;
+
+    const char *flaw = NULL;
+    if (program->is_truncated)
+        flaw = "too long";
+    else if (strlen(program->output) != program->output_bytes)
+        flaw = "with a zero byte";
+
+    char why[WHY_BYTES];
+    char *text = flaw == NULL && !is_short ? entity_text_from_line(program->output, why) : NULL;
     if (text == NULL && task->remark[0] == 0) strcpy(task->remark, flaw != NULL ? flaw : "not NAME=VALUE");
-    const size_t bytes_max = task->refusals < 2 ? DEAD_LETTER_BYTES_MAX : DEAD_LETTER_BYTES_SHORT;
-    /* A dead letter that is a message can be sent again to a fixed machine. */
+
+    /* Keep the message form if possible, so that a dead letter can be resent once the state machine is fixed. */
     struct scan scan = text != NULL ? scan_of(text, strlen(text), why)
                                     : scan_of(program->output, MIN(program->output_bytes, bytes_max), why);
     ret->message = text != NULL ? scan_word(&scan) : word_of(program->output_bytes > bytes_max ? "(truncated)" : "");
@@ -184,12 +208,13 @@ static void task_print_unreported(const struct work *work, const struct task *ta
     struct task_end end = {.outcome = "unreported", .answer = word_of(""), .fields = word_of("")};
     char output[FAIL_WHY_BYTES];
     if (task->program.pid != 0 || task->program.failure[0] != 0) return;
+
     text_printable(output, sizeof output, task->program.output, strcspn(task->program.output, "\n"));
     snprintf(end.why, sizeof end.why, "%.200s; the program has succeeded, and printed '%s'", why, output);
     task_print(work->cli, &task->job, &end);
 }
 
-/* Returns false if the cluster has to be told again. */
+/* Returns false if the report must be retried. */
 static bool task_report_answer(struct work *work, struct task *task, const struct pb_finish_request *answer)
 {
     struct entity_client *entities = work->entities;
@@ -197,20 +222,29 @@ static bool task_report_answer(struct work *work, struct task *task, const struc
     int rc = ENTITY_CALL(entities, KIND_FINISH, NULL, answer);
     const struct word why = entities->response.finish_response.dead_letter;
     if (!work_was_answered(work)) return false;
+
     if (entities->result.code == LOCKSTEP_ABSENT) {
         end = (struct task_end){.outcome = "late", .why = "the job had ended already"};
     } else if (rc != EXIT_OK) {
         if (task->remark[0] == 0)
             text_printable(task->remark, sizeof task->remark, entities->result.text, strlen(entities->result.text));
-        if (++task->refusals <= 2) return false;
+        task->refusals++;
+        if (task->refusals <= REFUSALS_BEFORE_SHORT) return false;
+
         task_print_unreported(work, task, "the cluster refuses the answer for this job");
         return true;
     } else if (why.bytes > 0) {
         end.outcome = "dead_letter";
         snprintf(end.why, sizeof end.why, "a dead letter: %.*s", WORD_WHOLE(why));
     }
-    end.answer = task->remark[0] != 0 ? word_of("") : answer->data.bytes > 0 ? answer->data : answer->message;
-    end.fields = task->remark[0] == 0 ? answer->fields : word_of("");
+
+    if (task->remark[0] == 0) {
+        end.answer = answer->data.bytes > 0 ? answer->data : answer->message;
+        end.fields = answer->fields;
+    } else {
+        end.answer = word_of("");
+        end.fields = word_of("");
+    }
     task_print(work->cli, &task->job, &end);
     return true;
 }
@@ -218,9 +252,11 @@ static bool task_report_answer(struct work *work, struct task *task, const struc
 static bool task_report(struct work *work, struct task *task)
 {
     if (task->program.failure[0] != 0) return task_report_failure(work, task);
+
     struct pb_finish_request answer = {.queue = word_of(work->cli->words[0]), .id = task->job.id};
     char *text = task->job.origin.bytes > 0 ? task_answer(task, &answer) : NULL;
     if (task->job.origin.bytes == 0) task_answer_bytes(task, &answer);
+
     bool is_reported = task_report_answer(work, task, &answer);
     free(text);
     return is_reported;
@@ -233,13 +269,14 @@ static uint32_t work_lease_ms(const struct work *work)
     return (uint32_t)(work->lease_ns / LOCKSTEP_MILLISECONDS(1));
 }
 
-/* A program that has lost its lease goes on, because its answer may still be the first. */
+/* Renew the lease. If it is lost, the program keeps running, because its answer may still arrive first. */
 static void task_keep(struct work *work, struct task *task)
 {
     int rc = ENTITY_CALL(
         work->entities, KIND_RENEW, NULL,
         &(struct pb_renew_request){word_of(work->cli->words[0]), task->job.id, task->job.attempt, work_lease_ms(work)});
-    if (work_was_answered(work)) task->keep_ns = rc == EXIT_OK ? cli_now_ns() + work->lease_ns / 3 : UINT64_MAX;
+    if (work_was_answered(work))
+        task->keep_ns = rc == EXIT_OK ? cli_now_ns() + work->lease_ns / RENEWALS_PER_LEASE : UINT64_MAX;
 }
 
 /* Returns whether the task is over. */
@@ -248,32 +285,38 @@ static bool task_advance(struct work *work, struct task *task, bool may_call)
     work_program_advance(&task->program);
     if (work->is_denied) task_print_unreported(work, task, "the worker lacks a permission");
     if (task->program.pid == 0) return work->is_denied || (may_call && task_report(work, task));
+
     if (cli_now_ns() - task->started_ns > work->limit_ns)
         work_program_kill(&task->program, "the program ran longer than --limit");
     if (may_call && !work->is_denied && cli_now_ns() >= task->keep_ns) task_keep(work, task);
     return false;
 }
 
-/* After a call without an answer the other tasks make no call in this round, so that signals and limits are still noticed. */
+/* Once a call goes unanswered, the remaining tasks skip their calls in this round. Otherwise one timeout per task
+ * would delay the handling of signals and time limits. */
 static void work_advance_tasks(struct work *work)
 {
     uint64_t unanswered = work->unanswered;
+
+    /* Iterate backwards, because a finished task is replaced by the last one. */
     for (uint32_t i = work->task_count; i-- > 0;) {
         if (!task_advance(work, work->tasks[i], work->unanswered <= unanswered)) continue;
+
         free(work->tasks[i]);
         work->tasks[i] = work->tasks[--work->task_count];
         work->look_ns = 0;
     }
 }
 
-/* A job whose lease has ended may come to the worker that still has it. The program must not run a second time. */
+/* After its lease expires, a job may be delivered again to the worker that is still running it. Adopt the new
+ * attempt instead of starting a second program. */
 static bool work_renew_task(struct work *work, const struct pb_job *job)
 {
     for (uint32_t i = 0; i < work->task_count; i++) {
         struct task *task = work->tasks[i];
         if (!word_equals(task->job.id, job->id)) continue;
         task->job.attempt = job->attempt;
-        task->keep_ns = cli_now_ns() + work->lease_ns / 3;
+        task->keep_ns = cli_now_ns() + work->lease_ns / RENEWALS_PER_LEASE;
         return true;
     }
     return false;
@@ -282,11 +325,15 @@ static bool work_renew_task(struct work *work, const struct pb_job *job)
 static int task_start(struct work *work, const struct pb_job *job)
 {
     if (work_renew_task(work, job)) return EXIT_OK;
+
     struct task *task = calloc(1, sizeof *task + pb_bytes(job));
     if (task == NULL) return cli_fail(work->cli, EXIT_FAILED, "work", "", "out of memory");
+
+    /* The job points into a reply that the next call overwrites. Encoding and decoding it makes a deep copy. */
     (void)pb_read(word_between(task->bytes, pb_write(task->bytes, job)), &task->job);
     task->started_ns = cli_now_ns();
-    task->keep_ns = task->started_ns + work->lease_ns / 3;
+    task->keep_ns = task->started_ns + work->lease_ns / RENEWALS_PER_LEASE;
+
     work_program_start(&task->program, work->cli->values[EXEC], &task->job);
     work->tasks[work->task_count++] = task;
     work->jobs_left--;
@@ -310,6 +357,7 @@ static int work_take_jobs(struct work *work)
     if (rc != EXIT_OK)
         return cli_fail(work->cli, rc, "work", "see 'lockstep status'", "no job could be taken: %s",
                         entities->result.text);
+
     work->look_ns = 0;
     for (struct pb_job job;
          rc == EXIT_OK && work_capacity(work) > 0 && pb_next(&entities->response.take_response.jobs, &job);)
@@ -329,7 +377,7 @@ static void work_watch_ended(void *context, const struct lockstep_result *result
     ((struct work *)context)->is_watching = false;
 }
 
-/* The queue's event only brings the next look forward, so a missed event loses no job. */
+/* A queue event only triggers an early poll, so a missed event cannot lose a job. */
 static void work_watch_queue(struct work *work)
 {
     char name[2 * LOCKSTEP_WORD_BYTES];
@@ -341,33 +389,38 @@ static void work_watch_queue(struct work *work)
                                              .context = work,
                                              .event = work_woken,
                                              .ended = work_watch_ended};
+
     lockstep_watch_close(work->watch);
     work->watch = NULL;
     work->is_watching = lockstep_watch_open(work->entities->client, &options, &work->watch) == 0;
 }
 
-/* A worker whose queue has never had a job may have a mistyped name. */
+/* If the queue has never had a job, its name may be mistyped. Suggest the queues that do have jobs. */
 static void work_name_other_queues(struct work *work)
 {
     struct entity_client *entities = work->entities;
     char names[256] = "";
     if (work->may_not_list_queues) return;
+
     int rc = ENTITY_CALL(entities, KIND_LIST_QUEUES, NULL, &(struct pb_page_request){0});
     work->may_not_list_queues = entities->result.error == LOCKSTEP_EDENIED;
     if (rc != EXIT_OK) return;
+
     for (struct pb_queue queue; pb_next(&entities->response.list_queues_response.queues, &queue);) {
         const struct word name = queue.settings.queue;
         if (queue.jobs == 0) continue;
         if (word_is(name, work->cli->words[0])) return; /* the first job has just come */
         text_append(names, sizeof names, "%s%.*s", names[0] != 0 ? ", " : "", WORD_SHOWN(name));
     }
+
     work->has_named_queues = names[0] != 0;
     if (work->has_named_queues)
         fprintf(stderr, "lockstep: work: the queue %s has no jobs, but these queues have: %s\n", work->cli->words[0],
                 names);
 }
 
-/* Take jobs from the shard that entity_client_visit() has chosen. *jobs rises by its open jobs, or by 1 if it does not answer. */
+/* Take jobs from the shard selected by entity_client_visit(), and add its open jobs to *jobs. A shard that does not
+ * respond counts as one job, so that --drain does not mistake it for empty. */
 static int work_look_at_shard(struct work *work, uint64_t *jobs)
 {
     struct entity_client *entities = work->entities;
@@ -376,20 +429,23 @@ static int work_look_at_shard(struct work *work, uint64_t *jobs)
         ENTITY_CALL(entities, KIND_GET_QUEUE, NULL, &(struct pb_queue_name){word_of(work->cli->words[0])}) == EXIT_OK;
     if (work_was_answered(work) && !is_read)
         return cli_fail(work->cli, EXIT_FAILED, "work", "", "%s", entities->result.text);
+
     *jobs += is_read ? queue->jobs : 1;
     work->has_seen_jobs |= is_read && queue->jobs > 0;
     return is_read && queue->waiting > 0 ? work_take_jobs(work) : EXIT_OK;
 }
 
-/* Each look begins at another shard, so that no shard's jobs wait for ever. */
+/* Poll the queue. Each poll starts at a different shard, so that no shard starves. */
 static int work_look(struct work *work)
 {
     struct entity_client *entities = work->entities;
     uint64_t jobs = 0;
     uint32_t shards = 0;
     int rc = EXIT_OK;
+
     if (!work->is_watching) work_watch_queue(work);
     work->look_ns = cli_now_ns() + LOCKSTEP_MILLISECONDS(WORK_LOOK_MS);
+
     while (entity_client_visit(entities, shards)) shards++; /* the watch keeps the map up to date */
     work->turn++;
     for (uint32_t i = 0; rc == EXIT_OK && i < shards && work_capacity(work) > 0; i++) {
@@ -398,12 +454,14 @@ static int work_look(struct work *work)
             jobs++;
             continue;
         }
+
         (void)entity_client_visit(entities, nth);
         rc = work_look_at_shard(work, &jobs);
         if (work->unanswered > 0) work->avoided_until_ns[nth] = cli_now_ns() + LOCKSTEP_MILLISECONDS(WORK_AVOID_MS);
     }
     entities->shard = NULL;
     if (rc != EXIT_OK || jobs > 0) return rc;
+
     if (!work->has_seen_jobs && !work->has_named_queues) work_name_other_queues(work);
     if (work->cli->values[DRAIN] != NULL) {
         work->jobs_left = 0;
@@ -437,6 +495,7 @@ static void work_wait(struct work *work)
                                                 {.fd = lockstep_client_fd(client), .events = POLLIN}};
     for (uint32_t i = 0; i < work->task_count; i++)
         fds[2 + i] = (struct pollfd){.fd = work->tasks[i]->program.output_fd, .events = POLLIN};
+
     int wait_ms = work_wants_look(work) ? 0 : lockstep_client_timeout_ms(client);
     (void)poll(fds, 2 + work->task_count, wait_ms < 0 || wait_ms > WORK_ROUND_MS ? WORK_ROUND_MS : wait_ms);
     (void)lockstep_client_poll(client, 0);
@@ -460,6 +519,7 @@ static int work_loop(struct entity_client *entities)
     work->entities = entities;
     if (work->cli->terminal && !work->cli->json)
         printf("taking the jobs of %s; press Ctrl-C to stop\n", work->cli->words[0]);
+
     while ((work->jobs_left > 0 || work->task_count > 0) && work->interruptions < 2) {
         work_wait(work);
         work_advance_tasks(work);
@@ -467,6 +527,7 @@ static int work_loop(struct entity_client *entities)
         int rc = work_wants_look(work) ? work_look(work) : EXIT_OK;
         if (rc != EXIT_OK) work_give_up(work, rc);
     }
+
     return work->task_count > 0 ? work_abandon_tasks(work) : work->exit_code;
 }
 
@@ -476,6 +537,7 @@ static int work_read_flags(const struct cli *cli, struct work *work)
         return cli_fail(cli, EXIT_USAGE, "work", "a name has " NAME_FORM, "'%.60s' is not a queue name", cli->words[0]);
     if (cli->values[EXEC] == NULL || cli->values[EXEC][0] == 0)
         return cli_fail(cli, EXIT_USAGE, "work", "'lockstep help work' shows how", "--exec COMMAND is missing");
+
     int rc = cli_number(cli, PARALLEL, 1, WORK_PARALLEL_MAX, &work->parallel);
     if (rc == EXIT_OK) rc = cli_number(cli, COUNT, 1, UINT64_MAX, &work->jobs_left);
     if (rc == EXIT_OK) rc = cli_duration(cli, LEASE, LOCKSTEP_SECONDS(1), LOCKSTEP_HOURS(24), &work->lease_ns);
@@ -489,6 +551,7 @@ static int work_run(struct cli *cli)
         .cli = cli, .parallel = 1, .lease_ns = LOCKSTEP_SECONDS(30), .limit_ns = UINT64_MAX, .jobs_left = UINT64_MAX};
     int rc = work_read_flags(cli, &work);
     if (rc != EXIT_OK) return rc;
+
     work.signals_fd = cli_signals_open();
     if (work.signals_fd < 0) return cli_fail(cli, EXIT_FAILED, "work", "", "signalfd() failed");
     rc = entity_client_run(cli, work_loop, &work);
@@ -500,23 +563,23 @@ const struct command command_work = {
     .name = "work",
     .words = "QUEUE",
     .text = "run a worker that passes each job to your program",
-    .details =
-        "  lockstep work payments --exec ./charge.sh\n"
-        "For a managed machine, the program reads the job's bytes, and all that it prints is the answer, byte for "
-        "byte. Its environment has JOB_ID and JOB_ATTEMPT.\n"
-        "For entities, the program reads a line such as `charge cents=1999`. Its environment has JOB_ID, JOB_ATTEMPT, "
-        "JOB_ENTITY, JOB_MESSAGE, JOB_FIELDS (JSON), and a variable such as FIELD_cents for each field.\n"
-        "The program prints a message for the entity, such as `charged payment=5150` or `charged "
-        "{\"payment\": 5150}`, or nothing. All other output belongs on standard error; output that is not a "
-        "valid message becomes a dead letter.\n"
-        "After an exit code other than 0 the job is tried again, in 1 s, 2 s and so on up to 5 min, 20 times "
-        "in all.\n"
-        "'lockstep jobs' changes these numbers, and retries the jobs that have failed.\n"
-        "A job may run twice, so pass JOB_ID on as idempotency key. The lease is renewed while the program "
-        "runs.\n"
-        "Ctrl-C or SIGTERM lets the running jobs finish.\n"
-        "Exit: 1 if the shell cannot run the program (126, 127). Jobs that fail do not change the exit "
-        "code.\n",
+    .details = "Takes jobs from QUEUE and runs your program once per job, renewing the job's lease while the "
+               "program runs. On Ctrl-C or SIGTERM, running jobs finish before the worker exits.\n"
+               "  lockstep work payments --exec ./charge.sh\n"
+               "The program's environment contains JOB_ID and JOB_ATTEMPT. A job can run more than once, so pass "
+               "JOB_ID to external services as an idempotency key.\n"
+               "With a managed state machine, the program reads the job's bytes from standard input. Its standard "
+               "output is the result, byte for byte.\n"
+               "With entities, the program reads a line such as `charge cents=1999`. Its environment also contains "
+               "JOB_ENTITY, JOB_MESSAGE, JOB_FIELDS (JSON), and one variable per field, such as FIELD_cents. The "
+               "program prints either nothing or a message for the entity, such as `charged payment=5150` or "
+               "`charged {\"payment\": 5150}`. Any other output becomes a dead letter, so write logs to standard "
+               "error.\n"
+               "If the program exits with a nonzero status, the job is retried with exponential backoff from 1 s to "
+               "5 min, for a total of 20 attempts. Use 'lockstep jobs' to change these limits or to retry failed "
+               "jobs.\n"
+               "Exit status: 1 if the shell cannot run the program (status 126 or 127). Failed jobs do not affect "
+               "the exit status.\n",
     .talks = true,
     .flags = flags,
     .run = work_run,

@@ -38,6 +38,7 @@ static bool program_export_job(const struct pb_job *job)
     struct scan scan = scan_of(job->fields.text, job->fields.bytes, why);
     for (struct word name, value; scan_any_field(&scan, &name, &value);)
         if (!program_export_field(name, value)) return false;
+
     snprintf(attempt, sizeof attempt, "%" PRIu32, job->attempt);
     return program_export("JOB_", word_of("ID"), job->id) &&
            program_export("JOB_", word_of("ATTEMPT"), word_of(attempt)) &&
@@ -46,12 +47,13 @@ static bool program_export_job(const struct pb_job *job)
            program_export("JOB_", word_of("FIELDS"), job->fields);
 }
 
-/* The input is a file in memory, so nobody waits for a program that does not read. */
+/* Use an in-memory file for standard input. Unlike a pipe, it cannot block if the program does not read. */
 static bool program_write_input(const struct pb_job *job)
 {
     int fd = memfd_create("job", MFD_CLOEXEC);
     FILE *input = fd >= 0 ? fdopen(fd, "w") : NULL;
     if (input == NULL) return false;
+
     fprintf(input, "%.*s", WORD_WHOLE(job->message));
     entity_text_print_fields(input, job->fields);
     if (job->origin.bytes > 0) fputc('\n', input);
@@ -59,14 +61,24 @@ static bool program_write_input(const struct pb_job *job)
     return fflush(input) == 0 && lseek(fd, 0, SEEK_SET) == 0 && dup2(fd, STDIN_FILENO) >= 0;
 }
 
-static _Noreturn void program_become(const char *command, const struct pb_job *job, int output_fd, pid_t parent)
+/* Give the child its own process group and default signal handling, and make it die with the worker. */
+static bool program_isolate(pid_t parent)
 {
+    if (setpgid(0, 0) != 0 || prctl(PR_SET_PDEATHSIG, SIGKILL) != 0) return false;
+    if (getppid() != parent) return false; /* the worker died before prctl() */
+
+    /* Ignored and blocked signals would survive exec(). */
     sigset_t none;
     sigemptyset(&none);
-    if (setpgid(0, 0) == 0 && prctl(PR_SET_PDEATHSIG, SIGKILL) == 0 && getppid() == parent &&
-        signal(SIGPIPE, SIG_DFL) != SIG_ERR && sigprocmask(SIG_SETMASK, &none, NULL) == 0 &&
-        dup2(output_fd, STDOUT_FILENO) >= 0 && program_write_input(job) && program_export_job(job))
+    return signal(SIGPIPE, SIG_DFL) != SIG_ERR && sigprocmask(SIG_SETMASK, &none, NULL) == 0;
+}
+
+static _Noreturn void program_become(const char *command, const struct pb_job *job, int output_fd, pid_t parent)
+{
+    if (program_isolate(parent) && dup2(output_fd, STDOUT_FILENO) >= 0 && program_write_input(job) &&
+        program_export_job(job))
         execl("/bin/sh", "sh", "-c", command, (char *)NULL);
+
     perror("lockstep: work: /bin/sh");
     _exit(SHELL_CANNOT_RUN);
 }
@@ -83,8 +95,10 @@ void work_program_start(struct work_program *program, const char *command, const
 {
     int ends[2] = {-1, -1};
     pid_t parent = getpid();
-    pid_t pid = pipe2(ends, O_CLOEXEC) == 0 && fcntl(ends[0], F_SETFL, O_NONBLOCK) == 0 ? fork() : -1;
+    bool has_pipe = pipe2(ends, O_CLOEXEC) == 0 && fcntl(ends[0], F_SETFL, O_NONBLOCK) == 0;
+    pid_t pid = has_pipe ? fork() : -1;
     if (pid == 0) program_become(command, job, ends[1], parent);
+
     *program = (struct work_program){.pid = pid > 0 ? pid : 0, .output_fd = ends[0]};
     if (pid > 0) {
         (void)setpgid(pid, pid); /* also here, so that the group exists before a kill */
@@ -103,7 +117,7 @@ void work_program_kill(struct work_program *program, const char *why)
     program_close_output(program);
 }
 
-/* Output beyond the longest answer is thrown away. The program goes on, because it may be halfway through its job. */
+/* Discard output beyond the maximum answer size. Do not kill the program, which may be halfway through its job. */
 static void program_read_output(struct work_program *program)
 {
     char excess[65536];
@@ -125,9 +139,12 @@ void work_program_advance(struct work_program *program)
 {
     int status = 0;
     if (program->pid == 0) return;
+
+    /* Reap before reading. In the other order, output written just before the exit could be missed. */
     if (waitpid(program->pid, &status, WNOHANG) == program->pid) program->pid = 0;
     program_read_output(program);
     if (program->pid != 0) return;
+
     program_close_output(program);
     if (program->failure[0] != 0) return;
     if (WIFSIGNALED(status)) {

@@ -68,7 +68,8 @@ void bolt_open(struct bolt *bolt, const char *const names[BOLT_BUCKETS])
     *bolt = (struct bolt){.names = names};
     for (unsigned i = 0; i < BOLT_BUCKETS; i++) buffer_open(&bolt->pairs[i], SIZE_MAX / 4);
     int fd = backup_temporary_open(path);
-    if (fd < 0 || (bolt->values = fdopen(fd, "w+")) == NULL) bolt->error = errno;
+    if (fd >= 0) bolt->values = fdopen(fd, "w+");
+    if (bolt->values == NULL) bolt->error = errno;
 }
 
 void bolt_close(struct bolt *bolt)
@@ -89,6 +90,7 @@ void bolt_put(struct bolt *bolt, unsigned bucket, struct word key, struct word v
 {
     const struct bolt_pair pair = bolt_pair_of(key, bolt->values_bytes, value.bytes);
     if (bolt->error != 0) return;
+
     if (!buffer_append(&bolt->pairs[bucket], &pair, sizeof pair)) bolt->error = ENOMEM;
     if (fwrite(value.text, 1, value.bytes, bolt->values) != value.bytes) bolt->error = errno;
     bolt->values_bytes += value.bytes;
@@ -119,17 +121,20 @@ static void bolt_page_write(struct backup_writer *file, struct bolt_level *level
         if (may_end && bytes + more > roundup(bytes, (size_t)PAGE_BYTES)) break;
         bytes += more;
     }
+
     bytes = roundup(bytes, (size_t)PAGE_BYTES);
     struct bolt_page *page = calloc(1, bytes);
     if (page == NULL) {
         file->error = LOCKSTEP_ENOMEM;
         return;
     }
+
     *page = (struct bolt_page){file->offset / PAGE_BYTES, level->values != NULL ? PAGE_LEAF : PAGE_BRANCH,
                                (uint16_t)count, (uint32_t)(bytes / PAGE_BYTES - 1)};
     union bolt_element *element = (void *)(page + 1);
-    for (uint8_t *to = (void *)(element + count); count > 0; count--, element++, level->pairs++, level->count--) {
-        const struct bolt_pair *pair = level->pairs;
+    uint8_t *to = (void *)(element + count);
+    for (size_t i = 0; i < count; i++, element++) {
+        const struct bolt_pair *pair = &level->pairs[i];
         const uint32_t key_at = (uint32_t)(to - (uint8_t *)element);
         to = mempcpy(to, pair->key, pair->key_bytes);
         if (level->values != NULL) {
@@ -139,6 +144,9 @@ static void bolt_page_write(struct backup_writer *file, struct bolt_level *level
             *element = (union bolt_element){.branch = {key_at, pair->key_bytes, pair->at}};
         }
     }
+    if (count > 0) level->pairs += count; /* an empty level may have no array */
+    level->count -= count;
+
     (void)backup_write_bytes(file, page, bytes, NULL, 0);
     free(page);
 }
@@ -149,13 +157,17 @@ static uint64_t bolt_tree_write(struct backup_writer *file, struct bolt_level le
     struct buffer above;
     uint64_t page;
     buffer_open(&above, SIZE_MAX / 4);
+
+    /* The first key of each page becomes an element of the level above. */
     do {
         struct bolt_pair first = level.count > 0 ? level.pairs[0] : (struct bolt_pair){0};
-        first.at = page = file->offset / PAGE_BYTES;
+        page = file->offset / PAGE_BYTES;
+        first.at = page;
         first.value_bytes = 0;
         if (!buffer_append(&above, &first, sizeof first)) file->error = LOCKSTEP_ENOMEM;
         bolt_page_write(file, &level);
     } while (level.count > 0 && file->error == 0);
+
     level = bolt_level_of(&above, NULL);
     if (level.count > 1 && file->error == 0) page = bolt_tree_write(file, level);
     buffer_close(&above);
@@ -172,6 +184,7 @@ static struct bolt_meta bolt_meta_of(uint64_t number, uint64_t root, uint64_t pa
                              .free_list = UINT64_MAX, /* none, as in etcd's own files */
                              .page_count = page_count,
                              .transaction = number};
+
     uint64_t hash = UINT64_C(0xcbf29ce484222325); /* FNV-1a */
     for (size_t i = sizeof meta.page; i < offsetof(struct bolt_meta, checksum); i++)
         hash = (hash ^ ((const uint8_t *)&meta)[i]) * UINT64_C(0x100000001b3);
@@ -193,23 +206,31 @@ static bool bolt_page_matches(struct word file, uint64_t number, struct bolt_lev
     const union bolt_element *element = (const void *)(page + 1);
     const bool is_leaf = page->kind == PAGE_LEAF;
     if (page->number != number || (!is_leaf && page->kind != PAGE_BRANCH)) return false;
+
     for (unsigned i = 0; i < page->count; i++, element++) {
         const struct bolt_pair *pair = leaves->pairs;
         uint64_t at = (uint64_t)((const char *)element - file.text);
         if (leaves->count == 0 || at + sizeof *element > file.bytes) return false;
+
         at += is_leaf ? element->leaf.key_at : element->branch.key_at;
         if ((is_leaf ? element->leaf.key_bytes : element->branch.key_bytes) != pair->key_bytes ||
             !bolt_bytes_are(file, at, pair->key, pair->key_bytes))
             return false;
+
         if (!is_leaf) {
+            /* Children are written before their parents. Checking that bounds both the page number and the
+             * recursion. */
             if (element->branch.child >= number || !bolt_page_matches(file, element->branch.child, leaves))
                 return false;
             continue;
         }
+
         if (element->leaf.flags != leaves->flags || element->leaf.value_bytes != pair->value_bytes ||
             !bolt_bytes_are(file, at + pair->key_bytes, (const uint8_t *)leaves->values + pair->at, pair->value_bytes))
             return false;
-        leaves->pairs++, leaves->count--;
+
+        leaves->pairs++;
+        leaves->count--;
     }
     return true;
 }
@@ -219,12 +240,14 @@ static bool bolt_tree_matches(struct word file, uint64_t page, struct bolt_level
     return bolt_page_matches(file, page, &leaves) && leaves.count == 0;
 }
 
-/* Map the file as the disk has it. Returns NULL with file->error set. */
+/* Map the file after dropping it from the page cache, so that verification reads from the disk. On failure, returns
+ * NULL and sets file->error. */
 static void *bolt_file_map(struct backup_writer *file)
 {
     if (file->error == 0) file->error = file->target.disk->flush(file->file, false);
     if (file->error == 0) file->error = file->target.disk->drop_cache(file->file);
     if (file->error != 0) return NULL;
+
     int fd = open(file->unfinished, O_RDONLY | O_CLOEXEC);
     void *map = mmap(NULL, file->offset, PROT_READ, MAP_SHARED, fd, 0);
     if (fd >= 0) close(fd);
@@ -240,6 +263,8 @@ static void bolt_file_write(const struct bolt *bolt, const void *values, struct 
     struct bolt_bucket buckets[BOLT_BUCKETS];
     struct bolt_pair names[BOLT_BUCKETS];
     const struct bolt_level root = {names, BOLT_BUCKETS, buckets, ELEMENT_BUCKET};
+
+    /* Reserve the meta pages. They point to the root, so they are filled in last. */
     (void)backup_write_bytes(file, metas, sizeof metas, NULL, 0);
     for (unsigned i = 0; i < BOLT_BUCKETS; i++) {
         const struct bolt_level leaves = bolt_level_of(&bolt->pairs[i], values);
@@ -247,6 +272,7 @@ static void bolt_file_write(const struct bolt *bolt, const void *values, struct 
         buckets[i] = (struct bolt_bucket){.page = bolt_tree_write(file, leaves)};
         names[i] = bolt_pair_of(word_of(bolt->names[i]), i * sizeof *buckets, sizeof *buckets);
     }
+
     const uint64_t root_page = bolt_tree_write(file, root);
     for (unsigned i = 0; i < META_PAGES; i++) metas[i] = bolt_meta_of(i, root_page, file->offset / PAGE_BYTES);
     if (file->error == 0)
@@ -254,11 +280,13 @@ static void bolt_file_write(const struct bolt *bolt, const void *values, struct 
 
     void *map = bolt_file_map(file);
     if (map == NULL) return;
+
     const struct word read = word_of_bytes(map, file->offset);
     bool matches = bolt_bytes_are(read, 0, metas, sizeof metas) && bolt_tree_matches(read, root_page, root);
     for (unsigned i = 0; matches && i < BOLT_BUCKETS; i++)
         matches = bolt_tree_matches(read, buckets[i].page, bolt_level_of(&bolt->pairs[i], values));
     if (!matches) file->error = LOCKSTEP_ECORRUPT;
+
     const struct version_id id = version_id_of(map, read.bytes);
     (void)backup_write_bytes(file, id.sha256, sizeof id.sha256, NULL, 0);
     munmap(map, read.bytes);
@@ -268,11 +296,13 @@ bool bolt_write(struct bolt *bolt, struct backup_writer *file)
 {
     if (bolt->error == 0 && fflush(bolt->values) != 0) bolt->error = errno;
     if (bolt->error != 0) return false;
+
     void *values = mmap(NULL, bolt->values_bytes, PROT_READ, MAP_SHARED, fileno(bolt->values), 0);
     if (values == MAP_FAILED) {
         bolt->error = errno;
         return false;
     }
+
     bolt_file_write(bolt, values, file);
     munmap(values, bolt->values_bytes);
     return file->error == 0;

@@ -108,9 +108,11 @@ static void etcd_client_call_ended(void *context, const struct lockstep_result *
     struct etcd_client *etcd = context;
     struct lockstep_wire wire = lockstep_wire_of(result->reply, result->reply_bytes);
     struct lockstep_wire_field field;
-    int rc;
-    while ((rc = lockstep_wire_next(&wire, &field)) == 1) {
-    }
+
+    /* Validate the whole message once, so that later field lookups need no error handling. */
+    int rc = 1;
+    while (rc == 1) rc = lockstep_wire_next(&wire, &field);
+
     if (result->error != 0)
         (void)etcd_client_fail(etcd, result->error, result->text);
     else if (rc != 0)
@@ -152,6 +154,7 @@ bool etcd_client_call(struct etcd_client *etcd, const char *path)
 /* Ask for the keys from `first` on, with the options that are in `request`. */
 static bool etcd_client_range(struct etcd_client *etcd, struct word first)
 {
+    /* In etcd, a single zero byte is the smallest key, and as the end of a range it means "no upper bound". */
     const struct word zero = {"", 1};
     etcd_client_put_bytes(&etcd->request, RANGE_KEY, first.bytes > 0 ? first : zero);
     etcd_client_put_bytes(&etcd->request, RANGE_END, zero);
@@ -162,6 +165,7 @@ bool etcd_client_begin(struct etcd_client *etcd)
 {
     etcd_client_put_number(&etcd->request, RANGE_COUNT_ONLY, true);
     if (!etcd_client_range(etcd, word_of(""))) return false;
+
     struct lockstep_wire_field header = etcd_client_field(word_of_buffer(&etcd->response), RESPONSE_HEADER);
     etcd->revision = etcd_client_field(word_of_bytes(header.bytes, header.count), HEADER_REVISION).value;
     etcd->keys_expected = etcd_client_field(word_of_buffer(&etcd->response), PAGE_COUNT).value;
@@ -172,12 +176,15 @@ static bool etcd_client_page_read(struct etcd_client *etcd)
 {
     const size_t key_bytes = buffer_count(&etcd->last_key);
     (void)buffer_append(&etcd->last_key, "", 1); /* makes the smallest key after the last key */
+
+    /* If the response is too large, retry with fewer keys per page. */
     for (;; etcd->page_keys = MAX(etcd->page_keys / 8, 1)) {
         etcd_client_put_number(&etcd->request, RANGE_LIMIT, etcd->page_keys);
         etcd_client_put_number(&etcd->request, RANGE_REVISION, etcd->revision);
         etcd_client_put_number(&etcd->request, RANGE_KEYS_ONLY, etcd->is_check);
         if (etcd_client_range(etcd, word_of_buffer(&etcd->last_key))) break;
         if (etcd->error == LOCKSTEP_ETOOBIG && etcd->page_keys > 1) continue;
+
         if (etcd->error == LOCKSTEP_ETOOBIG)
             snprintf(etcd->why, sizeof etcd->why, "the value of %s has more than 4 MiB",
                      etcd_client_key_name("the key after", word_of_bytes(buffer_bytes(&etcd->last_key), key_bytes)));
@@ -186,9 +193,11 @@ static bool etcd_client_page_read(struct etcd_client *etcd)
                      etcd->revision);
         return false;
     }
+
     if (buffer_count(&etcd->response) < PAGE_BYTES_WANTED / 2)
         etcd->page_keys = MIN(2 * etcd->page_keys, PAGE_KEYS_MAX);
     etcd->unread = etcd_client_response(etcd);
+
     if (cli_now_ns() < etcd->progress_ns) return true;
     fprintf(stderr, "lockstep: %s: %s of %s keys%s\n", etcd->cli->command->name, show_count(etcd->keys),
             show_count(etcd->keys_expected), etcd->is_check ? " checked for writes" : "");
@@ -210,6 +219,7 @@ bool etcd_client_next_key(struct etcd_client *etcd, struct word *ret)
             return etcd_client_fail(etcd, LOCKSTEP_EPROTO,
                                     "it lists fewer keys than it counts; check that its members agree");
     }
+
     struct lockstep_wire_field key = etcd_client_field(*ret, KV_KEY);
     buffer_clear(&etcd->last_key);
     (void)buffer_append(&etcd->last_key, key.bytes, key.count);
@@ -232,7 +242,8 @@ static int etcd_client_ids_compare(const void *one, const void *other)
     return memcmp(one, other, sizeof(uint64_t));
 }
 
-/* A lagging member of etcd may list too few leases, so each lease of a key is asked for, too; etcd's leader answers that. */
+/* A lagging etcd member may list too few leases, so include the leases of all keys read. Their TTLs come from the
+ * leader. */
 bool etcd_client_list_leases(struct etcd_client *etcd)
 {
     struct word item;
@@ -240,6 +251,8 @@ bool etcd_client_list_leases(struct etcd_client *etcd)
     if (!etcd_client_call(etcd, "/etcdserverpb.Lease/LeaseLeases")) return false;
     for (struct lockstep_wire page = etcd_client_response(etcd); etcd_client_next_item(&page, &item);)
         etcd_client_lease_note(etcd, (struct known_lease){.id = etcd_client_field(item, LEASE_ID).value});
+
+    /* Merge duplicates. The result stays sorted for the bsearch() in etcd_client_next_lease(). */
     struct known_lease *leases = etcd_client_leases(etcd, &count);
     if (count > 0) qsort(leases, count, sizeof *leases, etcd_client_ids_compare);
     for (size_t i = 0; i < count; i++) {
@@ -249,6 +262,7 @@ bool etcd_client_list_leases(struct etcd_client *etcd)
             leases[distinct++] = leases[i];
     }
     buffer_truncate(&etcd->known_leases, distinct * sizeof *leases);
+
     etcd->leases_asked = etcd->leases = etcd->keys_ended = 0;
     return true;
 }
@@ -268,6 +282,8 @@ bool etcd_client_next_lease(struct etcd_client *etcd, struct word *ret)
     const struct known_lease *leases = etcd_client_leases(etcd, &count);
     while (!etcd_client_next_item(&etcd->unread, ret)) {
         if (etcd->leases_asked == count) return false;
+
+        /* Each lease needs its own RPC, so keep many in flight. */
         while (etcd->leases_asked < count && lockstep_client_running(etcd->client) < LEASE_CALLS_MAX) {
             etcd_client_put_number(&etcd->request, LEASE_ID, leases[etcd->leases_asked++].id);
             etcd_client_call_start(etcd, "/etcdserverpb.Lease/LeaseTimeToLive", etcd_client_lease_came);
@@ -275,10 +291,12 @@ bool etcd_client_next_lease(struct etcd_client *etcd, struct word *ret)
         if (!etcd_client_wait(etcd)) return false;
         etcd->unread = etcd_client_response(etcd);
     }
+
     const uint64_t id = etcd_client_field(*ret, TIME_TO_LIVE_ID).value;
     const struct known_lease *lease = bsearch(&id, leases, count, sizeof *leases, etcd_client_ids_compare);
     if (lease == NULL)
         return etcd_client_fail(etcd, LOCKSTEP_EPROTO, "a response names another lease than its request");
+
     if (etcd_client_field(*ret, TIME_TO_LIVE_GRANTED).value != 0)
         etcd->leases++;
     else
@@ -288,20 +306,26 @@ bool etcd_client_next_lease(struct etcd_client *etcd, struct word *ret)
 
 /* --- changes meanwhile --- */
 
-/* A put leaves a key with a later revision, and a deletion leaves too few keys. Each key that still exists is subtracted from
- * its lease, so a lease may end at any moment. With a filter in place of pages, etcd would load all values at once. */
+/* Detect writes since the copy. A put leaves a key with a later revision, and a delete leaves too few keys.
+ *
+ * Keys that vanished with an expired lease are not writes. Each surviving key is subtracted from its lease's count, so
+ * the totals match whenever the lease expires. Keys are read in pages, because a revision filter would make etcd load
+ * all values into memory. */
 static bool etcd_client_compare(struct etcd_client *etcd, struct etcd_client *now, bool *ret)
 {
     struct word item;
     *ret = true;
     if (etcd_client_begin(now) && now->revision == etcd->revision) return true;
+
     while (*ret && now->error == 0 && etcd_client_next_key(now, &item)) {
         *ret = etcd_client_field(item, KV_MOD_REVISION).value <= etcd->revision;
         etcd_client_lease_note(etcd, (struct known_lease){etcd_client_field(item, KV_LEASE).value, .keys = -1});
     }
+
     if (now->error == LOCKSTEP_EWINDOW) *ret = false; /* a client has compacted the revision */
     if (!*ret) return true;
     if (now->error != 0) return etcd_client_fail(etcd, now->error, now->why);
+
     if (!etcd_client_list_leases(etcd)) return false;
     while (etcd_client_next_lease(etcd, &item)) continue;
     *ret = now->keys == etcd->keys - etcd->keys_ended;
@@ -311,11 +335,14 @@ static bool etcd_client_compare(struct etcd_client *etcd, struct etcd_client *no
 bool etcd_client_is_unwritten(struct etcd_client *etcd, bool *ret)
 {
     const uint64_t leases = etcd->leases;
+
+    /* The second reader borrows the connection, and must not close it. */
     struct etcd_client now;
     etcd_client_open(&now, etcd->cli);
     now.client = etcd->client;
     now.is_check = true;
     const bool is_done = etcd_client_compare(etcd, &now, ret);
+
     now.client = NULL;
     etcd_client_close(&now);
     etcd->leases = leases;

@@ -21,8 +21,8 @@ enum { EXPORT_TO, EXPORT_ALLOW_WRITES };
 enum { BUCKET_KEY, BUCKET_LEASE, BUCKET_META };
 enum { STORED_LEASE_ID = 1, STORED_LEASE_TTL };
 
-/* etcd begins so far above the cluster, which may go on after the export. These are 10 s of a jump by the time (ET9),
- * so a later restore or import passes etcd's revisions. */
+/* etcd starts this many revisions above the cluster, which may keep running after the export. This equals 10 s of
+ * the time-based revision jump (ET9), so a later restore or import overtakes etcd's revisions. */
 #define REVISION_JUMP    UINT64_C(1000000)
 #define ETCD_QUOTA_BYTES (UINT64_C(2) << 30) /* etcd's default */
 
@@ -47,7 +47,7 @@ static int export_fail_cluster(const struct exporter *exporter)
     return cli_fail(exporter->cli, cli_error_exit(cluster->error), "cluster", advice, "%s", cluster->why);
 }
 
-/* Valid until the next call. */
+/* Encode a key of etcd's "key" bucket. The result is valid until the next call. */
 static struct word export_position(uint64_t revision, uint64_t index)
 {
     static char position[8 + 1 + 8] = {[8] = '_'};
@@ -56,14 +56,16 @@ static struct word export_position(uint64_t revision, uint64_t index)
     return word_of_bytes(position, sizeof position);
 }
 
-/* A lease begins anew with its granted time, as after each start of etcd. The snapshot could have the remaining time, but an etcd
- * without checkpoints would then renew the lease only by that time, for ever. A lease that has ended gets a second, so that etcd
- * deletes its keys. */
+/* Store the lease with its full TTL, as after an etcd restart. If we stored the remaining TTL, an etcd without lease
+ * checkpoints would use that for every future renewal. An expired lease gets one second, so that etcd deletes its
+ * keys. */
 static void export_lease_put(struct exporter *exporter, struct word response)
 {
     uint8_t stored[2 * (1 + LOCKSTEP_WIRE_VARINT_BYTES_MAX)];
-    const uint64_t id = etcd_client_field(response, TIME_TO_LIVE_ID).value, key = htobe64(id);
+    const uint64_t id = etcd_client_field(response, TIME_TO_LIVE_ID).value;
+    const uint64_t key = htobe64(id);
     const uint64_t granted_s = etcd_client_field(response, TIME_TO_LIVE_GRANTED).value;
+
     uint8_t *end = lockstep_wire_put_uint(stored, STORED_LEASE_ID, id);
     end = lockstep_wire_put_uint(end, STORED_LEASE_TTL, MAX(granted_s, 1));
     bolt_put(&exporter->bolt, BUCKET_LEASE, word_of_bytes(&key, sizeof key),
@@ -76,29 +78,35 @@ static bool export_read(struct exporter *exporter)
     struct etcd_client *cluster = &exporter->cluster;
     struct bolt *bolt = &exporter->bolt;
     struct word item;
+
     /* As `etcdutl snapshot restore --bump-revision --mark-compacted` does, put an empty KeyValue at the new revision. */
     const struct word start = export_position(cluster->revision + REVISION_JUMP, 0);
     bolt_put(bolt, BUCKET_KEY, start, word_of(""));
     bolt_put(bolt, BUCKET_META, word_of("finishedCompactRev"), start);
     bolt_put(bolt, BUCKET_META, word_of("scheduledCompactRev"), start);
+
     while (bolt->error == 0 && etcd_client_next_key(cluster, &item))
         bolt_put(bolt, BUCKET_KEY, export_position(etcd_client_field(item, KV_MOD_REVISION).value, cluster->keys),
                  item);
+
     if (cluster->error != 0 || !etcd_client_list_leases(cluster)) return false;
     while (etcd_client_next_lease(cluster, &item)) export_lease_put(exporter, item);
     return cluster->error == 0;
 }
 
-/* Leases go on ending after the clients have stopped. That is no reason to refuse, because they end in etcd, too. */
+/* Leases keep expiring after the clients have stopped. That does not count as a write, because they expire in etcd
+ * too. */
 static int export_check_writes(struct exporter *exporter)
 {
     const char *why = "a client has written during the export";
     bool is_unwritten;
     if (!etcd_client_is_unwritten(&exporter->cluster, &is_unwritten)) return export_fail_cluster(exporter);
     if (is_unwritten) return EXIT_OK;
+
     if (exporter->cli->values[EXPORT_ALLOW_WRITES] == NULL)
         return cli_fail(exporter->cli, EXIT_REFUSED, "cluster",
                         "stop the cluster's clients or give --allow-writes, then run the export again", "%s", why);
+
     cli_complain("warning: cluster", why, "the snapshot lacks these writes");
     exporter->lacks_writes = true;
     return EXIT_OK;
@@ -125,6 +133,7 @@ static void export_report(const struct exporter *exporter, const char *path)
                             .lacks_writes = exporter->lacks_writes));
         return;
     }
+
     printf("ok: %s (%s) was read back, and has %s key%s and %s lease%s\n", path, show_bytes(bytes),
            show_count(cluster->keys), cluster->keys == 1 ? "" : "s", show_count(cluster->leases),
            cluster->leases == 1 ? "" : "s");
@@ -138,6 +147,7 @@ static int export_to_file(struct exporter *exporter, const char *path)
     char why[BACKUP_WHY_BYTES];
     int rc = backup_writer_open(&exporter->file, &(struct backup_target){disk_posix(), path, NULL}, why, sizeof why);
     if (rc != 0) return offline_fail(exporter->cli, rc, why);
+
     if (!exporter->cli->json) {
         printf("exporting %s key%s at revision %" PRIu64 "\n", show_count(cluster->keys_expected),
                cluster->keys_expected == 1 ? "" : "s", cluster->revision);
@@ -145,12 +155,14 @@ static int export_to_file(struct exporter *exporter, const char *path)
                cluster->revision + REVISION_JUMP);
         fflush(stdout);
     }
+
     bolt_open(&exporter->bolt, bucket_names);
     int code = export_fill(exporter);
     bolt_close(&exporter->bolt);
     rc = backup_writer_close(&exporter->file, code == EXIT_OK ? 0 : LOCKSTEP_ECLOSED, why, sizeof why);
     if (code != EXIT_OK) return code;
     if (rc != 0) return offline_fail(exporter->cli, rc, why);
+
     export_report(exporter, path);
     return EXIT_OK;
 }
@@ -164,6 +176,7 @@ static int export_run(struct cli *cli)
     if (strcmp(path, "-") == 0)
         return cli_fail(cli, EXIT_USAGE, "export etcd", "name a file",
                         "the snapshot is read back, and cannot go to standard output");
+
     if (cli->timeout_ms == 0) cli->timeout_ms = ETCD_CLIENT_TIMEOUT_MS;
     etcd_client_open(&exporter.cluster, cli);
     code = cli_connect(cli, &exporter.cluster.client);
@@ -176,24 +189,23 @@ static int export_run(struct cli *cli)
 static const struct cli_flag export_flags[] = {
     [EXPORT_TO] = {"to", "FILE", "the new snapshot; the file must not exist"},
     [EXPORT_ALLOW_WRITES] = {"allow-writes", NULL,
-                             "finish although clients have written meanwhile; the snapshot lacks those writes"},
+                             "finish even if clients write during the export; those writes are not exported"},
     {NULL, NULL, NULL},
 };
 
 const struct command command_export_etcd = {
     .name = "export etcd",
-    .text = "write an etcd-api cluster's data as a snapshot of etcd",
-    .details =
-        "Stop the cluster's clients first. The command writes all keys at one revision, with their revisions and "
-        "versions, and all leases with their ids and granted times. 'etcdutl snapshot restore' makes a new etcd of the "
-        "file. That etcd's revision is far above the cluster's, and all earlier revisions count as compacted, so "
-        "clients list again and go on.\n"
-        "The command changes nothing in the cluster. The file appears when it is complete, durable and verified; after "
-        "a failure, run the command again. The values pass through a temporary file in $TMPDIR or /var/tmp. Needs the "
-        "permission \"read\".\n"
-        "Exit: 5 the file exists, or a client has written meanwhile; 7 the file differs when it is read back.\n"
-        "\n"
-        "  lockstep export etcd --from 10.0.0.1:7401 --to snapshot.db\n",
+    .text = "export an etcd-api cluster as an etcd snapshot",
+    .details = "Writes a snapshot that you can load into a new etcd cluster with 'etcdutl snapshot restore'. Stop "
+               "the cluster's clients first. You need the \"read\" permission, and the cluster is not modified.\n"
+               "  lockstep export etcd --from 10.0.0.1:7401 --to snapshot.db\n"
+               "The snapshot contains all keys at a single revision, with their revisions and versions, and all "
+               "leases with their ids and granted TTLs. The new etcd starts at a much higher revision and treats "
+               "earlier revisions as compacted, so clients relist and continue.\n"
+               "The file appears only when it is complete, durable and verified. If the export fails, run it again. "
+               "Values are staged in a temporary file in $TMPDIR or /var/tmp.\n"
+               "Exit status: 5 if the file exists, or a client wrote during the export; 7 if the file fails "
+               "verification.\n",
     .talks = true,
     .reads_from = true,
     .timeout = ETCD_CLIENT_TIMEOUT_HELP,

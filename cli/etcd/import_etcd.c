@@ -41,6 +41,7 @@ static int import_fail(struct import *import, const struct etcd_client *side, in
     char steps[1024] = "";
     struct text_error parts = text_split_error(side->why);
     if (side->error == LOCKSTEP_EUNREACHABLE) parts.problem_bytes = (int)strlen(side->why); /* a list of causes */
+
     text_append(steps, sizeof steps, "%s", advice != NULL ? advice : parts.advice);
     if (import->has_begun)
         text_append(steps, sizeof steps,
@@ -59,6 +60,7 @@ static int import_fail_etcd(struct import *import)
     if (error == LOCKSTEP_EDENIED || strstr(import->etcd.why, "user name is empty") != NULL)
         advice = "give a --from-certificate whose CN is a user of etcd who may read all keys";
     if (error == LOCKSTEP_EWINDOW) advice = "stop etcd's clients";
+
     if (error == LOCKSTEP_ETOOBIG)
         return import_fail(import, &import->etcd, EXIT_REFUSED, "etcd", "delete that key in etcd");
     return import_fail(import, &import->etcd, cli_error_exit(error), "etcd", advice);
@@ -101,8 +103,10 @@ static int import_key_copy(struct import *import, struct word kv)
     struct buffer *step = &import->cluster.request;
     struct lockstep_wire_field key = etcd_client_field(kv, KV_KEY);
     bool is_alone = kv.bytes > STEP_BYTES || key.count > LONG_KEY_BYTES;
-    int code = is_alone || buffer_count(step) + kv.bytes > STEP_BYTES ? import_step_flush(import, "cluster") : EXIT_OK;
+    bool needs_flush = is_alone || buffer_count(step) + kv.bytes > STEP_BYTES;
+    int code = needs_flush ? import_step_flush(import, "cluster") : EXIT_OK;
     if (code != EXIT_OK) return code;
+
     etcd_client_put_bytes(step, STEP_KVS, kv);
     if (!is_alone) return EXIT_OK;
     return import_step_flush(import, etcd_client_key_name("key", word_of_bytes(key.bytes, key.count)));
@@ -122,6 +126,7 @@ static int import_leases_copy(struct import *import)
 {
     struct word lease;
     if (!etcd_client_list_leases(&import->etcd)) return import_fail_etcd(import);
+
     for (uint64_t count = 1; etcd_client_next_lease(&import->etcd, &lease); count++) {
         etcd_client_put_bytes(&import->cluster.request, STEP_LEASES, lease);
         if (count % STEP_LEASES_MAX == 0 && !import_step_send(import)) return import_fail_cluster(import, "cluster");
@@ -136,6 +141,8 @@ static int import_begin(struct import *import)
 {
     if (!etcd_client_begin(&import->etcd)) return import_fail_etcd(import);
     struct lockstep_wire_field header = etcd_client_field(word_of_buffer(&import->etcd.response), RESPONSE_HEADER);
+
+    /* Repeat the first step until the cluster has cleared the data of an earlier, unfinished import. */
     do {
         etcd_client_put_bytes(&import->cluster.request, STEP_BEGIN, word_of_bytes(header.bytes, header.count));
         if (!import_step_send(import)) return import_fail_cluster(import, "cluster");
@@ -154,18 +161,21 @@ static void import_report(const struct import *import)
                             .revision = revision));
         return;
     }
+
     printf("imported %s key%s (%s) and %s lease%s from etcd's revision %" PRIu64 "\n", show_count(etcd->keys),
            etcd->keys == 1 ? "" : "s", show_bytes(etcd->bytes), show_count(etcd->leases), etcd->leases == 1 ? "" : "s",
            etcd->revision);
     printf("the cluster serves clients from revision %" PRIu64 " on\n", revision);
 }
 
-/* The leases are copied after this check, so that the cluster learns of each end of a lease that the check has excused. */
+/* This check ignores keys that vanished with an expired lease. Leases are copied afterwards, so the cluster sees
+ * those expirations too. */
 static int import_check_writes(struct import *import)
 {
     struct etcd_client *etcd = &import->etcd;
     if (!etcd_client_is_unwritten(etcd, &import->is_unwritten)) return import_fail_etcd(import);
     if (import->is_unwritten) return EXIT_OK;
+
     snprintf(etcd->why, sizeof etcd->why, "a client has written during the import");
     if (import->cli->values[IMPORT_ALLOW_WRITES] == NULL)
         return import_fail(import, etcd, EXIT_REFUSED, "etcd", "stop etcd's clients or give --allow-writes");
@@ -180,6 +190,8 @@ static int import_finish(struct import *import)
         import_report(import);
         return EXIT_OK;
     }
+
+    /* Unless the final step was rejected, it may have been applied with only the response lost. */
     if (cli_error_exit(import->cluster.error) == EXIT_REFUSED) return import_fail_cluster(import, "cluster");
     return cli_fail(import->cli, EXIT_UNKNOWN, "cluster",
                     "the import may be complete; if the cluster still refuses its clients, run the import again", "%s",
@@ -189,9 +201,12 @@ static int import_finish(struct import *import)
 /* Turn etcd's URLs into the client library's addresses. Returns the text, from malloc, or NULL. */
 static char *import_addresses_make(const char *urls, bool *ret_needs_tls)
 {
-    char *addresses = strdup(urls), *to = addresses;
     *ret_needs_tls = strstr(urls, "https://") != NULL;
-    while (addresses != NULL && *urls != 0) {
+    char *addresses = strdup(urls);
+    if (addresses == NULL) return NULL;
+
+    char *to = addresses;
+    while (*urls != 0) {
         if (strncmp(urls, "http://", 7) == 0 || strncmp(urls, "https://", 8) == 0)
             urls = strchr(urls, ':') + 3;
         else if (urls[0] == '/' && (urls[1] == ',' || urls[1] == 0))
@@ -199,7 +214,7 @@ static char *import_addresses_make(const char *urls, bool *ret_needs_tls)
         else
             *to++ = *urls++;
     }
-    if (addresses != NULL) *to = 0;
+    *to = 0;
     return addresses;
 }
 
@@ -222,6 +237,7 @@ static int import_etcd_connect(const struct cli *cli, struct lockstep_client **r
                                                     .key = import_flag(cli, IMPORT_FROM_KEY),
                                                     .crl = "",
                                                     .node_uris = ""};
+
     int code = EXIT_OK, rc;
     if (addresses == NULL)
         code = cli_fail(cli, EXIT_FAILED, "--from", "", "out of memory");
@@ -235,6 +251,7 @@ static int import_etcd_connect(const struct cli *cli, struct lockstep_client **r
         code = cli_fail(cli, rc == LOCKSTEP_ENOMEM ? EXIT_FAILED : EXIT_USAGE, "--from", "", "%s", why);
     else
         client_accept_tls_1_2(*ret); /* many releases of etcd 3.4 and 3.5 lack TLS 1.3 */
+
     free(addresses);
     return code;
 }
@@ -245,9 +262,11 @@ static int import_run(struct cli *cli)
     if (getrandom(&import.run, sizeof import.run, 0) != sizeof import.run)
         return cli_fail(cli, EXIT_FAILED, "import etcd", "", "the system gives no random number");
     import.run |= 1; /* 0 is no run */
+
     if (cli->timeout_ms == 0) cli->timeout_ms = ETCD_CLIENT_TIMEOUT_MS;
     etcd_client_open(&import.etcd, cli);
     etcd_client_open(&import.cluster, cli);
+
     int code = import_etcd_connect(cli, &import.etcd.client);
     if (code == EXIT_OK) code = cli_connect(cli, &import.cluster.client);
     if (code == EXIT_OK) code = import_begin(&import);
@@ -255,37 +274,39 @@ static int import_run(struct cli *cli)
     if (code == EXIT_OK) code = import_check_writes(&import);
     if (code == EXIT_OK) code = import_leases_copy(&import);
     if (code == EXIT_OK) code = import_finish(&import);
+
     etcd_client_close(&import.cluster);
     etcd_client_close(&import.etcd);
     return code;
 }
 
 static const struct cli_flag import_flags[] = {
-    [IMPORT_FROM] = {"from", "URL,...", "members of etcd, as URLs or as HOST:PORT"},
+    [IMPORT_FROM] = {"from", "URL,...", "etcd endpoints, as URLs or HOST:PORT; required"},
     [IMPORT_FROM_CA] = {"from-ca", "FILE", "connect to etcd with TLS, and trust this CA"},
     [IMPORT_FROM_CERTIFICATE] = {"from-certificate", "FILE", "the client certificate for etcd"},
-    [IMPORT_FROM_KEY] = {"from-key", "FILE", "that certificate's key"},
+    [IMPORT_FROM_KEY] = {"from-key", "FILE", "the private key for --from-certificate"},
     [IMPORT_ALLOW_WRITES] = {"allow-writes", NULL,
-                             "finish although clients have written meanwhile; the copy lacks those writes"},
+                             "finish even if clients write during the import; those writes are not imported"},
     {NULL, NULL, NULL},
 };
 
 const struct command command_import_etcd = {
     .name = "import etcd",
     .text = "copy a running etcd into an empty etcd-api cluster",
-    .details =
-        "Stop etcd's clients first. The command copies all keys at one revision, with their revisions and versions, "
-        "and all leases with their ids and remaining times. It copies neither the history nor users and roles, and "
-        "changes nothing in etcd. Afterwards the cluster's revision is far above etcd's, and all earlier "
-        "revisions count as compacted, so clients list again and go on.\n"
-        "The cluster must run the machine etcd-api, and must never have been written to. It refuses its clients "
-        "until an import is complete; after a failure, run the command again. Needs the permissions \"write\" and "
-        "\"operate\".\n"
-        "Exit: 5 the cluster is not empty, a key or a value is too long, or a client has written meanwhile.\n"
-        "\n"
-        "  lockstep import etcd --from 10.0.0.1:2379 --to 10.0.0.1:7401\n"
-        "  lockstep import etcd --from https://10.0.0.1:2379 --from-ca ca.crt \\\n"
-        "      --from-certificate client.crt --from-key client.key\n",
+    .details = "Migrates data from etcd, without modifying etcd. Stop etcd's clients first. The target cluster must "
+               "run the etcd-api state machine and must never have been written to. You need the \"write\" and "
+               "\"operate\" permissions.\n"
+               "  lockstep import etcd --from 10.0.0.1:2379 --to 10.0.0.1:7401\n"
+               "  lockstep import etcd --from https://10.0.0.1:2379 --from-ca ca.crt \\\n"
+               "      --from-certificate client.crt --from-key client.key\n"
+               "The import copies all keys at a single revision, with their revisions and versions, and all leases "
+               "with their ids and remaining TTLs. It does not copy history, users or roles. The cluster then "
+               "starts at a much higher revision and treats earlier revisions as compacted, so clients relist and "
+               "continue.\n"
+               "Once an import has started, the cluster rejects client requests until an import completes. If the "
+               "import fails, run it again.\n"
+               "Exit status: 5 if the cluster is not empty, a key or value is too large, or a client wrote during "
+               "the import.\n",
     .talks = true,
     .timeout = ETCD_CLIENT_TIMEOUT_HELP,
     .flags = import_flags,

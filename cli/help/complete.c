@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* complete.c - `lockstep complete`: the words that a shell offers for the Tab key. The scripts in completion/ call it.
- * A person is waiting at a prompt, so nothing here prints an error, and an alarm ends every wait. */
+/* complete.c - `lockstep complete`: Tab completion candidates for the scripts in completion/.
+ * The user is waiting at a prompt, so nothing here prints an error, and an alarm bounds every wait. */
 #include <ctype.h>
 #include <signal.h>
 #include <stdlib.h>
@@ -28,15 +28,17 @@ static void completion_offer(const struct completion *c, const char *dashes, con
 {
     char word[128];
     snprintf(word, sizeof word, "%s%.*s", dashes, (int)strcspn(text, " |"), text);
-    /* A name from a node or a file must mean nothing to a shell. */
+
+    /* Names from a node or a file are untrusted, so never offer one that contains shell metacharacters. */
     if (!text_is_name(word + strlen(dashes)) || strncmp(word, c->begun, strlen(c->begun)) != 0) return;
+
     if (c->json)
         output_print(OUTPUT(Completion, .word = word));
     else
         puts(word);
 }
 
-/* The value that the line gives to a flag, or `otherwise`. */
+/* Return the flag's value on the command line being completed, or `otherwise`. */
 static const char *completion_given(const struct completion *c, const char *flag, const char *otherwise)
 {
     size_t bytes = strlen(flag);
@@ -51,7 +53,7 @@ static const char *completion_given(const struct completion *c, const char *flag
 
 /* --- the kinds of words --- */
 
-/* The commands of a noun are next to each other in the table. */
+/* The commands of a group are adjacent in the table, so comparing with the previous name removes duplicates. */
 static void complete_commands(const struct completion *c)
 {
     const char *previous = "";
@@ -83,6 +85,7 @@ static void complete_nodes_of_file(const struct completion *c)
     struct config *config;
     struct config_error error;
     if (config_read(completion_given(c, "config", "lockstep.toml"), &config, &error) != 0) return;
+
     const struct config_value *nodes = config_find(config_root(config), "node");
     if (nodes != NULL && nodes->type == CONFIG_TABLE)
         for (const struct config_value *node = nodes->as.children.first; node != NULL; node = node->next)
@@ -95,10 +98,12 @@ static void complete_members(const struct completion *c)
     static struct lockstep_status status; /* large */
     struct lockstep_client *client;
     struct lockstep_result result;
+
     for (const struct cli_tls_flag *flag = cli_tls_flags; flag < cli_tls_flags + CLI_TLS_FLAGS; flag++) {
         const char *path = completion_given(c, flag->name, NULL);
         if (path != NULL) setenv(flag->variable, path, 1);
     }
+
     if (cli_open_client(completion_given(c, "to", NULL), 0, &client, NULL, 0) != 0) return;
     if (lockstep_status_wait(client, COMPLETE_ASK_MS, &result, &status) == 0)
         for (uint32_t i = 0; i < status.member_count; i++) completion_offer(c, "", status.members[i].name);
@@ -111,11 +116,12 @@ static void complete_flags(const struct completion *c, const struct command *com
     for (const struct cli_flag *flag = help_flags(command); flag->name != NULL; flag++)
         completion_offer(c, "--", flag->name);
     completion_offer(c, "--", "help");
+
     for (unsigned i = 0; command->overrides && server_setting_describe(i, &setting); i++)
         if (strchr(setting.key, '.') != NULL) completion_offer(c, "--", setting.key);
 }
 
-/* A value's name in small letters lists the choices: "json|table". */
+/* A lowercase placeholder lists the possible values, as in "json|table". */
 static void complete_value(const struct completion *c, const struct cli_flag *flag)
 {
     if (strcmp(flag->name, "node") == 0) complete_nodes_of_file(c);
@@ -146,6 +152,7 @@ static const struct cli_flag *completion_open_flag(const struct completion *c, c
     const char *last = c->count > 0 ? c->words[c->count - 1] : "";
     if (strcmp(last, "-o") == 0) last = "--output";
     if (strncmp(last, "--", 2) != 0) return NULL;
+
     for (const struct cli_flag *flag = help_flags(command); flag->name != NULL; flag++)
         if (flag->value != NULL && strcmp(flag->name, last + 2) == 0) return flag;
     return NULL;
@@ -159,8 +166,10 @@ static void complete_line(struct completion *c)
         complete_commands(c);
         return;
     }
+
     c->words += taken;
     c->count -= taken;
+
     const struct cli_flag *flag = completion_open_flag(c, command);
     if (flag != NULL)
         complete_value(c, flag);
@@ -181,6 +190,7 @@ static int complete_run(struct cli *cli)
 {
     struct completion c = {.words = cli->words, .count = cli->word_count, .json = cli->json};
     c.begun = c.count > 0 ? c.words[--c.count] : "";
+
     signal(SIGALRM, complete_on_alarm);
     alarm(COMPLETE_ALARM_S);
     complete_line(&c);
@@ -192,11 +202,10 @@ const struct command command_complete = {
     .name = "complete",
     .words = "-- [WORD...]",
     .text = "print Tab completions for bash, zsh and fish",
-    .details =
-        "Prints the commands, flags, members or problem codes that begin with the last word. Asks the cluster for\n"
-        "the names of members. Ends within 2 s, and prints no errors.\n"
-        "  lockstep complete -- member re\n"
-        "  lockstep complete -- member remove --to 10.0.0.1:7401 ''\n",
+    .details = "Prints the commands, flags, member names or problem codes that start with the last word. Member "
+               "names are fetched from the cluster. The command exits within 2 s and prints no errors.\n"
+               "  lockstep complete -- member re\n"
+               "  lockstep complete -- member remove --to 10.0.0.1:7401 ''\n",
     .is_helper = true,
     .run = complete_run,
 };

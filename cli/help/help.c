@@ -13,33 +13,34 @@
 
 enum { COMMAND_TEXT_COLUMN = 20, FLAG_TEXT_COLUMN = 26 };
 
-const char help_kv[] = "kv, the default machine, maps keys of 1 to 1,024 bytes to values of up to 1 MiB, and "
-                       "keeps the keys in order. Send its commands with 'lockstep propose':\n"
-                       "  put KEY VALUE       set the value\n"
-                       "  create KEY VALUE    set the value if the key is absent\n"
-                       "  cas KEY OLD NEW     set the value to NEW if it is OLD\n"
-                       "  incr KEY NUMBER     add to the value, and reply with the sum\n"
-                       "  append KEY VALUE    add to the end, and reply with the new length\n"
-                       "  del KEY             remove the key\n"
-                       "Send its queries with 'lockstep query':\n"
-                       "  get KEY             the value\n"
-                       "  count [PREFIX]      the number of keys that begin with PREFIX\n"
-                       "  list [PREFIX] [after KEY] [limit N] [values]\n"
-                       "                      those keys, a line each; with 'values', also their values\n"
-                       "A page of list has 1,000 keys, or up to 10,000 with limit. If keys are left, its last line has "
-                       "the query for the next page. Put the prefixes after, limit and values in double quotes.\n"
-                       "  lockstep propose put colour/sky dark blue\n"
-                       "  lockstep query get colour/sky\n"
-                       "  lockstep query list colour/ values\n"
-                       "  lockstep query list limit 10\n"
-                       "Spaces separate the words, but the VALUE is the whole rest of the command. A word in double "
-                       "quotes may have spaces, and the escapes \\xHH, \\n, \\t, \\\" and \\\\.\n"
-                       "A refused command changes nothing. The codes are:\n"
-                       "  1 no such key      4 syntax           7 the key exists\n"
-                       "  2 not a number     5 too long      1007 the quota is reached\n"
-                       "  3 compare failed   6 out of range\n"
-                       "'lockstep watch' prints changes, 'lockstep state list' prints all keys without pages, and "
-                       "'lockstep state quota' shows the size and the quota.\n";
+const char help_kv[] =
+    "kv, the default state machine, maps keys of 1 to 1,024 bytes to values of up to 1 MiB, and "
+    "keeps the keys in order. Send its commands with 'lockstep propose':\n"
+    "  put KEY VALUE       set the value\n"
+    "  create KEY VALUE    set the value if the key is absent\n"
+    "  cas KEY OLD NEW     set the value to NEW if it is OLD\n"
+    "  incr KEY NUMBER     add to the value, and reply with the sum\n"
+    "  append KEY VALUE    add to the end, and reply with the new length\n"
+    "  del KEY             remove the key\n"
+    "Send its queries with 'lockstep query':\n"
+    "  get KEY             the value\n"
+    "  count [PREFIX]      the number of keys that begin with PREFIX\n"
+    "  list [PREFIX] [after KEY] [limit N] [values]\n"
+    "                      those keys, a line each; with 'values', also their values\n"
+    "list returns 1,000 keys per page, or up to 10,000 with limit. If more keys remain, the last line is the query for "
+    "the next page. To use after, limit or values as a prefix, put it in double quotes.\n"
+    "  lockstep propose put colour/sky dark blue\n"
+    "  lockstep query get colour/sky\n"
+    "  lockstep query list colour/ values\n"
+    "  lockstep query list limit 10\n"
+    "Spaces separate the words, but the VALUE is the whole rest of the command. A word in double "
+    "quotes may have spaces, and the escapes \\xHH, \\n, \\t, \\\" and \\\\.\n"
+    "A rejected command changes nothing. The codes are:\n"
+    "  1 no such key      4 syntax           7 the key exists\n"
+    "  2 not a number     5 too long      1007 the quota is reached\n"
+    "  3 compare failed   6 out of range\n"
+    "'lockstep watch' prints changes, 'lockstep state list' prints all keys without pages, and "
+    "'lockstep state quota' shows the size and the quota.\n";
 
 const char *help_name_after(const struct command *command, const char *const *words, int count)
 {
@@ -71,25 +72,29 @@ const struct cli_flag *help_flags(const struct command *command)
     static char timeout[128];
     const struct cli_flag talking[] = {
         {command->reads_from ? "from" : "to", "HOST:PORT,...",
-         "members to ask; default: LOCKSTEP_ENDPOINTS, or 127.0.0.1:7401"},
+         "cluster endpoints; default: LOCKSTEP_ENDPOINTS, or 127.0.0.1:7401"},
         {"timeout", "TIME", timeout},
         {"ca", "FILE", "connect with TLS, and trust this CA; default: LOCKSTEP_CA"},
         {"certificate", "FILE", "this client's certificate; default: LOCKSTEP_CERTIFICATE"},
-        {"key", "FILE", "the certificate's key; default: LOCKSTEP_KEY"},
-        {"crl", "FILE", "refuse nodes that this list revokes; default: LOCKSTEP_CRL"},
-        {"node-uris", "URI,...", "a node must have one of these; default: LOCKSTEP_NODE_URIS"},
+        {"key", "FILE", "the client's private key; default: LOCKSTEP_KEY"},
+        {"crl", "FILE", "reject nodes on this revocation list; default: LOCKSTEP_CRL"},
+        {"node-uris", "URI,...", "require one of these URIs in a node's certificate; default: LOCKSTEP_NODE_URIS"},
     };
     static struct cli_flag flags[CLI_FLAGS_MAX + sizeof talking / sizeof talking[0] + 3];
     size_t count = 0;
+
     snprintf(timeout, sizeof timeout, "give up after this long, such as 500ms; default: %s",
              command->timeout != NULL ? command->timeout : "10s");
+
     for (; command->flags != NULL && command->flags[count].name != NULL; count++) flags[count] = command->flags[count];
-    if (command->takes_shard) flags[count++] = (struct cli_flag){"shard", "N", "only this shard of the application"};
+    if (command->takes_shard) flags[count++] = (struct cli_flag){"shard", "N", "apply the command only to this shard"};
+
     for (size_t i = 0, own_count = count; command->talks && i < sizeof talking / sizeof talking[0]; i++) {
         size_t same = 0; /* a flag of the command itself hides a flag with the same name */
         while (same < own_count && strcmp(flags[same].name, talking[i].name) != 0) same++;
         if (same == own_count) flags[count++] = talking[i];
     }
+
     flags[count++] = (struct cli_flag){"output", "json|table", "the output format, also -o; default: table"};
     flags[count] = (struct cli_flag){NULL, NULL, NULL};
     return flags;
@@ -130,9 +135,9 @@ static void help_all(void)
     for (int i = 0; cli_commands[i] != NULL; i++) print_command(cli_commands[i]);
     printf("\n"
            "To try a cluster on this host: lockstep local\n"
-           "Every command takes -o json. 'lockstep help COMMAND' says more.\n"
+           "Every command takes -o json. Run 'lockstep help COMMAND' for details.\n"
            "Other topics: 'lockstep help kv' and 'lockstep help settings'.\n"
-           "Exit: 0 ok, 1 failed, 2 usage, 3 not ready, 4 unreachable, 5 refused,\n"
+           "Exit status: 0 ok, 1 failed, 2 usage, 3 not ready, 4 unreachable, 5 rejected,\n"
            "6 outcome unknown, 7 corruption or divergence.\n");
 }
 
@@ -143,15 +148,18 @@ void cli_help(const struct cli *cli, const struct command *command)
             if (command == NULL || command == cli_commands[i]) command_json(cli_commands[i]);
         return;
     }
+
     if (command == NULL) {
         help_all();
         return;
     }
+
     char title[256];
     snprintf(title, sizeof title, "%s - %s", command->name, command->text);
     prose_print_beside("", 0, title);
     printf("\nusage: lockstep %s [FLAGS]%s%s\n", command->name, command->words != NULL ? " " : "",
            command->words != NULL ? command->words : "");
+
     print_flags(help_flags(command));
     if (command->overrides)
         prose_print_beside("  --TABLE.KEY VALUE", FLAG_TEXT_COLUMN,
@@ -172,7 +180,8 @@ bool cli_help_group(const struct cli *cli, const char *word)
         else
             print_command(command);
     }
-    if (count > 0 && !cli->json) printf("\n'lockstep help %s COMMAND' says more.\n", word);
+
+    if (count > 0 && !cli->json) printf("\nRun 'lockstep help %s COMMAND' for details.\n", word);
     return count > 0;
 }
 
@@ -186,6 +195,7 @@ static int help_manual(const struct cli *cli)
 {
     const char *page = cli->word_count > 0 ? cli->words[0] : "lockstep";
     if (cli->json) return cli_fail(cli, EXIT_USAGE, "help", "omit --man or -o json", "a manual page is not JSON");
+
     if (strcmp(page, "lockstep") == 0)
         manual_print_program();
     else if (strcmp(page, "lockstep.toml") == 0)
@@ -203,16 +213,18 @@ static int help_run(struct cli *cli)
         cli_help(cli, NULL);
         return EXIT_OK;
     }
+
     if (cli->word_count == 1 && strcmp(cli->words[0], "settings") == 0) {
         manual_print_settings(cli->json ? MANUAL_JSON : MANUAL_TEXT);
         return EXIT_OK;
     }
     if (cli->word_count == 1 && strcmp(cli->words[0], "kv") == 0) {
         if (cli->json) return cli_fail(cli, EXIT_USAGE, "help", "omit -o json", "the help for kv is not JSON");
-        puts("kv - the commands and queries of the key-value machine");
+        puts("kv - the commands and queries of the key-value state machine");
         prose_print(help_kv);
         return EXIT_OK;
     }
+
     if (cli->word_count == 1 && cli_help_group(cli, cli->words[0])) return EXIT_OK;
     char name[128];
     snprintf(name, sizeof name, "%.60s%s%.60s", cli->words[0], cli->word_count > 1 ? " " : "",
@@ -222,6 +234,7 @@ static int help_run(struct cli *cli)
         cli_help(cli, cli_commands[i]);
         return EXIT_OK;
     }
+
     const char *nearest = help_nearest_command(name);
     if (nearest != NULL)
         return cli_fail(cli, EXIT_USAGE, "help", "", "there is no command '%s'; did you mean '%s'?", name, nearest);

@@ -12,7 +12,7 @@
 
 /* --- roff --- */
 
-/* Dashes and quotes are escaped, or a formatter may print other characters, which no shell understands. */
+/* Escape dashes and quotes. Otherwise roff may print typographic variants, which break when pasted into a shell. */
 static void roff_lines(const char *text, size_t bytes)
 {
     for (size_t i = 0; i < bytes; i++) {
@@ -51,7 +51,7 @@ static void roff_section(const char *title, const char *text)
     roff_paragraphs(text);
 }
 
-/* value  NULL = none */
+/* Print a tagged paragraph. `value` may be NULL. */
 static void roff_item(const char *name, const char *value, const char *text)
 {
     char tag[256];
@@ -83,6 +83,7 @@ static void manual_command(const struct command *command)
     snprintf(usage, sizeof usage, "lockstep %s %s", command->name, command->words != NULL ? command->words : "");
     roff_put(".SS ", usage);
     roff_put("", command->text);
+
     manual_flags(command->flags);
     if (command->overrides)
         roff_item("--TABLE.KEY", "VALUE", "a setting that overrides the file; see lockstep.toml(5)");
@@ -113,23 +114,26 @@ void manual_print_program(void)
     roff_section("SYNOPSIS", "lockstep COMMAND [FLAGS] [ARGUMENTS]");
     roff_section("DESCRIPTION",
                  "lockstep keeps a deterministic state machine running, in step, on 3 or 5 nodes. The same "
-                 "program is the server, the client and the operator's tool. 'lockstep local' starts a cluster on "
+                 "binary is the server, the client and the operator's tool. 'lockstep local' starts a cluster on "
                  "this host.\n"
                  "An error has two lines on standard error: what went wrong, and what to do.");
     roff_section("OPTIONS", "Flags come after the command; -- ends them. Every command takes --help and --output. "
                             "The commands that talk to a cluster take all of these:");
     manual_flags(help_flags(&(struct command){.talks = true}));
+
     roff_section("COMMANDS", NULL);
     for (int i = 0; cli_commands[i] != NULL; i++)
         if (!cli_commands[i]->is_helper) manual_command(cli_commands[i]);
     roff_section("THE MACHINE KV", help_kv);
+
     roff_section("EXIT STATUS", NULL);
     manual_explanations(EXPLAIN_EXIT);
-    roff_section("PROBLEMS", "'lockstep status', the page and the metrics name problems by these codes.");
+    roff_section("PROBLEMS", "'lockstep status', the dashboard and the metrics identify problems by these codes.");
     manual_explanations(EXPLAIN_PROBLEM);
     roff_section("ERRORS", "With -o json, the error of a request has one of these names.");
     manual_explanations(EXPLAIN_ERROR);
-    roff_section("REFUSALS", "lockstep refuses a command or a query with these codes. A machine's own are 1 to 999.");
+    roff_section("REFUSALS",
+                 "lockstep rejects commands and queries with these codes. Your state machine defines codes 1 to 999.");
     manual_explanations(EXPLAIN_REFUSAL);
     roff_section("SEE ALSO", "lockstep.toml(5)");
 }
@@ -149,7 +153,7 @@ static void manual_table(struct settings_writer *writer, const char *name, size_
     printf(writer->format == MANUAL_ROFF ? ".SS [%.*s]\n" : "\n[%.*s]\n", (int)bytes, name);
 }
 
-/* value, range  "" = none */
+/* Print one setting. `value` and `range` may be empty. */
 static void manual_key(const struct settings_writer *writer, const char *key, const char *value, const char *text,
                        const char *range)
 {
@@ -166,6 +170,7 @@ static void manual_key(const struct settings_writer *writer, const char *key, co
         if (range[0] != 0) roff_put(".br\nValues: ", range);
         return;
     }
+
     printf("  %s\n", line);
     prose_print_beside("", 6, text);
     if (range[0] != 0) printf("      Values: %s\n", range);
@@ -181,6 +186,8 @@ void manual_print_settings(enum manual_format format)
 
     for (unsigned i = 0; server_setting_describe(i, &setting); i++, previous = setting) {
         const char *dot = strchr(setting.key, '.'), *key = dot != NULL ? dot + 1 : setting.key;
+
+        /* The settings are grouped by table, so a new prefix starts a new section. */
         if (dot != NULL && strncmp(setting.key, previous.key, (size_t)(key - setting.key)) != 0)
             manual_table(&writer, setting.key, (size_t)(dot - setting.key));
         if (setting.is_of_node && !previous.is_of_node) {
@@ -190,6 +197,8 @@ void manual_print_settings(enum manual_format format)
         }
         manual_key(&writer, key, setting.default_value, setting.text, setting.range);
     }
+
+    /* The keys of [access] are client names, so the settings table cannot describe them. */
     manual_table(&writer, "access", strlen("access"));
     manual_key(
         &writer, "NAME", "",
@@ -199,6 +208,7 @@ void manual_print_settings(enum manual_format format)
         "another, and a client that is not listed has none. Needs [tls]. "
         "There is no flag or variable for this table.",
         "");
+
     manual_table(&writer, "access.NAME", strlen("access.NAME"));
     manual_key(&writer, "permissions", "", "The same list, for a client that also has a certificate_name.", "");
     manual_key(&writer, "certificate_name", "",
@@ -218,7 +228,7 @@ void manual_print_file(void)
         "Paths are relative to the file. Sizes and durations are strings with a unit: B, KiB, MiB, GiB, TiB; "
         "ns, us, ms, s, m, h, d.\n"
         "A flag such as --limits.ring 32MiB overrides the variable LOCKSTEP_LIMITS_RING, which overrides the "
-        "file. A running node reads certificates and [access] again; other changes need a restart.\n"
+        "file. A running node reloads certificates and [access]; other changes require a restart.\n"
         "'lockstep config check' checks a file, and 'lockstep config check --show' prints each value with its origin.");
     manual_print_settings(MANUAL_ROFF);
     roff_section("EXAMPLE", "  cluster = \"demo\"\n"

@@ -56,22 +56,21 @@ enum {
     NO_SESSION
 };
 static const struct cli_flag flags[] = {
-    [CONNECTIONS] = {"connections", "N", "connections, one stream on each with --stream; default: 1"},
+    [CONNECTIONS] = {"connections", "N", "number of connections; with --stream, each carries one stream; default: 1"},
     [INFLIGHT] = {"inflight", "N",
-                  "commands in flight on all connections together; default: 64. With --stream: messages in flight "
-                  "on each stream; default: 16"},
-    [RATE] = {"rate", "N", "send N commands a second, as far as --inflight allows; default: as many as possible"},
-    [BYTES] = {"bytes", "SIZE", "bytes of a command; default: 64"},
-    [STREAM] = {"stream", NULL, "ProposeStream instead of Propose"},
-    [BATCH] = {"batch", "N", "commands in one message of a stream; default: 64"},
+                  "total commands in flight; default: 64. With --stream, messages in flight per stream; default: 16"},
+    [RATE] = {"rate", "N", "target throughput in commands per second, subject to --inflight; default: unlimited"},
+    [BYTES] = {"bytes", "SIZE", "size of each command; default: 64"},
+    [STREAM] = {"stream", NULL, "use the ProposeStream RPC instead of Propose"},
+    [BATCH] = {"batch", "N", "commands per stream message; default: 64"},
     [DURATION] = {"duration", "TIME", "how long to measure; default: 10s"},
     [WARMUP] = {"warmup", "TIME", "how long to run before measuring; default: 2s"},
     [COMMAND] = {"command", "TEXT",
-                 "what to propose, for machines other than kv and counter; each # becomes a random digit"},
+                 "the command to send, required except for kv and counter; each # becomes a random digit"},
     [LOCAL] = {"local", "N", "the number of nodes in the temporary cluster; default: 3"},
     [DIR] = {"dir", "DIR", "where to create the temporary cluster; default: $TMPDIR, or /var/tmp"},
-    [MACHINE] = {"machine", "NAME|FILE.so", "the temporary cluster's machine; default: kv"},
-    [DURABILITY] = {"durability", "LEVEL", "of the temporary cluster: fsync or os"},
+    [MACHINE] = {"machine", "NAME|FILE.so", "the temporary cluster's state machine; default: kv"},
+    [DURABILITY] = {"durability", "LEVEL", "the temporary cluster's durability: fsync (default) or os"},
     [TLS] = {"tls", NULL, "use mTLS in the temporary cluster"},
     [NO_SESSION] = {"no-session", NULL, "use no session, so a command with an unknown outcome is not retried"},
     {NULL, NULL, NULL},
@@ -135,6 +134,7 @@ static void bench_print_json(const struct report *r)
     double us[QUANTILES];
     for (int i = 0; i < QUANTILES; i++)
         us[i] = (double)histogram_quantile(&b->latency, quantiles[i].numerator, quantiles[i].denominator) / 1e3;
+
     Output__Latency *latency =
         OUTPUT(Latency, .p50 = us[0], .p90 = us[1], .p99 = us[2], .p99_9 = us[3],
                .max = (double)b->latency.max_ns / 1e3, .mean = count == 0 ? 0 : b->latency.sum_s * 1e6 / (double)count);
@@ -142,6 +142,7 @@ static void bench_print_json(const struct report *r)
                                         .servers = r->own ? seconds_a_million(r->server_cpu_ns, b->applied) : 0);
     Output__BenchErrors *errors =
         OUTPUT(BenchErrors, .refused = b->refused, .not_appended = b->not_appended, .unknown = b->unknown);
+
     output_print(OUTPUT(Bench, .mode = r->options.stream ? "stream" : "unary", .connections = r->options.connections,
                         .inflight = r->options.inflight, .batch = r->options.stream ? r->options.batch : 0,
                         .rate = r->options.rate, .session = !r->options.client.no_session, .tls = r->tls,
@@ -160,6 +161,7 @@ static void bench_print_people(const struct report *r)
     if (r->file_system[0] != 0) printf(", %s", r->file_system);
     if (r->flush_ns != 0) printf(" (fdatasync %s, median)", show_duration(r->flush_ns));
     printf(", machine %s%s\n", r->machine, r->tls ? ", TLS" : "");
+
     if (r->options.stream)
         printf("%" PRIu32 " %s, %" PRIu32 " %s of %" PRIu32 " commands in flight on each, %s a command\n",
                r->options.connections, r->options.connections == 1 ? "stream" : "streams", r->options.inflight,
@@ -168,6 +170,7 @@ static void bench_print_people(const struct report *r)
         printf("%" PRIu32 " unary in flight on %" PRIu32 " %s, %s a command\n", r->options.inflight,
                r->options.connections, r->options.connections == 1 ? "connection" : "connections",
                show_bytes(r->options.bytes));
+
     printf("  throughput  %s commands/s (%s in %s)\n", show_count(per_second(b->applied, b->window_ns)),
            show_count(b->applied), show_duration(b->window_ns));
     printf("  latency   ");
@@ -175,6 +178,7 @@ static void bench_print_people(const struct report *r)
         printf("  %s %s", quantiles[i].name,
                show_duration(histogram_quantile(&b->latency, quantiles[i].numerator, quantiles[i].denominator)));
     printf("  max %s\n", show_duration(b->latency.max_ns));
+
     printf("  processor   ");
     if (r->own) printf("servers %.2f s, ", seconds_a_million(r->server_cpu_ns, b->applied));
     printf("client %.2f s for a million commands\n", seconds_a_million(r->client_cpu_ns, b->applied));
@@ -192,15 +196,19 @@ static size_t bench_write(void *context, uint32_t connection, uint64_t number, c
 {
     struct report *r = context;
     if (r->command != NULL) {
+        /* The two encodings differ exactly at the # placeholders, so a command needs no encoding while measuring. */
         const uint8_t *zeros = buffer_bytes(&r->forms[0]), *ones = buffer_bytes(&r->forms[1]);
         for (uint32_t i = 0; i < r->options.bytes; i++)
             to[i] = (char)(zeros[i] != ones[i] ? '0' + random_below(&r->digits, 10) : zeros[i]);
         return r->options.bytes;
     }
+
+    /* The generator reuses its buffers, so the constant part is written only once. */
     if (to[0] == 0) {
         size_t head_bytes = (size_t)sprintf(to, "put b%" PRIu32 "-00000 ", connection);
         memset(to + head_bytes, 'x', r->options.bytes - head_bytes);
     }
+
     char *digit = (char *)memchr(to, '-', BENCH_BYTES_MIN) + BENCH_KEY_DIGITS;
     for (uint64_t i = 0, key = number % BENCH_KEYS; i < BENCH_KEY_DIGITS; i++, key /= 10)
         *digit-- = (char)('0' + key % 10);
@@ -211,14 +219,21 @@ static void bench_answered(void *context, uint32_t connection, uint64_t number, 
                            uint64_t took_ns)
 {
     struct report *r = context;
-    (void)connection, (void)number;
+    (void)connection;
+    (void)number;
+
     if (r->phase == BENCH_DRAINING) return;
     if (result->error != 0) {
-        *(result->fate == LOCKSTEP_UNKNOWN ? &r->result.unknown : &r->result.not_appended) += 1;
+        if (result->fate == LOCKSTEP_UNKNOWN)
+            r->result.unknown++;
+        else
+            r->result.not_appended++;
         return;
     }
+
     r->ever_applied++;
     if (r->phase == BENCH_WARMING) return;
+
     r->result.applied++;
     if (result->code != 0) r->result.refused++;
     histogram_add(&r->result.latency, took_ns, 1);
@@ -238,32 +253,40 @@ static bool bench_phase_is_over(const struct report *r, uint64_t in_flight, uint
 static uint64_t bench_run_phase(struct report *r, struct generator *generator, int *error)
 {
     const struct generator_state *state = generator_state(generator);
-    uint64_t began_ns = cli_now_ns(), now_ns = began_ns, shown_ns = began_ns, shown_applied = r->ever_applied;
+    const uint64_t began_ns = cli_now_ns();
+    uint64_t now_ns = began_ns;
+    uint64_t shown_ns = began_ns;
+    uint64_t shown_applied = r->ever_applied;
+
     while (*error == 0 && !cluster_interrupted() && !bench_phase_is_over(r, state->in_flight, now_ns - began_ns)) {
         *error = generator_step(generator, r->phase != BENCH_DRAINING, 20);
         if (r->ever_applied == 0 && cli_is_shut_out(state->error)) *error = state->error;
         now_ns = cli_now_ns();
         if (r->phase == BENCH_DRAINING || now_ns < shown_ns + BENCH_PROGRESS_NS) continue;
-        if (isatty(2))
+
+        if (isatty(STDERR_FILENO))
             fprintf(stderr, "\r%s %2" PRIu64 " s  %s commands/s     ",
                     r->phase == BENCH_WARMING ? "warming up" : "measuring ", (now_ns - began_ns) / 1000000000u,
                     show_count(per_second(r->ever_applied - shown_applied, now_ns - shown_ns)));
         shown_ns = now_ns;
         shown_applied = r->ever_applied;
     }
-    if (shown_ns != began_ns && isatty(2)) fprintf(stderr, "\r%60s\r", "");
+
+    if (shown_ns != began_ns && isatty(STDERR_FILENO)) fprintf(stderr, "\r%60s\r", "");
     return now_ns - began_ns;
 }
 
-/* cluster  NULL = the cluster was not started by bench
- * ret      0, even if no command was applied: `why` then has the client library's last error */
+/* Warm up, measure and drain. `cluster` is NULL unless bench started it. Returns 0 even if no command was applied;
+ * `why` then holds the client library's last error. */
 static int bench_measure(struct report *r, struct local_cluster *cluster, char *why, size_t why_capacity)
 {
     struct generator *generator;
-    random_seed(&r->digits, (uint64_t)getpid()); /* several clients differ */
+    random_seed(&r->digits, (uint64_t)getpid()); /* concurrent bench processes send different commands */
     int error = generator_open(&r->options, &generator, why, why_capacity);
     if (error != 0) return error;
+
     (void)bench_run_phase(r, generator, &error);
+
     uint64_t servers_ns = cluster != NULL ? cluster_use_read(cluster).cpu_ns : 0;
     uint64_t client_ns = clock_read_ns(CLOCK_PROCESS_CPUTIME_ID);
     r->phase = BENCH_MEASURING;
@@ -274,8 +297,10 @@ static int bench_measure(struct report *r, struct local_cluster *cluster, char *
         r->server_cpu_ns = use.cpu_ns - servers_ns;
         r->resident_bytes = use.resident_bytes;
     }
+
     r->phase = BENCH_DRAINING;
     (void)bench_run_phase(r, generator, &error);
+
     const struct generator_state *state = generator_state(generator);
     snprintf(why, why_capacity, "%s", state->error != 0 ? state->trouble : "nothing was answered");
     generator_close(generator);
@@ -293,14 +318,20 @@ static int bench_look_at_cluster(const struct cli *cli, const char *endpoints, s
     char why[1024], leader[LOCKSTEP_ENDPOINT_BYTES_MAX];
     int error = cli_open_client(endpoints, cli->timeout_ms, &client, why, sizeof why);
     if (error != 0) return cli_fail_open(cli, error, why);
+
     /* On a busy host, bench's own cluster may be in an election, or the asked node may not know the leader yet. */
     uint64_t until_ns = r->own ? cli_now_ns() + BENCH_START_MS * UINT64_C(1000000) : 0;
-    while ((error = lockstep_status_wait(client, 0, &result, &status)) == 0 && status.leader_client[0] == 0 &&
-           cli_now_ns() < until_ns && !cluster_interrupted())
+    for (;;) {
+        error = lockstep_status_wait(client, 0, &result, &status);
+        if (error != 0 || status.leader_client[0] != 0) break;
+        if (cli_now_ns() >= until_ns || cluster_interrupted()) break;
+
         (void)poll(NULL, 0, BENCH_ASK_AGAIN_MS);
+    }
     int rc = error == 0 ? EXIT_OK : cli_fail_result(cli, "bench", &result);
     lockstep_client_close(client);
     if (rc != EXIT_OK) return rc;
+
     *ret_commit = status.commit_index;
     r->nodes = status.member_count;
     r->durability = status.durability;
@@ -309,7 +340,8 @@ static int bench_look_at_cluster(const struct cli *cli, const char *endpoints, s
     if (leader[0] == 0)
         return cli_fail(cli, EXIT_NOT_READY, "bench", "'lockstep status' says what is missing", "there is no leader");
     snprintf(r->endpoints, sizeof r->endpoints, "%s", endpoints);
-    /* The leader's address cannot be used from here: go on with the given endpoints. */
+
+    /* Put the leader first, but only if its address is reachable from this host. */
     if (cli_open_client(leader, cli->timeout_ms, &client, why, sizeof why) != 0) return EXIT_OK;
     if (lockstep_status_wait(client, 2000, &result, &status) == 0)
         snprintf(r->endpoints, sizeof r->endpoints, "%s,%s", leader, endpoints);
@@ -324,18 +356,22 @@ static int bench_prepare_command(const struct cli *cli, struct report *r)
     char why[1024];
     int error = cli_open_client(r->endpoints, cli->timeout_ms, &client, why, sizeof why);
     if (error != 0) return cli_fail_open(cli, error, why);
+
     const bool is_notation = entity_text_is_for(client, word_of(r->command));
     lockstep_client_close(client);
+
     for (int digit = 0; digit < 2; digit++) {
         struct buffer line, *text = is_notation ? &line : &r->forms[digit];
         buffer_open(&line, LOCKSTEP_MESSAGE_BYTES_MAX);
         buffer_open(&r->forms[digit], LOCKSTEP_MESSAGE_BYTES_MAX);
-        for (const char *at = r->command; *at != 0; at++) buffer_append(text, *at == '#' ? &"01"[digit] : at, 1);
+        const char placeholder = (char)('0' + digit);
+        for (const char *at = r->command; *at != 0; at++) buffer_append(text, *at == '#' ? &placeholder : at, 1);
         if (is_notation)
             r->options.kind = entity_text_translate("bench", word_of_buffer(&line), NOTATION_COMMAND, &r->forms[digit]);
         buffer_close(&line);
         if (is_notation && r->options.kind == KIND_PLAIN) return EXIT_USAGE;
     }
+
     r->options.bytes = (uint32_t)buffer_count(&r->forms[0]);
     if (r->options.bytes == buffer_count(&r->forms[1])) return EXIT_OK;
     return cli_fail(cli, EXIT_USAGE, "--command", "",
@@ -347,23 +383,29 @@ static int run_against(const struct cli *cli, const char *endpoints, struct loca
     uint64_t before = 0, after = 0;
     int rc = bench_look_at_cluster(cli, endpoints, r, &before);
     if (rc != EXIT_OK) return rc;
+
     if (r->command == NULL && strcmp(r->machine, "counter") == 0) r->command = "add 1";
     if (r->command == NULL && strcmp(r->machine, "kv") != 0)
         return cli_fail(cli, EXIT_USAGE, "bench", "give --command TEXT",
                         "which command does the machine %s understand?", r->machine);
+
     const char *ca = getenv("LOCKSTEP_CA");
     r->tls = ca != NULL && ca[0] != 0;
-    if (r->command != NULL && (rc = bench_prepare_command(cli, r)) != EXIT_OK) return rc;
+    if (r->command != NULL) rc = bench_prepare_command(cli, r);
+    if (rc != EXIT_OK) return rc;
+
     r->options.client.endpoints = r->endpoints;
     char why[1024];
     int error = bench_measure(r, cluster, why, sizeof why);
     if (cli_is_shut_out(error)) return cli_fail(cli, cli_error_exit(error), "bench", "", "%s", why);
     if (error != 0) return cli_fail(cli, EXIT_FAILED, "bench", "", "%s", why);
     if (cluster_interrupted()) return cli_fail(cli, EXIT_FAILED, "bench", "", "interrupted");
+
     rc = bench_look_at_cluster(cli, endpoints, r, &after);
     if (rc != EXIT_OK) return rc;
     r->entries = after > before ? after - before : 0;
     if (r->result.applied == 0) return cli_fail(cli, EXIT_FAILED, "bench", "", "nothing was applied: %s", why);
+
     if (cli->json)
         bench_print_json(r);
     else
@@ -376,6 +418,7 @@ static int run_own(const struct cli *cli, uint32_t nodes, struct report *r)
     char directory[4096], why[CLUSTER_WHY_BYTES_MAX];
     int rc = cluster_temporary(cli->values[DIR], "bench", directory, sizeof directory, why);
     if (rc != 0) return cli_fail(cli, EXIT_USAGE, "bench", "", "%s", why);
+
     r->own = true;
     (void)disk_posix()->file_system(NULL, directory, r->file_system, sizeof r->file_system);
     bool fsync_level = cli->values[DURABILITY] == NULL || strcmp(cli->values[DURABILITY], "fsync") == 0;
@@ -385,8 +428,10 @@ static int run_own(const struct cli *cli, uint32_t nodes, struct report *r)
         cluster_remove(directory);
         return rc;
     }
+
     uint64_t took_ns[BENCH_FLUSHES];
     if (folder_time_flushes(directory, took_ns, BENCH_FLUSHES) == 0) r->flush_ns = took_ns[BENCH_FLUSHES / 2];
+
     struct cluster_options options = {
         .directory = directory,
         .name = "bench",
@@ -396,6 +441,7 @@ static int run_own(const struct cli *cli, uint32_t nodes, struct report *r)
         .any_port = true,
         .tls = cli->values[TLS] != NULL,
     };
+
     static struct local_cluster cluster; /* large */
     uint32_t leader;
     rc = cluster_open(&options, &cluster, why);
@@ -405,6 +451,7 @@ static int run_own(const struct cli *cli, uint32_t nodes, struct report *r)
         rc = run_against(cli, cluster.endpoints, &cluster, r);
     else
         rc = cli_fail(cli, rc == LOCKSTEP_EINVAL ? EXIT_USAGE : EXIT_FAILED, "bench", "", "%s", why);
+
     (void)cluster_stop(&cluster, BENCH_STOP_MS); /* the data are deleted next, so the result does not matter */
     cluster_remove(directory);
     return rc;
@@ -419,6 +466,7 @@ static int read_options(const struct cli *cli, struct report *r, uint64_t *ret_n
     r->duration_ns = 10000000000u;
     r->warmup_ns = 2000000000u;
     r->command = cli->values[COMMAND];
+
     const uint64_t second_ns = 1000000000u;
     int rc = cli_number(cli, CONNECTIONS, 1, BENCH_CONNECTIONS_MAX, &connections);
     if (rc == EXIT_OK) rc = cli_number(cli, INFLIGHT, 1, o->stream ? 4096 : BENCH_INFLIGHT_MAX, &inflight);
@@ -429,6 +477,7 @@ static int read_options(const struct cli *cli, struct report *r, uint64_t *ret_n
     if (rc == EXIT_OK) rc = cli_duration(cli, WARMUP, 0, 600 * second_ns, &r->warmup_ns);
     if (rc == EXIT_OK) rc = cli_number(cli, LOCAL, 1, CLUSTER_NODES_MAX, ret_nodes);
     if (rc != EXIT_OK) return rc;
+
     if (!o->stream && cli->values[BATCH] != NULL)
         return cli_fail(cli, EXIT_USAGE, "--batch", "add --stream", "a unary call carries one command");
     if (!o->stream && inflight < connections)
@@ -441,6 +490,7 @@ static int read_options(const struct cli *cli, struct report *r, uint64_t *ret_n
     if (o->stream && !o->client.no_session && batch > BENCH_WINDOW)
         return cli_fail(cli, EXIT_USAGE, "--batch", "lower it, or add --no-session",
                         "a session has at most %d commands in flight", BENCH_WINDOW);
+
     o->connections = (uint32_t)connections;
     o->inflight = (uint32_t)inflight;
     o->bytes = (uint32_t)bytes;
@@ -454,11 +504,13 @@ static int bench_run(struct cli *cli)
     uint64_t nodes = 3;
     int rc = read_options(cli, &report, &nodes);
     if (rc != EXIT_OK) return rc;
+
     static const int own_only[] = {LOCAL, DIR, MACHINE, DURABILITY, TLS};
     for (size_t i = 0; cli->to != NULL && i < sizeof own_only / sizeof own_only[0]; i++)
         if (cli->values[own_only[i]] != NULL)
             return cli_fail(cli, EXIT_USAGE, "bench", "omit one of them",
                             "--to names a cluster, and --%s is only for a temporary cluster", flags[own_only[i]].name);
+
     (void)cli_signals_open(); /* for cluster_interrupted() */
     if (cli->to != NULL) return run_against(cli, cli->to, NULL, &report);
     return run_own(cli, (uint32_t)nodes, &report);
@@ -466,13 +518,16 @@ static int bench_run(struct cli *cli)
 
 const struct command command_bench = {
     .name = "bench",
-    .text = "measure throughput, latency and processor time",
-    .details =
-        "Runs a temporary cluster on this host, unless --to names an existing cluster. The load is a closed "
-        "loop: each reply triggers the next command. Latency is the time from sending a command to receiving "
-        "its reply. With --rate, the latency begins when the command was due, so a stall counts for every "
-        "command that it delays. With kv, each connection overwrites 10,000 keys, so that memory does not grow.\n"
-        "Exit: 5 if the directory is in memory (tmpfs) and the durability is fsync.\n",
+    .text = "measure throughput, latency and CPU time",
+    .details = "Starts a temporary cluster on this host and sends it write commands. To measure an existing "
+               "cluster, use --to. With kv, each connection repeatedly overwrites 10,000 keys, so memory usage is "
+               "bounded.\n"
+               "  lockstep bench\n"
+               "  lockstep bench --stream --connections 4 --duration 30s\n"
+               "By default the load is a closed loop: each reply triggers the next command, and latency is measured "
+               "from send to reply. With --rate, latency is measured from the time when a command was due, so a "
+               "stall counts against every command that it delays.\n"
+               "Exit status: 5 if the durability is fsync but the directory is in memory (tmpfs).\n",
     .talks = true,
     .flags = flags,
     .run = bench_run,

@@ -61,6 +61,8 @@ static uint64_t generator_due_ns(const struct connection *connection, uint64_t n
     if (!generator->is_sending || connection->idle == NULL) return UINT64_MAX;
     if (connection->stream != NULL && lockstep_stream_capacity(connection->stream) == 0) return UINT64_MAX;
     if (o->rate == 0) return now_ns;
+
+    /* The schedule is fixed from the start and ignores slow replies, which avoids coordinated omission. */
     uint64_t earlier = connection->sent * o->connections + (uint64_t)connection->number * o->batch;
     return generator->began_ns + (uint64_t)((double)earlier * 1e9 / (double)o->rate);
 }
@@ -71,7 +73,10 @@ static void generator_call_ended(void *context, const struct lockstep_result *re
 static void generator_send(struct connection *connection, uint64_t now_ns)
 {
     const struct generator_options *o = &connection->generator->options;
-    for (uint64_t due_ns; (due_ns = generator_due_ns(connection, now_ns)) <= now_ns;) {
+    for (;;) {
+        uint64_t due_ns = generator_due_ns(connection, now_ns);
+        if (due_ns > now_ns) return;
+
         struct request *request = connection->idle;
         request->number = connection->sent;
         request->due_ns = due_ns;
@@ -81,10 +86,12 @@ static void generator_send(struct connection *connection, uint64_t now_ns)
             connection->proposals[i].command = to;
             connection->proposals[i].command_bytes = o->write(o->context, connection->number, request->number + i, to);
         }
+
         uint64_t tag = (uint64_t)(request - connection->requests);
         int rc = o->stream ? lockstep_stream_send(connection->stream, connection->proposals, o->batch, tag)
                            : lockstep_propose(connection->client, connection->proposals, generator_call_ended, request);
         if (rc != 0) return;
+
         connection->idle = request->next_idle;
         connection->sent += o->batch;
         connection->generator->state.in_flight += o->batch;
@@ -97,14 +104,18 @@ static void generator_request_ended(struct request *request, const struct lockst
     const struct generator_options *o = &connection->generator->options;
     uint64_t now_ns = cli_now_ns();
     lk_assert(count == o->batch);
+
     connection->generator->state.in_flight -= count;
     for (uint32_t i = 0; i < count; i++) {
         if (results[i].error != 0) generator_note_error(connection, results[i].error, results[i].text);
         o->answered(o->context, connection->number, request->number + i, &results[i], now_ns - request->due_ns);
     }
+
     request->next_idle = connection->idle;
     connection->idle = request;
-    /* After a failure the next step sends. Sending here would become a busy loop if the cluster refuses at once. */
+
+    /* After a failure, leave sending to the next step. Sending here would spin if the cluster rejects requests
+     * immediately. */
     if (results[0].error == 0) generator_send(connection, now_ns);
 }
 
@@ -123,9 +134,14 @@ static int generator_connect(struct connection *connection, char *why, size_t wh
     const struct generator_options *o = &connection->generator->options;
     int rc = lockstep_client_open(&o->client, &connection->client, why, why_capacity);
     if (rc != 0) return rc;
+
     /* If the division leaves a remainder, the first connections take an additional call each. */
-    uint32_t count =
-        o->stream ? o->inflight : o->inflight / o->connections + (connection->number < o->inflight % o->connections);
+    uint32_t count = o->inflight;
+    if (!o->stream) {
+        count = o->inflight / o->connections;
+        if (connection->number < o->inflight % o->connections) count++;
+    }
+
     connection->requests = calloc(count, sizeof connection->requests[0]);
     connection->commands = calloc(o->batch, o->bytes);
     connection->proposals = calloc(o->batch, sizeof connection->proposals[0]);
@@ -135,13 +151,16 @@ static int generator_connect(struct connection *connection, char *why, size_t wh
         *request = (struct request){.connection = connection, .next_idle = connection->idle};
         connection->idle = request;
     }
+
     struct epoll_event event = {.events = EPOLLIN, .data.ptr = connection};
     if (epoll_ctl(connection->generator->epoll_fd, EPOLL_CTL_ADD, lockstep_client_fd(connection->client), &event) != 0)
         return LOCKSTEP_EIO;
-    /* Connect now, before the clock starts: hundreds of TLS handshakes at once would outlast their dials. */
+
+    /* Connect before the clock starts. Hundreds of simultaneous TLS handshakes would exceed the connect timeout. */
     struct lockstep_status status;
     struct lockstep_result result; /* the load reports a failure that lasts */
     if (!cluster_interrupted()) (void)lockstep_status_wait(connection->client, 0, &result, &status);
+
     struct lockstep_stream_options stream = {.size = sizeof stream,
                                              .messages_max = o->inflight,
                                              .commands_max = o->batch,
@@ -156,10 +175,12 @@ int generator_open(const struct generator_options *options, struct generator **r
     snprintf(why, why_capacity, "there is not enough memory, or no free descriptor");
     struct generator *generator = calloc(1, sizeof *generator + options->connections * sizeof(struct connection));
     if (generator == NULL) return LOCKSTEP_ENOMEM;
+
     generator->options = *options;
     generator->options.client.size = sizeof options->client;
     generator->options.client.operations_max = options->inflight + 16;
     generator->epoll_fd = epoll_create1(EPOLL_CLOEXEC);
+
     for (uint32_t i = 0; i < options->connections; i++) {
         generator->connections[i] = (struct connection){.generator = generator, .number = i};
         int rc = generator_connect(&generator->connections[i], why, why_capacity);
@@ -167,6 +188,7 @@ int generator_open(const struct generator_options *options, struct generator **r
         generator_close(generator);
         return rc;
     }
+
     if (options->rate != 0) (void)prctl(PR_SET_TIMERSLACK, 1); /* a late wake-up would count as latency */
     *ret = generator;
     return 0;
@@ -184,6 +206,7 @@ void generator_close(struct generator *generator)
         free(connection->commands);
         free(connection->proposals);
     }
+
     if (generator->epoll_fd >= 0) close(generator->epoll_fd);
     free(generator);
 }
@@ -191,12 +214,16 @@ void generator_close(struct generator *generator)
 int generator_step(struct generator *generator, bool is_sending, int wait_ms)
 {
     const struct generator_options *o = &generator->options;
-    uint64_t now_ns = cli_now_ns(), wake_ns = now_ns + (uint64_t)wait_ms * GENERATOR_MS_NS;
+    uint64_t now_ns = cli_now_ns();
+    uint64_t wake_ns = now_ns + (uint64_t)wait_ms * GENERATOR_MS_NS;
     if (generator->began_ns == 0) generator->began_ns = now_ns;
     generator->is_sending = is_sending;
+
     for (struct connection *c = generator->connections; c < generator->connections + o->connections; c++) {
         generator_send(c, cli_now_ns());
-        if (o->connections == 1 && o->rate == 0) return lockstep_client_poll(c->client, wait_ms); /* one call less */
+        if (o->connections == 1 && o->rate == 0)
+            return lockstep_client_poll(c->client, wait_ms); /* saves a system call */
+
         int ms = lockstep_client_timeout_ms(c->client);
         if (ms == 0 && lockstep_client_poll(c->client, 0) != 0) return LOCKSTEP_EIO;
         uint64_t due_ns = o->rate != 0 ? generator_due_ns(c, now_ns) : UINT64_MAX;
@@ -204,12 +231,17 @@ int generator_step(struct generator *generator, bool is_sending, int wait_ms)
             wake_ns = now_ns + (uint64_t)ms * GENERATOR_MS_NS;
         if (due_ns < wake_ns) wake_ns = due_ns;
     }
-    if (wake_ns > (now_ns = cli_now_ns())) { /* epoll_wait() counts whole milliseconds */
+
+    /* Sleep in ppoll(), because epoll_wait() has only millisecond resolution. */
+    now_ns = cli_now_ns();
+    if (wake_ns > now_ns) {
         struct timespec wait = {(time_t)((wake_ns - now_ns) / 1000000000), (long)((wake_ns - now_ns) % 1000000000)};
         (void)ppoll(&(struct pollfd){.fd = generator->epoll_fd, .events = POLLIN}, 1, &wait, NULL);
     }
+
     struct epoll_event events[GENERATOR_EVENTS_MAX];
-    for (int i = 0, ready = epoll_wait(generator->epoll_fd, events, GENERATOR_EVENTS_MAX, 0); i < ready; i++)
+    int ready = epoll_wait(generator->epoll_fd, events, GENERATOR_EVENTS_MAX, 0);
+    for (int i = 0; i < ready; i++)
         if (lockstep_client_poll(((struct connection *)events[i].data.ptr)->client, 0) != 0) return LOCKSTEP_EIO;
     return 0;
 }

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* local.c - `lockstep local`: a cluster of real processes on this host, or several as shards, in the foreground.
- * Thread: main. A node that ends is started again after 2 s, unless its exit code says that a restart cannot help (2
- * or 7). On Ctrl-C or SIGTERM, every node gets SIGTERM and time to stop in order. */
+/* local.c - `lockstep local`: runs a cluster, or several as shards, as real processes on this host.
+ * Thread: main. A node that dies is restarted after 2 s, unless its exit code shows that a restart cannot help. On
+ * Ctrl-C or SIGTERM, every node gets SIGTERM and time to shut down cleanly. */
 #include <inttypes.h>
 #include <limits.h>
 #include <poll.h>
@@ -48,11 +48,11 @@ static struct node_title local_title(const struct local_cluster *cluster, const 
 enum { NODES, SHARDS, DIR, MACHINE, SUBSTITUTE_FOR, PORT, DURABILITY, TLS, NO_RESTART };
 static const struct cli_flag flags[] = {
     [NODES] = {"nodes", "N", "the number of nodes, 1 to 16; default: 3"},
-    [SHARDS] = {"shards", "N", "for entities: so many clusters, 1 to 16, as shards; their ports follow each other"},
+    [SHARDS] = {"shards", "N", "number of shards for entities, 1 to 16; each is a cluster, on consecutive ports"},
     [DIR] = {"dir", "DIR", "the directory for data and logs; default: ./lockstep-data"},
     [MACHINE] = {"machine", "NAME|FILE.so", "the state machine; default: kv"},
     [SUBSTITUTE_FOR] = {"substitute-for", "SHA256",
-                        "run the configured machine file in place of this broken version, also to replay the log"},
+                        "run the configured plugin in place of this broken version, including for log replay"},
     [PORT] = {"port", "BASE",
               "the first client port; default: 7401. Peer ports are 100 higher; with --tls, monitor ports are "
               "200 higher"},
@@ -62,7 +62,7 @@ static const struct cli_flag flags[] = {
     {NULL, NULL, NULL},
 };
 
-static void event(const struct local_cluster *cluster, const char *what, const struct cluster_node *node)
+static void local_print_event(const struct local_cluster *cluster, const char *what, const struct cluster_node *node)
 {
     output_print(OUTPUT(LocalNode, .event = what, .node = node->name, .shard = cluster->shard, .pid = node->pid,
                         .client = node->client, .peer = node->peer, .log = node->log,
@@ -74,8 +74,9 @@ static int local_start_node(const struct cli *cli, struct local_cluster *cluster
     int rc = cluster_start(cluster, at);
     struct cluster_node *node = &cluster->nodes[at];
     if (rc != 0) return cli_fail(cli, EXIT_FAILED, node->name, "", "cannot be started: %s", lockstep_error_text(rc));
+
     if (cli->json)
-        event(cluster, "started", node);
+        local_print_event(cluster, "started", node);
     else
         printf("  %-*s %-16s pid %-8d log %s\n", cluster->shard != 0 ? 10 : 4, local_title(cluster, node).text,
                node->client, (int)node->pid, node->log);
@@ -110,7 +111,7 @@ static void print_inactive_file(const struct cli *cli, const struct local_cluste
     admin_free(d);
 }
 
-/* example  a method's path, a space, and JSON */
+/* `example` is a method path, a space, and a JSON request. */
 static void print_first_call(const struct local_cluster *cluster, const char *example)
 {
     int path_bytes = (int)strcspn(example, " ");
@@ -130,10 +131,12 @@ static void print_first_commands(const struct cli *cli, const struct local_clust
                cli->program);
         return;
     }
-    fflush(stdout); /* plugin_describe() copies this process */
+
+    fflush(stdout); /* plugin_describe() forks, which would duplicate buffered output */
     if (plugin_find(cluster->machine, cluster->directory, path, sizeof path, why, sizeof why) != 0 ||
         plugin_describe(path, confinement_is_wanted(), &plugin, why, sizeof why) != 0)
         return;
+
     if (plugin.has_service)
         print_first_call(cluster, plugin.example);
     else if (plugin.example[0] != 0)
@@ -160,7 +163,7 @@ static void print_tls_export(void)
 
 static void print_ready(const struct cli *cli, const struct local_cluster *cluster, uint32_t leader, uint64_t took_ns)
 {
-    /* The page of a follower, because the user is invited to kill the leader. */
+    /* Link to a follower's dashboard, because the output invites the user to kill the leader. */
     const struct cluster_page page = cluster_page_of(cluster, (leader + 1) % cluster->count);
     if (cli->json) {
         const char *files[CLI_TLS_LOCAL_FILES] = {NULL};
@@ -170,6 +173,7 @@ static void print_ready(const struct cli *cli, const struct local_cluster *clust
                             .key = files[2], .seconds = (double)took_ns / 1e9));
         return;
     }
+
     printf("writable after %s: %s leads\n\n", show_duration(took_ns), cluster->nodes[leader].name);
     printf("Watch the cluster in a browser:\n  %s\n\nTry, in another terminal:\n", page.url);
 
@@ -189,9 +193,10 @@ static void print_end(const struct cli *cli, const struct local_cluster *cluster
 {
     const struct cluster_node *node = &cluster->nodes[at];
     if (cli->json) {
-        event(cluster, "ended", node);
+        local_print_event(cluster, "ended", node);
         return;
     }
+
     char words[512];
     cluster_last_words(cluster, at, words, sizeof words);
     if (node->exit_code < 0)
@@ -207,7 +212,7 @@ static bool is_hopeless(const struct cluster_node *node)
     return node->exit_code == EXIT_USAGE || node->exit_code == EXIT_DIVERGED;
 }
 
-/* Report the nodes that have ended, and start those that are due. *alive rises by the nodes that run or will run. */
+/* Report exited nodes and restart those that are due. Add the number of running or restarting nodes to *alive. */
 static int local_tend(const struct cli *cli, struct local_cluster *cluster, bool is_due[CLUSTER_NODES_MAX],
                       uint32_t *alive)
 {
@@ -217,6 +222,7 @@ static int local_tend(const struct cli *cli, struct local_cluster *cluster, bool
         is_due[gone] = cli->values[NO_RESTART] == NULL && !in_order && !is_hopeless(&cluster->nodes[gone]);
         print_end(cli, cluster, (uint32_t)gone, is_due[gone] ? ", restarts in 2 s" : ", stays down");
     }
+
     for (uint32_t i = 0; i < cluster->count; i++) {
         if (is_due[i] && cli_now_ns() >= cluster->nodes[i].ended_ns + CLUSTER_RESTART_MS * 1000000ull) {
             is_due[i] = false;
@@ -238,6 +244,7 @@ static int local_watch(const struct cli *cli, struct local *local, int signals)
         struct signalfd_siginfo info;
         while (read(signals, &info, sizeof info) == (ssize_t)sizeof info)
             if (info.ssi_signo != SIGCHLD) return EXIT_OK;
+
         uint32_t alive = 0;
         for (uint32_t i = 0; i < local->count; i++) {
             int rc = local_tend(cli, &local->clusters[i], is_due[i], &alive);
@@ -255,7 +262,7 @@ static int local_exit_code(const struct local_cluster *cluster)
     return EXIT_FAILED;
 }
 
-/* Add the clusters that are no shards yet, and give them their buckets. */
+/* Add the clusters that are not shards yet, and rebalance the buckets. */
 static int local_join(const struct cli *cli, const struct local *local)
 {
     struct group_client *client;
@@ -263,10 +270,12 @@ static int local_join(const struct cli *cli, const struct local *local)
     int rc = group_client_open(cli, first, &client);
     const uint32_t known = rc == EXIT_OK ? client->group.map.last : 0;
     if (rc == EXIT_OK) client->is_quiet = true;
+
     for (uint32_t i = 1, number; rc == EXIT_OK && i < local->count; i++)
         if (i >= known || client->group.members[i + 1].error == LOCKSTEP_EFOREIGN)
             rc = group_client_add(client, first, local->clusters[i].endpoints, &number);
     if (rc == EXIT_OK && known < local->count) rc = group_client_exit(client, group_rebalance(&client->group));
+
     group_client_close(client);
     return rc;
 }
@@ -280,6 +289,8 @@ static int local_open_shard(struct local *local, const char *machine, char why[C
     char directory[sizeof first->directory + 16], link[sizeof directory + 16];
     const uint32_t port = (uint32_t)atoi(strrchr(first->nodes[0].client, ':') + 1);
     snprintf(directory, sizeof directory, "%s/shard%" PRIu32, first->directory, local->count + 1);
+
+    /* An empty directory counts as new. rmdir() fails for any other. */
     const bool is_new = access(directory, F_OK) != 0 || rmdir(directory) == 0;
     const bool is_surplus = local->wanted != 0 && local->count >= local->wanted;
     if (is_new && (machine == NULL || local->count >= local->wanted)) return LOCKSTEP_ENOTFOUND;
@@ -289,6 +300,7 @@ static int local_open_shard(struct local *local, const char *machine, char why[C
                          directory);
     if ((local->count + 1) * first->count > CLUSTER_PEER_PORTS)
         return text_fail(LOCKSTEP_EINVAL, why, CLUSTER_WHY_BYTES_MAX, "all shards may have 100 nodes; ask for fewer");
+
     options.directory = directory;
     options.machine = is_new ? machine : NULL;
     options.port = is_new ? port + local->count * first->count : 0;
@@ -298,10 +310,11 @@ static int local_open_shard(struct local *local, const char *machine, char why[C
         snprintf(link, sizeof link, "%s/tls", directory);
         if (first->tls && mkdir(directory, 0777) == 0) (void)!symlink("../tls", link);
     }
+
     int rc = cluster_open(&options, cluster, why);
     first->shard = 1;
     cluster->shard = local->count + 1;
-    local->count += rc == 0;
+    if (rc == 0) local->count++;
     return rc;
 }
 
@@ -325,16 +338,19 @@ static int local_open_new_shards(const struct cli *cli, struct local *local, uin
     const struct local_cluster *first = local->clusters;
     Lockstep__V1__DescribeMachineResponse *d = local_describe_upgraded(cli, &first->nodes[leader]);
     if (d == NULL) return local_open_shards(cli, local, first->machine);
+
     char path[sizeof first->directory + 128];
     struct version_id id = {{0}};
     struct version_file file = {.bytes = NULL};
     if (strlen(d->active->sha256) == 2 * sizeof id.sha256)
         (void)text_parse_hex(d->active->sha256, 2 * sizeof id.sha256, id.sha256);
     admin_free(d);
+
     snprintf(path, sizeof path, "%s/%s", first->directory, first->nodes[leader].name);
     int rc = version_file_read(disk_posix(), path, &id, &file);
     if (rc == 0) rc = version_file_store(disk_posix(), first->directory, &file);
     free(file.bytes);
+
     snprintf(path, sizeof path, "%s/" VERSION_FOLDER "/%s.so", first->directory, version_hex(&id).text);
     return rc == 0 ? local_open_shards(cli, local, path)
                    : cli_fail(cli, EXIT_FAILED, "local", "check the disk", "%s cannot be made: %s", path,
@@ -353,6 +369,8 @@ static int local_start_from(const struct cli *cli, struct local *local, struct l
             if (rc != EXIT_OK) return rc;
         }
     fflush(stdout);
+
+    /* Wait in reverse order, so that the first cluster is the last to set *ret_leader. */
     for (struct local_cluster *cluster = end; cluster-- > first;) {
         int rc = cluster_wait_writable(cluster, LOCAL_WRITABLE_MS, ret_leader, why);
         if (rc == LOCKSTEP_ETIMEDOUT && cluster_interrupted()) return EXIT_OK;
@@ -370,6 +388,7 @@ static int local_serve(const struct cli *cli, struct local *local, int signals)
     if (!cli->json)
         printf("%" PRIu32 " %s on this host, machine %s, in %s%s\n", first->count, first->count == 1 ? "node" : "nodes",
                first->machine, first->directory, first->was_there ? ", reusing the existing data" : "");
+
     const uint64_t began_ns = cli_now_ns();
     uint32_t leader = 0;
     int rc = local_start_from(cli, local, first, &leader);
@@ -377,6 +396,7 @@ static int local_serve(const struct cli *cli, struct local *local, int signals)
     if (rc == EXIT_OK) rc = local_start_from(cli, local, end, &(uint32_t){0});
     if (rc == EXIT_OK && !cluster_interrupted() && count > 1) rc = local_join(cli, local);
     if (rc != EXIT_OK || cluster_interrupted()) return rc;
+
     uint64_t took_ns = cli_now_ns() - began_ns;
     if (first->was_there && first->substitute_for == NULL && !cli->json) print_inactive_file(cli, first, leader);
     print_ready(cli, first, leader, took_ns);
@@ -390,6 +410,7 @@ static int local_run(struct cli *cli)
     if (rc == EXIT_OK) rc = cli_number(cli, SHARDS, 1, LOCAL_SHARDS_MAX, &shards);
     if (rc == EXIT_OK) rc = cli_number(cli, PORT, 1024, 65535 - CLUSTER_MONITOR_PORTS - CLUSTER_NODES_MAX, &port);
     if (rc != EXIT_OK) return rc;
+
     static struct local local; /* large */
     local.count = 1;
     local.wanted = (uint32_t)shards;
@@ -403,16 +424,20 @@ static int local_run(struct cli *cli)
         .port = (uint32_t)port,
         .tls = cli->values[TLS] != NULL,
     };
+
     char why[CLUSTER_WHY_BYTES_MAX];
     rc = cluster_open(&local.options, local.clusters, why);
     if (rc != 0) return local_fail_open(cli, rc, why);
-    /* Only a running cluster tells its active version. */
+
+    /* New shards for an existing cluster are created later, because only a running cluster can report its active
+     * version. */
     rc = local_open_shards(cli, &local, local.clusters[0].was_there ? NULL : local.clusters[0].machine);
     if (rc != EXIT_OK) return rc;
 
     int signals = cli_signals_open();
     if (signals < 0) return cli_fail(cli, EXIT_FAILED, "local", "", "signalfd() failed");
     rc = local_serve(cli, &local, signals);
+
     if (!cli->json) printf("stopping %s\n", local.count * local.clusters[0].count == 1 ? "the node" : "all nodes");
     fflush(stdout);
     bool is_late = false;
@@ -427,12 +452,16 @@ static int local_run(struct cli *cli)
 const struct command command_local = {
     .name = "local",
     .text = "start a cluster on this host, for development and tests",
-    .details = "Reuses the data in an existing directory. A node that dies is restarted after 2 s. All nodes stop "
-               "with this process. The directory's lockstep.toml is an ordinary configuration file.\n"
-               "After a restart with a rebuilt machine file, 'lockstep machine upgrade --configured' switches to "
-               "it; earlier commands keep their effects.\n"
-               "A higher --shards than before adds shards, and moves buckets to them.\n"
-               "Exit: 2 if a port is in use, or the flags do not match the cluster in the directory.\n",
+    .details = "Runs each node as a separate process until you press Ctrl-C. A node that crashes is restarted after "
+               "2 s.\n"
+               "  lockstep local\n"
+               "  lockstep local --machine ./bank.so --dir ./bank-data\n"
+               "If the directory already holds a cluster, its data is reused. The generated lockstep.toml is an "
+               "ordinary configuration file. Restart with a higher --shards to add shards and rebalance the "
+               "buckets.\n"
+               "If you rebuild your plugin and restart, run 'lockstep machine upgrade --configured' to activate the "
+               "new build. Earlier commands keep their effects.\n"
+               "Exit status: 2 if a port is in use, or the flags do not match the existing cluster.\n",
     .flags = flags,
     .run = local_run,
 };

@@ -30,6 +30,7 @@
 #include "statemachine/runner/plugin.h"
 
 enum { PORT_DEFAULT = 7401, PORT_ANY_FIRST = 10000, PORT_ANY_LAST = 14500, NODES_DEFAULT = 3 };
+enum { EXIT_CANNOT_EXEC = 127 }; /* as in the shell */
 
 bool cluster_interrupted(void)
 {
@@ -49,6 +50,7 @@ static bool port_is_free(uint32_t port)
     return cli_try_bind((struct sockaddr *)&address, sizeof address) == 0;
 }
 
+/* Find a base port at which the client, peer and monitor ports of all nodes are free. Returns 0 if there is none. */
 static uint32_t any_ports(uint32_t nodes)
 {
     uint32_t span = PORT_ANY_LAST - PORT_ANY_FIRST;
@@ -89,10 +91,12 @@ static int cluster_certify(const struct local_cluster *cluster, const char *name
     snprintf(folder, sizeof folder, "%s/tls", cluster->directory);
     int rc = certificate_make(&(struct certificate_request){.folder = folder, .kind = HOLDER_CA, .cluster = name}, why);
     if (rc != 0 && rc != LOCKSTEP_EEXIST) return rc;
+
     struct certificate_request request = {.folder = folder, .kind = HOLDER_CLIENT, .name = "admin"};
     rc = certificate_make(&request, why);
     request.name = "relay";
     if (rc == 0) rc = certificate_make(&request, why);
+
     request.kind = HOLDER_NODE;
     for (uint32_t i = 0; rc == 0 && i < cluster->count; i++) {
         request.name = cluster->nodes[i].name;
@@ -101,7 +105,7 @@ static int cluster_certify(const struct local_cluster *cluster, const char *name
     return rc;
 }
 
-/* The inherited variables may be meant for another cluster. */
+/* Point the TLS environment variables at this cluster, or clear them: inherited values may be for another cluster. */
 static int cluster_set_variables(const struct local_cluster *cluster, char why[CLUSTER_WHY_BYTES_MAX])
 {
     char directory[PATH_MAX], path[PATH_MAX + 32];
@@ -129,11 +133,12 @@ static void write_quoted(FILE *file, const char *text)
 static int write_config(const struct local_cluster *cluster, const struct cluster_options *options,
                         char why[CLUSTER_WHY_BYTES_MAX])
 {
-    /* Write to another name and rename the file when complete. */
+    /* Write to a temporary name, because the next run treats an existing file as a complete configuration. */
     char path[sizeof cluster->config + 8];
     snprintf(path, sizeof path, "%s.new", cluster->config);
     FILE *file = fopen(path, "we");
     if (file == NULL) goto fail;
+
     fputs("# The same file for every node: lockstep serve --config THIS --node NAME\ncluster = ", file);
     write_quoted(file, options->name);
     fputs("\nmachine = ", file);
@@ -142,6 +147,7 @@ static int write_config(const struct local_cluster *cluster, const struct cluste
     fputs("allow_shards = true\n", file);
     if (options->snapshot_after != NULL)
         fprintf(file, "\n[storage]\nsnapshot_after = \"%s\"\n", options->snapshot_after);
+
     for (uint32_t i = 0; i < cluster->count; i++) {
         const struct cluster_node *node = &cluster->nodes[i];
         fprintf(file, "\n[node.%s]\nclient = \"%s\"\npeer = \"%s\"\ndata = \"%s\"\n", node->name, node->client,
@@ -152,6 +158,7 @@ static int write_config(const struct local_cluster *cluster, const struct cluste
         fputs("\n[tls]\n\n[access]\nadmin = [\"monitor\", \"read\", \"write\", \"tail\", \"operate\", "
               "\"backup\", \"deploy\"]\nrelay = [\"monitor\", \"read\", \"write\", \"shard\"]\n",
               file);
+
     bool written = ferror(file) == 0;
     if (fclose(file) == 0 && written && rename(path, cluster->config) == 0) return 0;
 fail:
@@ -169,6 +176,7 @@ static int resolve_machine(const char *machine, char ret[PATH_MAX], char why[CLU
         snprintf(ret, PATH_MAX, "%s", machine);
         return plugin_find(machine, ".", found, sizeof found, why, CLUSTER_WHY_BYTES_MAX) == 0 ? 0 : LOCKSTEP_EINVAL;
     }
+
     if (realpath(machine, ret) != NULL) return 0;
     return CLUSTER_FAIL(LOCKSTEP_EINVAL, "machine %s: %s; build it first, or give the name of one that is shipped",
                         machine, strerror(errno));
@@ -195,10 +203,12 @@ static int make_config(struct local_cluster *cluster, const struct cluster_optio
         return CLUSTER_FAIL(LOCKSTEP_EINVAL, "durability is \"%s\"; write \"fsync\" or \"os\"", options->durability);
     int rc = resolve_machine(options->machine != NULL ? options->machine : "kv", cluster->machine, why);
     if (rc != 0) return rc;
+
     uint32_t port = options->port != 0 ? options->port : PORT_DEFAULT;
     if (options->any_port) port = any_ports(cluster->count);
     if (port == 0)
         return CLUSTER_FAIL(LOCKSTEP_EEXIST, "ports: none are free from %d to %d", PORT_ANY_FIRST, PORT_ANY_LAST);
+
     for (uint32_t i = 0; i < cluster->count; i++) {
         char name[8], client[32], peer[32], monitor[32];
         snprintf(name, sizeof name, "n%" PRIu32, (i + 1) % 100);
@@ -207,6 +217,7 @@ static int make_config(struct local_cluster *cluster, const struct cluster_optio
         snprintf(monitor, sizeof monitor, "127.0.0.1:%" PRIu32, port + CLUSTER_MONITOR_PORTS + i);
         set_node(cluster, i, name, client, peer, cluster->tls ? monitor : NULL);
     }
+
     rc = check_ports(cluster, why);
     if (rc == 0 && cluster->tls) rc = cluster_certify(cluster, options->name, why);
     return rc != 0 ? rc : write_config(cluster, options, why);
@@ -225,6 +236,7 @@ static int read_nodes(struct local_cluster *cluster, const struct config *config
     const char *machine = text_of(config_root(config), "machine");
     snprintf(cluster->machine, sizeof cluster->machine, "%s", machine != NULL ? machine : "");
     cluster->tls = config_find(config_root(config), "tls") != NULL;
+
     const struct config_value *node = nodes != NULL && nodes->type == CONFIG_TABLE ? nodes->as.children.first : NULL;
     for (; node != NULL && cluster->count < CLUSTER_NODES_MAX; node = node->next) {
         const char *client = node->type == CONFIG_TABLE ? text_of(node, "client") : NULL;
@@ -235,10 +247,12 @@ static int read_nodes(struct local_cluster *cluster, const struct config *config
                                 cluster->config, node->key);
         set_node(cluster, cluster->count++, node->key, client, peer, text_of(node, "listen_monitor"));
     }
+
     if (cluster->count > 0) return 0;
     return CLUSTER_FAIL(LOCKSTEP_EINVAL, "%s: names no nodes; give another directory", cluster->config);
 }
 
+/* Reject flags that contradict the existing cluster, instead of silently ignoring them. */
 static int check_agrees(const struct local_cluster *cluster, const struct cluster_options *options,
                         char why[CLUSTER_WHY_BYTES_MAX])
 {
@@ -250,12 +264,14 @@ static int check_agrees(const struct local_cluster *cluster, const struct cluste
     if (options->tls && !cluster->tls)
         return CLUSTER_FAIL(LOCKSTEP_EINVAL, "%s was made without --tls; omit the flag, or give another directory",
                             cluster->directory);
+
     char first[32];
     snprintf(first, sizeof first, "127.0.0.1:%" PRIu32, options->port);
     if (options->port != 0 && strcmp(first, cluster->nodes[0].client) != 0)
         return CLUSTER_FAIL(LOCKSTEP_EINVAL,
                             "%s begins at %s, --port says %" PRIu32 "; omit the flag, or give another directory",
                             cluster->directory, cluster->nodes[0].client, options->port);
+
     if (options->machine == NULL) return 0;
     char asked[PATH_MAX];
     int rc = resolve_machine(options->machine, asked, why);
@@ -271,13 +287,16 @@ int cluster_open(const struct cluster_options *options, struct local_cluster *re
     memset(ret, 0, sizeof *ret);
     ret->substitute_for = options->substitute_for;
     ret->executable = options->executable;
+
     bool made = mkdir(options->directory, 0777) == 0;
     if (!made && errno != EEXIST)
         return CLUSTER_FAIL(LOCKSTEP_EINVAL, "directory %s: %s; name another one with --dir", options->directory,
                             strerror(errno));
+
     snprintf(ret->directory, sizeof ret->directory, "%.4000s", options->directory);
     text_append(ret->config, sizeof ret->config, "%s/lockstep.toml", ret->directory);
     ret->was_there = access(ret->config, F_OK) == 0;
+
     int rc;
     if (ret->was_there) {
         struct config *config;
@@ -290,6 +309,7 @@ int cluster_open(const struct cluster_options *options, struct local_cluster *re
     } else {
         rc = make_config(ret, options, why);
     }
+
     if (rc == 0) rc = cluster_set_variables(ret, why);
     for (uint32_t i = 0; rc == 0 && i < ret->count; i++)
         text_append(ret->endpoints, sizeof ret->endpoints, "%s%s", i > 0 ? "," : "", ret->nodes[i].client);
@@ -310,40 +330,45 @@ struct cluster_page cluster_page_of(const struct local_cluster *cluster, uint32_
 
 /* --- processes --- */
 
-/* Whether no node of the cluster has a log. Only then may a node bootstrap the cluster: an empty directory is not a
- * lost one. */
-static bool is_new(const struct local_cluster *cluster)
+/* Return whether no node has a log. Only then is it safe to bootstrap, because a single empty directory may mean
+ * lost data. */
+static bool cluster_has_no_data(const struct local_cluster *cluster)
 {
     char path[sizeof cluster->directory + 32];
-    uint32_t i = 0;
-    do snprintf(path, sizeof path, "%s/%s/data.mdb", cluster->directory, cluster->nodes[i].name);
-    while (access(path, F_OK) != 0 && ++i < cluster->count);
-    return i == cluster->count;
+    for (uint32_t i = 0; i < cluster->count; i++) {
+        snprintf(path, sizeof path, "%s/%s/data.mdb", cluster->directory, cluster->nodes[i].name);
+        if (access(path, F_OK) == 0) return false;
+    }
+    return true;
 }
 
-/* Run the program in a child. Its output goes to the end of this file. */
+/* In a forked child, execute lockstep with these arguments, and append its output to `log`. Never returns. */
 static void become_program(const struct local_cluster *cluster, const char *const *words, const char *log, pid_t parent)
 {
     char own[4096] = "";
-    if (readlink("/proc/self/exe", own, sizeof own - 1) <= 0) _exit(127);
+    if (readlink("/proc/self/exe", own, sizeof own - 1) <= 0) _exit(EXIT_CANNOT_EXEC);
     const char *program = cluster->executable != NULL ? cluster->executable : own;
+
     setpgid(0, 0);
-    prctl(PR_SET_PDEATHSIG, SIGKILL);    /* works however the parent dies; a node survives SIGKILL without loss */
-    if (getppid() != parent) _exit(127); /* the parent died before prctl() */
+    prctl(PR_SET_PDEATHSIG, SIGKILL); /* works however the parent dies; a node survives SIGKILL without loss */
+    if (getppid() != parent) _exit(EXIT_CANNOT_EXEC); /* the parent died before prctl() */
     sigset_t none;
     sigemptyset(&none);
     sigprocmask(SIG_SETMASK, &none, NULL);
-    int in = open("/dev/null", O_RDONLY), out = open(log, O_WRONLY | O_CREAT | O_APPEND, 0666);
-    if (in < 0 || out < 0) _exit(127);
-    dup2(in, 0);
-    dup2(out, 1);
-    dup2(out, 2);
-    if (in > 2) close(in);
-    if (out > 2) close(out);
+
+    int in = open("/dev/null", O_RDONLY);
+    int out = open(log, O_WRONLY | O_CREAT | O_APPEND, 0666);
+    if (in < 0 || out < 0) _exit(EXIT_CANNOT_EXEC);
+    dup2(in, STDIN_FILENO);
+    dup2(out, STDOUT_FILENO);
+    dup2(out, STDERR_FILENO);
+    if (in > STDERR_FILENO) close(in);
+    if (out > STDERR_FILENO) close(out);
+
     execv(program, (char *const *)words);
     dprintf(2, "lockstep: %s: cannot be run: %s" TEXT_ADVICE_BREAK "was it replaced since 'local' began?\n", program,
             strerror(errno));
-    _exit(127);
+    _exit(EXIT_CANNOT_EXEC);
 }
 
 static void cluster_init_end(struct local_cluster *cluster)
@@ -354,7 +379,8 @@ static void cluster_init_end(struct local_cluster *cluster)
     cluster->init_pid = 0;
 }
 
-/* No earlier cluster can belong to a configuration file that this process has just written. */
+/* Run `cluster init` in the background. --at-once is safe if this process has just written the configuration file,
+ * because no earlier cluster can belong to that file. */
 static void cluster_init_begin(struct local_cluster *cluster)
 {
     const char *words[] = {"lockstep",
@@ -366,19 +392,23 @@ static void cluster_init_begin(struct local_cluster *cluster)
                            "24h",
                            cluster->was_there ? NULL : "--at-once",
                            NULL};
+
     pid_t parent = getpid();
     cluster_init_end(cluster);
-    if ((cluster->init_pid = fork()) == 0) become_program(cluster, words, "/dev/null", parent);
+    cluster->init_pid = fork();
+    if (cluster->init_pid == 0) become_program(cluster, words, "/dev/null", parent);
 }
 
 int cluster_start(struct local_cluster *cluster, uint32_t at)
 {
     struct cluster_node *node = &cluster->nodes[at];
     lk_assert(node->pid == 0);
-    const bool is_first_start = is_new(cluster);
+
+    const bool is_first_start = cluster_has_no_data(cluster);
     pid_t parent = getpid();
     pid_t pid = fork();
     if (pid < 0) return LOCKSTEP_EIO;
+
     const char *words[] = {"lockstep",
                            "serve",
                            "--config",
@@ -389,6 +419,7 @@ int cluster_start(struct local_cluster *cluster, uint32_t at)
                            cluster->substitute_for,
                            NULL};
     if (pid == 0) become_program(cluster, words, node->log, parent);
+
     if (at == 0 && is_first_start) cluster_init_begin(cluster);
     node->pid = pid;
     return 0;
@@ -429,8 +460,11 @@ int cluster_stop(struct local_cluster *cluster, uint32_t timeout_ms)
     uint64_t until_ns = cli_now_ns() + timeout_ms * 1000000ull;
     int rc = 0;
     cluster_init_end(cluster);
+
+    /* Signal all nodes before waiting for any, so that they shut down in parallel. */
     for (uint32_t i = 0; i < cluster->count; i++)
         if (cluster->nodes[i].pid != 0) kill(cluster->nodes[i].pid, SIGTERM);
+
     for (uint32_t i = 0; i < cluster->count; i++) {
         struct cluster_node *node = &cluster->nodes[i];
         int status;
@@ -459,9 +493,12 @@ void cluster_last_words(const struct local_cluster *cluster, uint32_t node, char
         bytes = pread(fd, tail, sizeof tail - 1, size > (off_t)sizeof tail ? size - (off_t)sizeof tail + 1 : 0);
         close(fd);
     }
+
     if (bytes < 0) bytes = 0;
     while (bytes > 0 && tail[bytes - 1] == '\n') bytes--;
     tail[bytes] = 0;
+
+    /* An error takes two lines. If the last line is the advice, include the line before it. */
     char *newline = strrchr(tail, '\n');
     const char *advice = "";
     if (newline != NULL && strncmp(newline, TEXT_ADVICE_BREAK, strlen(TEXT_ADVICE_BREAK)) == 0) {
@@ -469,6 +506,7 @@ void cluster_last_words(const struct local_cluster *cluster, uint32_t node, char
         *newline = 0;
         newline = strrchr(tail, '\n');
     }
+
     snprintf(ret, capacity, "%s", newline != NULL ? newline + 1 : tail);
     if (advice[0] != 0) text_append(ret, capacity, "; %s", advice);
 }
@@ -484,8 +522,10 @@ static int cluster_ask_node(const struct cluster_node *node, struct lockstep_cli
     struct lockstep_result result;
     if (*client == NULL && cli_open_client(node->client, 0, client, why, CLUSTER_WHY_BYTES_MAX) != 0)
         return LOCKSTEP_EIO;
+
     int error = lockstep_status_wait(*client, 300, &result, &status);
     if (error == LOCKSTEP_EHANDSHAKE || error == LOCKSTEP_EDENIED) return CLUSTER_FAIL(LOCKSTEP_EIO, "%s", result.text);
+
     bool leads = error == 0 && strcmp(status.role, "leader") == 0 && strcmp(status.name, node->name) == 0;
     /* The last entry of a leader is of its own term, so the leader has committed an entry of its term. */
     return leads && status.last_index != 0 && status.commit_index >= status.last_index ? 0 : LOCKSTEP_ETIMEDOUT;
@@ -498,6 +538,7 @@ int cluster_wait_writable(struct local_cluster *cluster, uint32_t timeout_ms, ui
     uint64_t until_ns = cli_now_ns() + timeout_ms * 1000000ull;
     int rc = CLUSTER_FAIL(LOCKSTEP_ETIMEDOUT, "no leader within %" PRIu32 " s; the nodes' logs are in %s",
                           timeout_ms / 1000, cluster->directory);
+
     while (rc == LOCKSTEP_ETIMEDOUT && cli_now_ns() < until_ns && !cluster_interrupted()) {
         int gone = cluster_reap(cluster);
         if (gone >= 0) {
@@ -506,12 +547,14 @@ int cluster_wait_writable(struct local_cluster *cluster, uint32_t timeout_ms, ui
             rc = CLUSTER_FAIL(LOCKSTEP_EIO, "%s ended with exit code %d: %s", cluster->nodes[gone].name,
                               cluster->nodes[gone].exit_code, words);
         }
+
         for (uint32_t i = 0; rc == LOCKSTEP_ETIMEDOUT && i < cluster->count; i++) {
             rc = cluster_ask_node(&cluster->nodes[i], &clients[i], why);
             if (rc == 0) *ret_leader = i;
         }
         if (rc == LOCKSTEP_ETIMEDOUT) (void)poll(NULL, 0, 10);
     }
+
     for (uint32_t i = 0; i < cluster->count; i++) lockstep_client_close(clients[i]);
     return rc;
 }
@@ -530,9 +573,11 @@ static bool process_use_read(const char *name, struct process_use *ret)
     snprintf(path, sizeof path, "/proc/%s/stat", name);
     FILE *file = fopen(path, "re");
     if (file == NULL) return false;
+
     size_t bytes = fread(text, 1, sizeof text - 1, file);
     fclose(file);
     text[bytes] = 0;
+
     const char *at = strrchr(text, ')'); /* the process name may contain any character */
     uint64_t system = 0;
     if (at == NULL || sscanf(at + 1,
@@ -540,6 +585,7 @@ static bool process_use_read(const char *name, struct process_use *ret)
                              " %*d %*d %*d %*d %*d %*d %*u %*u %" SCNu64,
                              &ret->parent, &ret->ticks, &system, &ret->pages) != 4)
         return false;
+
     ret->pid = (pid_t)strtol(text, NULL, 10);
     ret->ticks += system;
     return true;
@@ -551,6 +597,8 @@ struct cluster_use cluster_use_read(const struct local_cluster *cluster)
     struct process_use use;
     DIR *all = opendir("/proc");
     if (all == NULL) return sum;
+
+    /* Include each node's children, because the state machine runs in a process of its own. */
     for (const struct dirent *entry; (entry = readdir(all)) != NULL;) {
         if (!process_use_read(entry->d_name, &use)) continue;
         for (const struct cluster_node *node = cluster->nodes; node < cluster->nodes + cluster->count; node++) {

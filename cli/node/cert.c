@@ -19,7 +19,7 @@ enum { CONFIG, CLUSTER, FOLDER, VALID, NEW_KEY, HOST, ROTATE = NEW_KEY, RETIRE =
 #define SHARED_FLAGS                                                                                                   \
     [CONFIG] = {"config", "FILE", "the configuration file; default: lockstep.toml, if there is one"},                  \
     [CLUSTER] = {"cluster", "NAME", "the cluster's name; default: the file's, or the CA's"},                           \
-    [FOLDER] = {"dir", "DIR", "the folder of the CA and the certificates; default: tls, beside the file"}
+    [FOLDER] = {"dir", "DIR", "the certificate directory; default: tls, next to the configuration file"}
 #define HOLDER_FLAGS                                                                                                   \
     [VALID] = {"valid", "DURATION", "how long the certificate is valid; default: 365d"},                               \
     [NEW_KEY] = {"new-key", NULL, "when renewing, replace the key too"}
@@ -27,14 +27,14 @@ enum { CONFIG, CLUSTER, FOLDER, VALID, NEW_KEY, HOST, ROTATE = NEW_KEY, RETIRE =
 static const struct cli_flag ca_flags[] = {
     SHARED_FLAGS,
     [VALID] = {"valid", "DURATION", "how long the certificate is valid; default: 3650d"},
-    [ROTATE] = {"rotate", NULL, "add a new CA, which signs from now on; the old one stays trusted"},
-    [RETIRE] = {"retire", NULL, "end a rotation: trust only the new CA"},
+    [ROTATE] = {"rotate", NULL, "add a new CA to sign future certificates; the old CA remains trusted"},
+    [RETIRE] = {"retire", NULL, "finish a rotation: trust only the new CA"},
     {NULL, NULL, NULL},
 };
 static const struct cli_flag node_flags[] = {
     SHARED_FLAGS,
     HOLDER_FLAGS,
-    [HOST] = {"host", "HOST,...", "more DNS names and IP addresses; default: those of the previous certificate"},
+    [HOST] = {"host", "HOST,...", "additional DNS names and IP addresses; default: those in the previous certificate"},
     {NULL, NULL, NULL},
 };
 static const struct cli_flag client_flags[] = {SHARED_FLAGS, HOLDER_FLAGS, {NULL, NULL, NULL}};
@@ -84,6 +84,7 @@ static int cert_show(const struct cli *cli, const char *path)
     char why[TLS_WHY_BYTES_MAX];
     if (certificate_file_read(path, &file, why) != 0)
         return cli_fail(cli, EXIT_USAGE, cli->command->name, "", "%s", why);
+
     if (cli->json)
         cert_print_json(path, &file);
     else
@@ -103,7 +104,7 @@ static void cert_print_next(const struct cli *cli, const struct certificate_requ
     else if (cli->values[ROTATE] != NULL)
         printf("Copy ca.pem to all nodes and clients.\nThen renew every certificate, and run 'cert ca --retire'.\n");
     else if (cli->values[RETIRE] != NULL)
-        printf("Copy ca.pem to all nodes and clients.\nThey then refuse the certificates of the old CA.\n");
+        printf("Copy ca.pem to all nodes and clients.\nThey then reject the certificates of the old CA.\n");
     else
         printf("Keep %s/ca.key secret; no node needs it.\nNext: 'cert node NAME' and 'cert client NAME'.\n",
                request->folder);
@@ -127,19 +128,21 @@ static int cert_hosts(const struct cli *cli, const struct config_value *root, co
     const struct config_value *address = cert_setting(node, "client", CONFIG_STRING);
     struct certificate_file previous;
     char host[256], port[8], why[TLS_WHY_BYTES_MAX];
+
     if (address != NULL && dial_address_split(address->as.string.text, host, port))
         text_append(hosts, capacity, "%s,", host);
     if (cli->values[HOST] != NULL)
         text_append(hosts, capacity, "%s", cli->values[HOST]);
     else if (certificate_file_read(path, &previous, why) == 0)
         text_append(hosts, capacity, "%s", previous.hosts);
+
     if (hosts[0] != 0) return EXIT_OK;
     return cli_fail(cli, EXIT_USAGE, cli->command->name,
                     "give --host HOST, or --config with a file that lists the node",
                     "the address of node %.64s is not known", cli->words[0]);
 }
 
-/* root  of the cluster's file; NULL = there is no file */
+/* Issue a certificate, or retire the old CA. `root` is NULL if there is no configuration file. */
 static int cert_make(const struct cli *cli, enum holder_kind kind, const struct config_value *root, const char *folder)
 {
     char path[4096] = "", hosts[2 * CERTIFICATE_HOSTS_BYTES_MAX] = "", why[TLS_WHY_BYTES_MAX];
@@ -149,9 +152,11 @@ static int cert_make(const struct cli *cli, enum holder_kind kind, const struct 
                                           .name = kind == HOLDER_CA ? "ca" : cli->words[0],
                                           .hosts = hosts,
                                           .new_key = cli->values[NEW_KEY] != NULL};
+
     const struct config_value *cluster = cert_setting(root, "cluster", CONFIG_STRING);
     if (request.cluster == NULL && cluster != NULL) request.cluster = cluster->as.string.text;
     text_append(path, sizeof path, "%s/%s.pem", folder, request.name);
+
     uint64_t valid_ns = 0;
     int code = cli_duration(cli, VALID, SECOND_NS, VALID_NS_MAX, &valid_ns);
     if (code == EXIT_OK && kind == HOLDER_NODE) code = cert_hosts(cli, root, path, hosts, sizeof hosts);
@@ -163,6 +168,7 @@ static int cert_make(const struct cli *cli, enum holder_kind kind, const struct 
     if (rc != 0)
         return cli_fail(cli, rc == LOCKSTEP_EINVAL ? EXIT_USAGE : cli_error_exit(rc), cli->command->name, "", "%s",
                         why);
+
     code = cert_show(cli, path);
     if (code == EXIT_OK && !cli->json) cert_print_next(cli, &request);
     return code;
@@ -181,11 +187,13 @@ static int cert_revoke(const struct cli *cli, const char *folder)
                                                .keeps_key = cli->values[OLD_KEYS] != NULL};
     if (is_file && request.keeps_key)
         return cli_fail(cli, EXIT_USAGE, cli->command->name, "give a name", "--old-keys does not take a file");
+
     unsigned count;
     int rc = certificate_revoke(&request, &count, why);
     if (rc != 0)
         return cli_fail(cli, rc == LOCKSTEP_EINVAL ? EXIT_USAGE : cli_error_exit(rc), cli->command->name, "", "%s",
                         why);
+
     if (cli->json) {
         output_print(OUTPUT(Revoked, .file = list, .revoked = count));
     } else if (count == 0) {
@@ -205,15 +213,19 @@ static int cert_run(struct cli *cli)
     if (kind == HOLDER_CA && cli->values[ROTATE] != NULL && cli->values[RETIRE] != NULL)
         return cli_fail(cli, EXIT_USAGE, cli->command->name, "renew all certificates between them",
                         "--rotate and --retire are separate steps");
+
+    /* The default configuration file is optional, but one named by --config must exist. */
     const char *path = cli->values[CONFIG] != NULL ? cli->values[CONFIG] : "lockstep.toml";
     struct config *config = NULL;
     struct config_error error;
     if ((cli->values[CONFIG] != NULL || access(path, F_OK) == 0) && config_read(path, &config, &error) != 0)
         return cli_fail(cli, EXIT_USAGE, cli->command->name, "", "%s", error.text);
+
     char beside[4096] = "";
     const char *slash = strrchr(path, '/');
     text_append(beside, sizeof beside, "%.*stls", slash != NULL ? (int)(slash + 1 - path) : 0, path);
     const char *folder = cli->values[FOLDER] != NULL ? cli->values[FOLDER] : beside;
+
     int code = kind == HOLDER_NOBODY ? cert_revoke(cli, folder)
                                      : cert_make(cli, kind, config != NULL ? config_root(config) : NULL, folder);
     config_close(config);
@@ -228,21 +240,18 @@ static int cert_show_run(struct cli *cli)
 const struct command command_cert_ca = {
     .name = "cert ca",
     .text = "create the certificate authority (CA) of a cluster",
-    .details = "Writes ca.pem and ca.key, and never overwrites a CA (exit 5). For mTLS, run this beside "
+    .details = "Writes ca.pem and ca.key. To set up mutual TLS, run these commands in the directory that contains "
                "lockstep.toml:\n"
-               "\n"
                "  lockstep cert ca\n"
                "  lockstep cert node n1\n"
                "  lockstep cert client ops\n"
-               "\n"
-               "and add to that file:\n"
-               "\n"
+               "Then add these tables to lockstep.toml:\n"
                "  [tls]\n"
                "  [access]\n"
                "  ops = [\"monitor\", \"read\", \"write\", \"tail\", \"operate\", \"backup\"]\n"
-               "\n"
-               "To replace the CA: --rotate, distribute ca.pem, renew every certificate, --retire, distribute "
-               "ca.pem.\n",
+               "To replace the CA, run this command with --rotate and distribute ca.pem. Then renew every "
+               "certificate, run the command with --retire, and distribute ca.pem again.\n"
+               "Exit status: 5 if a CA already exists. An existing CA is never overwritten.\n",
     .flags = ca_flags,
     .variant = HOLDER_CA,
     .run = cert_run,
@@ -252,10 +261,11 @@ const struct command command_cert_node = {
     .name = "cert node",
     .words = "NAME",
     .text = "issue or renew the certificate of a node",
-    .details =
-        "Writes NAME.pem and NAME.key. gRPC libraries and curl check the host that they dial, so the certificate\n"
-        "also names the host of the node's client address, localhost, and the hosts of --host.\n"
-        "\n  lockstep cert node n1\n  lockstep cert node n4 --host 10.0.0.4,db.example.org --valid 90d\n",
+    .details = "Writes NAME.pem and NAME.key. A running node reloads these files automatically.\n"
+               "  lockstep cert node n1\n"
+               "  lockstep cert node n4 --host 10.0.0.4,db.example.org --valid 90d\n"
+               "Because gRPC libraries and curl verify the host name, the certificate also covers localhost, the "
+               "host in the node's client address, and any hosts in --host.\n",
     .flags = node_flags,
     .variant = HOLDER_NODE,
     .run = cert_run,
@@ -276,13 +286,12 @@ const struct command command_cert_revoke = {
     .name = "cert revoke",
     .words = "NAME|FILE",
     .text = "revoke the certificates of a name, or of one key",
-    .details = "Adds them to ca.crl, the revocation list. With a NAME, all its certificates are revoked; with a "
-               "FILE, that certificate and all others of its key. The next renewal makes a new key.\n"
-               "\n"
+    .details = "Adds certificates to the revocation list, ca.crl, which you then copy to all nodes. NAME revokes "
+               "every certificate issued to that name. FILE revokes that certificate and all others with the same "
+               "key. The next renewal generates a new key.\n"
                "  lockstep cert revoke billing\n"
-               "\n"
-               "To replace a key without an outage: renew with --new-key, distribute the files, and then:\n"
-               "\n"
+               "To replace a key without downtime, renew the certificate with --new-key, distribute the files, and "
+               "then revoke the old keys:\n"
                "  lockstep cert revoke n1 --old-keys\n",
     .flags = revoke_flags,
     .variant = HOLDER_NOBODY,

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* config.c - `lockstep config check` and `config check --show`. The checks call the functions that a start calls, where those
- * change nothing. A node may run or start meanwhile, so no check takes a lock, listens, or creates a file with a name. */
+/* config.c - `lockstep config check`. The checks reuse the node's startup functions where those have no side
+ * effects.
+ * The node may be running or starting, so no check takes a lock, listens on a port, or creates a named file. */
 #include <errno.h>
 #include <libgen.h>
 #include <linux/magic.h>
@@ -62,6 +63,7 @@ static enum check_result config_check_machine(struct checker *c)
     if (rc == 0) rc = folders_check_plugin(o, path, c->text, sizeof c->text);
     if (rc == 0) rc = plugin_describe(path, o->confines, &c->plugin, c->text, sizeof c->text);
     if (rc != 0) return CHECK_FAILED;
+
     o->node.plugin = &c->plugin;
     return checker_say(c, CHECK_OK, "%s %s (%.12s)", c->plugin.name, c->plugin.version,
                        version_hex(&c->plugin.file.id).text);
@@ -80,6 +82,7 @@ static bool directory_is_in_use(const char *directory)
     snprintf(path, sizeof path, "%s/lock", directory);
     FILE *locks = stat(path, &about) == 0 ? fopen("/proc/locks", "re") : NULL;
     if (locks == NULL) return false;
+
     while (!found && fgets(line, sizeof line, locks) != NULL)
         found = sscanf(line, "%*u: FLOCK %*s %*s %*d %*x:%*x:%ju", &inode) == 1 && inode == about.st_ino;
     fclose(locks);
@@ -107,6 +110,7 @@ static bool checker_addresses_collide(struct checker *c, const char *one, const 
     bool collide =
         a != NULL && b != NULL && a->ai_family == b->ai_family &&
         (tcp_address_is_any(one) || tcp_address_is_any(other) || memcmp(a->ai_addr, b->ai_addr, a->ai_addrlen) == 0);
+
     if (a != NULL) freeaddrinfo(a);
     if (b != NULL) freeaddrinfo(b);
     return collide;
@@ -116,12 +120,15 @@ static enum check_result config_check_addresses(struct checker *c)
 {
     const struct server_options *o = &c->options;
     const char *const own[] = {o->listen_client, o->listen_peer, o->listen_monitor};
+
+    /* A port that is in use is expected if this node is already running. */
     bool runs = directory_is_in_use(o->node.data_directory);
     for (size_t i = 0; i < sizeof own / sizeof own[0] && own[i][0] != 0; i++) {
         for (size_t k = 0; k < i; k++)
             if (checker_addresses_collide(c, own[k], own[i]))
                 return checker_say(c, CHECK_FAILED, "%s and %s are the same port; give each its own number", own[k],
                                    own[i]);
+
         struct addrinfo *found = checker_resolve(c, own[i]);
         if (found == NULL) return CHECK_FAILED;
         int error = cli_try_bind(found->ai_addr, found->ai_addrlen);
@@ -133,6 +140,7 @@ static enum check_result config_check_addresses(struct checker *c)
                     error == 0 ? "is free" : "is in use");
     }
     if (runs) text_append(c->text, sizeof c->text, " (the node runs)");
+
     for (uint32_t i = 0; i < 2 * o->node.member_count; i++) {
         const struct node_member_options *member = &o->node.members[i / 2];
         struct addrinfo *found = checker_resolve(c, i % 2 == 0 ? member->peer : member->client);
@@ -153,6 +161,7 @@ static enum check_result checker_find_place(struct checker *c, const char *folde
     snprintf(copy, sizeof copy, "%s", folder);
     snprintf(ret_place, 4096, "%s", is_missing ? dirname(copy) : folder);
     snprintf(inside, sizeof inside, "%s/.", ret_place);
+
     if (folder_check_owner(folder, c->text, sizeof c->text) != 0) return CHECK_FAILED;
     if (folder_check_mount(folder, c->text, sizeof c->text) != 0) return CHECK_FAILED;
     if (access(inside, W_OK) == 0) return CHECK_OK;
@@ -172,14 +181,15 @@ static const char *journal_folder(const struct node_options *o)
     return o->journal_directory[0] != 0 ? o->journal_directory : o->data_directory;
 }
 
-/* Whether a member's files are there, and its ring is large enough (R10). The log is not read, so the ring is compared
- * with the members' agreement at the time when this member came. */
+/* Check that the member's files exist and its ring is large enough (R10). The log is not read, so the ring is
+ * compared with the configuration at the time this member joined. */
 static enum check_result checker_fits_member(struct checker *c, const struct identity *identity)
 {
     const struct node_options *o = &c->options.node;
     const struct configuration *first =
         identity->joined.index != 0 ? &identity->joined.configuration : &identity->bootstrap.configuration;
     uint64_t ring_bytes_min = RING_PER_UNCOMMITTED * first->uncommitted_bytes_max;
+
     if (!folder_has(o->data_directory, "data.mdb"))
         return checker_say(
             c, CHECK_FAILED,
@@ -195,15 +205,16 @@ static enum check_result checker_fits_member(struct checker *c, const struct ide
     return CHECK_OK;
 }
 
-/* U9. Any other fault of the file `boot` is left to the start. */
+/* Check that this release supports the directory's format level (U9). Startup reports any other error in `boot`. */
 static enum check_result checker_fits_level(struct checker *c)
 {
     const char *directory = c->options.node.data_directory;
     struct boot boot;
     int rc = boot_read(disk_posix(), directory, &boot);
-    if (rc != LOCKSTEP_EVERSION &&
-        (rc != 0 || format_levels_have((struct format_levels){FORMAT_LEVEL_MIN, FORMAT_LEVEL}, boot.format_level)))
-        return CHECK_OK;
+    const struct format_levels supported = {FORMAT_LEVEL_MIN, FORMAT_LEVEL};
+    if (rc == 0 && format_levels_have(supported, boot.format_level)) return CHECK_OK;
+    if (rc != 0 && rc != LOCKSTEP_EVERSION) return CHECK_OK;
+
     return checker_say(c, CHECK_FAILED, "data directory %s: its cluster %s", directory,
                        format_refusal(rc == 0 ? boot.format_level : boot.version).text);
 }
@@ -213,16 +224,19 @@ static enum check_result config_check_directory(struct checker *c)
     static struct identity identity; /* large */
     const struct node_options *o = &c->options.node;
     char place[4096];
+
     if (checker_find_place(c, o->data_directory, place) != CHECK_OK) return CHECK_FAILED;
     if (o->journal_directory[0] != 0 && checker_find_place(c, o->journal_directory, place) != CHECK_OK)
         return CHECK_FAILED;
     memcpy(c->journal_place, place, sizeof place);
+
     int rc = folders_check_writers(&c->options, c->text, sizeof c->text);
     if (rc == 0)
         rc = identity_peek(disk_posix(), o->data_directory, o->members[o->self].name, &identity, c->text,
                            sizeof c->text);
     if (rc != 0) return CHECK_FAILED;
     if (checker_fits_level(c) != CHECK_OK) return CHECK_FAILED;
+
     if (identity.state == IDENTITY_FRESH) return checker_say(c, CHECK_OK, "%s has no data yet", o->data_directory);
     if (o->plugin != NULL && node_check_bootstrap(o, &identity.bootstrap, c->text, sizeof c->text) != 0)
         return CHECK_FAILED;
@@ -237,6 +251,7 @@ static enum check_result config_check_disk(struct checker *c)
     uint64_t took_ns[CHECK_FLUSHES];
     struct statfs disk;
     if (statfs(c->journal_place, &disk) != 0) return checker_say(c, CHECK_SKIPPED, "needs the directory");
+
     uint64_t free_bytes = disk.f_bavail * (uint64_t)disk.f_frsize;
     if (free_bytes < o->journal_bytes && !folder_has(journal_folder(o), "journal"))
         return checker_say(c, CHECK_FAILED, "%s are free, and the journal needs %s; free space, or lower limits.ring",
@@ -245,10 +260,12 @@ static enum check_result config_check_disk(struct checker *c)
         return checker_say(c, CHECK_WARNING,
                            "%s is in memory (tmpfs), so a flush keeps nothing; choose a folder on a disk",
                            c->journal_place);
+
     int error = folder_time_flushes(c->journal_place, took_ns, CHECK_FLUSHES);
     if (error != 0)
         return checker_say(c, CHECK_FAILED, "a file in %s cannot be written: %s; check the disk", c->journal_place,
                            strerror(error));
+
     uint64_t p99_ns = took_ns[CHECK_FLUSHES * 99 / 100 - 1];
     bool is_slow = p99_ns > CHECK_FLUSH_MS_MAX * UINT64_C(1000000) && o->level == DURABILITY_LEVEL_FSYNC;
     return checker_say(c, is_slow ? CHECK_WARNING : CHECK_OK, "%s free, %d flushes: median %s, p99 %s%s",
@@ -276,11 +293,13 @@ static enum check_result config_check_certificates(struct checker *c)
         return checker_say(c, CHECK_WARNING,
                            "none, so anybody who reaches the node controls the cluster; see 'lockstep help cert ca'");
     if (credentials == NULL) return checker_say(c, CHECK_OK, "none are needed on loopback addresses");
+
     const struct tls_policy *tls = credentials_policy(credentials);
     bool is_near = time(NULL) >= tls->warn_s || time(NULL) >= tls->ca_warn_s;
     bool ca_ends_first = is_near ? tls->ca_warn_s < tls->warn_s : tls->ca_expires_s < tls->expires_s;
     int64_t ends_s = ca_ends_first ? tls->ca_expires_s : tls->expires_s;
     credentials_close(credentials);
+
     if (!is_near) return checker_say(c, CHECK_OK, "valid until %s", certificate_date(ends_s).text);
     return checker_say(c, CHECK_WARNING, "valid only until %s; see 'lockstep help cert %s'",
                        certificate_date(ends_s).text, ca_ends_first ? "ca" : "node");
@@ -288,7 +307,8 @@ static enum check_result config_check_certificates(struct checker *c)
 
 /* --- config check --- */
 
-/* The machine comes before the certificates: its file runs in a copy of this process, which must hold no key. */
+/* Check the plugin before the certificates: it runs in a fork of this process, which must not hold a private key
+ * yet. */
 static const struct {
     const char *name;
     enum check_result (*run)(struct checker *c);
@@ -302,7 +322,7 @@ static const struct {
     {"memory", config_check_memory},
 };
 
-/* output  NULL = for people */
+/* Add the result to `output`, or print it as text if `output` is NULL. */
 static void config_check_print(Output__Checks *output, const char *name, enum check_result result, char *text)
 {
     static const char *const results[] = {"ok", "warning", "failed", "skipped"};
@@ -354,6 +374,7 @@ static int config_show_run(struct cli *cli)
     struct config_error error = {"out of memory"};
     int code = serve_options_read(cli, &options);
     if (code != EXIT_OK) return code;
+
     if (config_read(options.config_path, &config, &error) != 0 || access_read(&access, config, &error) != 0)
         code = cli_fail(cli, EXIT_USAGE, cli->command->name, "", "%s", error.text);
     else if (cli->json)
@@ -368,7 +389,7 @@ static int config_show_run(struct cli *cli)
 enum { SHOW = SERVE_DURABILITY + 1 };
 static const struct cli_flag flags[] = {
     SERVE_FLAGS,
-    [SHOW] = {"show", NULL, "check nothing; show each setting, and whether a flag, a variable or a line sets it"},
+    [SHOW] = {"show", NULL, "instead of checking, print each setting with its value and origin"},
     {NULL, NULL, NULL},
 };
 
@@ -378,6 +399,7 @@ static int config_check_run(struct cli *cli)
     if (cli->values[SHOW] != NULL) return config_show_run(cli);
     int code = serve_options_read(cli, &c.options);
     if (code != EXIT_OK) return code;
+
     Output__Checks *output = cli->json ? OUTPUT(Checks, .n_checks = 0) : NULL;
     for (size_t i = 0; i < sizeof checks / sizeof checks[0]; i++) {
         c.text[0] = 0;
@@ -385,6 +407,7 @@ static int config_check_run(struct cli *cli)
         config_check_print(output, checks[i].name, result, c.text);
         if (result == CHECK_FAILED) code = EXIT_USAGE;
     }
+
     free(c.plugin.file.bytes);
     if (output != NULL) output_print(output);
     return code;
@@ -393,13 +416,12 @@ static int config_check_run(struct cli *cli)
 const struct command command_config_check = {
     .name = "config check",
     .text = "check that a node could start, without changing anything",
-    .details =
-        "Checks the file, the machine, the addresses, the memory limit, the directory with its format level, and the "
-        "certificates, and times 100 "
-        "flushes on the journal's disk. Run it on the node's host, as the node's user. The node may be "
-        "running.\n"
-        "Exit: 0 even with warnings; 2 if a check has failed.\n"
-        "  lockstep config check --config /etc/lockstep/lockstep.toml --node n1\n",
+    .details = "Validates the configuration file, plugin, addresses, memory limit, certificates, and the data "
+               "directory with its format level. It also measures the latency of 100 flushes on the journal's disk.\n"
+               "Run the command on the node's host, as the node's user. You can safely do so while the node is "
+               "running.\n"
+               "  lockstep config check --config /etc/lockstep/lockstep.toml --node n1\n"
+               "Exit status: 2 if a check fails. Warnings do not affect the exit status.\n",
     .overrides = true,
     .flags = flags,
     .run = config_check_run,

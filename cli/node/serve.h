@@ -11,10 +11,10 @@ enum { SERVE_CONFIG, SERVE_NODE, SERVE_CLUSTER, SERVE_MACHINE, SERVE_DURABILITY,
 
 #define SERVE_FLAGS                                                                                                    \
     [SERVE_CONFIG] = {"config", "FILE", "the configuration file, the same on every node; default: lockstep.toml"},     \
-    [SERVE_NODE] = {"node", "NAME", "which [node.NAME] of the file this is; default: LOCKSTEP_NODE"},                  \
-    [SERVE_CLUSTER] = {"cluster", "NAME", "overrides the file"},                                                       \
-    [SERVE_MACHINE] = {"machine", "NAME|FILE.so", "overrides the file"},                                               \
-    [SERVE_DURABILITY] = {"durability", "LEVEL", "overrides the file"}
+    [SERVE_NODE] = {"node", "NAME", "the [node.NAME] section to use; default: LOCKSTEP_NODE"},                         \
+    [SERVE_CLUSTER] = {"cluster", "NAME", "the cluster name; overrides the configuration file"},                       \
+    [SERVE_MACHINE] = {"machine", "NAME|FILE.so", "the state machine; overrides the configuration file"},              \
+    [SERVE_DURABILITY] = {"durability", "LEVEL", "fsync or os; overrides the configuration file"}
 
 /* ret  EXIT_OK, or the exit code after writing the error */
 int serve_options_read(const struct cli *cli, struct server_options *ret);
