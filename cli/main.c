@@ -201,7 +201,7 @@ static int read_flag(struct cli *cli, char **argv, int argc, int *at)
         cli->to = value;
     } else {
         if (cli->override_count == CLI_OVERRIDES_MAX)
-            return cli_fail(cli, EXIT_USAGE, given, "put them into the file", "more than %d settings",
+            return cli_fail(cli, EXIT_USAGE, given, "move them to the configuration file", "more than %d settings",
                             CLI_OVERRIDES_MAX);
         char *key = strndup(word.text, word.bytes); /* never freed: needed until the process ends */
         if (key == NULL) return cli_fail(cli, EXIT_FAILED, given, "", "out of memory");

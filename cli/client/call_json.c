@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* call_json.c - see call_json.h. The descriptors are fetched again every few seconds, because an upgrade may add fields. */
+/* call_json.c - see call_json.h. The descriptors are fetched again every few seconds, because an upgrade may add
+ * fields. */
 #include "cli/client/call_json.h"
 
 #include <stdio.h>

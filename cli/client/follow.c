@@ -100,8 +100,8 @@ int follow_begin(const struct cli *cli, const char *things, struct follow *ret)
     if (ret->start.position > 1 && ret->start.cluster_id == 0)
         return cli_fail(
             cli, EXIT_USAGE, "--from", "",
-            "a restored or recovered cluster has other commands at its positions; add --cluster-id with the "
-            "id that was shown beside this one ('lockstep status --wide' shows the current id)");
+            "a restored or recovered cluster reuses positions for other commands; add --cluster-id with the "
+            "id that was printed with this position ('lockstep status --wide' shows the current id)");
     return EXIT_OK;
 }
 
@@ -148,7 +148,7 @@ int follow_timeout(const struct follow *follow)
 {
     const struct cli *cli = follow->cli;
     if (cli->values[FOLLOW_COUNT] == NULL) return EXIT_OK;
-    return cli_fail(cli, EXIT_NOT_READY, cli->command->name, "", "timed out, and %" PRIu64 " of %s %s did not come",
+    return cli_fail(cli, EXIT_NOT_READY, cli->command->name, "", "timed out, and %" PRIu64 " of %s %s did not arrive",
                     follow->left, cli->values[FOLLOW_COUNT], follow->things);
 }
 

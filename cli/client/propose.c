@@ -2,8 +2,8 @@
 /* propose.c - `lockstep propose`: sends the command given as arguments, or each line of standard input on a stream.
  * Thread: main. In a session, commands with an unknown outcome are sent again and applied once; with --no-session,
  * no command is sent twice. Lines of standard input are applied in order. After the first line that was not applied,
- * no more lines are sent, and its number is printed so that the user can go on from there. A line that breaks the
- * machine fails alone, like a line that the machine refuses. */
+ * no more lines are sent, and its number is printed so that the user can continue from there. A line that breaks the
+ * machine fails alone, like a line that the state machine rejects. */
 #include <errno.h>
 #include <inttypes.h>
 #include <poll.h>
@@ -172,7 +172,7 @@ static void line_ended(struct lines *lines, const struct lockstep_result *result
         return;
     }
 
-    if (lines->unnamed != 0) /* with shards, the lines for other partition keys go on */
+    if (lines->unnamed != 0) /* with shards, the lines for other partition keys continue */
         fprintf(stderr,
                 "lockstep: propose: lines %" PRIu64 " to %" PRIu64 " have failed, but line %" PRIu64 " is applied\n",
                 lines->unnamed, line - 1, line);
@@ -218,7 +218,7 @@ static void lines_lost(void *context, int error, const char *text)
     snprintf(lines->lost_text, sizeof lines->lost_text, "%s", text);
 }
 
-/* Read the available input. ret  false: the line is too long */
+/* Read the available input. Returns false if the line is too long. */
 static bool read_some(struct lines *lines)
 {
     struct buffer *input = &lines->input;
@@ -235,7 +235,7 @@ static bool read_some(struct lines *lines)
     return true;
 }
 
-/* Split the complete lines into commands, as many as fit in a message. ret  their number */
+/* Split the complete lines into commands, as many as fit in a message. Returns their number. */
 static uint32_t lines_split(struct lines *lines, size_t *ret_bytes)
 {
     uint32_t count = 0;
@@ -355,7 +355,7 @@ static int propose_lines(const struct cli *cli, struct lockstep_client *client)
 
     if (!cli->json || rc != EXIT_OK) {
         fprintf(stderr, "%s of %s lines applied", show_count(lines.applied), show_count(lines.sent));
-        if (lines.refused > 0) fprintf(stderr, ", %s refused by the machine", show_count(lines.refused));
+        if (lines.refused > 0) fprintf(stderr, ", %s rejected by the state machine", show_count(lines.refused));
         fputc('\n', stderr);
     }
 

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* query.c - `lockstep query`: reads the machine's state. */
+/* query.c - `lockstep query`: reads the state machine's state. */
 #include <stdio.h>
 #include <string.h>
 
@@ -78,10 +78,10 @@ static int consistency_read(const struct cli *cli, struct lockstep_query *query)
     if (text != NULL) {
         for (how = 0; how < sizeof names / sizeof names[0] && strcmp(text, names[how]) != 0;) how++;
         if (how == sizeof names / sizeof names[0])
-            return cli_fail(cli, EXIT_USAGE, "--consistency", "write linearizable, follower, bounded-stale or local",
-                            "there is no '%.60s'", text);
+            return cli_fail(cli, EXIT_USAGE, "--consistency", "use linearizable, follower, bounded-stale or local",
+                            "'%.60s' is not a consistency level", text);
         if (cli->values[LOCAL] != NULL && how != LOCKSTEP_LOCAL)
-            return cli_fail(cli, EXIT_USAGE, "--local", "omit one of them", "--consistency says %s", text);
+            return cli_fail(cli, EXIT_USAGE, "--local", "omit one of them", "conflicts with --consistency %s", text);
     }
 
     int rc = cli_duration(cli, MAX_STALENESS, 1000000, 10000000000, &staleness_ns);
@@ -104,8 +104,8 @@ static int query_run(struct cli *cli)
     if (rc == EXIT_OK) rc = cli_id(cli, CLUSTER_ID, &query.cluster_id);
     if (rc == EXIT_OK && query.min_index != 0 && query.cluster_id == 0)
         return cli_fail(cli, EXIT_USAGE, "--min-index",
-                        "add --cluster-id with the cluster_id that -o json showed beside that index",
-                        "a restored or recovered cluster has other commands at its indexes");
+                        "add --cluster-id with the cluster_id that -o json printed with that index",
+                        "a restored or recovered cluster reuses indexes for other commands");
     if (rc != EXIT_OK) return rc;
 
     struct lockstep_client *client = NULL;

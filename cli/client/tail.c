@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* tail.c - `lockstep tail`: prints the commands of the log, a line each. They come from the memory of a node on this host, or
- * with their results by the RPC Watch. */
+/* tail.c - `lockstep tail`: prints the commands of the log, a line each. They come from the memory of a node on this
+ * host, or with their results by the RPC Watch. */
 #include <errno.h>
 #include <inttypes.h>
 #include <netdb.h>
@@ -184,7 +184,7 @@ static int tail_run(struct cli *cli)
     int rc = follow_begin(cli, "commands", &follow);
     if (rc != EXIT_OK) return rc;
     if (follow.start.number != 0)
-        return cli_fail(cli, EXIT_USAGE, "--from", "write the position alone",
+        return cli_fail(cli, EXIT_USAGE, "--from", "specify only the position",
                         "only events have a number after their position");
 
     bool needs_watch =

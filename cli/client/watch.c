@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* watch.c - `lockstep watch`: prints the machine's events, a line each, or waits for an entity to reach a phase. */
+/* watch.c - `lockstep watch`: prints the state machine's events, a line each, or waits for an entity to reach a
+ * phase. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
@@ -167,7 +168,7 @@ static int watching_check_phases(struct watching *w)
 }
 
 /* Show the entity, and let the watch begin right after the state that was read. */
-static int watching_look(struct watching *w)
+static int watching_read_entity(struct watching *w)
 {
     struct pb_show_response shown;
     int rc = watching_query(w, KIND_SHOW, &(struct pb_show_request){word_of(w->name), .allow_absent = true}, &shown);
@@ -192,25 +193,25 @@ static int watching_look(struct watching *w)
     return EXIT_OK;
 }
 
-static void watching_look_now(struct follow *follow)
+static void watching_on_begun(struct follow *follow)
 {
     struct watching *w = (struct watching *)(void *)follow;
-    w->exit_code = watching_look(w);
+    w->exit_code = watching_read_entity(w);
     if (w->exit_code != EXIT_OK) follow->left = 0;
 }
 
 /* Read the entity and watch it without missing a change in between. Positions are not comparable across shards, so
  * with shards the watch starts first and the read follows. */
-static int watching_look_and_follow(struct watching *w)
+static int watching_read_and_follow(struct watching *w)
 {
     struct lockstep_result result;
     uint32_t first_shard = 0;
     if (lockstep_client_shards_wait(w->client, &result) != 0) return cli_fail_result(w->follow.cli, "watch", &result);
 
     (void)lockstep_client_shard(w->client, 0, &first_shard);
-    w->follow.begun = first_shard != 0 ? watching_look_now : NULL;
+    w->follow.begun = first_shard != 0 ? watching_on_begun : NULL;
     w->follow.start = (struct lockstep_bookmark){0};
-    w->exit_code = first_shard != 0 ? EXIT_OK : watching_look(w);
+    w->exit_code = first_shard != 0 ? EXIT_OK : watching_read_entity(w);
     if (w->exit_code == EXIT_OK) watching_follow(w);
     return w->exit_code;
 }
@@ -223,7 +224,7 @@ static int watching_until(struct watching *w)
 
     /* If the watch falls behind the retained events, read the entity again and resume from there. */
     while (rc == EXIT_OK) {
-        rc = watching_look_and_follow(w);
+        rc = watching_read_and_follow(w);
         if (rc != EXIT_OK) break;
         if (w->follow.failure.error != LOCKSTEP_EGONE || !follow_goes_on(&w->follow)) break;
 
@@ -246,7 +247,7 @@ static int watching_run(struct cli *cli)
     if (strlen(w.name) > LOCKSTEP_EVENT_NAME_BYTES_MAX)
         return cli_fail(cli, EXIT_USAGE, "watch", "", "the name of an event has at most 1024 bytes");
     if (w.exact && w.name[0] == 0)
-        return cli_fail(cli, EXIT_USAGE, "watch", "write it like order/42", "--until and --exact need a name");
+        return cli_fail(cli, EXIT_USAGE, "watch", "for example: order/42", "--until and --exact need a name");
     for (int flag = 0; w.until != NULL && flag < FOLLOW_FLAGS; flag++)
         if (cli->values[flag] != NULL)
             return cli_fail(cli, EXIT_USAGE, "--until", "omit one of them", "it cannot be combined with --%s",

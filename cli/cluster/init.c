@@ -34,7 +34,7 @@ static void init_tell(const struct cli *cli, const Lockstep__V1__InitClusterResp
         output_print(&response->base);
     else
         printf("cluster %s %s the id %016" PRIx64 "%s\n", response->cluster,
-               is_new ? "has begun, with" : "exists already, with", response->cluster_id,
+               is_new ? "was bootstrapped with" : "already exists with", response->cluster_id,
                is_new ? "" : "; nothing was changed");
 }
 
@@ -69,10 +69,10 @@ static int init_run(struct cli *cli)
 
         if (waited_ms >= timeout_ms && !is_new) return admin_fail(cli, &failure);
         if (waited_ms >= timeout_ms)
-            return cli_fail(
-                cli, EXIT_NOT_READY, cli->command->name,
-                "start all nodes of the configuration file, and run this again; their logs say why they do not meet",
-                "%s", failure.text);
+            return cli_fail(cli, EXIT_NOT_READY, cli->command->name,
+                            "start all nodes of the configuration file, and run this again; their logs show why they "
+                            "cannot connect",
+                            "%s", failure.text);
 
         if (waited_ms >= INIT_QUIET_MS && !cli->json && strcmp(shown, failure.text) != 0)
             fprintf(stderr, "%s\n", strcpy(shown, failure.text));

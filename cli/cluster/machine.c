@@ -35,7 +35,7 @@ struct action {
     Lockstep__V1__DescribeMachineResponse *node; /* of the node that is asked first */
     Lockstep__V1__ChangeMachineRequest request;
     Lockstep__V1__ChangeMachineResponse *response; /* the newest */
-    const char *map;       /* what happens to a managed machine's map, as a word for scripts; NULL = not known */
+    const char *map;       /* what happens to a managed state machine's map, as a word for scripts; NULL = not known */
     uint32_t shard;        /* of an upgrade of all shards, that is asked now; otherwise 0 */
     bool may_have_changed; /* a leader has begun the action */
     uint64_t began_ns, progress_ns;
@@ -64,7 +64,7 @@ static void upgrade_on_signal(int number)
     raise(number);
 }
 
-/* Show the present step on standard error: at most a line a second, and none for a quick action. */
+/* Show the current step on standard error: at most a line a second, and none for a quick action. */
 static void action_progress(struct action *a, const char *text)
 {
     if (text[0] == 0 || cli_now_ns() < a->progress_ns + PROGRESS_MS * MS_NS) return;
@@ -85,7 +85,7 @@ static bool action_is_late(const struct action *a)
 static int action_ask(struct action *a, const Lockstep__V1__ChangeMachineRequest *request)
 {
     const struct cli *cli = a->cli;
-    struct admin_failure failure = {LOCKSTEP_ETIMEDOUT, "not done within --timeout"};
+    struct admin_failure failure = {LOCKSTEP_ETIMEDOUT, "did not finish within --timeout"};
     admin_free(a->response);
     a->response = NULL;
 
@@ -176,7 +176,7 @@ static int action_repeat(struct action *a)
         if (a->response->needs_file && a->plugin.file.bytes != NULL) {
             code = action_store(a);
         } else if (a->response->needs_file) {
-            code = cli_fail(a->cli, EXIT_REFUSED, a->cli->command->name, "name the version's file instead",
+            code = cli_fail(a->cli, EXIT_REFUSED, a->cli->command->name, "specify the plugin file instead",
                             "the leader has not stored version %.12s", version_hex(&a->plugin.file.id).text);
         } else if (a->response->needs_confirmation) {
             code = action_confirm(a);
@@ -389,7 +389,7 @@ static int action_prepare(struct action *a, const char *word)
     if (a->request.action == ACTION(CONFIGURED)) return action_announce_format(a, a->node->configured->snapshot_format);
     if (a->request.action == ACTION(FINALIZE_UPGRADE) && a->node->format_level < FORMAT_LEVEL &&
         members_newest_level(a->node) == a->node->format_level)
-        return cli_fail(cli, EXIT_REFUSED, cli->command->name, "restart them with this program, one at a time",
+        return cli_fail(cli, EXIT_REFUSED, cli->command->name, "restart them with this release, one at a time",
                         "the nodes still run lockstep %s or older", format_release(a->node->format_level).text);
 
     if (a->request.action == ACTION(STORE)) return EXIT_OK;
@@ -450,7 +450,7 @@ static int upgrade_shards(struct action *a, const struct shard_map *map)
     if (code != EXIT_OK)
         fprintf(stderr, "  this concerns shard %" PRIu32 "; %s\n", a->shard,
                 a->request.dry_run ? "no shard has switched"
-                                   : "the shards before it have switched, so repeat the command, or go back");
+                                   : "the shards before it have switched, so repeat the command, or roll back");
     a->cli = given;
     return code;
 }
@@ -593,13 +593,13 @@ static int machine_skip_run(struct cli *cli)
 {
     uint64_t position;
     if ((cli->values[LIST] != NULL) == (cli->word_count > 0))
-        return cli_fail(cli, EXIT_USAGE, cli->command->name, "'lockstep status' says where a machine is halted",
+        return cli_fail(cli, EXIT_USAGE, cli->command->name, "'lockstep status' shows where the state machine halted",
                         "give either a POSITION or --list");
     if (cli->values[LIST] != NULL)
         return admin_call_until_done(cli, RPC_DESCRIBE_MACHINE, NULL, skipped_are_pending, skipped_print);
 
     if (!text_parse_u64(cli->words[0], &position) || position == 0)
-        return cli_fail(cli, EXIT_USAGE, cli->command->name, "'lockstep status' says where a machine is halted",
+        return cli_fail(cli, EXIT_USAGE, cli->command->name, "'lockstep status' shows where the state machine halted",
                         "'%.60s' is not a position", cli->words[0]);
     return action_run(cli, ACTION(SKIP), NULL, position);
 }

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* member.c - `lockstep member add | promote | remove | replace | move | set-priority`: changes the members of a
- * running cluster. A change is a single call to the leader. If the call is repeated, the change continues where it stopped; so the
- * client library may repeat the call when the leader dies. Meanwhile the progress is read from the leader and shown
- * on standard error. */
+ * running cluster. A change is a single call to the leader. If the call is repeated, the change continues where it
+ * stopped; so the client library may repeat the call when the leader dies. Meanwhile the progress is read from the
+ * leader and shown on standard error. */
 #include <inttypes.h>
 #include <poll.h>
 #include <stdio.h>
@@ -58,7 +58,8 @@ static void member_change_ended(void *context, const struct lockstep_result *res
     snprintf(text, sizeof text, "%s", response != NULL ? response->text : "");
     admin_free(response);
 
-    /* Without the old member's id, the leader cannot tell a completed replacement from a node that was never emptied. */
+    /* Without the old member's id, the leader cannot tell a completed replacement from a node that was never
+     * emptied. */
     if (text[0] != 0 && strcmp(run->change.old_name, run->change.name) == 0) {
         run->exit_code =
             cli_fail(run->cli, EXIT_UNKNOWN, name,
@@ -89,12 +90,12 @@ static void member_change_ended(void *context, const struct lockstep_result *res
         member_tell(run, gone ? done[CHANGE(REMOVE)] : text, index);
     else if (result->error == LOCKSTEP_ETIMEDOUT)
         run->exit_code = cli_fail(run->cli, EXIT_UNKNOWN, name,
-                                  run->is_held_up ? "then ask again" : "'lockstep status' shows the progress", "%s",
+                                  run->is_held_up ? "then try again" : "'lockstep status' shows the progress", "%s",
                                   run->is_held_up ? run->shown : result->text);
     else if (cli_exit_of(result) == EXIT_NOT_READY) /* an earlier attempt may have reached a leader */
         run->exit_code =
             cli_fail(run->cli, EXIT_NOT_READY, name,
-                     "the change may have begun; 'lockstep status' says what is missing", "%s", result->text);
+                     "the change may have begun; run 'lockstep status' to find the cause", "%s", result->text);
     else
         run->exit_code = cli_fail_result(run->cli, name, result);
 }

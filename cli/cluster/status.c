@@ -95,7 +95,7 @@ void status_print_positions(const Lockstep__V1__OverviewResponse *overview, FILE
         table_cell(&table, "%" PRIu64, node->applied);
         table_cell(&table, "%" PRIu64, node->durable);
         table_cell(&table, "%s", node->path);
-        /* Eight digits are enough for people; -o json has all. */
+        /* Eight digits are enough for display; -o json has all. */
         table_cell(&table, "%.8s@%" PRIu64, node->state_hash[0] != 0 ? node->state_hash : "none", node->hash_index);
         table_cell(&table, "%.8s@%" PRIu64, node->reply_hash[0] != 0 ? node->reply_hash : "none", node->hash_index);
     }
@@ -316,7 +316,7 @@ static Lockstep__V1__OverviewResponse *status_ask_shard(const struct cli *cli, c
     if (application != NULL && application->shard != NULL && application->shard->number == shard->number)
         return overview;
     snprintf(why, capacity, "%.900s",
-             overview != NULL ? "its machine has not started, or another cluster answers" : failure.text);
+             overview != NULL ? "its state machine has not started, or another cluster answers" : failure.text);
     admin_free(overview);
     return NULL;
 }
@@ -355,7 +355,7 @@ static void status_print_shards_together(const Lockstep__V1__OverviewResponse *a
                trouble);
     if (versions_differ)
         status_say(
-            "The shards run different versions of the machine. 'lockstep machine upgrade' gives all of them the same.");
+            "The shards run different versions of the state machine. Run 'lockstep machine upgrade' to align them.");
 
     if (backup_age_ms == UINT64_MAX)
         status_say("No backup of all shards is known.");
@@ -381,7 +381,7 @@ static void status_print_shards_together(const Lockstep__V1__OverviewResponse *a
         table_print(&table, stdout);
     }
     if (own->n_map < own->shards)
-        status_say("'lockstep shard list' has the further shards, which are not counted here.");
+        status_say("'lockstep shard list' shows the remaining shards, which are not counted here.");
 
     status_print_sum(asked, all, own->n_map, is_wide);
     for (size_t i = 0; i < own->n_map; i++) {
@@ -454,10 +454,11 @@ static int status_show(const struct cli *cli, const Lockstep__V1__OverviewRespon
 
     fflush(stdout);
     if (code == EXIT_DIVERGED)
-        cli_complain("status", "the states of the nodes differ", "if this persists, the machine is not deterministic");
+        cli_complain("status", "the replicas have diverged",
+                     "if this persists, the state machine is not deterministic");
     if (code == EXIT_NOT_READY)
         cli_complain("status", "there is no leader",
-                     "the lines above say what the asked node waits for; --to asks another node");
+                     "the output above shows what this node is waiting for; use --to to contact another node");
     return code;
 }
 

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* status_application.c - the part of `lockstep status` that shows the application: shards, quota, keys, entities and queues. */
+/* status_application.c - the part of `lockstep status` that shows the application: shards, quota, keys, entities and
+ * queues. */
 #include <inttypes.h>
 #include <string.h>
 #include <sys/param.h>

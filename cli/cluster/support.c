@@ -150,7 +150,7 @@ static int bundle_write(const struct cli *cli, const struct bundle *bundle)
 
     int error = errno;
     unlink(bundle->path);
-    return cli_fail(cli, EXIT_FAILED, bundle->path, "name another place with --file", "cannot be written: %s",
+    return cli_fail(cli, EXIT_FAILED, bundle->path, "choose another path with --file", "cannot be written: %s",
                     strerror(error));
 }
 

@@ -190,7 +190,7 @@ static int rewind_run(struct cli *cli)
     request.cluster = (char *)cli->values[REWIND_CONFIRM];
     if (request.cluster == NULL)
         return cli_fail(cli, EXIT_REFUSED, cli->command->name,
-                        "check that the hosts' clocks are right, then give --confirm with the cluster's name",
+                        "check that the hosts' clocks are correct, then pass --confirm with the cluster's name",
                         "nothing was changed: the state machine would see time go backwards");
 
     return admin_call(cli, RPC_REWIND_TIME, &request.base, rewind_print);

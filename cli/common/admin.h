@@ -15,10 +15,12 @@ struct admin_failure {
 
 /* Record a failure. If `text` is NULL, use the error's default text. */
 void admin_failure_set(struct admin_failure *failure, int error, const char *text);
-/* Decode the reply of an RPC, and make its strings safe for a terminal. Returns a response for admin_free(); NULL = malformed. */
+/* Decode the reply of an RPC, and make its strings safe for a terminal. Returns a response for admin_free(); NULL =
+ * malformed. */
 void *admin_unpack(enum rpc rpc, const struct lockstep_result *result);
 
-/* Send the request and wait. Returns the decoded response, for admin_free(); or NULL, with the reason in ret_failure. */
+/* Send the request and wait. Returns the decoded response, for admin_free(); or NULL, with the reason in
+ * ret_failure. */
 void *admin_ask(const struct cli *cli, struct lockstep_client *client, enum rpc rpc, const ProtobufCMessage *request,
                 struct admin_failure *ret_failure);
 /* Free a response, which may be NULL. */
@@ -30,7 +32,7 @@ int admin_fail(const struct cli *cli, const struct admin_failure *failure);
 int admin_start(struct lockstep_client *client, enum rpc rpc, const ProtobufCMessage *request,
                 lockstep_result_callback *callback, void *context);
 
-/* Print a decoded response for people. With -o json, admin_call() prints the response itself. */
+/* Print a decoded response for display. With -o json, admin_call() prints the response itself. */
 typedef void admin_print(const void *response);
 /* Send the request to the cluster of --to, wait, and print the response or the error. Returns the exit code. */
 int admin_call(const struct cli *cli, enum rpc rpc, const ProtobufCMessage *request, admin_print *print);

@@ -82,8 +82,9 @@ int cli_exit_of(const struct lockstep_result *result)
 int cli_fail_code(const char *what, const struct lockstep_result *result)
 {
     int code = cli_exit_of(result);
-    fprintf(stderr, "lockstep: %s: the machine %s with code %d%s", what,
-            code == EXIT_REFUSED ? "refused" : "gave no reply,", result->code, result->reply_bytes > 0 ? ": " : "");
+    fprintf(stderr, "lockstep: %s: the state machine %s with code %d%s", what,
+            code == EXIT_REFUSED ? "rejected the request" : "gave no reply,", result->code,
+            result->reply_bytes > 0 ? ": " : "");
     show_reply(stderr, true, result->reply, result->reply_bytes);
     fputc('\n', stderr);
     return code;
@@ -99,7 +100,7 @@ int cli_fail_result(const struct cli *cli, const char *what, const struct lockst
     if (result->error == LOCKSTEP_EUNREACHABLE)
         advice = cli->command->reads_from ? "is it running? --from HOST:PORT or LOCKSTEP_ENDPOINTS sets the address"
                                           : "is it running? --to HOST:PORT or LOCKSTEP_ENDPOINTS sets the address";
-    if (code == EXIT_NOT_READY) advice = "nothing was changed; 'lockstep status' says what is missing";
+    if (code == EXIT_NOT_READY) advice = "nothing was changed; run 'lockstep status' to find the cause";
     if (result->error == LOCKSTEP_ESKIPPED || result->error == LOCKSTEP_EQUARANTINED ||
         result->error == LOCKSTEP_EMACHINE)
         advice = "fix the state machine before you retry; see the node's log for details";
@@ -109,7 +110,7 @@ int cli_fail_result(const struct cli *cli, const char *what, const struct lockst
 
     char query[1024];
     if (result->code == LOCKSTEP_PENDING) { /* the reply is in the notation */
-        strcpy(query, "do not send it again; wait on with: lockstep query '");
+        strcpy(query, "do not send it again; keep waiting with: lockstep query '");
         for (size_t i = 0; i < result->reply_bytes; i++) /* a key may have any byte percent-encoded */
             text_append(query, sizeof query, result->reply[i] == '\'' || result->reply[i] < ' ' ? "%%%02X" : "%c",
                         result->reply[i]);
@@ -194,9 +195,8 @@ int cli_confirm(const struct cli *cli, int flag, const char *cluster)
     const char *given = cli->values[flag];
     char line[LOCKSTEP_NAME_BYTES_MAX + 2];
     if (given == NULL && (cli->json || !isatty(STDIN_FILENO)))
-        return cli_fail(cli, EXIT_REFUSED, cli->command->name,
-                        "if the plan is right, give --confirm with the cluster's name",
-                        "nothing was changed: nobody confirmed it");
+        return cli_fail(cli, EXIT_REFUSED, cli->command->name, "to proceed, pass --confirm with the cluster's name",
+                        "nothing was changed: confirmation is required");
 
     if (given == NULL) {
         printf("to continue, type the cluster's name: ");
@@ -211,7 +211,7 @@ int cli_confirm(const struct cli *cli, int flag, const char *cluster)
                     given);
 }
 
-/* Write a word in quotes, in the syntax of the machine kv. */
+/* Write a word in quotes, in the syntax of the kv state machine. */
 static void quote_word(struct buffer *to, const char *word)
 {
     buffer_print(to, "\"");

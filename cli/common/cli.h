@@ -64,7 +64,7 @@ struct command {
     bool talks;                   /* takes --to, --timeout and cli_tls_flags */
     bool reads_from;              /* with `talks`: the members are named by --from, and not by --to */
     bool takes_shard;             /* with `talks`: takes --shard */
-    bool is_helper;               /* other programs run the command, so lists for people leave it out */
+    bool is_helper;               /* other programs run the command, so lists for display leave it out */
     bool overrides;               /* takes --TABLE.KEY VALUE */
     const char *timeout;          /* the default of --timeout, for help; NULL = 10s */
     const struct cli_flag *flags; /* NULL = none */
@@ -72,7 +72,7 @@ struct command {
     int (*run)(struct cli *cli);  /* returns the exit code */
 };
 
-/* All commands, in the order of help. Each is a `const struct command` in a folder of cli/. */
+/* All commands, in the order of help. Each is a `const struct command` in a directory of cli/. */
 #define CLI_COMMANDS(X)                                                                                                \
     X(command_local)                                                                                                   \
     X(command_bench)                                                                                                   \
@@ -149,19 +149,18 @@ extern const struct command *const cli_commands[];
 
 /* --- errors --- */
 
-/* Write `lockstep: what: why` to standard error, and the advice indented on a second line.
- * advice  what the user can do; NULL or "" = the part of `why` after its first "; ", if any */
+/* Print `lockstep: what: why` to standard error, with the advice indented on a second line. If `advice` is NULL or
+ * empty, the part of `why` after its first "; " is used as the advice. */
 void cli_complain(const char *what, const char *why, const char *advice);
-/* The same, and with -o json also an object {"error", "text", "exit"} to standard output.
- * ret  code */
+/* Like cli_complain(), but with -o json also print an Error message to standard output. Returns `code`. */
 int cli_fail(const struct cli *cli, int code, const char *what, const char *advice, const char *why, ...)
     __attribute__((format(printf, 5, 6)));
-/* The same for a failed operation of the client library, with the exit code and the advice that belong to its error. */
+/* Like cli_fail(), for a failed client operation. Chooses the advice, and returns the exit code. */
 int cli_fail_result(const struct cli *cli, const char *what, const struct lockstep_result *result);
 /* The exit code for an error, by the table in errors.h, and for the whole result of an operation. */
 int cli_error_exit(int error);
 int cli_exit_of(const struct lockstep_result *result);
-/* Write the error for an answer with a code of the machine. Returns the exit code. */
+/* Print a reply that carries a nonzero state machine code. Returns the exit code. */
 int cli_fail_code(const char *what, const struct lockstep_result *result);
 /* The error's stable name for scripts: "EUNKNOWN" for LOCKSTEP_EUNKNOWN. */
 const char *cli_error_name(int error);
@@ -169,7 +168,7 @@ const char *cli_error_name(int error);
 /* --- arguments --- */
 
 /* Read the value of a flag as a number, size or duration. *ret stays unchanged if the flag was not given.
- * ret  EXIT_OK, or EXIT_USAGE after writing the error */
+ * Returns EXIT_OK, or EXIT_USAGE after printing the error. */
 int cli_number(const struct cli *cli, int flag, uint64_t min, uint64_t max, uint64_t *ret);
 int cli_id(const struct cli *cli, int flag, uint64_t *ret);     /* 16 hexadecimal digits */
 int cli_key(const struct cli *cli, int flag, const char **ret); /* an idempotency key */
@@ -178,17 +177,17 @@ int cli_bytes(const struct cli *cli, int flag, uint64_t min, uint64_t max, uint6
 int cli_duration(const struct cli *cli, int flag, uint64_t min_ns, uint64_t max_ns, uint64_t *ret_ns);
 
 /* Make a command or query from the arguments. A single argument is taken unchanged. Several are joined by spaces,
- * and each that is empty or contains a blank or a quote is quoted: the machine sees the same words as the shell.
+ * and each that is empty or contains a blank or a quote is quoted: the state machine sees the same words as the shell.
  * The text is added to `to`. */
 void cli_join_words(const struct cli *cli, struct buffer *to);
 
 /* Let the user confirm a risky step with the cluster's name: as the value of this flag, or typed at a terminal.
- * ret  EXIT_OK, or EXIT_REFUSED after writing the error */
+ * Returns EXIT_OK, or EXIT_REFUSED after printing the error. */
 int cli_confirm(const struct cli *cli, int flag, const char *cluster);
 
 /* Print help for a command (NULL: for all commands) to standard output. */
 void cli_help(const struct cli *cli, const struct command *command);
-/* Print a line for each command whose name begins with this word, such as "member". ret  false: there is none */
+/* Print a line for each command whose name begins with this word, such as "member". Returns false if there is none. */
 bool cli_help_group(const struct cli *cli, const char *word);
 
 /* --- talking to a cluster --- */
@@ -197,20 +196,20 @@ bool cli_help_group(const struct cli *cli, const char *word);
 enum { CLI_TLS_FLAGS = 5, CLI_TLS_LOCAL_FILES = 3 };
 extern const struct cli_tls_flag {
     const char *name, *variable;
-    const char *local_file; /* in the folder tls of a cluster that this program makes; NULL = none */
+    const char *local_file; /* in the directory tls of a cluster that this program makes; NULL = none */
 } cli_tls_flags[CLI_TLS_FLAGS];
 
-/* Write why a client or a tail could not be opened. ret  the exit code */
+/* Write why a client or a tail could not be opened. Returns the exit code. */
 int cli_fail_open(const struct cli *cli, int error, const char *why);
-/* Whether waiting is useless: no endpoint can be used, or the client lacks a permission. */
+/* Return whether waiting is pointless, because no endpoint is usable or a permission is missing. */
 bool cli_is_shut_out(int error);
-/* lockstep_client_open() for a client that needs no other option. deadline_ms  0 = the library's default */
+/* Open a client with default options. A `deadline_ms` of 0 selects the library's default. */
 int cli_open_client(const char *endpoints, uint32_t deadline_ms, struct lockstep_client **ret, char *why,
                     size_t why_capacity);
-/* Open a client for the endpoints in --to. ret  EXIT_OK, or the exit code after writing the error */
+/* Open a client for the endpoints in --to. Returns EXIT_OK, or the exit code after printing the error. */
 int cli_connect(const struct cli *cli, struct lockstep_client **ret);
-/* Poll the client until all operations have ended. After 900 ms, say once on standard error why it takes so
- * long, unless cli is NULL. */
+/* Poll the client until all operations complete. If that takes over 900 ms, print the reason once to standard error,
+ * unless `cli` is NULL. */
 void cli_wait(const struct cli *cli, struct lockstep_client *client);
 
 /* Test whether a node could bind this address. The probe does not listen, so it cannot block a starting node.

@@ -3,7 +3,7 @@
  *
  *     order/42 place {"note":"a gift","items":[1,2]}          order/42 place note="a gift" items=1,2
  *
- * People read and write plain addresses. No layout is needed, because the machine also takes every value as a string. All text that is read here is untrusted.
+ * People read and write plain addresses. No layout is needed, because the state machine also takes every value as a string. All text that is read here is untrusted.
  * Thread: main. */
 #ifndef LOCKSTEP_CLI_COMMON_ENTITY_TEXT_H
 #define LOCKSTEP_CLI_COMMON_ENTITY_TEXT_H
@@ -16,16 +16,16 @@
 
 /* --- commands --- */
 
-/* Whether the cluster's machine has entities. ret  the result of the query that tells */
+/* Query whether the cluster's state machine has entities. *ret receives the query result. */
 bool entity_text_probe(struct lockstep_client *client, struct lockstep_result *ret);
-/* Whether `propose` or `query` must translate this text, which looks like the notation, because the cluster has entities. */
+/* Return whether the text needs translating: it looks like entity notation, and the cluster has entities. */
 bool entity_text_is_for(struct lockstep_client *client, struct word text);
-/* Add the request for a line of the notation to `to`. Returns the kind; KIND_PLAIN after writing the error. */
+/* Add the request for a line of the notation to `to`. Returns the kind; KIND_PLAIN after printing the error. */
 enum pb_kind entity_text_translate(const char *what, struct word line, enum notation_use use, struct buffer *to);
 /* The result of a request of this kind, with its reply in the notation. Valid until the next call. */
 struct lockstep_result entity_text_result(uint32_t kind, const struct lockstep_result *result);
 
-/* Read an event of a machine of entities. false = the event is not about an entity. */
+/* Read an event of a state machine of entities. false = the event is not about an entity. */
 bool entity_event_read(struct word name, struct word data, struct pb_entity *ret);
 
 /* --- printing; no function ends the line --- */

@@ -14,10 +14,11 @@ struct explanation {
     const char *level; /* of a problem */
     int exit_code;     /* of the other kinds */
     const char *summary, *meaning, *to_do;
-    const char *by_itself; /* "" = nothing happens by itself */
+    const char *by_itself; /* "" = nothing happens automatically */
 };
 
-/* Count from 0 to get all problems, then all errors, all refusals, and all exit codes. ret  false: the index is after the last */
+/* Get the explanation at `index`, counting through problems, errors, rejections and exit codes. Returns false past
+ * the end. */
 bool explanation_at(int index, struct explanation *ret);
 /* The stable name of an exit code, for scripts: "not-ready". */
 const char *explain_exit_name(int exit_code);

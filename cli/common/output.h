@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* output.h - printing: JSON for programs, tables and rounded numbers for people.
+/* output.h - printing: JSON for programs, tables and rounded numbers for display.
  * Thread: main. Writes to standard output unless a function names another file. */
 #ifndef LOCKSTEP_CLI_COMMON_OUTPUT_H
 #define LOCKSTEP_CLI_COMMON_OUTPUT_H
@@ -31,7 +31,8 @@ const char *output_text(const char *text); /* a copy that lives until output_pri
 ProtobufCBinaryData output_bytes(const void *bytes, size_t count);
 /* Print any protobuf message as a line, and free all that OUTPUT() has made. */
 void output_print(const void *message);
-/* The same, but free nothing: for a message that is used afterwards, or an error while another is being made. */
+/* Like output_print(), but free nothing. Use this if the message is needed later, or another one is still being
+ * built. */
 void output_print_only(const void *message);
 
 /* --- tables: columns as wide as their widest cell --- */
@@ -57,7 +58,7 @@ void table_drop_column(struct table *table, int column);
 /* Put ".." for the middle of a column's long cells, so that the table fits this width. Each keeps 8 bytes or more. */
 void table_shorten(struct table *table, int column, int width);
 
-/* --- numbers for people; the result is in one of a few static buffers, used in turn --- */
+/* --- numbers for display; the result is in one of a few static buffers, used in turn --- */
 
 const char *show_count(uint64_t value); /* 1,234,567 */
 const char *show_duration(uint64_t ns); /* 280 us, 12.3 ms, 4.56 s */
@@ -66,7 +67,8 @@ const char *show_bytes(uint64_t bytes); /* 64 B, 1.5 MiB */
 /* The name of a command's kind, as in the log. */
 const char *show_command_kind(uint32_t kind);
 
-/* A command of the log, for people. A request of lockstep's own methods is JSON, which is valid until the next call. */
+/* A command of the log, for display. A request of lockstep's own methods is JSON, which is valid until the next
+ * call. */
 struct shown_command {
     char method[LOCKSTEP_METHOD_PATH_BYTES_MAX + 1]; /* "" = the command is no call */
     struct word payload;
@@ -77,22 +79,24 @@ Output__Command *output_command(Output__Command *command, struct shown_command s
 
 /* Print a reply: unchanged to a pipe; to a terminal, control characters and invalid UTF-8 become \xHH. */
 void show_reply(FILE *to, bool terminal, const uint8_t *bytes, size_t count);
-/* Print bytes as one word. A word that is empty, or has a space, a quote, a backslash, a control character or invalid UTF-8,
- * is quoted, with the escapes \" \\ \n \t and \xHH. */
+/* Print bytes as one word. A word that is empty, or has a space, a quote, a backslash, a control character or
+ * invalid UTF-8, is quoted, with the escapes \" \\ \n \t and \xHH. */
 void show_word(FILE *to, const uint8_t *bytes, size_t count);
 
-/* Undo the escapes of show_word(), in a text without the quotes. false = an escape is wrong, or the word is too long. */
+/* Undo the escapes of show_word(), in a text without the quotes. false = an escape is wrong, or the word is too
+ * long. */
 bool shown_word_read(const char *text, char *to, size_t capacity, struct word *ret);
 #define KEY_ADVICE "give up to 4096 bytes; the escapes are \\xHH, \\n, \\t, \\\" and \\\\"
 
-/* Draw a bar on standard error, ten times a second at most. *shown_ns  when the bar was drawn; 0 = it is not on the screen */
+/* Draw a progress bar on standard error, at most ten times per second. *shown_ns holds the time of the last drawing,
+ * or 0 if no bar is visible. */
 void show_progress(uint64_t *shown_ns, const char *what, uint64_t done, uint64_t total, const char *amount);
 void show_progress_end(uint64_t *shown_ns);
 /* The same as a callback for the replay engine. Draws only on a terminal. A NULL stage erases the bar. */
 void show_replay_progress(const char *stage, uint64_t done, uint64_t total);
 
-/* Whether standard output may still have a reader. Call this right after writing. A reader that has left is no error, as in
- * `lockstep tail | head`. left: the caller knows that the reader has left. */
+/* Return whether standard output may still have a reader. Call this right after a write, while errno is valid. A
+ * closed pipe, as in `lockstep tail | head`, is not an error. Pass `left` if the pipe is already known to be closed. */
 bool output_is_read(bool left);
 
 #endif

@@ -16,7 +16,7 @@ struct paragraph {
     bool is_example;
 };
 
-/* Take the first paragraph off *text, which may be NULL. ret  false: no paragraph is left */
+/* Take the first paragraph off *text, which may be NULL. Returns false if no paragraph is left. */
 bool prose_next(const char **text, struct paragraph *ret);
 /* Print each paragraph below an empty line. Takes NULL. */
 void prose_print(const char *text);

@@ -86,7 +86,7 @@ static int create_online(const struct cli *cli, const struct backup_target *targ
 
     if (rc == LOCKSTEP_EUNAVAILABLE && fetch.cluster_id == 0 && cli->values[CREATE_STALE] == NULL)
         return cli_fail(cli, EXIT_NOT_READY, cli->command->name,
-                        "see 'lockstep status'; --stale takes what a member knows to be committed", "%s", why);
+                        "see 'lockstep status'; --stale backs up one member without a leader", "%s", why);
     return rc == 0 ? EXIT_OK : backup_link_fail(&link, rc, why);
 }
 
@@ -130,8 +130,8 @@ static int create_run(struct cli *cli)
     if (!is_single_cluster) code = backup_ask_for_shards(cli, &has_shards);
     if (code != EXIT_OK) return code;
     if (has_shards && strcmp(path, "-") == 0)
-        return cli_fail(cli, EXIT_USAGE, what, "name a new folder",
-                        "the backup of shards is a folder, and cannot go to standard output");
+        return cli_fail(cli, EXIT_USAGE, what, "name a new directory",
+                        "the backup of shards is a directory, and cannot go to standard output");
     if (has_shards) return backup_create_of_shards(cli, path);
 
     struct backup_target target = {disk_posix(), path, NULL};
@@ -205,7 +205,8 @@ int backup_temporary_open(char ret_path[STORAGE_PATH_BYTES_MAX])
     return fd;
 }
 
-/* A backup is read more than once, so standard input goes to a temporary file. Returns the path; NULL after writing the error. */
+/* A backup is read more than once, so standard input goes to a temporary file. Returns the path; NULL after printing
+ * the error. */
 static const char *backup_input_path(const struct cli *cli)
 {
     static char path[STORAGE_PATH_BYTES_MAX], bytes[1 << 16];
@@ -229,8 +230,8 @@ struct backup_input {
     struct backup_point chosen;
     const char *path;
     struct archive_path part; /* this member and the next three: as backup_input_select() has set them */
-    struct archive_path all;  /* the folder with all incarnations of that shard */
-    const char *name;         /* for people */
+    struct archive_path all;  /* the directory with all incarnations of that shard */
+    const char *name;         /* for display */
     struct backup_until until;
     uint64_t first, count; /* in chosen.point.shards */
 };
@@ -245,7 +246,7 @@ static int backup_input_open(const struct cli *cli, int flags, struct backup_inp
     if (backup_until_read(cli, flags, &in->until) != EXIT_OK ||
         cli_number(cli, flags + 1, 1, SHARDS_MAX, &shard) != EXIT_OK)
         return EXIT_USAGE;
-    if (is_alone && shard == 0) return cli_fail(cli, EXIT_USAGE, "--alone", "give --shard N", "it needs a shard");
+    if (is_alone && shard == 0) return cli_fail(cli, EXIT_USAGE, "--alone", "give --shard N", "requires a shard");
 
     in->path = backup_input_path(cli);
     if (in->path == NULL) return EXIT_FAILED;
@@ -312,7 +313,7 @@ static void backup_replay_show(Output__Backup *output, const struct backup_head 
     }
 
     if (head->snapshot.base.index != 0)
-        printf("restored  the machine has read the whole snapshot, %s\n",
+        printf("restored  the state machine has read the whole snapshot, %s\n",
                replay->compared_hash ? "and has the hash() that the snapshot names"
                                      : "but no hash() could be compared");
     printf("applied   %" PRIu64 " commands of the log, %" PRIu64 " of them skipped, by %u version%s%s%s\n",
@@ -320,7 +321,7 @@ static void backup_replay_show(Output__Backup *output, const struct backup_head 
            hash[0] != 0 ? "; final hash() " : "", hash);
 }
 
-/* Check the folders of all incarnations, or the one folder that was named. */
+/* Check the directories of all incarnations, or the one directory that was named. */
 static int backup_verify_folders(const char *path, char why[BACKUP_WHY_BYTES])
 {
     struct buffer folders;
@@ -364,7 +365,8 @@ static int backup_verify_part(const struct cli *cli, const struct backup_input *
     if (restores)
         backup_replay_show(output, &plan.summary.head, &replay);
     else if (!cli->json)
-        printf("not tried whether the machine starts from it; --restore tries that, and runs the backup's code\n");
+        printf(
+            "not tried whether the state machine starts from it; --restore tries that, and runs the backup's code\n");
     if (cli->json) output_print(output);
     return EXIT_OK;
 }
@@ -466,7 +468,7 @@ static int restore_part(const struct cli *cli, const struct backup_input *in, ui
                options.storage.directory, plan.is_folder ? folder.text : cli->words[0], summary->base.next_position - 1,
                offline_time(summary->base.time_ns));
         printf("cluster %s has a new id: %016" PRIx64 " (it was %016" PRIx64
-               "), with %s alone; members of the old one are refused\n",
+               "), with %s alone; members of the old cluster are rejected\n",
                result.bootstrap.cluster, result.configuration.configuration.cluster_id, old_id, options.node);
         printf("overdue timers fire at the start; to read the state first, use `serve --read-only`, or the setting "
                "read_only\n");
@@ -505,7 +507,7 @@ static int restore_run(struct cli *cli)
         backup_input_select(&in, i);
         code = restore_part(cli, &in, i, false);
         if (code != EXIT_OK && i > 0)
-            fprintf(stderr, "  the shards before are restored; go on with --shard %" PRIu32 " --until %s\n",
+            fprintf(stderr, "  the preceding shards were restored; continue with --shard %" PRIu32 " --until %s\n",
                     point->shards[i].number, offline_time(point->time_ns));
     }
 

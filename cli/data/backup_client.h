@@ -22,8 +22,8 @@ struct backup_link {
     uint64_t shown_ns;                      /* when the progress bar was drawn; 0 = it is not on the screen */
 };
 
-/* Give a link a new client, also while its `meanwhile` runs. cluster_id  of a shard; 0 = any cluster.
- * Returns an error of errors.h. */
+/* Point the link at other endpoints. This is safe within the `meanwhile` callback. `cluster_id` is the expected
+ * shard's id, or 0 for any cluster. Returns 0 or an error code. */
 int backup_link_redirect(struct backup_link *link, const char *endpoints, uint64_t cluster_id, char *why,
                          size_t why_capacity);
 /* Initialize a link without a client. With `shows_progress`, it draws a progress bar on standard error. */
@@ -34,20 +34,21 @@ int backup_link_fail(const struct backup_link *link, int error, const char *why)
 
 /* --- backup.c --- */
 
-/* Check the value of --to, which names a new file. ret  EXIT_OK, or EXIT_USAGE after writing the error */
+/* Check the value of --to, which names a new file. Returns EXIT_OK, or EXIT_USAGE after printing the error. */
 int backup_path_check(const struct cli *cli, const char *path);
 
-/* Open a file without a name in $TMPDIR or /var/tmp, which only this user can read. Returns its descriptor, or -1 with errno. */
+/* Open a file without a name in $TMPDIR or /var/tmp, which only this user can read. Returns its descriptor, or -1
+ * with errno. */
 int backup_temporary_open(char ret_path[STORAGE_PATH_BYTES_MAX]);
-#define BACKUP_TEMPORARY_ADVICE "set TMPDIR to a folder with space for the backup"
+#define BACKUP_TEMPORARY_ADVICE "set TMPDIR to a directory with space for the backup"
 
 /* --- backup_continuous.c --- */
 
-/* List what the folder of a continuous backup can restore. Returns the exit code. */
+/* List what the directory of a continuous backup can restore. Returns the exit code. */
 int backup_list_run(const struct cli *cli);
-/* Whether the cluster of --from is a shard. Both functions return the exit code, after writing the error. */
+/* Whether the cluster of --from is a shard. Both functions return the exit code, after printing the error. */
 int backup_ask_for_shards(const struct cli *cli, bool *ret);
-/* Make a new folder with a restore point of all shards. */
+/* Make a new directory with a restore point of all shards. */
 int backup_create_of_shards(const struct cli *cli, const char *directory);
 
 #endif

@@ -58,7 +58,7 @@ static struct {
     char why[BACKUP_WHY_BYTES];
 } backup;
 
-static void follower_say(const char *level, const char *event, const char *text)
+static void follower_log(const char *level, const char *event, const char *text)
 {
     if (backup.options.is_single) return;
     if (!backup.cli->json) {
@@ -78,12 +78,12 @@ static void follower_on_event(void *context, enum follow_event event, const char
                                         [FOLLOW_EXPIRED] = "expired"};
     char line[BACKUP_WHY_BYTES] = "";
     text_append(line, sizeof line, "%s%s", event == FOLLOW_GAP ? ((struct follower *)context)->name : "", text);
-    follower_say(event == FOLLOW_GAP || event == FOLLOW_CORRUPT ? "warn" : "info", names[event], line);
+    follower_log(event == FOLLOW_GAP || event == FOLLOW_CORRUPT ? "warn" : "info", names[event], line);
 }
 
 /* Log a failure at most once per minute, and log the recovery unless `resumed` is NULL. */
-static void follower_judge(uint64_t *complained_ns, const char *name, const char *failure, const char *resumed,
-                           int error, const char *why)
+static void follower_log_outcome(uint64_t *complained_ns, const char *name, const char *failure, const char *resumed,
+                                 int error, const char *why)
 {
     char text[BACKUP_WHY_BYTES + 128] = "";
     const uint64_t now_ns = cli_now_ns();
@@ -96,7 +96,7 @@ static void follower_judge(uint64_t *complained_ns, const char *name, const char
         text_append(text, sizeof text, "%s%s, and is tried again: %s", name, failure, why);
     else if (resumed != NULL)
         text_append(text, sizeof text, "%s%s", name, resumed);
-    if (text[0] != 0) follower_say(error != 0 ? "warn" : "info", error != 0 ? "stalls" : "resumes", text);
+    if (text[0] != 0) follower_log(error != 0 ? "warn" : "info", error != 0 ? "stalls" : "resumes", text);
 }
 
 /* Return whether the error is fatal, and record the first fatal error. A certificate or permission error is fatal
@@ -104,9 +104,9 @@ static void follower_judge(uint64_t *complained_ns, const char *name, const char
 static bool follower_is_final(int error, const struct backup_link *link, const char *why)
 {
     const bool is_refused = !backup.has_begun && (error == LOCKSTEP_EDENIED || error == LOCKSTEP_EHANDSHAKE);
-    const bool needs_person = error == LOCKSTEP_ECORRUPT || error == LOCKSTEP_EVERSION || error == LOCKSTEP_EEXIST;
+    const bool needs_operator = error == LOCKSTEP_ECORRUPT || error == LOCKSTEP_EVERSION || error == LOCKSTEP_EEXIST;
     const bool fails_single_backup = backup.options.is_single && error != LOCKSTEP_EGONE;
-    const bool is_fatal = is_refused || needs_person || backup.stops || fails_single_backup;
+    const bool is_fatal = is_refused || needs_operator || backup.stops || fails_single_backup;
     if (error == 0 || !is_fatal) return false;
 
     if (backup.final != 0) return true;
@@ -131,7 +131,7 @@ static int follower_open(uint32_t number, char *why, size_t why_capacity)
 {
     struct follower *f = calloc(1, sizeof *f);
     struct follow_options options = backup.options;
-    if (f == NULL) return text_fail(LOCKSTEP_ENOMEM, why, why_capacity, "out of memory; free some");
+    if (f == NULL) return text_fail(LOCKSTEP_ENOMEM, why, why_capacity, "out of memory; free some memory");
 
     f->directory = points_shard_folder(options.directory, number);
     options.directory = f->directory.text;
@@ -255,7 +255,7 @@ static int round_read(char *why, size_t why_capacity)
 
     if (backup.point.count != 0 && backup.point.application != group->map.group)
         return text_fail(LOCKSTEP_EEXIST, why, why_capacity,
-                         "%s: has the backup of another application; name another folder", backup.options.directory);
+                         "%s: has the backup of another application; name another directory", backup.options.directory);
 
     int followed = backup.has_folder ? 0 : round_take_folder(&group->map, why, why_capacity);
     if (followed == 0) followed = round_follow_map(&group->map, MAX(group->map.last, backup.last), why, why_capacity);
@@ -324,7 +324,8 @@ static bool followers_copy_logs(void)
 
         int rc = backup_follow_log(f->follow, why, sizeof why);
         if (!follower_is_final(rc, &f->for_log, why))
-            follower_judge(&f->complained_ns[0], f->name, "the log is not copied", "the log is copied again", rc, why);
+            follower_log_outcome(&f->complained_ns[0], f->name, "the log is not copied", "the log is copied again", rc,
+                                 why);
         backup.has_begun |= rc == 0;
         have_copied &= rc == 0;
     }
@@ -338,9 +339,9 @@ static bool round_run(void)
     char why[BACKUP_WHY_BYTES];
     struct group *group = &backup.group->group;
     int rc = backup.source != SOURCE_WITHOUT_ENTITIES ? round_read(why, sizeof why) : 0;
-    if (backup.source == SOURCE_UNKNOWN) { /* the folder for the log depends on the answer */
+    if (backup.source == SOURCE_UNKNOWN) { /* the directory for the log depends on the answer */
         if (!follower_is_final(rc, NULL, why))
-            follower_judge(&backup.followers[1]->complained_ns[0], "", "the log is not copied", NULL, rc, why);
+            follower_log_outcome(&backup.followers[1]->complained_ns[0], "", "the log is not copied", NULL, rc, why);
         return false;
     }
 
@@ -369,7 +370,8 @@ static bool round_run(void)
     backup.has_point = rc == 0 && has_bases;
 
     if (!follower_is_final(rc, NULL, why) && has_bases && !is_overtaken)
-        follower_judge(&backup.complained_ns, "", "no restore point is made", "restore points are made again", rc, why);
+        follower_log_outcome(&backup.complained_ns, "", "no restore point is made", "restore points are made again", rc,
+                             why);
     round_tell_followers();
     return have_copied && !is_overtaken;
 }
@@ -407,7 +409,7 @@ static void followers_tend(void)
 
         int rc = backup_follow_tend(f->follow, why, sizeof why);
         if (backup.options.is_single && follower_is_final(rc, &f->for_bases, why)) backup.stops = true;
-        if (!backup.stops) follower_judge(&f->complained_ns[1], f->name, "a base is not copied", NULL, rc, why);
+        if (!backup.stops) follower_log_outcome(&f->complained_ns[1], f->name, "a base is not copied", NULL, rc, why);
     }
 
     const uint64_t now_ns = cli_now_ns();
@@ -499,7 +501,7 @@ int backup_ask_for_shards(const struct cli *cli, bool *ret)
     if (rc == 0 || rc == LOCKSTEP_ENOTFOUND) return EXIT_OK;
     if (cli_error_exit(rc) != EXIT_NOT_READY) return admin_fail(cli, &failure);
     return cli_fail(cli, EXIT_NOT_READY, cli->command->name,
-                    "see 'lockstep status'; --stale takes what a member knows to be committed", "%s", failure.text);
+                    "see 'lockstep status'; --stale backs up one member without a leader", "%s", failure.text);
 }
 
 /* Build the backup in DIRECTORY.new, and rename it when complete. After an interruption, the next run resumes there. */
@@ -507,7 +509,7 @@ int backup_create_of_shards(const struct cli *cli, const char *directory)
 {
     static char unfinished[STORAGE_PATH_BYTES_MAX];
     if (access(directory, F_OK) == 0)
-        return cli_fail(cli, EXIT_REFUSED, cli->command->name, "name a new folder", "%s: already exists", directory);
+        return cli_fail(cli, EXIT_REFUSED, cli->command->name, "name a new directory", "%s: already exists", directory);
 
     size_t name_bytes = strlen(directory);
     while (name_bytes > 1 && directory[name_bytes - 1] == '/') name_bytes--;
@@ -592,7 +594,7 @@ static void range_show(Output__Incarnation *output, const struct archive_range *
            range->bases == 1 ? "" : "s", range->logs, range->logs == 1 ? "" : "s");
 }
 
-/* ENOTFOUND: the folder has no files of a backup, and nothing was printed. */
+/* ENOTFOUND: the directory has no files of a backup, and nothing was printed. */
 static int archive_show(Output__Incarnations *all, const char *folder, char why[BACKUP_WHY_BYTES])
 {
     struct archive archive;
@@ -658,8 +660,8 @@ int backup_list_run(const struct cli *cli)
     if (stat(cli->words[0], &info) != 0 || !S_ISDIR(info.st_mode))
         return cli_fail(
             cli, EXIT_FAILED, cli->words[0],
-            "name a folder that 'lockstep backup follow' has written; 'lockstep backup verify' shows a file",
-            "cannot be read as a folder");
+            "name a directory that 'lockstep backup follow' has written; 'lockstep backup verify' shows a file",
+            "cannot be read as a directory");
 
     Output__Incarnations *all = OUTPUT(Incarnations, .n_incarnations = 0), *output = cli->json ? all : NULL;
     int rc = points_read(disk_posix(), cli->words[0], points_count, all, why, sizeof why);

@@ -10,7 +10,8 @@
 #include "cli/data/offline.h"
 
 #define ALONE_ADVICE                                                                                                   \
-    "'lockstep backup verify --list' shows what can be reached; --shard N --alone takes one shard without a restore "  \
+    "'lockstep backup verify --list' shows the restorable ranges; --shard N --alone takes one shard without a "        \
+    "restore "                                                                                                         \
     "point"
 
 struct point_choice {

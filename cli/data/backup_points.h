@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* backup_points.h - chooses and shows a restore point in the backup of an application with shards (BK8). Thread: main. */
+/* backup_points.h - chooses and shows a restore point in the backup of an application with shards (BK8). Thread:
+ * main. */
 #ifndef LOCKSTEP_CLI_DATA_BACKUP_POINTS_H
 #define LOCKSTEP_CLI_DATA_BACKUP_POINTS_H
 
@@ -16,14 +17,15 @@ struct backup_point {
     log_position ends[SHARDS_MAX]; /* of the archives of point.shards */
 };
 
-/* Find the newest point up to `until` that all archives reach. Returns EXIT_OK, or the exit code after writing the error. */
+/* Find the newest point up to `until` that all archives reach. Returns EXIT_OK, or the exit code after printing the
+ * error. */
 int backup_point_choose(const struct cli *cli, const char *directory, struct backup_until until,
                         struct backup_point *ret);
-/* Check every file of points. Returns the exit code, after writing the error. */
+/* Check every file of points. Returns the exit code, after printing the error. */
 int backup_points_verify(const struct cli *cli, const char *directory);
-/* The folder of the archive that has a shard's part of a point. */
+/* The directory of the archive that has a shard's part of a point. */
 struct archive_path backup_point_archive(const char *directory, const struct point_shard *shard);
-/* ends  NULL = say nothing about later commands */
+/* Print a restore point. Unless `ends` is NULL, also show how many later commands each shard would lose. */
 void backup_point_show(const struct cli *cli, const char *directory, const struct restore_point *point,
                        const log_position *ends);
 

@@ -11,7 +11,7 @@
 
 enum { INSPECT_VERIFY, INSPECT_JOURNAL, INSPECT_FROM, INSPECT_TO, INSPECT_COMMANDS };
 
-/* configuration_read() refuses any other role. */
+/* configuration_read() rejects any other role. */
 static const char *const role_names[] = {[CONFIGURATION_VOTER] = "voter",
                                          [CONFIGURATION_LEARNER] = "learner",
                                          [CONFIGURATION_INCOMING] = "incoming",

@@ -18,21 +18,21 @@
 int offline_open(const struct cli *cli, const char *directory, const char *journal, struct inspection **ret);
 /* The exit code that belongs to an error of storage/. */
 int offline_exit_of(int error);
-/* Write an error of storage/ that needs no special text. ret  its exit code */
+/* Write an error of storage/ that needs no special text. Returns its exit code. */
 int offline_fail(const struct cli *cli, int error, const char *why);
 
-/* Print the corruption that was found: lines on standard error for people, an array for programs.
- * output  NULL = for people. Returns the exit code; EXIT_OK if nothing is corrupt. */
+/* Print the corruption that was found: lines on standard error for display, an array for programs.
+ * output  NULL = print text. Returns the exit code; EXIT_OK if nothing is corrupt. */
 int offline_issues(const struct cli *cli, const struct inspection *inspection, Output__Directory *output);
 
 /* Fill the options for a new incarnation on the node named by --config and --node: sizes and addresses from the
  * configuration, new random ids.
- * ret  points into *ret_server. Returns EXIT_OK, or the exit code after writing the error */
+ * ret  points into *ret_server. Returns EXIT_OK, or the exit code after printing the error. */
 int offline_restore_options(const struct cli *cli, const char *config, const char *node,
                             struct server_options *ret_server, struct restore_options *ret);
 
-/* End a restore or a recovery: tell the commands that start the node and admit the others. With -o json, they are added to the
- * message, which is then printed. */
+/* Print the commands that start the restored or recovered node and add the other members. With -o json, add them to
+ * `output` and print that message instead. */
 void offline_print_restored(const struct cli *cli, const struct server_options *server, const char *config,
                             Output__Restored *output);
 

@@ -14,7 +14,7 @@ static void recover_plan_show(const Output__RecoveryPlan *plan)
     printf("plan: cluster %s continues with %s as its only member, from %s\n  members removed     ", plan->cluster,
            plan->node, plan->directory);
     for (size_t i = 0; i < plan->n_left_behind; i++) printf("%s%s", i > 0 ? ", " : "", plan->left_behind[i]);
-    printf("%s: their data directories will be refused\n", plan->n_left_behind == 0 ? "nobody" : "");
+    printf("%s: their data directories will be rejected\n", plan->n_left_behind == 0 ? "nobody" : "");
 
     printf("  log kept            up to entry %" PRIu64 " of term %" PRIu64 "%s%s\n", plan->last, plan->last_term,
            plan->last_time_ns != 0 ? ", " : "", plan->last_time_ns != 0 ? offline_time(plan->last_time_ns) : "");
@@ -55,7 +55,7 @@ static Output__RecoveryPlan *recover_plan(const char *directory, const struct in
 }
 
 /* Build the recovery plan. Reject a directory that cannot be read completely. */
-static int recover_look(const struct cli *cli, const struct restore_options *options, Output__RecoveryPlan **ret)
+static int recover_inspect(const struct cli *cli, const struct restore_options *options, Output__RecoveryPlan **ret)
 {
     const char *word = options->storage.directory;
     struct inspection *inspection;
@@ -71,7 +71,7 @@ static int recover_look(const struct cli *cli, const struct restore_options *opt
     const size_t expected_issues = view->power_lost ? 1 : 0;
     if (count > expected_issues)
         code = cli_fail(cli, EXIT_DIVERGED, "recover",
-                        "'lockstep inspect --verify' says where; recover another survivor, or restore a backup",
+                        "'lockstep inspect --verify' shows where; recover another survivor, or restore a backup",
                         "%s is corrupt", word);
     else if (!view->has_tail || view->identity.state != IDENTITY_COMPLETE)
         code = cli_fail(cli, EXIT_REFUSED, "recover", "start it as it is", "%s was never part of a cluster", word);
@@ -96,7 +96,7 @@ static int recover_run(struct cli *cli)
     char why[1024];
 
     int code = offline_restore_options(cli, config, cli->values[NODE], &server, &options);
-    if (code == EXIT_OK) code = recover_look(cli, &options, &plan);
+    if (code == EXIT_OK) code = recover_inspect(cli, &options, &plan);
     if (code != EXIT_OK) return code;
     if (strcmp(plan->cluster, options.cluster) != 0)
         return cli_fail(cli, EXIT_REFUSED, "recover", "give the configuration file of that cluster",

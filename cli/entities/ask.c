@@ -42,8 +42,8 @@ static int ask_send(struct entity_client *entities, enum pb_kind kind, const str
 int entity_ask(const struct cli *cli, enum notation_use use, const char *key)
 {
     const char *name = cli->command->name;
-    const char *example = use == NOTATION_QUERY ? "write it like 'lockstep show cart/ada total currency=eur'"
-                                                : "write it like 'lockstep ask order/42 place cents=1999'";
+    const char *example = use == NOTATION_QUERY ? "for example: 'lockstep show cart/ada total currency=eur'"
+                                                : "for example: 'lockstep ask order/42 place cents=1999'";
     char why[WHY_BYTES];
 
     if (strchr(cli->words[0], '/') == NULL || cli->words[0][0] == '.')

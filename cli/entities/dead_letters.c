@@ -117,7 +117,7 @@ static void dead_letters_flush(struct dead_letters_batch *batch)
     while (batch->count > 0 && batch->exit_code == EXIT_OK) {
         if (!is_sent) is_sent = lockstep_stream_send(batch->stream, batch->proposals, batch->count, 0) == 0;
         if ((!is_sent && cli_now_ns() > end_ns) || lockstep_client_poll(client, 100) != 0)
-            batch->exit_code = cli_fail(cli, EXIT_NOT_READY, "dead-letters", "'lockstep status' says what is missing",
+            batch->exit_code = cli_fail(cli, EXIT_NOT_READY, "dead-letters", "run 'lockstep status' to find the cause",
                                         "no leader accepts the commands: %s", lockstep_client_trouble(client));
     }
 }
@@ -241,7 +241,8 @@ static int dead_letters_run(struct cli *cli)
 {
     bool again = cli->values[AGAIN] != NULL, drop = cli->values[DROP] != NULL;
     if (again && drop)
-        return cli_fail(cli, EXIT_USAGE, "dead-letters", "give one of them", "--again and --drop exclude each other");
+        return cli_fail(cli, EXIT_USAGE, "dead-letters", "specify only one",
+                        "--again and --drop are mutually exclusive");
     if (!again && !drop) return entity_client_run(cli, dead_letters_print, NULL);
 
     bool is_all = strcmp(cli->values[again ? AGAIN : DROP], "all") == 0;

@@ -16,16 +16,17 @@ int entity_fail_call(const struct entity_client *entities, const char *what)
     const struct lockstep_result shown = entity_text_result(KIND_ASK, &entities->result);
     if (shown.error != 0) return cli_fail_result(entities->cli, what, &shown);
     if (entities->result.code == LOCKSTEP_NO_METHOD)
-        return cli_fail(
-            entities->cli, EXIT_REFUSED, entities->cli->command->name,
-            "use 'lockstep propose' and 'lockstep query', or 'lockstep state list' for the keys of a managed machine",
-            "%s", entities->result.text);
+        return cli_fail(entities->cli, EXIT_REFUSED, entities->cli->command->name,
+                        "use 'lockstep propose' and 'lockstep query', or 'lockstep state list' for the keys of a "
+                        "managed state machine",
+                        "%s", entities->result.text);
 
     const struct word why = word_of(entities->result.text);
     fprintf(stderr, "lockstep: %s: ", what);
     show_reply(stderr, true, (const uint8_t *)why.text, why.bytes);
     fprintf(stderr, " (code %" PRId32 ")%s\n", entities->result.code,
-            entities->result.code == LOCKSTEP_INTERNAL ? TEXT_ADVICE_BREAK "an operator adds --operator" : "");
+            entities->result.code == LOCKSTEP_INTERNAL ? TEXT_ADVICE_BREAK "to send it as an operator, add --operator"
+                                                       : "");
 
     int rc = cli_exit_of(&entities->result);
     if (!entities->cli->json) return rc;
@@ -57,7 +58,7 @@ int entity_call(struct entity_client *entities, enum pb_kind kind, const char *w
     if (result->error == 0 && result->code == 0 &&
         !pb_read_as(method->response, result_reply(result), &entities->response))
         *result = (struct lockstep_result){
-            .error = LOCKSTEP_EPROTO, .fate = result->fate, .text = "the reply is no valid message"};
+            .error = LOCKSTEP_EPROTO, .fate = result->fate, .text = "the reply is not a valid message"};
 
     int rc = cli_exit_of(result);
     return rc == EXIT_OK || what == NULL ? rc : entity_fail_call(entities, what);
@@ -67,7 +68,7 @@ int entity_client_read_shards(struct entity_client *entities)
 {
     if (lockstep_client_shards_wait(entities->client, &entities->result) == 0 &&
         (entities->result.code == 0 || entities->result.code == LOCKSTEP_NO_METHOD))
-        return EXIT_OK; /* a managed machine has jobs and dead letters, but no shards */
+        return EXIT_OK; /* a managed state machine has jobs and dead letters, but no shards */
     return entity_fail_call(entities, entities->cli->command->name);
 }
 
@@ -163,7 +164,7 @@ int entity_confirm_drop(struct entity_client *entities, int flag, uint64_t count
 
 int entity_refuse_shard_flag(const struct cli *cli)
 {
-    return cli_fail(cli, EXIT_USAGE, "--shard", "omit it", "an id leads to its shard by itself");
+    return cli_fail(cli, EXIT_USAGE, "--shard", "omit it", "the id already identifies the shard");
 }
 
 int entity_client_run(const struct cli *cli, int (*run)(struct entity_client *entities), void *context)

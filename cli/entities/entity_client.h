@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* entity_client.h - a connection to a cluster of entities, for commands that send a request and wait for its response.
- * Thread: main. Functions return EXIT_OK, or the exit code after writing the error. */
+ * Thread: main. Functions return EXIT_OK, or the exit code after printing the error. */
 #ifndef LOCKSTEP_CLI_ENTITIES_ENTITY_CLIENT_H
 #define LOCKSTEP_CLI_ENTITIES_ENTITY_CLIENT_H
 
@@ -21,27 +21,29 @@ struct entity_client {
 
 /* Write the error of the last call; `what` begins its line. */
 int entity_fail_call(const struct entity_client *entities, const char *what);
-/* For a command that names one job or dead letter. Returns the exit code. */
+/* Report that --shard cannot be combined with a job or dead letter id. Returns the exit code. */
 int entity_refuse_shard_flag(const struct cli *cli);
 /* Connect, read the shards, call `run`, and disconnect. */
 int entity_client_run(const struct cli *cli, int (*run)(struct entity_client *entities), void *context);
 
 /* Needed before entity_client_visit(); entity_client_run() makes this call. */
 int entity_client_read_shards(struct entity_client *entities);
-/* Let the next calls go to the nth shard, counted from 0. After the last one, returns false, and calls find their shard again.
- * A cluster that is no shard counts as one, and so does the shard of --shard. */
+/* Direct subsequent calls to the nth shard, counted from 0. Past the last shard, returns false and restores
+ * automatic routing. An unsharded cluster counts as one shard, as does the shard selected by --shard. */
 bool entity_client_visit(struct entity_client *entities, uint32_t nth);
 
-/* Send the request of a method, and wait. A refusal is an error, too; `what` begins its line. what: NULL = write no error. */
+/* Send the request of a method, and wait. A rejection is an error, too; `what` begins its line. what: NULL = write
+ * no error. */
 #define ENTITY_CALL(entities, kind, what, ...) entity_call(entities, kind, what, PB_TYPE_OF((__VA_ARGS__)), __VA_ARGS__)
 int entity_call(struct entity_client *entities, enum pb_kind kind, const char *what, const struct pb_type *type,
                 const void *request);
 
-/* Run `ask` or `show`: send the words ADDRESS NAME FIELD=VALUE..., and print the phase and the answer. key: may be NULL. */
+/* Run `ask` or `show`: send the words ADDRESS NAME FIELD=VALUE..., and print the phase and the answer. key: may be
+ * NULL. */
 int entity_ask(const struct cli *cli, enum notation_use use, const char *key);
 
-/* A list in pages, from all shards: of dead letters, of queues, or of a queue's jobs. The machine begins such a list again if the next item
- * has gone. */
+/* A list in pages, from all shards: of dead letters, of queues, or of a queue's jobs. The state machine begins such
+ * a list again if the next item has gone. */
 struct entity_list {
     struct entity_client *entities;
     enum pb_kind kind;

@@ -297,8 +297,8 @@ static int jobs_command_run(struct cli *cli)
     const char *const *values = cli->values;
     bool configures = values[ATTEMPTS] != NULL || values[BACKOFF] != NULL || values[BACKOFF_MAX] != NULL;
     if (configures + (values[FAILED] != NULL) + (values[RETRY] != NULL) + (values[DROP] != NULL) > 1)
-        return cli_fail(cli, EXIT_USAGE, "jobs", "give one of them",
-                        "--failed, --retry, --drop and the settings exclude each other");
+        return cli_fail(cli, EXIT_USAGE, "jobs", "specify only one",
+                        "--failed, --retry, --drop and the settings are mutually exclusive");
 
     if (values[RETRY] != NULL || values[DROP] != NULL)
         return jobs_run_settle(cli, values[RETRY] != NULL ? RETRY : DROP);

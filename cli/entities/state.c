@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* state.c - `lockstep state list`, `quota` and `limits`: the machine's state, its size, and its limits.
+/* state.c - `lockstep state list`, `quota` and `limits`: the state machine's state, its size, and its limits.
  * Thread: main. */
 #include <inttypes.h>
 #include <sys/param.h>
@@ -98,7 +98,8 @@ static int state_call(struct entity_client *entities, const struct pb_limits *ch
     uint32_t shards = 0;
     if (before.managed && cli->command == &command_state_limits)
         return cli_fail(cli, EXIT_REFUSED, cli->command->name,
-                        "'lockstep state quota SIZE' sets the only limit of a managed machine", RUNTIME_NO_ENTITIES);
+                        "'lockstep state quota SIZE' sets the only limit of a managed state machine",
+                        RUNTIME_NO_ENTITIES);
 
     const bool is_alone = before.managed || cli->shard != 0;
     int rc = is_alone ? state_call_shard(entities, change, &sum, &fullest) : entity_client_read_shards(entities);
@@ -117,9 +118,9 @@ static int state_call(struct entity_client *entities, const struct pb_limits *ch
     if (shards > 1)
         printf("Each of the %" PRIu32 " shards has a quota of its own. The fullest uses %s of %s.\n", shards,
                show_bytes(fullest.bytes), show_bytes(fullest.quota));
-    if (fullest.bytes > fullest.quota) puts("The state is above its quota: commands that make it grow are refused.");
+    if (fullest.bytes > fullest.quota) puts("The state is above its quota: commands that make it grow are rejected.");
     if (change->quota > before.quota)
-        printf("Each member's machine may now need %s: check the hosts and runner.memory.\n",
+        printf("Each member's state machine may now need %s: check the hosts and runner.memory.\n",
                show_bytes((sum.managed ? MANAGED_MEMORY_PER_QUOTA : ENTITIES_MEMORY_PER_QUOTA) * change->quota));
     return EXIT_OK;
 }
@@ -211,8 +212,7 @@ static int state_list_run(struct cli *cli)
     int rc = cli_number(cli, LIMIT, 1, INT64_MAX, &limit);
     if (rc != EXIT_OK) return rc;
     if (!shown_word_read(cli->word_count > 0 ? cli->words[0] : "", prefix, sizeof prefix, &request.prefix))
-        return cli_fail(cli, EXIT_USAGE, "state list", KEY_ADVICE, "'%.60s' is not the beginning of a key",
-                        cli->words[0]);
+        return cli_fail(cli, EXIT_USAGE, "state list", KEY_ADVICE, "'%.60s' is not a valid key prefix", cli->words[0]);
 
     rc = state_open(cli, &entities);
     if (rc == EXIT_OK && !entities.response.usage.managed)

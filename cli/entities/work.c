@@ -21,7 +21,7 @@
 #include "lockstep/entity.h"
 #include "lockstep/state.h"
 
-enum { WORK_PARALLEL_MAX = 256, WORK_ROUND_MS = 100, WORK_LOOK_MS = 1000, WORK_AVOID_MS = 10000, FAIL_WHY_BYTES = 200 };
+enum { WORK_PARALLEL_MAX = 256, WORK_ROUND_MS = 100, WORK_POLL_MS = 1000, WORK_AVOID_MS = 10000, FAIL_WHY_BYTES = 200 };
 
 /* How much of an output is kept as a dead letter. The second size fits into the lowest limits.command. */
 enum { DEAD_LETTER_BYTES_MAX = 90000, DEAD_LETTER_BYTES_SHORT = 640 };
@@ -66,7 +66,7 @@ struct work {
     bool is_denied;           /* running programs may finish, but their results cannot be reported */
     uint64_t parallel, lease_ns, limit_ns;
     uint64_t jobs_left;                    /* that may still be taken; 0 = the worker ends with its last task */
-    uint64_t look_ns;                      /* when to poll the queue next */
+    uint64_t poll_ns;                      /* when to poll the queue next */
     uint64_t unanswered;                   /* calls since the last answer of the cluster */
     uint32_t turn;                         /* selects the shard that is looked at first */
     uint64_t avoided_until_ns[SHARDS_MAX]; /* a shard that does not answer must not hold up the jobs of others */
@@ -231,7 +231,7 @@ static bool task_report_answer(struct work *work, struct task *task, const struc
         task->refusals++;
         if (task->refusals <= REFUSALS_BEFORE_SHORT) return false;
 
-        task_print_unreported(work, task, "the cluster refuses the answer for this job");
+        task_print_unreported(work, task, "the cluster rejects the answer for this job");
         return true;
     } else if (why.bytes > 0) {
         end.outcome = "dead_letter";
@@ -270,7 +270,7 @@ static uint32_t work_lease_ms(const struct work *work)
 }
 
 /* Renew the lease. If it is lost, the program keeps running, because its answer may still arrive first. */
-static void task_keep(struct work *work, struct task *task)
+static void task_renew_lease(struct work *work, struct task *task)
 {
     int rc = ENTITY_CALL(
         work->entities, KIND_RENEW, NULL,
@@ -288,7 +288,7 @@ static bool task_advance(struct work *work, struct task *task, bool may_call)
 
     if (cli_now_ns() - task->started_ns > work->limit_ns)
         work_program_kill(&task->program, "the program ran longer than --limit");
-    if (may_call && !work->is_denied && cli_now_ns() >= task->keep_ns) task_keep(work, task);
+    if (may_call && !work->is_denied && cli_now_ns() >= task->keep_ns) task_renew_lease(work, task);
     return false;
 }
 
@@ -304,7 +304,7 @@ static void work_advance_tasks(struct work *work)
 
         free(work->tasks[i]);
         work->tasks[i] = work->tasks[--work->task_count];
-        work->look_ns = 0;
+        work->poll_ns = 0;
     }
 }
 
@@ -358,7 +358,7 @@ static int work_take_jobs(struct work *work)
         return cli_fail(work->cli, rc, "work", "see 'lockstep status'", "no job could be taken: %s",
                         entities->result.text);
 
-    work->look_ns = 0;
+    work->poll_ns = 0;
     for (struct pb_job job;
          rc == EXIT_OK && work_capacity(work) > 0 && pb_next(&entities->response.take_response.jobs, &job);)
         rc = task_start(work, &job);
@@ -368,7 +368,7 @@ static int work_take_jobs(struct work *work)
 static void work_woken(void *context, const struct lockstep_event *event)
 {
     (void)event;
-    ((struct work *)context)->look_ns = 0;
+    ((struct work *)context)->poll_ns = 0;
 }
 
 static void work_watch_ended(void *context, const struct lockstep_result *result)
@@ -421,7 +421,7 @@ static void work_name_other_queues(struct work *work)
 
 /* Take jobs from the shard selected by entity_client_visit(), and add its open jobs to *jobs. A shard that does not
  * respond counts as one job, so that --drain does not mistake it for empty. */
-static int work_look_at_shard(struct work *work, uint64_t *jobs)
+static int work_poll_shard(struct work *work, uint64_t *jobs)
 {
     struct entity_client *entities = work->entities;
     const struct pb_queue *queue = &entities->response.queue;
@@ -436,7 +436,7 @@ static int work_look_at_shard(struct work *work, uint64_t *jobs)
 }
 
 /* Poll the queue. Each poll starts at a different shard, so that no shard starves. */
-static int work_look(struct work *work)
+static int work_poll(struct work *work)
 {
     struct entity_client *entities = work->entities;
     uint64_t jobs = 0;
@@ -444,7 +444,7 @@ static int work_look(struct work *work)
     int rc = EXIT_OK;
 
     if (!work->is_watching) work_watch_queue(work);
-    work->look_ns = cli_now_ns() + LOCKSTEP_MILLISECONDS(WORK_LOOK_MS);
+    work->poll_ns = cli_now_ns() + LOCKSTEP_MILLISECONDS(WORK_POLL_MS);
 
     while (entity_client_visit(entities, shards)) shards++; /* the watch keeps the map up to date */
     work->turn++;
@@ -456,7 +456,7 @@ static int work_look(struct work *work)
         }
 
         (void)entity_client_visit(entities, nth);
-        rc = work_look_at_shard(work, &jobs);
+        rc = work_poll_shard(work, &jobs);
         if (work->unanswered > 0) work->avoided_until_ns[nth] = cli_now_ns() + LOCKSTEP_MILLISECONDS(WORK_AVOID_MS);
     }
     entities->shard = NULL;
@@ -473,9 +473,9 @@ static int work_look(struct work *work)
 
 /* --- the loop --- */
 
-static bool work_wants_look(const struct work *work)
+static bool work_poll_is_due(const struct work *work)
 {
-    return work_capacity(work) > 0 && cli_now_ns() >= work->look_ns;
+    return work_capacity(work) > 0 && cli_now_ns() >= work->poll_ns;
 }
 
 static void work_read_signals(struct work *work)
@@ -496,7 +496,7 @@ static void work_wait(struct work *work)
     for (uint32_t i = 0; i < work->task_count; i++)
         fds[2 + i] = (struct pollfd){.fd = work->tasks[i]->program.output_fd, .events = POLLIN};
 
-    int wait_ms = work_wants_look(work) ? 0 : lockstep_client_timeout_ms(client);
+    int wait_ms = work_poll_is_due(work) ? 0 : lockstep_client_timeout_ms(client);
     (void)poll(fds, 2 + work->task_count, wait_ms < 0 || wait_ms > WORK_ROUND_MS ? WORK_ROUND_MS : wait_ms);
     (void)lockstep_client_poll(client, 0);
     work_read_signals(work);
@@ -524,7 +524,7 @@ static int work_loop(struct entity_client *entities)
         work_wait(work);
         work_advance_tasks(work);
         if (ferror(stdout)) work->jobs_left = 0;
-        int rc = work_wants_look(work) ? work_look(work) : EXIT_OK;
+        int rc = work_poll_is_due(work) ? work_poll(work) : EXIT_OK;
         if (rc != EXIT_OK) work_give_up(work, rc);
     }
 
@@ -536,7 +536,7 @@ static int work_read_flags(const struct cli *cli, struct work *work)
     if (!name_is_valid(cli->words[0]))
         return cli_fail(cli, EXIT_USAGE, "work", "a name has " NAME_FORM, "'%.60s' is not a queue name", cli->words[0]);
     if (cli->values[EXEC] == NULL || cli->values[EXEC][0] == 0)
-        return cli_fail(cli, EXIT_USAGE, "work", "'lockstep help work' shows how", "--exec COMMAND is missing");
+        return cli_fail(cli, EXIT_USAGE, "work", "see 'lockstep help work' for usage", "--exec COMMAND is missing");
 
     int rc = cli_number(cli, PARALLEL, 1, WORK_PARALLEL_MAX, &work->parallel);
     if (rc == EXIT_OK) rc = cli_number(cli, COUNT, 1, UINT64_MAX, &work->jobs_left);

@@ -18,8 +18,8 @@ struct work_program {
     char output[LINE_BYTES_MAX + 1]; /* ends with a 0, and may contain further zeros */
 };
 
-/* Run `sh -c command`, with the job on standard input and in the environment. After an error the program has ended, with a
- * failure. */
+/* Run `sh -c command`, with the job on standard input and in the environment. After an error the program has ended,
+ * with a failure. */
 void work_program_start(struct work_program *program, const char *command, const struct pb_job *job);
 
 /* Read the output, and notice the program's end. Never waits. */

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* bolt.c - see bolt.h. The format is version 2 of go.etcd.io/bbolt, in the host's byte order. The file has two equal meta
- * pages, then each bucket's tree from the leaves up, and then the root, which is the tree of the buckets' names. */
+/* bolt.c - see bolt.h. The format is version 2 of go.etcd.io/bbolt, in the host's byte order. The file has two equal
+ * meta pages, then each bucket's tree from the leaves up, and then the root, which is the tree of the buckets'
+ * names. */
 #include "cli/etcd/bolt.h"
 
 #include <errno.h>
@@ -16,7 +17,8 @@
 
 enum { PAGE_BYTES = 4096, META_PAGES = 2, PAGE_BRANCH = 1, PAGE_LEAF = 2, PAGE_META = 4, ELEMENT_BUCKET = 1 };
 
-/* A page has this head, `count` elements, and then their keys and values. `overflow` further pages belong to the page. */
+/* A page has this head, `count` elements, and then their keys and values. `overflow` further pages belong to the
+ * page. */
 struct bolt_page {
     uint64_t number;
     uint16_t kind, count;

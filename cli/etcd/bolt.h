@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* bolt.h - writes a new database file of bbolt, which is the format of etcd's snapshots: one B+tree for each bucket.
- * Thread: main. Owns: the keys in memory, and the values in a temporary file, because a tree needs its keys in order. */
+ * Thread: main. Owns: the keys in memory, and the values in a temporary file, because a tree needs its keys in
+ * order. */
 #ifndef LOCKSTEP_CLI_ETCD_BOLT_H
 #define LOCKSTEP_CLI_ETCD_BOLT_H
 
@@ -19,7 +20,8 @@ struct bolt {
     int error; /* the errno of the first failure; 0 = none */
 };
 
-/* names  of the buckets, in alphabetical order; static. A failure sets bolt->error. */
+/* Start an empty database. `names` lists the buckets in alphabetical order, and must stay valid. A failure sets
+ * bolt->error. */
 void bolt_open(struct bolt *bolt, const char *const names[BOLT_BUCKETS]);
 /* Also takes a zeroed struct. */
 void bolt_close(struct bolt *bolt);

@@ -116,7 +116,7 @@ static void etcd_client_call_ended(void *context, const struct lockstep_result *
     if (result->error != 0)
         (void)etcd_client_fail(etcd, result->error, result->text);
     else if (rc != 0)
-        (void)etcd_client_fail(etcd, LOCKSTEP_EPROTO, "the response is no protobuf message");
+        (void)etcd_client_fail(etcd, LOCKSTEP_EPROTO, "the response is not a protobuf message");
     else
         (void)buffer_append(&etcd->response, result->reply, result->reply_bytes);
 }
@@ -295,7 +295,7 @@ bool etcd_client_next_lease(struct etcd_client *etcd, struct word *ret)
     const uint64_t id = etcd_client_field(*ret, TIME_TO_LIVE_ID).value;
     const struct known_lease *lease = bsearch(&id, leases, count, sizeof *leases, etcd_client_ids_compare);
     if (lease == NULL)
-        return etcd_client_fail(etcd, LOCKSTEP_EPROTO, "a response names another lease than its request");
+        return etcd_client_fail(etcd, LOCKSTEP_EPROTO, "a response is for a different lease than requested");
 
     if (etcd_client_field(*ret, TIME_TO_LIVE_GRANTED).value != 0)
         etcd->leases++;

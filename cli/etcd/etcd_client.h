@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* etcd_client.h - a client of etcd's API, for `import etcd` and `export etcd`. The server is etcd or the machine etcd-api.
+/* etcd_client.h - a client of etcd's API, for `import etcd` and `export etcd`. The server is etcd or the etcd-api state machine.
  * Thread: main.
  * 1  All keys are read at one revision.
  * 2  Leases have no revisions. They are read after the keys, so that their remaining time is fresh.
- * 3  Every request may be repeated, so the client goes on through elections and the loss of a member. */
+ * 3  Every request may be repeated, so the client continues through elections and the loss of a member. */
 #ifndef LOCKSTEP_CLI_ETCD_ETCD_CLIENT_H
 #define LOCKSTEP_CLI_ETCD_ETCD_CLIENT_H
 
@@ -52,10 +52,10 @@ const char *etcd_client_key_name(const char *words, struct word key);
 
 /* All functions below wait for the server. After a failure they return false, with `error` and `why` set. */
 
-/* Send `request`, empty the request, and fill `response`. path  static text */
+/* Send and clear `request`, and store the reply in `response`. `path` must be a static string. */
 bool etcd_client_call(struct etcd_client *etcd, const char *path);
 
-/* Choose the present revision for the keys, and count them. `response` then has the server's header. */
+/* Choose the current revision for the keys, and count them. `response` then has the server's header. */
 bool etcd_client_begin(struct etcd_client *etcd);
 /* Get the next KeyValue, which is valid until the next call. Prints the progress of a long copy.
  * Also returns false after the last key, with `error` 0. EWINDOW: the revision has been compacted. */
@@ -63,7 +63,8 @@ bool etcd_client_next_key(struct etcd_client *etcd, struct word *ret);
 
 /* After the last key: begin to read the leases, or begin again. */
 bool etcd_client_list_leases(struct etcd_client *etcd);
-/* Get the next LeaseTimeToLiveResponse, like a key. Each key's lease comes; if the lease has ended, its granted time is 0. */
+/* Get the next LeaseTimeToLiveResponse, like a key. Each key's lease comes; if the lease has ended, its granted time
+ * is 0. */
 bool etcd_client_next_lease(struct etcd_client *etcd, struct word *ret);
 
 /* Ask whether the keys are still those that have been read, apart from the keys of leases that have ended.

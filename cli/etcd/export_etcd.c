@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* export_etcd.c - `lockstep export etcd`: writes the keys and leases of the machine etcd-api as a snapshot of etcd.
+/* export_etcd.c - `lockstep export etcd`: writes the keys and leases of the etcd-api state machine as a snapshot of etcd.
  * Thread: main. Owns: the client and the new file. etcd's API cannot give a key its revisions or its version, but a snapshot can.
  *
  *   bucket  key                                       value
- *   key     a position: a revision, and an index      the KeyValue, as the machine has sent it
+ *   key     a position: a revision, and an index      the KeyValue, as the state machine has sent it
  *   lease   the id                                    the id and the granted time
  *   meta    finishedCompactRev, scheduledCompactRev   the position of the last compaction */
 #include <endian.h>
@@ -42,7 +42,7 @@ static int export_fail_cluster(const struct exporter *exporter)
     const char *advice = "";
     if (cluster->error == LOCKSTEP_EUNREACHABLE) advice = "check that the cluster runs at --from or LOCKSTEP_ENDPOINTS";
     if (cluster->error == LOCKSTEP_EHANDSHAKE) advice = "check --ca, --certificate and --key";
-    if (cluster->error == LOCKSTEP_ENOTFOUND) advice = "the cluster must run the machine etcd-api";
+    if (cluster->error == LOCKSTEP_ENOTFOUND) advice = "the cluster must run the etcd-api state machine";
     if (cluster->error == LOCKSTEP_EWINDOW) advice = "stop the cluster's clients, then run the export again";
     return cli_fail(exporter->cli, cli_error_exit(cluster->error), "cluster", advice, "%s", cluster->why);
 }
@@ -79,7 +79,8 @@ static bool export_read(struct exporter *exporter)
     struct bolt *bolt = &exporter->bolt;
     struct word item;
 
-    /* As `etcdutl snapshot restore --bump-revision --mark-compacted` does, put an empty KeyValue at the new revision. */
+    /* As `etcdutl snapshot restore --bump-revision --mark-compacted` does, put an empty KeyValue at the new
+     * revision. */
     const struct word start = export_position(cluster->revision + REVISION_JUMP, 0);
     bolt_put(bolt, BUCKET_KEY, start, word_of(""));
     bolt_put(bolt, BUCKET_META, word_of("finishedCompactRev"), start);
@@ -118,7 +119,7 @@ static int export_fill(struct exporter *exporter)
     if (!export_read(exporter)) return export_fail_cluster(exporter);
     if (bolt_write(&exporter->bolt, &exporter->file)) return export_check_writes(exporter);
     if (exporter->bolt.error == 0) return EXIT_OK;
-    return cli_fail(exporter->cli, EXIT_FAILED, "export etcd", "set TMPDIR to a folder with space for all values",
+    return cli_fail(exporter->cli, EXIT_FAILED, "export etcd", "set TMPDIR to a directory with space for all values",
                     "the values cannot be kept in a temporary file: %s", strerror(exporter->bolt.error));
 }
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* import_etcd.c - `lockstep import etcd`: reads a running etcd, and sends its keys and leases to the machine etcd-api.
- * Thread: main. Owns: a client for each side. statemachine/machines/etcd_api/etcd.proto describes the steps.
- * etcd's messages for keys and leases go to the machine unchanged. */
+/* import_etcd.c - `lockstep import etcd`: reads a running etcd, and sends its keys and leases to the etcd-api state
+ * machine. Thread: main. Owns: a client for each side. statemachine/machines/etcd_api/etcd.proto describes the
+ * steps. etcd's messages for keys and leases go to the state machine unchanged. */
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
@@ -20,7 +20,7 @@ enum { STEPPED_IS_CLEARING = 1, STEPPED_REVISION = 2 };
 
 enum {
     STEP_BYTES = 128 << 10, /* a larger key with its value is a step of its own */
-    LONG_KEY_BYTES = 2000,  /* so is a key that the machine may refuse, so that the error can name the key */
+    LONG_KEY_BYTES = 2000,  /* so is a key that the state machine may reject, so that the error can name the key */
     STEP_LEASES_MAX = 256,
 };
 
@@ -28,7 +28,7 @@ struct import {
     const struct cli *cli;
     struct etcd_client etcd, cluster; /* the cluster's request is the next step */
     uint64_t run;                     /* tells this import from an earlier or later one */
-    bool has_begun;                   /* the cluster refuses its clients */
+    bool has_begun;                   /* the cluster rejects client requests */
     bool is_unwritten;                /* no client has written to etcd meanwhile */
 };
 
@@ -45,7 +45,7 @@ static int import_fail(struct import *import, const struct etcd_client *side, in
     text_append(steps, sizeof steps, "%s", advice != NULL ? advice : parts.advice);
     if (import->has_begun)
         text_append(steps, sizeof steps,
-                    "%srun the import again; until one is complete, the cluster refuses its clients",
+                    "%srun the import again; until one is complete, the cluster rejects client requests",
                     steps[0] != 0 ? ", then " : "");
     return cli_fail(import->cli, code, what, steps, "%.*s", parts.problem_bytes, side->why);
 }
@@ -72,7 +72,7 @@ static int import_fail_cluster(struct import *import, const char *what)
     const char *advice = NULL;
     if (cluster->error == LOCKSTEP_EUNREACHABLE) advice = "check that the cluster runs at --to or LOCKSTEP_ENDPOINTS";
     if (cluster->error == LOCKSTEP_EHANDSHAKE) advice = "check --ca, --certificate and --key";
-    if (cluster->error == LOCKSTEP_ENOTFOUND) advice = "the cluster must run the machine etcd-api";
+    if (cluster->error == LOCKSTEP_ENOTFOUND) advice = "the cluster must run the etcd-api state machine";
     if (strstr(cluster->why, "space exceeded") != NULL) advice = "raise the quota with 'lockstep state quota'";
     if (strstr(cluster->why, "key may have") != NULL || strstr(cluster->why, "request is too large") != NULL)
         advice = "delete that key in etcd";
@@ -121,7 +121,7 @@ static int import_keys_copy(struct import *import)
     return import->etcd.error != 0 ? import_fail_etcd(import) : import_step_flush(import, "cluster");
 }
 
-/* The machine deletes a key whose lease has ended. */
+/* The state machine deletes a key whose lease has ended. */
 static int import_leases_copy(struct import *import)
 {
     struct word lease;
@@ -194,8 +194,8 @@ static int import_finish(struct import *import)
     /* Unless the final step was rejected, it may have been applied with only the response lost. */
     if (cli_error_exit(import->cluster.error) == EXIT_REFUSED) return import_fail_cluster(import, "cluster");
     return cli_fail(import->cli, EXIT_UNKNOWN, "cluster",
-                    "the import may be complete; if the cluster still refuses its clients, run the import again", "%s",
-                    import->cluster.why);
+                    "the import may be complete; if the cluster still rejects client requests, run the import again",
+                    "%s", import->cluster.why);
 }
 
 /* Turn etcd's URLs into the client library's addresses. Returns the text, from malloc, or NULL. */
@@ -260,7 +260,7 @@ static int import_run(struct cli *cli)
 {
     struct import import = {.cli = cli};
     if (getrandom(&import.run, sizeof import.run, 0) != sizeof import.run)
-        return cli_fail(cli, EXIT_FAILED, "import etcd", "", "the system gives no random number");
+        return cli_fail(cli, EXIT_FAILED, "import etcd", "", "the system cannot provide random numbers");
     import.run |= 1; /* 0 is no run */
 
     if (cli->timeout_ms == 0) cli->timeout_ms = ETCD_CLIENT_TIMEOUT_MS;

@@ -5,9 +5,9 @@
 
 #include "cli/common/cli.h"
 
-/* The rest of a command's name after these words. NULL: the name begins with other words. */
+/* Return the rest of the command's name after these words, or NULL if the name does not start with them. */
 const char *help_name_after(const struct command *command, const char *const *words, int count);
-/* The command with whose name the words begin, or NULL. ret_words  the number of words in its name */
+/* Return the command that the first words name, or NULL. *ret_words receives the number of words in its name. */
 const struct command *help_find_command(const char *const *words, int count, int *ret_words);
 /* The name of the command that is most similar, or NULL. */
 const char *help_nearest_command(const char *given);

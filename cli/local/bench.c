@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* bench.c - `lockstep bench`: measures throughput, latency and processor time.
+/* bench.c - `lockstep bench`: measures throughput, latency and CPU time.
  * Thread: main, for all connections. Without --to, bench starts its own cluster in a temporary directory, so that
- * the servers' processor time can be measured too. With durability "fsync" this directory must not be in memory.
+ * the servers' CPU time can be measured too. With durability "fsync" this directory must not be in memory.
  *
  * The latency of a command is the time from its send to its answer; in a stream, the time of its message. Only answers
  * after the warm-up count. */
@@ -79,7 +79,7 @@ static const struct cli_flag flags[] = {
 /* The answers that came while the measurement ran. */
 struct bench_result {
     uint64_t window_ns;
-    uint64_t applied;                        /* including the refused commands: they also went through the log */
+    uint64_t applied;                        /* including the rejected commands: they also went through the log */
     uint64_t refused, not_appended, unknown; /* not_appended and unknown count the warm-up, too */
     struct histogram latency;
 };
@@ -114,7 +114,7 @@ static uint64_t per_second(uint64_t count, uint64_t ns)
     return ns == 0 ? 0 : (uint64_t)((double)count * 1e9 / (double)ns);
 }
 
-static double seconds_a_million(uint64_t cpu_ns, uint64_t commands)
+static double seconds_per_million(uint64_t cpu_ns, uint64_t commands)
 {
     return commands == 0 ? 0 : (double)cpu_ns / 1e9 * 1e6 / (double)commands;
 }
@@ -138,8 +138,8 @@ static void bench_print_json(const struct report *r)
     Output__Latency *latency =
         OUTPUT(Latency, .p50 = us[0], .p90 = us[1], .p99 = us[2], .p99_9 = us[3],
                .max = (double)b->latency.max_ns / 1e3, .mean = count == 0 ? 0 : b->latency.sum_s * 1e6 / (double)count);
-    Output__ProcessorTime *cpu = OUTPUT(ProcessorTime, .client = seconds_a_million(r->client_cpu_ns, b->applied),
-                                        .servers = r->own ? seconds_a_million(r->server_cpu_ns, b->applied) : 0);
+    Output__ProcessorTime *cpu = OUTPUT(ProcessorTime, .client = seconds_per_million(r->client_cpu_ns, b->applied),
+                                        .servers = r->own ? seconds_per_million(r->server_cpu_ns, b->applied) : 0);
     Output__BenchErrors *errors =
         OUTPUT(BenchErrors, .refused = b->refused, .not_appended = b->not_appended, .unknown = b->unknown);
 
@@ -153,7 +153,7 @@ static void bench_print_json(const struct report *r)
                         .file_system = r->file_system, .fdatasync_us = (double)r->flush_ns / 1e3, .errors = errors));
 }
 
-static void bench_print_people(const struct report *r)
+static void bench_print_text(const struct report *r)
 {
     const struct bench_result *b = &r->result;
     printf("%" PRIu32 " %s%s, %s", r->nodes, r->nodes == 1 ? "node" : "nodes", r->own ? " on this host" : "",
@@ -163,11 +163,11 @@ static void bench_print_people(const struct report *r)
     printf(", machine %s%s\n", r->machine, r->tls ? ", TLS" : "");
 
     if (r->options.stream)
-        printf("%" PRIu32 " %s, %" PRIu32 " %s of %" PRIu32 " commands in flight on each, %s a command\n",
+        printf("%" PRIu32 " %s, %" PRIu32 " %s of %" PRIu32 " commands in flight on each, %s per command\n",
                r->options.connections, r->options.connections == 1 ? "stream" : "streams", r->options.inflight,
                r->options.inflight == 1 ? "message" : "messages", r->options.batch, show_bytes(r->options.bytes));
     else
-        printf("%" PRIu32 " unary in flight on %" PRIu32 " %s, %s a command\n", r->options.inflight,
+        printf("%" PRIu32 " unary in flight on %" PRIu32 " %s, %s per command\n", r->options.inflight,
                r->options.connections, r->options.connections == 1 ? "connection" : "connections",
                show_bytes(r->options.bytes));
 
@@ -179,13 +179,13 @@ static void bench_print_people(const struct report *r)
                show_duration(histogram_quantile(&b->latency, quantiles[i].numerator, quantiles[i].denominator)));
     printf("  max %s\n", show_duration(b->latency.max_ns));
 
-    printf("  processor   ");
-    if (r->own) printf("servers %.2f s, ", seconds_a_million(r->server_cpu_ns, b->applied));
-    printf("client %.2f s for a million commands\n", seconds_a_million(r->client_cpu_ns, b->applied));
+    printf("  CPU time    ");
+    if (r->own) printf("servers %.2f s, ", seconds_per_million(r->server_cpu_ns, b->applied));
+    printf("client %.2f s per million commands\n", seconds_per_million(r->client_cpu_ns, b->applied));
     if (r->own) printf("  memory      servers %s resident\n", show_bytes(r->resident_bytes));
     printf("  log         %s entries, warm-up included\n", show_count(r->entries));
     if (b->refused + b->not_appended + b->unknown > 0)
-        printf("  errors      %s refused by the machine, %s not appended, %s unknown\n", show_count(b->refused),
+        printf("  errors      %s rejected by the state machine, %s not appended, %s unknown\n", show_count(b->refused),
                show_count(b->not_appended), show_count(b->unknown));
 }
 
@@ -239,7 +239,7 @@ static void bench_answered(void *context, uint32_t connection, uint64_t number, 
     histogram_add(&r->result.latency, took_ns, 1);
 }
 
-/* A slow cluster may answer nothing within a short measurement, so the measurement goes on until a command has ended.
+/* A slow cluster may answer nothing within a short measurement, so the measurement continues until a command has ended.
  * Every command ends by its deadline. */
 static bool bench_phase_is_over(const struct report *r, uint64_t in_flight, uint64_t since_ns)
 {
@@ -338,7 +338,7 @@ static int bench_look_at_cluster(const struct cli *cli, const char *endpoints, s
     memcpy(r->machine, status.machine, sizeof r->machine);
     memcpy(leader, status.leader_client, sizeof leader);
     if (leader[0] == 0)
-        return cli_fail(cli, EXIT_NOT_READY, "bench", "'lockstep status' says what is missing", "there is no leader");
+        return cli_fail(cli, EXIT_NOT_READY, "bench", "run 'lockstep status' to find the cause", "there is no leader");
     snprintf(r->endpoints, sizeof r->endpoints, "%s", endpoints);
 
     /* Put the leader first, but only if its address is reachable from this host. */
@@ -349,7 +349,7 @@ static int bench_look_at_cluster(const struct cli *cli, const char *endpoints, s
     return EXIT_OK;
 }
 
-/* Make the forms of the user's command. A machine of entities gets a request, which is encoded only once. */
+/* Make the forms of the user's command. A state machine of entities gets a request, which is encoded only once. */
 static int bench_prepare_command(const struct cli *cli, struct report *r)
 {
     struct lockstep_client *client;
@@ -375,7 +375,7 @@ static int bench_prepare_command(const struct cli *cli, struct report *r)
     r->options.bytes = (uint32_t)buffer_count(&r->forms[0]);
     if (r->options.bytes == buffer_count(&r->forms[1])) return EXIT_OK;
     return cli_fail(cli, EXIT_USAGE, "--command", "",
-                    "a # can stand only in an address, a name, or the fields of a message");
+                    "# is allowed only in an address, a name, or the fields of a message");
 }
 
 static int run_against(const struct cli *cli, const char *endpoints, struct local_cluster *cluster, struct report *r)
@@ -387,7 +387,7 @@ static int run_against(const struct cli *cli, const char *endpoints, struct loca
     if (r->command == NULL && strcmp(r->machine, "counter") == 0) r->command = "add 1";
     if (r->command == NULL && strcmp(r->machine, "kv") != 0)
         return cli_fail(cli, EXIT_USAGE, "bench", "give --command TEXT",
-                        "which command does the machine %s understand?", r->machine);
+                        "there is no default command for the state machine %s", r->machine);
 
     const char *ca = getenv("LOCKSTEP_CA");
     r->tls = ca != NULL && ca[0] != 0;
@@ -409,7 +409,7 @@ static int run_against(const struct cli *cli, const char *endpoints, struct loca
     if (cli->json)
         bench_print_json(r);
     else
-        bench_print_people(r);
+        bench_print_text(r);
     return EXIT_OK;
 }
 

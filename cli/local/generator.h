@@ -18,7 +18,7 @@ struct generator_options {
     uint32_t bytes;    /* the size of the largest command */
     uint32_t kind;     /* of all commands */
     bool stream;
-    /* Commands a second over all connections. A latency begins when its command was due, so a stall counts for every
+    /* Commands per second over all connections. A latency begins when its command was due, so a stall counts for every
      * command that it delays. 0 = a closed loop: each answer starts the next command. */
     uint64_t rate;
     void *context;
@@ -33,7 +33,7 @@ struct generator_options {
 struct generator_state {
     uint64_t in_flight; /* commands */
     int error;          /* of the newest command or stream that failed; 0 = none has failed */
-    char trouble[1024]; /* that error, for people */
+    char trouble[1024]; /* that error, for display */
 };
 
 struct generator;

@@ -25,14 +25,15 @@
 
 enum { LOCAL_WRITABLE_MS = 30000, LOCAL_STOP_MS = 12000, LOCAL_SHARDS_MAX = 16 };
 
-/* The first cluster is in the directory itself, so it can get shards later. Each further one is in a folder shardN there. */
+/* The first cluster is in the directory itself, so it can get shards later. Each further one is in a directory
+ * shardN there. */
 struct local {
     struct cluster_options options;
     uint32_t count, wanted; /* of clusters; 0 = as many as the directory has */
     struct local_cluster clusters[LOCAL_SHARDS_MAX];
 };
 
-/* The name of a node for people: n2, or shard3/n2. */
+/* The name of a node for display: n2, or shard3/n2. */
 struct node_title {
     char text[32];
 };
@@ -121,7 +122,7 @@ static void print_first_call(const struct local_cluster *cluster, const char *ex
                         : "");
 }
 
-/* Suggest commands that fit the machine. */
+/* Suggest commands that fit the state machine. */
 static void print_first_commands(const struct cli *cli, const struct local_cluster *cluster)
 {
     struct plugin_file plugin;
@@ -200,14 +201,14 @@ static void print_end(const struct cli *cli, const struct local_cluster *cluster
     char words[512];
     cluster_last_words(cluster, at, words, sizeof words);
     if (node->exit_code < 0)
-        printf("%s was ended by signal %d%s\n", local_title(cluster, node).text, -node->exit_code, next);
+        printf("%s was terminated by signal %d%s\n", local_title(cluster, node).text, -node->exit_code, next);
     else
-        printf("%s ended with exit code %d%s: %s\n", local_title(cluster, node).text, node->exit_code, next, words);
+        printf("%s exited with code %d%s: %s\n", local_title(cluster, node).text, node->exit_code, next, words);
     fflush(stdout);
 }
 
 /* Whether a restart would fail in the same way: the user has to correct the configuration or the data. */
-static bool is_hopeless(const struct cluster_node *node)
+static bool local_exit_is_permanent(const struct cluster_node *node)
 {
     return node->exit_code == EXIT_USAGE || node->exit_code == EXIT_DIVERGED;
 }
@@ -219,7 +220,7 @@ static int local_tend(const struct cli *cli, struct local_cluster *cluster, bool
     for (int gone = cluster_reap(cluster); gone >= 0; gone = cluster_reap(cluster)) {
         /* A node that exits with 0 was stopped by the user or removed from the cluster: leave it stopped. */
         bool in_order = cluster->nodes[gone].exit_code == EXIT_OK;
-        is_due[gone] = cli->values[NO_RESTART] == NULL && !in_order && !is_hopeless(&cluster->nodes[gone]);
+        is_due[gone] = cli->values[NO_RESTART] == NULL && !in_order && !local_exit_is_permanent(&cluster->nodes[gone]);
         print_end(cli, cluster, (uint32_t)gone, is_due[gone] ? ", restarts in 2 s" : ", stays down");
     }
 
@@ -250,7 +251,8 @@ static int local_watch(const struct cli *cli, struct local *local, int signals)
             int rc = local_tend(cli, &local->clusters[i], is_due[i], &alive);
             if (rc != EXIT_OK) return rc;
         }
-        if (alive == 0) return cli_fail(cli, EXIT_FAILED, "local", "their logs say why", "no node is running any more");
+        if (alive == 0)
+            return cli_fail(cli, EXIT_FAILED, "local", "see their logs for the cause", "no node is running any more");
     }
 }
 
@@ -258,7 +260,8 @@ static int local_watch(const struct cli *cli, struct local *local, int signals)
 static int local_exit_code(const struct local_cluster *cluster)
 {
     for (uint32_t i = 0; i < cluster->count; i++)
-        if (cluster->nodes[i].pid == 0 && is_hopeless(&cluster->nodes[i])) return cluster->nodes[i].exit_code;
+        if (cluster->nodes[i].pid == 0 && local_exit_is_permanent(&cluster->nodes[i]))
+            return cluster->nodes[i].exit_code;
     return EXIT_FAILED;
 }
 
@@ -280,7 +283,7 @@ static int local_join(const struct cli *cli, const struct local *local)
     return rc;
 }
 
-/* Open the next cluster like the first one. With TLS all shards share one folder of certificates.
+/* Open the next cluster like the first one. With TLS all shards share one directory of certificates.
  * machine  of a new cluster; NULL = open only a cluster that exists */
 static int local_open_shard(struct local *local, const char *machine, char why[CLUSTER_WHY_BYTES_MAX])
 {
@@ -296,10 +299,11 @@ static int local_open_shard(struct local *local, const char *machine, char why[C
     if (is_new && (machine == NULL || local->count >= local->wanted)) return LOCKSTEP_ENOTFOUND;
     if (is_surplus)
         return text_fail(LOCKSTEP_EINVAL, why, CLUSTER_WHY_BYTES_MAX,
-                         "%.800s exists; omit --shards, or run 'lockstep shard remove' and delete that folder",
+                         "%.800s exists; omit --shards, or run 'lockstep shard remove' and delete that directory",
                          directory);
     if ((local->count + 1) * first->count > CLUSTER_PEER_PORTS)
-        return text_fail(LOCKSTEP_EINVAL, why, CLUSTER_WHY_BYTES_MAX, "all shards may have 100 nodes; ask for fewer");
+        return text_fail(LOCKSTEP_EINVAL, why, CLUSTER_WHY_BYTES_MAX,
+                         "the shards may have at most 100 nodes in total; use fewer");
 
     options.directory = directory;
     options.machine = is_new ? machine : NULL;

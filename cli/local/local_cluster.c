@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* local_cluster.c - see local_cluster.h. The configuration file is an ordinary one: `lockstep serve --config` with this file
- * runs the same node. */
+/* local_cluster.c - see local_cluster.h. The configuration file is an ordinary one: `lockstep serve --config` with
+ * this file runs the same node. */
 #include "cli/local/local_cluster.h"
 
 #include <arpa/inet.h>
@@ -165,12 +165,12 @@ fail:
     return CLUSTER_FAIL(LOCKSTEP_EIO, "%s: cannot be written: %s", path, strerror(errno));
 }
 
-/* Write the machine's name or absolute path: the configuration file is in another directory. */
+/* Write the state machine's name or absolute path: the configuration file is in another directory. */
 static int resolve_machine(const char *machine, char ret[PATH_MAX], char why[CLUSTER_WHY_BYTES_MAX])
 {
     size_t bytes = strlen(machine);
     bool is_path = strchr(machine, '/') != NULL || (bytes > 3 && strcmp(machine + bytes - 3, ".so") == 0);
-    /* Look for the plug-in here as the nodes will, to get a single error and not an error from each node. */
+    /* Look for the plugin here as the nodes will, to get a single error and not an error from each node. */
     if (!is_path) {
         char found[4096];
         snprintf(ret, PATH_MAX, "%s", machine);
@@ -178,7 +178,7 @@ static int resolve_machine(const char *machine, char ret[PATH_MAX], char why[CLU
     }
 
     if (realpath(machine, ret) != NULL) return 0;
-    return CLUSTER_FAIL(LOCKSTEP_EINVAL, "machine %s: %s; build it first, or give the name of one that is shipped",
+    return CLUSTER_FAIL(LOCKSTEP_EINVAL, "machine %s: %s; build it first, or give the name of a built-in state machine",
                         machine, strerror(errno));
 }
 
@@ -513,8 +513,8 @@ void cluster_last_words(const struct local_cluster *cluster, uint32_t node, char
 
 /* --- waiting until the cluster takes commands --- */
 
-/* Returns 0 if the node leads and takes commands; ETIMEDOUT if it does not; EIO if this process cannot talk to it, so that
- * waiting is useless. Each node has its own client: a client with all endpoints would ask only one of them. */
+/* Returns 0 if the node leads and takes commands; ETIMEDOUT if it does not; EIO if this process cannot talk to it,
+ * so that waiting is useless. Each node has its own client: a client with all endpoints would ask only one of them. */
 static int cluster_ask_node(const struct cluster_node *node, struct lockstep_client **client,
                             char why[CLUSTER_WHY_BYTES_MAX])
 {
@@ -544,7 +544,7 @@ int cluster_wait_writable(struct local_cluster *cluster, uint32_t timeout_ms, ui
         if (gone >= 0) {
             char words[600];
             cluster_last_words(cluster, (uint32_t)gone, words, sizeof words);
-            rc = CLUSTER_FAIL(LOCKSTEP_EIO, "%s ended with exit code %d: %s", cluster->nodes[gone].name,
+            rc = CLUSTER_FAIL(LOCKSTEP_EIO, "%s exited with code %d: %s", cluster->nodes[gone].name,
                               cluster->nodes[gone].exit_code, words);
         }
 
@@ -559,7 +559,7 @@ int cluster_wait_writable(struct local_cluster *cluster, uint32_t timeout_ms, ui
     return rc;
 }
 
-/* --- processor time and memory --- */
+/* --- CPU time and memory --- */
 
 struct process_use {
     pid_t pid, parent;

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* local_cluster.h - a cluster of real `lockstep serve` processes on this host: created, started, watched, stopped. Used by
- * local, bench and tests/system/demo. Thread: main. Owns: the child processes. The kernel kills them when this process dies,
- * however that happens. Each child has its own process group, so that Ctrl-C reaches this process alone. */
+/* local_cluster.h - a cluster of real `lockstep serve` processes on this host: created, started, watched, stopped.
+ * Used by local, bench and tests/system/demo. Thread: main. Owns: the child processes. The kernel kills them when
+ * this process dies, however that happens. Each child has its own process group, so that Ctrl-C reaches this process
+ * alone. */
 #ifndef LOCKSTEP_CLI_LOCAL_LOCAL_CLUSTER_H
 #define LOCKSTEP_CLI_LOCAL_LOCAL_CLUSTER_H
 
@@ -68,23 +69,23 @@ int cluster_open(const struct cluster_options *options, struct local_cluster *re
 /* Start a node that is not running. LOCKSTEP_EIO: fork or exec failed */
 int cluster_start(struct local_cluster *cluster, uint32_t node);
 
-/* Collect children that have ended. ret  the number of a node that has ended since the last call, or -1 */
+/* Collect children that have ended. Returns the number of a node that has ended since the last call, or -1. */
 int cluster_reap(struct local_cluster *cluster);
 
 /* Kill a node with SIGKILL and wait for the end of the process. */
 void cluster_kill(struct local_cluster *cluster, uint32_t node);
 
 /* Send SIGTERM to all nodes, and wait until they have ended. After timeout_ms, send SIGKILL.
- * ret  0; LOCKSTEP_ETIMEDOUT: a node had to be killed; LOCKSTEP_EIO: a node ended with an exit code other than 0 */
+ * Returns 0; LOCKSTEP_ETIMEDOUT: a node had to be killed; LOCKSTEP_EIO: a node ended with an exit code other than 0. */
 int cluster_stop(struct local_cluster *cluster, uint32_t timeout_ms);
 
 /* Poll until a leader has committed an entry of its own term: from then on the cluster takes commands.
  * ret_leader  the leader's number
- * ETIMEDOUT · EIO: a node ended meanwhile, and why has its last log line; or this process is refused as a client */
+ * ETIMEDOUT · EIO: a node ended meanwhile, and why has its last log line; or this process is rejected as a client */
 int cluster_wait_writable(struct local_cluster *cluster, uint32_t timeout_ms, uint32_t *ret_leader,
                           char why[CLUSTER_WHY_BYTES_MAX]);
 
-/* The address of a node's page, for a browser. */
+/* The address of a node's dashboard, for a browser. */
 struct cluster_page {
     char url[48];
 };
@@ -93,7 +94,7 @@ struct cluster_page cluster_page_of(const struct local_cluster *cluster, uint32_
 /* The last line in the node's log file. */
 void cluster_last_words(const struct local_cluster *cluster, uint32_t node, char *ret, size_t capacity);
 
-/* The processor time of all running nodes and their machines since each started, and their resident memory now. Shared pages
+/* The CPU time of all running nodes and their machines since each started, and their resident memory now. Shared pages
  * count once for each process. */
 struct cluster_use {
     uint64_t cpu_ns, resident_bytes;
@@ -101,13 +102,14 @@ struct cluster_use {
 struct cluster_use cluster_use_read(const struct local_cluster *cluster);
 
 /* Create a directory under `parent`. NULL: $TMPDIR, else /var/tmp, which is rarely in memory.
- * ret  0, EIO */
+ * Returns 0, EIO. */
 int cluster_temporary(const char *parent, const char *what, char *ret, size_t capacity,
                       char why[CLUSTER_WHY_BYTES_MAX]);
 /* Remove a directory with all content. Only for directories made by cluster_temporary(). */
 void cluster_remove(const char *directory);
 
-/* Whether SIGINT, SIGTERM or SIGHUP is pending, after cli_signals_open() has blocked them. The caller then cleans up. */
+/* Whether SIGINT, SIGTERM or SIGHUP is pending, after cli_signals_open() has blocked them. The caller then cleans
+ * up. */
 bool cluster_interrupted(void);
 
 #endif

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* cert.c - `lockstep cert ca | node | client | revoke | show`: makes, revokes and shows certificates. Talks to no cluster. */
+/* cert.c - `lockstep cert ca | node | client | revoke | show`: makes, revokes and shows certificates. Talks to no
+ * cluster. */
 #include <string.h>
 #include <time.h>
 #include <unistd.h>

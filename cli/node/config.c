@@ -32,9 +32,9 @@ enum { CHECK_FLUSHES = 100, CHECK_FLUSH_MS_MAX = 100, CHECK_TEXT_COLUMN = 23 };
 enum check_result { CHECK_OK, CHECK_WARNING, CHECK_FAILED, CHECK_SKIPPED };
 
 struct checker {
-    struct server_options options; /* with node.plugin, if the machine is good */
+    struct server_options options; /* with node.plugin, if the state machine is good */
     struct plugin_file plugin;
-    char journal_place[4096]; /* an existing folder on the journal's disk; "" = the directories are not good */
+    char journal_place[4096]; /* an existing directory on the journal's disk; "" = the directories are not good */
     char text[2048];          /* of the current check: a result, or "problem; advice" */
 };
 
@@ -139,7 +139,7 @@ static enum check_result config_check_addresses(struct checker *c)
         text_append(c->text, sizeof c->text, "%s%s %s", i > 0 ? ", " : "", own[i],
                     error == 0 ? "is free" : "is in use");
     }
-    if (runs) text_append(c->text, sizeof c->text, " (the node runs)");
+    if (runs) text_append(c->text, sizeof c->text, " (the node is running)");
 
     for (uint32_t i = 0; i < 2 * o->node.member_count; i++) {
         const struct node_member_options *member = &o->node.members[i / 2];
@@ -152,8 +152,8 @@ static enum check_result config_check_addresses(struct checker *c)
 
 /* --- directories and disk --- */
 
-/* Whether the node can use the folder, or make it.
- * ret_place  the folder if it exists, else the folder above */
+/* Whether the node can use the directory, or make it.
+ * ret_place  the directory if it exists, else the directory above */
 static enum check_result checker_find_place(struct checker *c, const char *folder, char ret_place[4096])
 {
     char copy[4096], inside[4096 + 2];
@@ -165,7 +165,7 @@ static enum check_result checker_find_place(struct checker *c, const char *folde
     if (folder_check_owner(folder, c->text, sizeof c->text) != 0) return CHECK_FAILED;
     if (folder_check_mount(folder, c->text, sizeof c->text) != 0) return CHECK_FAILED;
     if (access(inside, W_OK) == 0) return CHECK_OK;
-    return checker_say(c, CHECK_FAILED, "%s cannot be written: %s; make it a folder that the node's user may write",
+    return checker_say(c, CHECK_FAILED, "%s cannot be written: %s; make it a directory that the node's user may write",
                        ret_place, strerror(errno));
 }
 
@@ -191,10 +191,9 @@ static enum check_result checker_fits_member(struct checker *c, const struct ide
     uint64_t ring_bytes_min = RING_PER_UNCOMMITTED * first->uncommitted_bytes_max;
 
     if (!folder_has(o->data_directory, "data.mdb"))
-        return checker_say(
-            c, CHECK_FAILED,
-            "%s has no data.mdb; unless the node is in its first start, see what 'lockstep inspect --verify' says",
-            o->data_directory);
+        return checker_say(c, CHECK_FAILED,
+                           "%s has no data.mdb; unless the node is in its first start, run 'lockstep inspect --verify'",
+                           o->data_directory);
     if (!folder_has(journal_folder(o), "journal"))
         return checker_say(c, CHECK_FAILED,
                            "there is no journal in %s; mount its disk, or stop the node and move its journal there",
@@ -258,7 +257,7 @@ static enum check_result config_check_disk(struct checker *c)
                            show_bytes(free_bytes), show_bytes(o->journal_bytes));
     if (disk.f_type == TMPFS_MAGIC && o->level == DURABILITY_LEVEL_FSYNC)
         return checker_say(c, CHECK_WARNING,
-                           "%s is in memory (tmpfs), so a flush keeps nothing; choose a folder on a disk",
+                           "%s is in memory (tmpfs), so flushes are not durable; choose a directory on a disk",
                            c->journal_place);
 
     int error = folder_time_flushes(c->journal_place, took_ns, CHECK_FLUSHES);

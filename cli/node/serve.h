@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* serve.h - the flags that name and override a configuration: the same for `serve`, `config check` and `config check --show`.
- * Thread: main. */
+/* serve.h - the flags that name and override a configuration: the same for `serve`, `config check` and `config check
+ * --show`. Thread: main. */
 #ifndef LOCKSTEP_CLI_NODE_SERVE_H
 #define LOCKSTEP_CLI_NODE_SERVE_H
 
@@ -16,7 +16,7 @@ enum { SERVE_CONFIG, SERVE_NODE, SERVE_CLUSTER, SERVE_MACHINE, SERVE_DURABILITY,
     [SERVE_MACHINE] = {"machine", "NAME|FILE.so", "the state machine; overrides the configuration file"},              \
     [SERVE_DURABILITY] = {"durability", "LEVEL", "fsync or os; overrides the configuration file"}
 
-/* ret  EXIT_OK, or the exit code after writing the error */
+/* Read the configuration file and apply the overrides. Returns EXIT_OK, or an exit code after printing the error. */
 int serve_options_read(const struct cli *cli, struct server_options *ret);
 
 #endif

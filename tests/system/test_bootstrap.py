@@ -112,7 +112,7 @@ class AfterBootstrap(Clusters):
         self.assertEqual(code, 3, errors)
         self.assertIn("waiting for n1", errors)
         cluster["n1"].start(bootstrap=False)
-        self.assertIn("cluster system has begun", self.init(cluster["n3"])[1])
+        self.assertIn("cluster system was bootstrapped", self.init(cluster["n3"])[1])
         cluster.leader().write(b"put greeting hello")
         self.assertIn("nothing was changed", self.init(cluster["n1"])[1])
         for node in cluster.nodes:

@@ -63,9 +63,9 @@ class WithoutCluster(Case):
 
     def test_usage_errors_say_what_instead(self):
         for words, wanted in (
-            (["propose"], "COMMAND... is missing\n  'lockstep help propose' shows how"),
+            (["propose"], "COMMAND... is missing\n  see 'lockstep help propose' for usage"),
             (["-o", "json", "status"], "flags come after the command, as in 'lockstep status -o json'"),
-            (["status", "--timeout"], "its value is missing\n  'lockstep help status' shows how"),
+            (["status", "--timeout"], "its value is missing\n  see 'lockstep help status' for usage"),
             (["query", "q", "--max-staleness", "1s"], "add --consistency bounded-stale"),
             (["status", "now"], "one argument too many"),
             (["status", "--timeout", "5"], "such as"),
@@ -145,7 +145,7 @@ class WithCluster(SharedCase):
         self.assertEqual(self.run_to("query", "-", stdin=b"get n\n")[:2], (0, "5\n"))
         code, out, err = self.run_to("propose", "cas colour red green")
         self.assertEqual((code, out), (5, ""))
-        self.assertIn("refused with code 3", err)
+        self.assertIn("rejected the request with code 3", err)
         self.assertEqual(self.run_to("query", "get nothing")[0], 5)
         answer = lines(self.run_to("propose", "incr n 1", "-o", "json")[1])[0]
         self.assertEqual(
@@ -229,7 +229,7 @@ class WithCluster(SharedCase):
         code, out, err = self.run_to("propose", "-", stdin=b"put a 1\nnonsense\nincr a 1\n")
         self.assertEqual(code, 5)
         self.assertRegex(out, r"^ok\nrefused 4: .*\n2\n$")
-        self.assertIn("3 of 3 lines applied, 1 refused", err)
+        self.assertIn("3 of 3 lines applied, 1 rejected", err)
 
     def test_a_reply_that_is_no_text_is_base64_in_json(self):
         self.assertEqual(self.run_to("propose", 'put k "\\xff\\x00a"')[0], 0)

@@ -130,7 +130,7 @@ class Config(Case):
     def test_a_running_node_s_directory_is_compared_with_the_file(self):
         cluster = self.cluster(nodes=1).start()
         node = cluster.settled()
-        self.finds("addresses", "ok", "the node runs")
+        self.finds("addresses", "ok", "the node is running")
         self.finds("directory", "failed", 'belongs to cluster "system"', "--cluster", "other")
         self.finds("directory", "failed", "agreed on rings of at least 16MiB", "--limits.ring", "8MiB")
         (cluster.directory / "unmounted").mkdir()

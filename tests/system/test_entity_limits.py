@@ -65,7 +65,7 @@ class Operator(LimitCase):
 
         self.fail_all("q")
         self.lockstep("ask", "pump/q", "service")
-        self.assertIn("nobody confirmed", self.lockstep("jobs", "--drop", "q", code=5))
+        self.assertIn("confirmation is required", self.lockstep("jobs", "--drop", "q", code=5))
         self.assertIn("name is not", self.lockstep("jobs", "--drop", "q", "--confirm", "other", code=5))
         self.assertEqual(self.json("jobs", "--drop", "q", "--confirm", self.nodes.name)["count"], count - 1)
         self.assertEqual((self.queue("q")["jobs"], self.queue("q")["failed"]), (1, 0))
@@ -89,7 +89,7 @@ class Operator(LimitCase):
             {"target": "all", "outcome": "handled", "count": 4, "left": 1, "phase": None},
         )
         self.assertEqual(self.fields("pump/1")["level"], 7, "all copies of a dead letter go before the next one")
-        self.assertIn("nobody confirmed", self.lockstep("dead-letters", "--drop", "all", code=5))
+        self.assertIn("confirmation is required", self.lockstep("dead-letters", "--drop", "all", code=5))
         self.assertEqual(
             self.lockstep("dead-letters", "--drop", "all", "--confirm", self.nodes.name),
             "dead letters dropped: 1 of 1\n",

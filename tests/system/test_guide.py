@@ -156,7 +156,7 @@ class GettingStarted(GuideCase):
         return process.run(["lockstep", "status"], environment=self.environment)[1]
 
     def exit_code(self, shown, out):
-        return 5 if "the machine refused" in shown else 0
+        return 5 if "the state machine rejected the request" in shown else 0
 
     def test_the_readme_builds_starts_and_calls_its_state_machine(self):
         self.follow([(command, shown or "...") for command, shown in steps("README.md")])

@@ -211,7 +211,7 @@ class Mistakes(ManagedCase):
     def test_a_bare_code_and_the_faults_of_a_command_and_a_tick_are_told_in_plain_words(self):
         node = self.start_careless()
         self.nodes.machine_may_fail = True
-        self.assertRegex(self.lockstep("propose", "deny", code=5), r"refused with code 1\n")
+        self.assertRegex(self.lockstep("propose", "deny", code=5), r"rejected the request with code 1\n")
         self.assertIn(
             "apply() reported a fault with code -1", self.lockstep("propose", "fail", "--timeout", "60s", code=5)
         )

@@ -185,7 +185,7 @@ class WholeApplication(Case):
         self.assertEqual(shards.objects("state", "quota", "2MiB")[0]["quota"], 4 << 20)
         self.assertEqual(shards.objects("state", "quota", "1MiB", "--shard", 2)[0]["quota"], 1 << 20)
         self.assertEqual(shards.objects("state", "quota")[0]["quota"], 3 << 20)
-        self.assertIn("an id leads to its shard", shards.run("dead-letters", "--drop", 1, "--shard", 2)[2])
+        self.assertIn("the id already identifies the shard", shards.run("dead-letters", "--drop", 1, "--shard", 2)[2])
 
         shards[2].stop()  # A fenced shard names no other shards.
         self.assertEqual(

@@ -445,7 +445,7 @@ class Ends(TailCase):
         node = self.make(nodes=1).leader()
         timeout = ("--timeout", f"{settings.timeout(3)}s")  # includes the time to find the node
         endless, counting = self.tail(node, "endless", *timeout), self.tail(node, "counting", "--count", "1", *timeout)
-        for tail, code, said in ((endless, 0, ""), (counting, 3, "did not come")):
+        for tail, code, said in ((endless, 0, ""), (counting, 3, "did not arrive")):
             self.assertEqual(tail.popen.wait(settings.timeout(30)), code, tail.errors.read_text())
             self.assertIn(said, tail.errors.read_text())
 
