@@ -443,7 +443,9 @@ class FaultyCommands(SharedFaulty):
                 os.kill(pid, signal.SIGKILL)
             self.wait(lambda: all(is_bad(node, "machine_halted") for node in self.nodes.nodes))
             self.assertIn(f"lockstep machine skip {position}", self.lockstep("status"))
-            self.assertRegex(self.lockstep("machine", "skip", position, code=5), "(?s)may have seen.*confirmation is required")
+            self.assertRegex(
+                self.lockstep("machine", "skip", position, code=5), "(?s)may have seen.*confirmation is required"
+            )
             say(self.lockstep("machine", "skip", position, "--confirm", self.nodes.name))
             self.wait_level()
         self.assertEqual(self.count(), before)
