@@ -1,22 +1,24 @@
 #!/bin/sh
 # SPDX-License-Identifier: Apache-2.0
-# build.sh FOLDER auto|native FLAGS SOURCE... - the compilers' part of `lockstep machine build`.
-# FOLDER has the headers in lockstep/, the runtimes in sdk/, sandbox/ and typescript/. The result is FOLDER/machine.so, or a sentence
-# for the user in FOLDER/why. Neither FOLDER's name nor the current folder's name may get into the result.
+# build.sh WORK auto|native FLAGS SOURCE... - runs the compilers for `lockstep machine build`.
+#
+# The directory WORK has the headers in lockstep/, and the runtimes in sdk/, sandbox/ and typescript/. The result is
+# WORK/machine.so, or an error message for the user in WORK/why. Builds must be reproducible, so neither WORK nor the
+# current directory may appear in the result.
 # shellcheck disable=SC2086 # lists of flags are split into words on purpose
 set -eu
 work=$(cd "$1" && pwd) wanted=$2 flags=$3
 shift 3
 exec >&2
 
-rustc=/usr/bin/rustc # the objects of a newer rustc, as from rustup, do not fit Debian's linker
+rustc=/usr/bin/rustc # Debian's linker cannot read the objects of a newer rustc, such as rustup's
 wasm=--target=wasm32-wasi
 shared='-O2 -fPIC -fvisibility=hidden -ffp-contract=off'
 # Without these flags, the server's libraries would replace the plugin's own symbols. lockstep-machine.pc has them, too.
 bind_locally=-Wl,-Bsymbolic,--exclude-libs,ALL
 # `machine test` hides the output of the state machine, so a sanitizer's finding must be fatal.
 case $flags in *-fsanitize=*) shared="$shared -fno-sanitize-recover=all" ;; esac
-# C++ refuses these mistakes by itself, such as a function with a wrong signature in the machine's table.
+# C++ already rejects these mistakes, such as a handler with the wrong signature.
 strict_c='-Werror=incompatible-pointer-types -Werror=int-conversion -Werror=implicit-function-declaration'
 
 refuse() {
@@ -32,7 +34,7 @@ language_of() {
     *.rs) echo rust ;;
     *.proto) echo proto ;;
     *.ts | *.mts) echo typescript ;;
-    *) refuse "$1 is no source; name files that end in .c, .cpp, .cc, .rs, .ts, .proto or .a" ;;
+    *) refuse "$1 is not a source file; name files that end in .c, .cpp, .cc, .rs, .ts, .proto or .a" ;;
     esac
 }
 
@@ -82,7 +84,7 @@ check_tools() {
 
 # ---- a service ----
 
-# Print the names of the headers that the sources include, also through other headers, and also if they do not exist yet.
+# Print the headers that the sources include, directly or indirectly, even if those headers are not generated yet.
 list_headers() {
     for source; do
         case $source in *.proto | *.a) ;; *) cc -MM -MG -I"$work" $flags "$source" 2>/dev/null || true ;; esac
@@ -91,15 +93,15 @@ list_headers() {
 
 # protoc needs its include path before it can write descriptors, so the next two functions must read the sources.
 
-# Print the folder in which the name of a .proto file begins: the file's own, unless the path ends with the file's package,
-# as shop/v1/item.proto does with shop.v1.
+# Print the include directory for a .proto file. This is the file's own directory, minus the package if the path ends
+# with it: api/shop/v1/item.proto in package shop.v1 gives api.
 proto_root() {
     folder=$(dirname "$1") package_path=$(sed -n 's/^package  *\([A-Za-z0-9_.]*\).*/\1/p' "$1" | tr . /)
     case /$folder in */"$package_path") folder=${folder%"$package_path"} ;; esac
     realpath -s "${folder:-.}"
 }
 
-# Print the folder in which an import begins, for each import of one named file by another.
+# Print the include directory for each import that refers to another file among the arguments.
 import_roots() {
     grep -Ih '^import' -- "$@" | cut -d '"' -f 2 | while read -r import; do
         for source; do
@@ -123,8 +125,8 @@ generate_descriptors() {
         case $source in *.proto) printf -- '-I%s\n%s\n' "$(proto_root "$source")" "$(realpath -s "$source")" ;; esac
     done >>"$work/protoc.arguments"
     protoc "@$work/protoc.arguments" -I"$PWD" --include_imports --descriptor_set_out="$work/descriptors" ||
-        refuse "protoc has failed; see its messages above. A type of another file needs a line such as" \
-            'import "google/protobuf/timestamp.proto"; name the folders in which imports begin with --flags -IFOLDER'
+        refuse "protoc failed; see its messages above. A type of another file needs a line such as" \
+            'import "google/protobuf/timestamp.proto"; add include directories with --flags -IDIRECTORY'
 
     if [ -n "$(filter_descriptors http-rules)" ]; then
         echo "warning: the google.api.http rules are ignored; send POST to /PACKAGE.SERVICE/METHOD, or to a method's" \
@@ -145,7 +147,7 @@ generate_c() {
         count=$((count + 1))
         { protoc --descriptor_set_in="$work/descriptors.simple" --c_out="$work" "$file.proto" &&
             compile_native_c "$work/$file.pb-c.c" -o "$work/$count.o"; } ||
-            refuse "protobuf-c cannot translate $file.proto; write the machine in C++, and include $file.pb.h"
+            refuse "protobuf-c cannot translate $file.proto; write the state machine in C++, and include $file.pb.h"
     done
 }
 
@@ -162,8 +164,8 @@ generate_cxx() {
 
 # ---- compile_MODE_LANGUAGE SOURCE -o OBJECT ----
 
-# The groups of errors also contain warnings that a correct source can have. Each compiler has its own names for those.
-# One mistake in a layout fails many of its checks, deep inside macros. So a source with layouts shows only its first error.
+# The -Werror groups also contain warnings that correct code can trigger, and each compiler names those differently.
+# One mistake in a layout fails many checks deep inside macros, so a source with layouts stops at its first error.
 compile() {
     case $("$1" --version) in
     *clang*)
@@ -180,7 +182,7 @@ compile() {
         -I"$work" -ffile-prefix-map="$PWD"=. -ffile-prefix-map="$work"=. $flags
 }
 
-# The optimiser may not remove an endless loop or the use of NULL: both shall be faults.
+# The optimiser must not remove an infinite loop or a NULL dereference, because the sandbox reports both as faults.
 # A clang that knows -fstrict-flex-arrays would otherwise not check an array at the end of a struct.
 compile_guest() {
     arrays=-fstrict-flex-arrays=1
@@ -192,8 +194,10 @@ compile_guest() {
 compile_native_c() { compile cc $shared -g $strict_c "$@"; }
 compile_native_cxx() { compile c++ $shared -g -std=gnu++20 "$@"; }
 compile_native_rust() {
-    refuse "this command builds Rust only as entities in the sandbox; for a managed machine, run 'cargo build --release'" \
+    refuse "this command builds Rust only as entities in the sandbox;" \
+        "for a managed state machine, run 'cargo build --release'" \
         "next to a Cargo.toml like that of examples/bank/rust, and use target/release/libNAME.so"
+
 }
 compile_native_typescript() {
     node "$work/typescript/bundle.mjs" "$work" "$1"
@@ -226,6 +230,7 @@ link_native() {
     if [ "$wanted" = auto ] && nm "$work"/*.o | grep -q ' U lockstep_entities_load$'; then
         refuse "LOCKSTEP_ENTITIES is in an included file; for the sandbox, move it to a source, or else add --native"
     fi
+
     if uses cxx; then linker=c++; else linker=cc; fi
     if uses protobuf_c; then libraries=-lprotobuf-c; else libraries=; fi
     if uses protobuf_cxx; then libraries="$libraries -lprotobuf"; fi
@@ -237,7 +242,7 @@ link_native() {
         -Wl,--as-needed $flags $libraries -lm
 }
 
-# The sizes are those of runtime.h. The usual snprintf() would print a complaint about long double, and so need a file.
+# The sizes must match runtime.h. The default snprintf() prints an error for long double, which would need a file.
 link_guest() {
     if uses cxx; then libraries='-lc++ -lc++abi'; else libraries=; fi
     clang $wasm -O2 -mbulk-memory -mmutable-globals -fno-builtin -I. -c sandbox/guest.c -o 100.o
@@ -252,7 +257,8 @@ check_guest() {
     grep -q '^ *(export "lockstep_entities"' guest.wat ||
         refuse "a source mentions LOCKSTEP_ENTITIES, but defines no entities; for another kind of machine, add --native"
     outside=$(awk -F '"' '/^ *\(import / && $2 != "lockstep" { print $4 }' guest.wat | sort | paste -sd ' ')
-    [ -z "$outside" ] || refuse "the code needs the operating system ($outside); a handler has no clock, files, printf()," \
+    [ -z "$outside" ] || refuse "the code needs the operating system ($outside);" \
+        "a handler has no clock, files, printf()," \
         "environment or exit(): use turn->time_ns for the time, lockstep_log() for output, and a job for the world outside"
 }
 
@@ -269,15 +275,19 @@ link_sandbox() {
     link_guest
     wasm2wat guest.wasm --no-debug-names --generate-names -o guest.wat
     check_guest
+
     add_checks
     wasm2c checked.wasm -n guest -o sandbox/module.c
     # wabt's headers have no version, so the generated names themselves tell sandbox/wasm2c.h how to spell them.
     if grep -q wasm2c_guest_instantiate sandbox/module.h; then echo '#define WASM2C_HAS_W2C_NAMES' >>sandbox/module.h; fi
+
     ln -s ../sandbox sdk/sandbox # includes are written from the root of lockstep's tree
     cc $shared -shared $bind_locally -I. -DNDEBUG -fno-math-errno -fno-strict-aliasing -Wno-trigraphs \
         -Werror=frame-larger-than=4096 -ffunction-sections -Wl,--gc-sections,--as-needed \
         sandbox/runtime.c sandbox/bridge.c sdk/liblockstep-machine.a -lm -o machine.so
 }
+
+# ---- main ----
 
 languages=c count=100 # all objects have three digits, so *.o has the order of the sources
 for source; do
@@ -285,16 +295,20 @@ for source; do
     languages="$languages $(language_of "$source")"
 done
 case $1 in *.a) refuse "$1 is a library; name the source that defines the state machine first" ;; esac
+
 if uses typescript; then
     [ -f "$work/typescript/engine.o" ] || refuse "this lockstep was built without TypeScript; install musl-dev and" \
         "libquickjs 2025.04.26 or later, and build lockstep again, as './dev build' does"
-    [ $# = 1 ] || refuse "name only the machine's main file; that file imports the others"
+    [ $# = 1 ] || refuse "name only the state machine's main file; that file imports the others"
     [ -z "$flags" ] || refuse "--flags are for C, C++ and Rust; TypeScript has its tsconfig.json"
     wanted=native
 fi
+
 # Only entities can run in the sandbox.
 mode=native
 if [ "$wanted" = auto ] && grep -EIiq '\<lockstep_entities\>|\<entities! *[({]' -- "$@"; then mode=sandbox; fi
+
+# The generated headers that the sources include tell us which protobuf library they use.
 if uses proto; then
     headers=$(list_headers "$@")
     case $headers in *.pb-c.h*) languages="$languages protobuf_c" ;; esac
@@ -303,10 +317,12 @@ fi
 if ! uses proto && [ -f "${1%.*}.proto" ] && grep -q '"descriptors\.inc"' -- "$@"; then
     refuse "the service's definition is missing; also name ${1%.*}.proto"
 fi
+
 check_tools
 if uses proto; then generate_descriptors "$@"; fi
 if uses protobuf_c; then generate_c; fi
 if uses protobuf_cxx; then generate_cxx; fi
+
 for source; do
     count=$((count + 1))
     "compile_${mode}_$(language_of "$source")" "$source" -o "$work/$count.o"
