@@ -13,7 +13,7 @@ seat, key = sys.argv[1:]
 request = ProposeRequest(command=seat.encode())
 stub = LockstepStub(grpc.insecure_channel("ipv4:" + os.environ["LOCKSTEP_ENDPOINTS"]))
 
-for attempt in range(20):
+for _attempt in range(20):
     try:
         response = stub.Propose(request, metadata=[("idempotency-key", key)], timeout=2)
         break

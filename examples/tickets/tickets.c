@@ -265,20 +265,31 @@ static const struct lockstep_rule cart_rules[] = {
  * messages have been delivered, no other seat is held. */
 static int cart_invariant(struct lockstep_view *view)
 {
-    struct lockstep_entity seat;
-    struct ticket held;
     struct cart cart;
-    int unclaimed = 0;
-    for (struct lockstep_entity at = {0}; lockstep_entity_next(view, "cart", &at, &cart, sizeof cart);)
-        for (uint32_t i = 0; i < cart.items.count; i++, unclaimed--)
-            if (lockstep_entity_find(view, LOCKSTEP_ADDRESS("ticket", cart.items.items[i].seat), &seat, &held,
-                                     sizeof held) &&
-                (seat.phase != HELD || strcmp(held.visitor, at.key) != 0))
-                return lockstep_broken(view, "ticket/%s is in cart/%s, but is not held for that cart", seat.key,
-                                       at.key);
-    for (struct lockstep_entity at = {0}; lockstep_entity_next(view, "ticket", &at, NULL, 0);)
-        unclaimed += at.phase == HELD;
-    return view->is_quiet && unclaimed != 0 ? lockstep_broken(view, "%d held tickets are in no cart", unclaimed) : 0;
+    int in_carts = 0;
+
+    for (struct lockstep_entity at = {0}; lockstep_entity_next(view, "cart", &at, &cart, sizeof cart);) {
+        for (uint32_t i = 0; i < cart.items.count; i++) {
+            const char *key = cart.items.items[i].seat;
+            struct lockstep_entity seat;
+            struct ticket record;
+
+            in_carts++;
+            if (!lockstep_entity_find(view, LOCKSTEP_ADDRESS("ticket", key), &seat, &record, sizeof record)) continue;
+            if (seat.phase != HELD || strcmp(record.visitor, at.key) != 0)
+                return lockstep_broken(view, "ticket/%s is in cart/%s, but is not held for that cart", key, at.key);
+        }
+    }
+
+    /* While messages are in flight, a ticket may be held without being in a cart. */
+    if (!view->is_quiet) return 0;
+
+    int held = 0;
+    for (struct lockstep_entity at = {0}; lockstep_entity_next(view, "ticket", &at, NULL, 0);) {
+        if (at.phase == HELD) held++;
+    }
+    if (held != in_carts) return lockstep_broken(view, "%d held tickets are in no cart", held - in_carts);
+    return 0;
 }
 
 static const struct lockstep_behaviour cart = {.size = sizeof cart,
