@@ -61,7 +61,7 @@ class BadDisks(Case):
                 cluster.leader(among=cluster.followers(old))
                 load.wait_acknowledged(100)
             until(
-                lambda: old.readyz()[0] == 200 and "the disk is well again" in old.tail(200),
+                lambda: old.readyz()[0] == 200 and "the disk has recovered" in old.tail(200),
                 settings.timeout(60),
                 old.tail,
             )

@@ -208,7 +208,7 @@ class Upgrade(Case):
             cluster.wait_equal()
             cluster.wait_hashes()
             for node in cluster.nodes:
-                self.assertNotRegex(node.output.read_text(), r"differ[s ]|is halted|given up")
+                self.assertNotRegex(node.output.read_text(), r"differ[s ]|is halted|given up|abandoned")
 
 
 KV_CLIENT = """

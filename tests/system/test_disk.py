@@ -51,7 +51,7 @@ def wait_full(node, full=True):
 
 
 def wait_refused(load):
-    """Wait until the ring is full too, so that commands are refused. Queries must still be answered."""
+    """Wait until the ring is full too, so that commands are rejected. Queries must still be answered."""
     load.wait(
         lambda: any("RESOURCE_EXHAUSTED" in c.why for c in load.commands[-100:]), settings.timeout(60), "a refusal"
     )
@@ -180,7 +180,7 @@ class SmallDisks(DiskCase):
             if n <= 30:  # these keys need at least 6 MB in a snapshot, and 5 are free
                 index = written.index
         away.start()
-        words = "that the leader sends finds no space"
+        words = "that the leader sends does not fit"
         until(
             lambda: (
                 (answer := away.readyz())[0] == 503 and words in answer[1] and words in away.tail() and says_full(away)

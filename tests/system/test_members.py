@@ -261,7 +261,7 @@ class Refusals(Members):
             say(errors.strip().splitlines()[-1])
 
         refused(2, ("add", "n4"), "--client is missing")
-        refused(5, ("remove", "n7"), "no member is called n7")
+        refused(5, ("remove", "n7"), "no member is named n7")
         refused(5, ("add", "n7", "--client", follower.client_endpoint, "--peer", "127.0.0.1:1"), "already")
 
         foreign = self.cluster(directory=self.directory + "/foreign", nodes=1, name="other").start()

@@ -72,7 +72,7 @@ class RealNodes(Case):
             self.wait_status(
                 f"{stopped.client_endpoint},{node.client_endpoint}",
                 0,
-                "If one more node fails, commands are refused.",
+                "If one more node fails, commands are rejected.",
                 r"(?m)^ +n3 +\S+ +unreachable$",
             )
             for status in wait(both_warnings, lambda: fetch(node)):

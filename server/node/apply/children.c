@@ -443,8 +443,9 @@ static void child_judge(struct apply *apply, struct child_private *c, bool had_s
         child_blame(apply, child, (struct machine_fault){CALL_NONE, CAUSE_GARBAGE, 0}, "");
     } else if (child->status.shards != 0 && !apply->options.allows_shards) {
         child->status.shards = 0;
-        child_give_up(apply, child, CAUSE_PROCESS, LOCKSTEP_EDENIED,
-                      "the machine is a shard; write allow_shards = true into this node's file, and restart this node");
+        child_give_up(
+            apply, child, CAUSE_PROCESS, LOCKSTEP_EDENIED,
+            "the state machine is a shard; write allow_shards = true into this node's file, and restart this node");
     } else if (child_fault_is_excused(apply, c, is_idle)) {
         return;
     } else if (child->status.failed) {
@@ -810,9 +811,9 @@ static void child_release_range(struct apply *apply, struct child_private *c)
         child->channel.board->copied_index = c->copied_index = c->mapped_index;
         child->process->wake(child->process, RUNNER_MACHINE);
     } else if (c->range_ns >= STORAGE_RANGE_NS + 2 * (apply->options.call_timeout_ns + CHILD_BACKTRACE_NS)) {
-        node_log(
-            apply, NODE_LOG_WARN,
-            "a long call keeps the log from reusing its space, so the machine starts again with copies of the entries");
+        node_log(apply, NODE_LOG_WARN,
+                 "a long call keeps the log from reusing its space, so the state machine starts again with copies of "
+                 "the entries");
         apply->children->range_was_kept = true;
         child_give_up(apply, child, CAUSE_OUTDATED, 0, "");
     }
@@ -1028,14 +1029,14 @@ static void children_status(const struct apply *apply, struct node_status *ret)
 
     if (child_does_without(apply, child, apply->children->report_faults))
         node_warn(ret, PROBLEM_MACHINE_DEGRADED,
-                  "the machine has failed twice in report(), so the figures of its state are missing");
+                  "the state machine has failed twice in report(), so the statistics of its state are missing");
     if (child_does_without(apply, child, apply->children->hash_faults))
         node_warn(ret, PROBLEM_MACHINE_DEGRADED,
-                  "the machine has failed twice in hash(), so only its replies are compared");
+                  "the state machine has failed twice in hash(), so only its replies are compared");
 
     if (node_child_writes_slowly(apply, child)) {
         struct problem_text text =
-            problem_fact("the machine's snapshot_write() has written nothing for %s, and the log grows meanwhile",
+            problem_fact("the state machine's snapshot_write() has written nothing for %s, and the log grows meanwhile",
                          text_about_duration(child->writer_stuck_ns / NODE_MS).text);
         problem_advise(&text, "if the call hangs, restart this node; if it hangs again, " NODE_SUBSTITUTE_ADVICE,
                        version_hex(&child->version.id).text);
@@ -1043,8 +1044,8 @@ static void children_status(const struct apply *apply, struct node_status *ret)
     }
 
     if (node_child_fails_snapshots(apply, child)) {
-        struct problem_text text =
-            problem_fact("the machine has failed twice in a snapshot call, so it takes no snapshots and the log grows");
+        struct problem_text text = problem_fact(
+            "the state machine has failed twice in a snapshot call, so it takes no snapshots and the log grows");
         problem_advise(&text, NODE_SUBSTITUTE_ADVICE, version_hex(&child->version.id).text);
         node_warn_about(ret, NODE_WARNING_OWN, PROBLEM_MACHINE_DEGRADED, &text);
     }

@@ -44,7 +44,7 @@ void node_divergence_start(struct apply *apply)
     d->donor_ns = apply->now_ns;
     d->why = problem_fact("%s's state diverged at log entry %" PRIu64 " before its restart", apply->identity.name,
                           apply->diverged_at);
-    problem_advise(&d->why, "it refuses requests until a state transfer");
+    problem_advise(&d->why, "it rejects requests until a state transfer");
     node_log(apply, NODE_LOG_ERROR, "%s", d->why.line);
 }
 
@@ -68,7 +68,7 @@ static void divergence_follow_upgrade(struct apply *apply)
 
     if (d->stays) {
         d->why = problem_fact("%s's state diverged before the upgrade", apply->identity.name);
-        problem_advise(&d->why, "it refuses requests until a state transfer");
+        problem_advise(&d->why, "it rejects requests until a state transfer");
     }
     d->stays = false;
     d->repaired_ns = 0;
@@ -96,8 +96,8 @@ void node_divergence_check(struct apply *apply)
 
     d->why = problem_fact("%s's state differs from that of %.512s at log entry %" PRIu64 "%s", apply->identity.name,
                           found.names, found.index, d->stays ? " again within an hour, so it stays stopped" : "");
-    const char *advice = d->stays ? "upgrade to a deterministic machine, or restart this node; see"
-                                  : "it refuses requests until a state transfer, and keeps the evidence in";
+    const char *advice = d->stays ? "upgrade to a deterministic state machine, or restart this node; see"
+                                  : "it rejects requests until a state transfer, and keeps the evidence in";
     problem_advise(&d->why, "%s divergence-%" PRIu64 "/", advice, d->evidence_index);
     node_build_advise(apply, &d->why);
 

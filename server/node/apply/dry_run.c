@@ -117,7 +117,7 @@ static void dry_run_start(struct apply *apply)
     if (loses || (!is_verified && t->starts++ == DRY_RUN_STARTS_MAX)) {
         dry_run_fail_active(apply,
                             loses ? "cannot write its whole state (if it only forgets to freeze it, try without load)"
-                                  : "has ended in each try, perhaps in a snapshot");
+                                  : "has exited in each attempt, perhaps in a snapshot");
         return;
     }
 
@@ -208,7 +208,7 @@ static void dry_run_describe(const struct apply *apply, const struct child *chil
     else if (dry_run_is_pending(answer))
         text_append(line, DRY_RUN_LINE_BYTES, "defers its reply");
     else if (reply->code != 0)
-        text_append(line, DRY_RUN_LINE_BYTES, "refuses it (%d: %s)", reply->code, body);
+        text_append(line, DRY_RUN_LINE_BYTES, "rejects it (%d: %s)", reply->code, body);
     else if (answer->kind == COMMAND_CALL)
         text_append(line, DRY_RUN_LINE_BYTES, "answers with the message %s%s", reply->body_bytes > 0 ? hex : "{}",
                     reply->body_bytes > sizeof body ? "..." : "");

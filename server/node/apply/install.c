@@ -79,7 +79,7 @@ static void install_fail(struct apply *apply, const char *why)
     /* If the snapshot is not to blame, its chunks stay. */
     bool is_blamed = in->child->fault.cause != CAUSE_FILE && in->child->fault.cause != CAUSE_PROCESS;
     if (is_blamed || !in->for_log)
-        node_log(apply, NODE_LOG_WARN, "install given up: index=%" PRIu64 ": %s; it is asked for again",
+        node_log(apply, NODE_LOG_WARN, "install abandoned: index=%" PRIu64 ": %s; requesting it again",
                  in->snapshot.base.index, why);
 
     in->failed_ns = apply->now_ns;
@@ -127,8 +127,8 @@ static void install_replace_log(struct apply *apply, const struct entry_base *ba
     if (result.error == LOCKSTEP_EPROTO)
         node_fail(apply, LOCKSTEP_ECORRUPT,
                   "a snapshot of entry %" PRIu64
-                  " contradicts what is committed here: the group's safety is lost; keep "
-                  "all data directories as they are and find the corrupt one",
+                  " contradicts what is committed here: the cluster's safety is violated; keep all data directories as "
+                  "they are and find the corrupt one",
                   base->index);
 
     /* EUNAVAILABLE is temporary. Any other error means that the snapshot is not needed. */
@@ -151,7 +151,7 @@ static void install_restore(struct apply *apply, const struct storage_status *st
     if (child_has_ended(in->child)) {
         install_fail(apply, in->child->why);
     } else if (!node_base_same(&in->child->base, base)) {
-        install_fail(apply, "the snapshot is not what its sender says that it is");
+        install_fail(apply, "the snapshot does not match its sender's description");
     } else if (in->for_log) {
         install_replace_log(apply, base);
     } else if (base->index <= status->stored && base->index >= status->snapshot && !node_snapshots_busy(apply)) {
@@ -210,8 +210,7 @@ static void install_placed(struct apply *apply, const struct storage_status *sta
         install_fail(apply, "the disk is full");
         return;
     } else {
-        node_log(apply, NODE_LOG_INFO,
-                 "the state of another member is taken over: member=%016" PRIx64 " index=%" PRIu64, in->donor,
+        node_log(apply, NODE_LOG_INFO, "state transfer complete: member=%016" PRIx64 " index=%" PRIu64, in->donor,
                  in->snapshot.base.index);
         apply->counters.state_transfers++;
     }

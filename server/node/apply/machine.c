@@ -76,7 +76,7 @@ static void machine_replace(struct apply *apply, struct child **by)
 static void machine_forget_faults(struct apply *apply)
 {
     struct node_machine *m = apply->machine;
-    if (m->halt.at.index != 0) node_log(apply, NODE_LOG_INFO, "the machine is no longer halted");
+    if (m->halt.at.index != 0) node_log(apply, NODE_LOG_INFO, "the state machine is no longer halted");
     if (m->faults > 0) m->retry_ns = 0;
 
     m->halt.at = m->fault_at = (struct log_point){0, 0};
@@ -154,7 +154,7 @@ static void machine_halt_at(struct apply *apply, const struct child *child, stru
         m->problem = problem_fact("%s is halted at command %" PRIu64 ": %s", apply->identity.name, at.position,
                                   fault_text(m->halt.shown_fault).text);
         problem_advise(&m->problem,
-                       "if that persists, run `lockstep machine skip %" PRIu64 "`, or upgrade to a fixed machine",
+                       "if that persists, run `lockstep machine skip %" PRIu64 "`, or upgrade to a fixed state machine",
                        at.position);
     }
 
@@ -197,7 +197,7 @@ static void machine_child_ended(struct apply *apply, const struct child *child)
     if (child->fault.cause == CAUSE_OUTDATED) return; /* not a fault: the child is simply restarted */
     if (child->has_unreadable_log) {
         node_fail(apply, child->fault.detail,
-                  "%s: %s; start the node again, which asks the others for the entry, and look at its disk",
+                  "%s: %s; start the node again, which asks the others for the entry, and check its disk",
                   apply->options.data_directory, child->why);
         return;
     }
@@ -207,7 +207,7 @@ static void machine_child_ended(struct apply *apply, const struct child *child)
         snprintf(command, sizeof command, " at command %" PRIu64, child->status.call.at.position);
     node_log(apply, NODE_LOG_WARN, "machine %s %s failed%s: %s", apply->options.plugin->name, child->version.text,
              command, child->why);
-    node_event_log_add(&apply->common, LEVEL_WARN, apply->identity.name, "The machine of %s failed%s: %s.",
+    node_event_log_add(&apply->common, LEVEL_WARN, apply->identity.name, "The state machine of %s failed%s: %s.",
                        apply->identity.name, command, child->why);
     apply->counters.machine_faults++;
 
@@ -316,7 +316,7 @@ static void machine_learn_service(struct apply *apply)
     uint64_t count = m->child->channel.board->service_bytes;
     int rc = count > 0 ? service_table_read(m->child->channel.service, count, &service, why, sizeof why) : 0;
     if (rc == LOCKSTEP_ENOMEM) return; /* the next iteration tries again */
-    if (rc != 0) node_log(apply, NODE_LOG_ERROR, "the machine's methods are not served: %s", why);
+    if (rc != 0) node_log(apply, NODE_LOG_ERROR, "the state machine's methods are not served: %s", why);
 
     free(m->service);
     m->service = service;
@@ -388,11 +388,12 @@ static void machine_status(const struct apply *apply, struct node_status *ret)
     if (ret->machine_halted)
         node_warn_about(ret, NODE_WARNING_OWN, halt_code, &m->problem);
     else if (m->faults == 0 && m->child == NULL && apply->now_ns < m->retry_ns)
-        node_warn_advising(ret, PROBLEM_OUT_OF_MEMORY, "give it more memory, or set runner.memory",
-                           "this node was killed three times while its machine started, so it only votes for a minute");
+        node_warn_advising(
+            ret, PROBLEM_OUT_OF_MEMORY, "give it more memory, or set runner.memory",
+            "this node was killed three times while its state machine started, so it only votes for a minute");
     else if (ret->runner.parked)
         node_warn_advising(ret, PROBLEM_BUILD_TOO_OLD, "upgrade this node",
-                           "the machine cannot apply a log entry that this build does not know");
+                           "the state machine cannot apply a log entry that this build does not know");
 }
 
 static void machine_close(struct apply *apply)

@@ -223,7 +223,7 @@ static void machine_changes_status(const struct apply *apply, struct node_status
 
     struct problem_text text = problem_fact("%s %s is a bad release: it has failed at %u commands in a row",
                                             apply->options.plugin->name, record->active.text, d->skips_in_a_row);
-    problem_advise(&text, "roll back to version %s on the computer of this node", record->previous.text);
+    problem_advise(&text, "roll back to version %s on the host of this node", record->previous.text);
     problem_suggest(&text, "lockstep machine upgrade %.12s --to %s", version_hex(&record->previous.id).text,
                     apply->options.members[apply->options.self].client);
     node_warn_about(ret, NODE_WARNING_OWN, PROBLEM_BAD_RELEASE, &text);

@@ -478,8 +478,8 @@ static void reports_alarm(struct apply *apply, struct difference *ret)
     static const struct {
         const char *result, *advice;
     } texts[] = {
-        [MAJORITY_NOWHERE] = {"no majority agrees", "check that the machine and its hash() are deterministic"},
-        [MAJORITY_HERE] = {"a majority agrees with this node", "check that the machine is deterministic"},
+        [MAJORITY_NOWHERE] = {"no majority agrees", "check that the state machine and its hash() are deterministic"},
+        [MAJORITY_HERE] = {"a majority agrees with this node", "check that the state machine is deterministic"},
         [MAJORITY_ELSEWHERE] = {"this node is in the minority", NULL},
     };
     struct node_reports *r = apply->reports;

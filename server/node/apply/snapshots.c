@@ -330,7 +330,7 @@ static void taking_end(struct apply *apply, struct node_taking *t, bool is_whole
     t->error = LOCKSTEP_ECLOSED; /* ignore the snapshot's remaining records */
     if (t->begin.purpose == STATE_FOR_EVIDENCE) node_evidence_done(apply);
     if (rc != 0 && rc != LOCKSTEP_ECLOSED)
-        node_log(apply, NODE_LOG_WARN, "snapshot given up: index=%llu: %s; the log is kept and the next one is tried",
+        node_log(apply, NODE_LOG_WARN, "snapshot abandoned: index=%llu: %s; the log is kept and the next one is tried",
                  (unsigned long long)t->begin.base.index, lockstep_error_text(rc));
 }
 
@@ -399,8 +399,8 @@ static void heal_say(struct apply *apply, bool is_snapshot, raft_index index)
     heal->why = problem_fact(
         "%s %llu%s cannot be read from the disk of %.90s: %s", is_snapshot ? "the snapshot of entry" : "entry",
         (unsigned long long)index, is_snapshot ? "" : " of the log", apply->options.data_directory,
-        healed ? "a snapshot has taken its place" : "a snapshot of the machine's state will take its place");
-    problem_advise(&heal->why, "look at that disk");
+        healed ? "a snapshot has taken its place" : "a snapshot of the state machine's state will take its place");
+    problem_advise(&heal->why, "check that disk");
     node_log(apply, NODE_LOG_WARN, "%s", heal->why.line);
 
     heal->is_snapshot = is_snapshot;
@@ -431,11 +431,10 @@ static void heal_step(struct apply *apply, const struct storage_status *status)
         (is_snapshot || !node_child_fails_snapshots(apply, apply->machine->child)))
         (void)node_snapshot_want(apply);
     else
-        node_fail(
-            apply, LOCKSTEP_ECORRUPT,
-            "%s: entry %llu of the log cannot be read, and machine %s takes no snapshot that could stand for it; start "
-            "the node again: it gets the entry back from the others; and look at its disk",
-            apply->options.data_directory, (unsigned long long)index, apply->options.plugin->name);
+        node_fail(apply, LOCKSTEP_ECORRUPT,
+                  "%s: entry %llu of the log cannot be read, and machine %s takes no snapshot that could replace it; "
+                  "start the node again: it gets the entry back from the others, and check its disk",
+                  apply->options.data_directory, (unsigned long long)index, apply->options.plugin->name);
 }
 
 /* Takes a snapshot early if the log has run out of space (J8). A snapshot of an entry that is not stored replaces

@@ -156,12 +156,14 @@ void node_verification_step(struct apply *apply)
         verification_set(apply, SNAPSHOT_REJECTED);
     } else if (node_snapshot_contradicts_log(apply)) {
         /* No claim of the state machine or of another member outweighs our own log (X1). */
-        strcpy(v->why, "its last log entry or its members differ from the log, so the machine is faulty or hostile");
+        strcpy(v->why,
+               "its last log entry or its members differ from the log, so the state machine is faulty or hostile");
         node_log(apply, NODE_LOG_ERROR, "snapshot rejected: index=%" PRIu64 ": %s", index, v->why);
         apply->counters.snapshots_rejected++;
         verification_set(apply, SNAPSHOT_REJECTED);
     } else if (!v->is_provable) {
-        strcpy(v->why, "the machine's hash() has failed, and the machine wrote nothing for runner.call_timeout");
+        strcpy(v->why,
+               "the state machine's hash() has failed, and the state machine wrote nothing for runner.call_timeout");
         verification_set(apply, SNAPSHOT_REJECTED);
     } else if (v->is_checked || elsewhere == SNAPSHOT_VERIFIED || child_runs(v->child)) {
         /* The snapshot is good, but an uncommitted change may still affect one of its commands. */
@@ -181,13 +183,14 @@ static void verification_status(const struct apply *apply, struct node_status *r
 {
     const struct node_verification *v = apply->verification;
     if (node_snapshot_flaw(apply) == FLAW_LOSES_STATE) {
-        struct problem_text text = problem_fact("the machine's snapshots lose state, so the log grows");
+        struct problem_text text = problem_fact("the state machine's snapshots lose state, so the log grows");
         problem_advise(&text, NODE_SUBSTITUTE_ADVICE, version_hex(&v->version).text);
         node_warn_about(ret, NODE_WARNING_OWN, PROBLEM_MACHINE_DEGRADED, &text);
     } else if (v->flaw == FLAW_NOT_FROZEN) {
-        node_warn_advising(
-            ret, PROBLEM_MACHINE_DEGRADED, "upgrade to a machine whose snapshot_begin() freezes the state",
-            "the machine cannot restore a snapshot that it writes beside commands, so commands wait for its snapshots");
+        node_warn_advising(ret, PROBLEM_MACHINE_DEGRADED,
+                           "upgrade to a state machine whose snapshot_begin() freezes the state",
+                           "the state machine cannot restore a snapshot that it writes concurrently with commands, so "
+                           "commands wait for its snapshots");
     } else if (v->why[0] != 0) {
         node_warn(ret, PROBLEM_MACHINE_DEGRADED, "the newest snapshot is not used, so the log grows: %s", v->why);
     }

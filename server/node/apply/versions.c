@@ -98,7 +98,7 @@ int node_versions_start(struct apply *apply, char *why, size_t why_capacity)
     stored_add(&v->stored, configured->id);
     if (rc != 0)
         snprintf(why, why_capacity,
-                 "%s/" VERSION_FOLDER ": the machine's file cannot be stored: %s; check the disk and its permissions",
+                 "%s/" VERSION_FOLDER ": the plugin cannot be stored: %s; check the disk and its permissions",
                  o->data_directory, lockstep_error_text(rc));
 
     const struct machine_version *active = &node_record(apply)->active;
@@ -218,8 +218,8 @@ int node_version_want(struct apply *apply, const struct version_id *id, uint64_t
         rc = LOCKSTEP_ENOTFOUND;
     if (rc != 0)
         return text_fail(rc, why, NODE_WHY_BYTES_MAX,
-                         "run `lockstep machine store FILE` with version %.12s on the computer of %s",
-                         version_hex(id).text, apply->identity.name);
+                         "run `lockstep machine store FILE` with version %.12s on the host of %s", version_hex(id).text,
+                         apply->identity.name);
 
     bool is_next = v->arriving.bytes == NULL || (version_same(&v->arriving.id, id) && !arriving_is_complete(v));
 
@@ -294,8 +294,7 @@ static void versions_store_done(struct apply *apply)
     node_wake(apply, NODE_LOOP);
 
     if (v->error == LOCKSTEP_EIO) /* a failed disk is fatal (R8) */
-        node_fail(apply, v->error,
-                  "%s: a machine's file could not be written or flushed; replace the disk, then start again",
+        node_fail(apply, v->error, "%s: a plugin could not be written or flushed; replace the disk, then start again",
                   apply->options.data_directory);
     if (v->error != 0) return;
 

@@ -26,7 +26,7 @@ void node_watchdog_step(struct apply *apply)
     apply->changed = true;
     w->why.line[0] = 0;
     if (!is_slow) {
-        if (child_runs(apply->machine->child)) node_log(apply, NODE_LOG_INFO, "the machine goes on");
+        if (child_runs(apply->machine->child)) node_log(apply, NODE_LOG_INFO, "the state machine has resumed");
         return;
     }
 
@@ -35,7 +35,8 @@ void node_watchdog_step(struct apply *apply)
     if (call->kind == CALL_APPLY) snprintf(command, sizeof command, " at command %" PRIu64, call->at.position);
     w->why = problem_fact("machine %s does not return from %s%s", apply->options.plugin->name,
                           machine_call_text(call->kind), command);
-    problem_advise(&w->why, "this node still replicates and votes, and restarts the machine after runner.call_timeout");
+    problem_advise(&w->why,
+                   "this node still replicates and votes, and restarts the state machine after runner.call_timeout");
     node_log(apply, NODE_LOG_WARN, "%s", w->why.line);
 }
 

@@ -14,15 +14,13 @@ const struct problem_kind problem_kinds[] = {
             .cell = "no leader",
             .sentence = "NODE has no leader.",
             .advice = "Start the missing nodes. If they run, check the network between the nodes.",
-            .meaning =
-                "The node has known no leader for two election timeouts. A leader needs a majority of the "
-                "voters that are running, reach each other and can write to their disks. A node that is isolated "
-                "reports the same, although the others may work: ask another node, too.",
+            .meaning = "The node has known no leader for two election timeouts. A leader needs a majority of the "
+                       "voters that are running, reach each other and can write to their disks. A node that is "
+                       "isolated reports the same, although the others may work: ask another node, too.",
             .by_itself = "Commands and linearizable queries are rejected. No acknowledged command is lost by waiting. "
                          "The voters elect a leader as soon as a majority is back.",
-            .to_do =
-                "Fix the other problems that `lockstep status` shows. Only if a majority is permanently lost, read "
-                "`lockstep help recover`.",
+            .to_do = "Fix the other problems that `lockstep status` shows. Only if a majority is permanently lost, "
+                     "read `lockstep help recover`.",
         },
     [PROBLEM_MEMBER_UNREACHABLE] =
         {
@@ -32,11 +30,10 @@ const struct problem_kind problem_kinds[] = {
             .sentence = "NODE does not answer.",
             .advice = "Check whether the node runs, and read its log.",
             .meaning = "The member's connections have closed, or no report has come from the member for 2 s (an "
-                       "election timeout, if that is longer). Its process has exited or hangs, its host is down, "
-                       "or the network is partitioned.",
-            .by_itself =
-                "The other members continue while a majority of the voters is left. The member catches up when "
-                "it returns.",
+                       "election timeout, if that is longer). Its process has exited or hangs, its host is down, or "
+                       "the network is partitioned.",
+            .by_itself = "The other members continue while a majority of the voters is left. The member catches up "
+                         "when it returns.",
             .to_do = "Start the node, or fix the network. If its data is permanently lost, start it with an empty "
                      "directory and run `lockstep member replace`.",
         },
@@ -47,12 +44,12 @@ const struct problem_kind problem_kinds[] = {
             .cell = "partitioned",
             .sentence = "NODE receives nothing from another running member.",
             .advice = "Check routes and firewalls between the peer addresses, in both directions.",
-            .meaning = "The node that you asked receives reports from two members, but one of them receives nothing "
-                       "from the other. Two such voters "
-                       "cannot elect each other, so only one of them counts as available.",
+            .meaning =
+                "The node that you asked receives reports from two members, but one of them receives nothing from the "
+                "other. Two such voters cannot elect each other, so only one of them counts as available.",
             .by_itself = "The members dial each other at least once a second.",
-            .to_do = "Each member must reach the peer address of every other member. The logs of the two members "
-                     "say why a connection fails.",
+            .to_do = "Each member must reach the peer address of every other member. The logs of the two members say "
+                     "why a connection fails.",
         },
     [PROBLEM_NOT_BOOTSTRAPPED] =
         {
@@ -66,8 +63,8 @@ const struct problem_kind problem_kinds[] = {
                        "restore has failed.",
             .by_itself = "The node waits, and rejects commands. It never bootstraps a cluster automatically.",
             .to_do =
-                "If the cluster had data, mount that data and restart the node, or run `lockstep backup restore`. "
-                "If the cluster is new, start all nodes of the configuration file and run `lockstep cluster init`.",
+                "If the cluster had data, mount that data and restart the node, or run `lockstep backup restore`. If "
+                "the cluster is new, start all nodes of the configuration file and run `lockstep cluster init`.",
         },
     [PROBLEM_NOT_ADMITTED] =
         {
@@ -93,11 +90,10 @@ const struct problem_kind problem_kinds[] = {
             .cell = "repairing",
             .sentence = "NODE found corrupt data at startup.",
             .advice = "Keep the other members running, and check that disk.",
-            .meaning =
-                "A log entry or the snapshot on the node's disk has a wrong checksum. The node neither votes nor "
-                "leads without that data.",
-            .by_itself = "The node asks the other members for the data, and then resumes. No leader is needed "
-                         "for that. The others no longer have a log entry that they have compacted.",
+            .meaning = "A log entry or the snapshot on the node's disk has a wrong checksum. The node neither votes "
+                       "nor leads without that data.",
+            .by_itself = "The node asks the other members for the data, and then resumes. No leader is needed for "
+                         "that. The others no longer have a log entry that they have compacted.",
             .to_do = "Check the disk. If no member has the data, start the node with an empty directory and run "
                      "`lockstep member replace`.",
         },
@@ -128,8 +124,8 @@ const struct problem_kind problem_kinds[] = {
                        "the next snapshot needs. bad: a write has found no space. The node then stores new commands "
                        "only while its in-memory log (the ring) and its journal have space.",
             .by_itself =
-                "Without space for a snapshot, the log grows. A leader whose disk is full offers leadership "
-                "to the other voters. The node checks for free space once per second, and resumes when there is some.",
+                "Without space for a snapshot, the log grows. A leader whose disk is full offers leadership to the "
+                "other voters. The node checks for free space once per second, and resumes when there is some.",
             .to_do = "Free some space, or enlarge the file system. Or stop the node, and move its directory to a "
                      "larger disk. Never delete a file in the data directory.",
         },
@@ -157,8 +153,8 @@ const struct problem_kind problem_kinds[] = {
             .sentence = "NODE could not read data back from its disk.",
             .advice = "Check that disk.",
             .meaning = "The running node has found a corrupt log entry or snapshot on its disk.",
-            .by_itself = "The state is still in memory, so the node replaces the corrupt data with a new snapshot. "
-                         "The problem is shown for another hour, because the disk may fail again.",
+            .by_itself = "The state is still in memory, so the node replaces the corrupt data with a new snapshot. The "
+                         "problem is shown for another hour, because the disk may fail again.",
             .to_do = "Check the disk, and replace it if it reports errors.",
         },
     [PROBLEM_APPLY_LAG_HIGH] =
@@ -170,14 +166,13 @@ const struct problem_kind problem_kinds[] = {
             .advice = "If the lag persists, lower the load, or check CPU, disk and network.",
             .meaning =
                 "A log entry has waited 2 s for the node's state machine. On the leader, commands wait that long. On a "
-                "follower, local queries see a stale state. The machine may be replaying the log after a start, "
-                "changing its version, or too slow for the load. Or entries are slow to arrive or to commit. "
-                "A voter that has not stored an entry 1 s after its commit does not count for may_fail.",
-            .by_itself =
-                "At a lag of 5 s or more, the node is not ready. Leadership goes to a voter with a much smaller "
-                "lag, if there is such a voter.",
-            .to_do = "Wait if the node or its machine has just started. Otherwise lower the load, or give the node a "
-                     "faster host.",
+                "follower, local queries see a stale state. The state machine may be replaying the log after a start, "
+                "changing its version, or too slow for the load. Or entries are slow to arrive or to commit. A voter "
+                "that has not stored an entry 1 s after its commit does not count for may_fail.",
+            .by_itself = "At a lag of 5 s or more, the node is not ready. Leadership goes to a voter with a much "
+                         "smaller lag, if there is such a voter.",
+            .to_do = "Wait if the node or its state machine has just started. Otherwise lower the load, or give the "
+                     "node a faster host.",
         },
     [PROBLEM_SNAPSHOT_INSTALL_FAILED] =
         {
@@ -187,12 +182,11 @@ const struct problem_kind problem_kinds[] = {
             .cell = "snapshot fails",
             .sentence = "NODE cannot install the leader's snapshot.",
             .advice = "See the log of NODE for the reason.",
-            .meaning =
-                "The node needs the leader's snapshot to catch up, but its state machine does not start from that "
-                "snapshot.",
+            .meaning = "The node needs the leader's snapshot to catch up, but its state machine does not start from "
+                       "that snapshot.",
             .by_itself = "The node tries again.",
-            .to_do = "Give the node the memory or the plugin that it lacks. If the state machine cannot read its "
-                     "own snapshots, upgrade to a fixed version.",
+            .to_do = "Give the node the memory or the plugin that it lacks. If the state machine cannot read its own "
+                     "snapshots, upgrade to a fixed version.",
         },
     [PROBLEM_MACHINE_STALLED] =
         {
@@ -202,9 +196,8 @@ const struct problem_kind problem_kinds[] = {
             .cell = "machine hangs",
             .sentence = "The state machine of NODE does not return from a call.",
             .advice = "NODE restarts the state machine after runner.call_timeout.",
-            .meaning =
-                "A call into the state machine has lasted 5 s. The node applies no commands meanwhile, but it still "
-                "stores log entries and votes.",
+            .meaning = "A call into the state machine has lasted 5 s. The node applies no commands meanwhile, but it "
+                       "still stores log entries and votes.",
             .by_itself = "Leadership moves to a member that has applied more. After runner.call_timeout (30 s), the "
                          "node kills the state machine's process and restarts it.",
             .to_do = "Look for an infinite loop in the state machine. If the call is meant to take that long, raise "
@@ -218,13 +211,11 @@ const struct problem_kind problem_kinds[] = {
             .cell = "machine halted",
             .sentence = "The state machine of NODE cannot apply a command.",
             .advice = "Fix the cause that `lockstep status` names, or upgrade to a fixed version.",
-            .meaning =
-                "The state machine has failed twice at the same place in the log. The node applies nothing after "
-                "that place, but it still stores log entries and votes.",
-            .by_itself =
-                "The node tries again, and asks for a state transfer from a member that has passed the command. If "
-                "no member can apply the command, the leader skips it, unless the configuration forbids that "
-                "or a client may have seen a result.",
+            .meaning = "The state machine has failed twice at the same place in the log. The node applies nothing "
+                       "after that place, but it still stores log entries and votes.",
+            .by_itself = "The node tries again, and asks for a state transfer from a member that has passed the "
+                         "command. If no member can apply the command, the leader skips it, unless the configuration "
+                         "forbids that or a client may have seen a result.",
             .to_do = "Run `lockstep machine upgrade` with a fixed version, or `lockstep machine skip` with the "
                      "position that `lockstep status` shows.",
         },
@@ -248,15 +239,13 @@ const struct problem_kind problem_kinds[] = {
             .cell = "memory low",
             .sentence = "NODE has too little memory for its state machine.",
             .advice = "Give NODE more memory and raise runner.memory, or make the state and its quota smaller.",
-            .meaning =
-                "warn: the state machine uses more than 90 % of runner.memory. Or the quota is more than half of "
-                "runner.memory or of the host's memory, although a snapshot may double the state. bad: the "
-                "machine ran out of memory twice at the same place in the log, or the node was killed three "
-                "times while its machine started.",
-            .by_itself =
-                "At its limit the state machine restarts with 25 % more. Beyond that, the machine is halted, and "
-                "tries again at least once a minute. The node still stores log entries and votes, and no "
-                "acknowledged command is lost by waiting.",
+            .meaning = "warn: the state machine uses more than 90 % of runner.memory. Or the quota is more than half "
+                       "of runner.memory or of the host's memory, although a snapshot may double the state. bad: the "
+                       "state machine ran out of memory twice at the same place in the log, or the node was killed "
+                       "three times while its state machine started.",
+            .by_itself = "At its limit the state machine restarts with 25 % more. Beyond that, the state machine is "
+                         "halted, and tries again at least once a minute. The node still stores log entries and votes, "
+                         "and no acknowledged command is lost by waiting.",
             .to_do = "Give the host or container more memory, raise runner.memory, and restart the nodes one at a "
                      "time. Set runner.memory if the whole node is killed. Keep the quota at a quarter of the memory. "
                      "If the state machine leaks, run `lockstep machine upgrade` with a fixed version.",
@@ -291,16 +280,13 @@ const struct problem_kind problem_kinds[] = {
             .effects = PROBLEM_STOPS_MACHINE,
             .cell = "state diverged",
             .sentence = "NODE's state differs from that of the majority.",
-            .advice =
-                "NODE rejects requests until a state transfer has replaced its state. Check that the state machine is "
-                "deterministic.",
+            .advice = "NODE rejects requests until a state transfer has replaced its state. Check that the state "
+                      "machine is deterministic.",
             .meaning = "After the same commands, the node's hashes differ from those of a majority of the voters. The "
-                       "state machine "
-                       "is not deterministic, or the host's memory is faulty.",
+                       "state machine is not deterministic, or the host's memory is faulty.",
             .by_itself = "The node stops its state machine, keeps the evidence in its data directory, and gets the "
-                         "state of another "
-                         "member by a state transfer. After a second divergence within an hour, the machine stays "
-                         "stopped.",
+                         "state of another member by a state transfer. After a second divergence within an hour, the "
+                         "state machine stays stopped.",
             .to_do = "Read the evidence in the directory divergence-N, and upgrade to a deterministic version. If the "
                      "host was at fault, restart the node. If no member can ever supply a state, stop the node and "
                      "delete the file `hashes` in its data directory to accept its own state.",
@@ -312,10 +298,9 @@ const struct problem_kind problem_kinds[] = {
             .cell = "states disagree",
             .sentence = "The states of the members differ, and no majority agrees.",
             .advice = "Check that the state machine and its hash() are deterministic.",
-            .meaning =
-                "After the same commands, members have different states, and no majority of the voters shares "
-                "one hash, or the member that differs hears nobody who knows that majority. Clients may get different "
-                "answers from different nodes.",
+            .meaning = "After the same commands, members have different states, and no majority of the voters shares "
+                       "one hash, or the member that differs hears nobody who knows that majority. Clients may get "
+                       "different answers from different nodes.",
             .by_itself = "All members continue, because none can tell which state is right.",
             .to_do = "Start the missing voters, so that a majority can form. Make the state machine and its hash() "
                      "deterministic. If the states still differ, replace the members whose state is wrong.",
@@ -343,8 +328,8 @@ const struct problem_kind problem_kinds[] = {
             .cell = "has moved",
             .sentence = "NODE runs at an address that the cluster does not know.",
             .advice = "Tell the cluster the new address.",
-            .meaning = "The addresses in the node's configuration file differ from those in the cluster's log. "
-                       "Clients are sent to the addresses in the log.",
+            .meaning = "The addresses in the node's configuration file differ from those in the cluster's log. Clients "
+                       "are sent to the addresses in the log.",
             .by_itself = "A member whose own file has the new address dials both addresses alternately.",
             .to_do = "Run the `lockstep member move` that `lockstep status` shows, or correct the node's file and "
                      "restart the node.",
@@ -358,10 +343,9 @@ const struct problem_kind problem_kinds[] = {
             .advice = "Set the clock of that host, and run NTP on all hosts.",
             .meaning = "The host's clock is more than 10 s ahead of the clocks of a majority of the voters, or behind "
                        "them. If no majority agrees, as in a cluster of two, each side has this problem.",
-            .by_itself =
-                "Log time (the clock that the state machine sees) follows the majority, also while this node leads, "
-                "so no timer fires early. If no "
-                "majority agrees, log time jumps only to the earlier clock, and timers may be late.",
+            .by_itself = "Log time (the clock that the state machine sees) follows the majority, also while this node "
+                         "leads, so no timer fires early. If no majority agrees, log time jumps only to the earlier "
+                         "clock, and timers may be late.",
             .to_do = "Compare the hosts' clocks with a clock that you trust. Set the wrong ones, and run NTP on all "
                      "hosts. The node needs no restart.",
         },
@@ -373,12 +357,11 @@ const struct problem_kind problem_kinds[] = {
             .sentence = "Log time is ahead of the majority's clocks.",
             .advice = "Check the clocks of all hosts. If they are right, wait, or rewind log time.",
             .command = "lockstep time rewind",
-            .meaning =
-                "Log time (the clock that the state machine sees) is more than 10 s ahead of the clocks of a majority "
-                "of the voters. These clocks were "
-                "ahead and have been corrected, or they are behind now. The leader reports this problem.",
-            .by_itself = "Log time runs 10 % slower until it is right, which takes ten times as long as it is "
-                         "ahead. Timers take 11 % longer meanwhile, and the state machine sees a wrong time of day.",
+            .meaning = "Log time (the clock that the state machine sees) is more than 10 s ahead of the clocks of a "
+                       "majority of the voters. These clocks were ahead and have been corrected, or they are behind "
+                       "now. The leader reports this problem.",
+            .by_itself = "Log time runs 10 % slower until it is right, which takes ten times as long as it is ahead. "
+                         "Timers take 11 % longer meanwhile, and the state machine sees a wrong time of day.",
             .to_do = "Set the clocks of all hosts, and run NTP. If the problem stays and you cannot wait, `lockstep "
                      "time rewind` sets log time back.",
         },
@@ -391,12 +374,11 @@ const struct problem_kind problem_kinds[] = {
             .advice = "Renew the certificate.",
             .command = "lockstep cert node NODE",
             .meaning = "The node's certificate, that of its shard's relay, or the CA expires soon, or has expired. "
-                       "Members and clients reject an "
-                       "expired certificate.",
+                       "Members and clients reject an expired certificate.",
             .by_itself = "Lockstep does not renew certificates. The node loads new files without a restart.",
             .to_do = "Run `lockstep cert node` and copy the files to the node. For a relay, run `lockstep cert "
-                     "client`. For the CA, run `lockstep cert ca "
-                     "--rotate`. If a program such as cert-manager renews the certificate, see why it has not.",
+                     "client`. For the CA, run `lockstep cert ca --rotate`. If a program such as cert-manager renews "
+                     "the certificate, see why it has not.",
         },
     [PROBLEM_TLS_OPTIONAL] =
         {
@@ -432,14 +414,13 @@ const struct problem_kind problem_kinds[] = {
                       "revoke its certificate.",
             .command = "lockstep member list",
             .meaning =
-                "The node's log and file do not name the peer, or the log shows the peer's removal. Either the "
-                "peer was added while the node was away, or somebody uses the key of a node that is not a member.",
+                "The node's log and file do not name the peer, or the log shows the peer's removal. Either the peer "
+                "was added while the node was away, or somebody uses the key of a node that is not a member.",
             .by_itself =
                 "The node asks the members that it knows, and catches up as soon as one of them confirms the peer.",
-            .to_do =
-                "Ask another node for `lockstep member list`. If the peer is a member, add it to the node's file, or "
-                "give --raft.trusted_peers if the name was removed before, and restart the node. If the peer is not a "
-                "member, run `lockstep cert revoke`.",
+            .to_do = "Ask another node for `lockstep member list`. If the peer is a member, add it to the node's file, "
+                     "or give --raft.trusted_peers if the name was removed before, and restart the node. If the peer "
+                     "is not a member, run `lockstep cert revoke`.",
         },
     [PROBLEM_CLIENT_LIMIT_NEAR] =
         {
@@ -461,12 +442,10 @@ const struct problem_kind problem_kinds[] = {
             .cell = "upgrade open",
             .sentence = "An upgrade of lockstep is not finished.",
             .advice = "Restart the nodes with the same build, one at a time.",
-            .meaning =
-                "info: the members have run different builds for an hour, or the cluster still writes an older "
-                "format level than the leader's build can. warn: the node's replica has diverged from the others after "
-                "a start with another build, so the node is not ready. bad: the log has a format level or a type of "
-                "entry "
-                "that the node's build does not know.",
+            .meaning = "info: the members have run different builds for an hour, or the cluster still writes an older "
+                       "format level than the leader's build can. warn: the node's replica has diverged from the "
+                       "others after a start with another build, so the node is not ready. bad: the log has a format "
+                       "level or a type of entry that the node's build does not know.",
             .by_itself = "Builds that know the format level work together. A node whose build is too old applies "
                          "nothing from that entry on, and does not lead.",
             .to_do =
@@ -498,10 +477,10 @@ const struct problem_kind problem_kinds[] = {
             .advice = "Wait for NODE before you stop another node.",
             .meaning = "The node is new or was away, and the leader's log no longer has the entries that the node "
                        "lacks. The node does not count for the majority that a command needs.",
-            .by_itself =
-                "The leader sends its snapshot. The node's state machine starts from that snapshot, and then the "
-                "node accepts log entries again.",
-            .to_do = "Wait. A large state takes as long as the network, the disk and the machine's restore() need.",
+            .by_itself = "The leader sends its snapshot. The node's state machine starts from that snapshot, and then "
+                         "the node accepts log entries again.",
+            .to_do =
+                "Wait. A large state takes as long as the network, the disk and the state machine's restore() need.",
         },
     [PROBLEM_REPLAY_DIFFERS] =
         {
@@ -510,13 +489,11 @@ const struct problem_kind problem_kinds[] = {
             .cell = "replay differs",
             .sentence = "The state machine of NODE gave different results when it replayed the log.",
             .advice = "Make the state machine and its hash() deterministic, and upgrade to that version.",
-            .meaning =
-                "The state machine depends on something outside the log, such as a clock, or the host's memory is "
-                "faulty. Answers that clients have received may no longer hold.",
+            .meaning = "The state machine depends on something outside the log, such as a clock, or the host's memory "
+                       "is faulty. Answers that clients have received may no longer hold.",
             .by_itself =
-                "The node asks for a state transfer from a member that still has the first results. If no "
-                "member has them, "
-                "the node continues with the new results. The problem is shown for an hour, or until an upgrade.",
+                "The node asks for a state transfer from a member that still has the first results. If no member has "
+                "them, the node continues with the new results. The problem is shown for an hour, or until an upgrade.",
             .to_do = "Run `lockstep machine check` and `lockstep machine test`, and upgrade to a fixed version. Check "
                      "what clients were told since the last snapshot.",
         },
@@ -536,10 +513,9 @@ const struct problem_kind problem_kinds[] = {
             .sentence = "The state is near its quota, or has reached it.",
             .advice = "Remove data, or raise the quota with `lockstep state quota SIZE`.",
             .command = "lockstep state quota",
-            .meaning =
-                "warn: the state takes 80 % of the quota. bad: commands of clients that would make the state "
-                "grow are rejected with error code 1007. Keys and values count for the quota, and so do entities, "
-                "jobs, dead letters and waiting messages.",
+            .meaning = "warn: the state takes 80 % of the quota. bad: commands of clients that would make the state "
+                       "grow are rejected with error code 1007. Keys and values count for the quota, and so do "
+                       "entities, jobs, dead letters and waiting messages.",
             .by_itself = "Queries, commands that add no data, timers and the answers of workers continue. Above twice "
                          "the quota, the timers and waiting messages of entities are held back. No data is removed, "
                          "and no timer or message is lost.",
@@ -563,9 +539,8 @@ const struct problem_kind problem_kinds[] = {
             .sentence = "Jobs have used up their attempts.",
             .advice = "Fix the cause, then run `lockstep jobs --retry QUEUE`.",
             .command = "lockstep jobs",
-            .meaning =
-                "A job has failed at its last attempt, and the state machine has not handled that failure. No worker "
-                "gets such a job.",
+            .meaning = "A job has failed at its last attempt, and the state machine has not handled that failure. No "
+                       "worker gets such a job.",
             .by_itself = "The job is kept until an operator retries or drops it.",
             .to_do = "Read the reasons in `lockstep jobs QUEUE --failed`. Run `lockstep jobs --retry` or `lockstep "
                      "jobs --drop`, with the id of a job or the name of a queue.",
@@ -595,8 +570,8 @@ const struct problem_kind problem_kinds[] = {
             .meaning = "The oldest waiting message is older than runner.stuck_after (5 min). The state is above twice "
                        "its quota, or entities send messages faster than the cluster delivers them.",
             .by_itself = "The messages are kept, and are delivered in order.",
-            .to_do = "Fix the other problems first. Then look for entities that send messages in a cycle, or lower "
-                     "the load.",
+            .to_do = "Fix the other problems first. Then look for entities that send messages in a cycle, or lower the "
+                     "load.",
         },
     [PROBLEM_SHARD_FENCED] =
         {
@@ -610,8 +585,8 @@ const struct problem_kind problem_kinds[] = {
                        "that it has confirmed.",
             .by_itself = "Nothing. Other shards keep their messages for this shard.",
             .to_do =
-                "Restore every shard that you mean to restore. Then rejoin, and read the differences before you "
-                "accept them. If the other shards have gone back to a backup that lacks this shard, stop its nodes.",
+                "Restore every shard that you mean to restore. Then rejoin, and read the differences before you accept "
+                "them. If the other shards have gone back to a backup that lacks this shard, stop its nodes.",
         },
     [PROBLEM_SHARD_REJOINING] =
         {
@@ -667,8 +642,7 @@ const struct problem_kind problem_kinds[] = {
                        "handled that.",
             .by_itself = "A dead letter is kept until an operator delivers or drops it.",
             .to_do = "Read the reasons in `lockstep dead-letters`, and fix the cause. Then run `lockstep dead-letters "
-                     "--again "
-                     "ID` or `lockstep dead-letters --drop ID`.",
+                     "--again ID` or `lockstep dead-letters --drop ID`.",
         },
     [PROBLEM_ENTITIES_STOPPED] =
         {
@@ -696,10 +670,9 @@ const struct problem_kind problem_kinds[] = {
                        "certificate or permission may still work at some nodes.",
             .by_itself = "For the members, the log takes precedence. Otherwise each node follows its own files, so the "
                          "answer to a client depends on the node that it asks.",
-            .to_do =
-                "Compare `lockstep config check --show` on the named nodes, and their CA files and revocation "
-                "lists. Nodes reload [access], certificate_name and those files automatically. For other settings, "
-                "restart the nodes one at a time.",
+            .to_do = "Compare `lockstep config check --show` on the named nodes, and their CA files and revocation "
+                     "lists. Nodes reload [access], certificate_name and those files automatically. For other "
+                     "settings, restart the nodes one at a time.",
         },
     [PROBLEM_SETTINGS_DIFFER] =
         {
@@ -729,13 +702,12 @@ const struct problem_kind problem_kinds[] = {
             .sentence = "The continuous backup has stalled.",
             .advice = "Check the log of `lockstep backup follow` on its host.",
             .meaning =
-                "`lockstep backup follow` has reported to this cluster before, but not for five minutes. Its "
-                "process has exited, its disk is full, or it cannot reach the cluster. The leader shows the problem.",
+                "`lockstep backup follow` has reported to this cluster before, but not for five minutes. Its process "
+                "has exited, its disk is full, or it cannot reach the cluster. The leader shows the problem.",
             .by_itself = "The members keep more of the log for an hour, so that the backup can continue without a gap. "
                          "After a day the problem is no longer shown.",
-            .to_do =
-                "Start the backup again, or fix the cause that its log names. `lockstep backup verify --list` shows "
-                "whether a gap was left.",
+            .to_do = "Start the backup again, or fix the cause that its log names. `lockstep backup verify --list` "
+                     "shows whether a gap was left.",
         },
     [PROBLEM_STOP_WAITS] =
         {
@@ -744,9 +716,8 @@ const struct problem_kind problem_kinds[] = {
             .cell = "wants to stop",
             .sentence = "NODE stops when the cluster can spare it.",
             .advice = "Bring the other voters back.",
-            .meaning =
-                "The node runs with --keep-quorum and has received SIGTERM, as in a rollout or a restart. Without "
-                "this node, too few voters would be left.",
+            .meaning = "The node runs with --keep-quorum and has received SIGTERM, as in a rollout or a restart. "
+                       "Without this node, too few voters would be left.",
             .by_itself = "The node serves as usual, and stops as soon as enough other voters have caught up.",
             .to_do = "Fix the other problems. SIGINT stops the node immediately, and commands are then rejected.",
         },
@@ -757,9 +728,8 @@ const struct problem_kind problem_kinds[] = {
             .cell = "read-only",
             .sentence = "NODE runs with read_only.",
             .advice = "When you have read what you need, start NODE without read_only.",
-            .meaning =
-                "The setting keeps a restored state as it is. While this node leads, commands are rejected, no timer "
-                "fires, and no job is offered.",
+            .meaning = "The setting keeps a restored state as it is. While this node leads, commands are rejected, no "
+                       "timer fires, and no job is offered.",
             .by_itself = "Queries are answered.",
             .to_do = "Restart the node without the setting. All timers that are overdue then fire.",
         },

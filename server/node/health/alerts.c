@@ -346,12 +346,12 @@ static void alerts_no_leader(struct health *health, const struct presence *prese
 
     if (presence->here < needed) {
         alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_NO_LEADER, after_ns,
-                     "Commands are refused: %u of %u voters %s available, %u %s needed", presence->here,
+                     "Commands are rejected: %u of %u voters %s available, %u %s needed", presence->here,
                      presence->voters, presence->here == 1 ? "is" : "are", needed, needed == 1 ? "is" : "are");
         return;
     }
 
-    struct problem_text text = problem_fact("Commands are refused: this node reaches no leader");
+    struct problem_text text = problem_fact("Commands are rejected: this node reaches no leader");
     problem_advise(&text, "if that persists, check the network between the nodes, and their disks");
     alerts_raise_text(health, OVERVIEW_NOBODY, PROBLEM_NO_LEADER, after_ns, &text);
 }
@@ -457,9 +457,9 @@ static bool alerts_is_above(const struct health *health, enum problem_code code,
 static const char *alerts_quota_effect(const struct application_totals *totals)
 {
     if (totals->bytes / 2 > totals->quota_bytes)
-        return "Above twice the quota, timers and messages wait, and commands that add data are refused";
-    if (totals->is_managed) return "Commands whose data does not fit are refused";
-    return "Above the quota, commands that add data are refused";
+        return "Above twice the quota, timers and messages wait, and commands that add data are rejected";
+    if (totals->is_managed) return "Commands whose data does not fit are rejected";
+    return "Above the quota, commands that add data are rejected";
 }
 
 static void alerts_quota(struct health *health, const struct application_totals *totals)

@@ -510,7 +510,7 @@ static void headline_not_bootstrapped(struct overview *o)
 {
     unsigned missing = headline_count_unheard(o);
     headline_set(o, LEVEL_BAD, missing > 0 ? "No cluster yet; waiting for " : "No cluster yet",
-                 "Commands are refused until a cluster is bootstrapped or restored.");
+                 "Commands are rejected until a cluster is bootstrapped or restored.");
 
     for (unsigned i = 0; i < o->node_count; i++) {
         if (o->nodes[i].is_heard) continue;
@@ -541,16 +541,16 @@ static void headline_working(const struct health *health, struct overview *o)
         text_append(o->sentence, sizeof o->sentence, "Any %u of the %u %s may fail without an outage.", o->may_fail,
                     o->voters, o->voters == o->node_count ? "nodes" : "voters");
     else if (o->voters == 1)
-        text_append(o->sentence, sizeof o->sentence, "It is the only voter: if it fails, commands are refused.");
+        text_append(o->sentence, sizeof o->sentence, "It is the only voter: if it fails, commands are rejected.");
     else
-        text_append(o->sentence, sizeof o->sentence, "If one %s fails, commands are refused.",
+        text_append(o->sentence, sizeof o->sentence, "If one %s fails, commands are rejected.",
                     o->voters == 2 ? "voter" : "more node");
 }
 
 static void headline_refusing(const struct presence *presence, struct overview *o)
 {
     const struct overview_node *leader = &o->nodes[o->leader];
-    headline_set(o, LEVEL_BAD, "Commands are refused", leader->listed.name);
+    headline_set(o, LEVEL_BAD, "Commands are rejected", leader->listed.name);
     if (presence_spare(*presence) < 0 && presence->voters > 1)
         text_append(o->sentence, sizeof o->sentence,
                     " leads, but %u of %u voters can store commands, and %u are needed.", presence->here,
@@ -565,7 +565,7 @@ void node_cluster_health_describe(const struct health *health, const struct pres
         headline_not_bootstrapped(o);
     else if (health->identity.state != IDENTITY_COMPLETE)
         headline_set(o, LEVEL_BAD, "Not a member",
-                     "This node refuses commands. Ask a member for the cluster's status.");
+                     "This node rejects commands. Ask a member for the cluster's status.");
     else if (o->own_problems[PROBLEM_NO_LEADER])
         headline_leaderless(o);
     else if (o->leader == OVERVIEW_NOBODY)

@@ -269,7 +269,7 @@ const char *node_health_own_trouble(struct health *health, const struct node_sta
         return advice != NULL ? advice : "no leader is known";
     }
 
-    if (!status->runner.started) return "the machine is starting";
+    if (!status->runner.started) return "the state machine is starting";
     if (health_catches_up(health, status)) return "catching up";
 
     /* Only once after a start: a link that breaks later must not take two working nodes from their clients. */
@@ -304,10 +304,10 @@ static void health_check_space(struct node_status *ret, struct disk_space space,
 
 static const char *health_lag_cause(const struct health *health, const struct node_status *status)
 {
-    if (status->runner.at_end) return "its machine is being upgraded";
-    if (node_machine_is_starting(&health->apply)) return "its machine has restarted and is replaying the log";
+    if (status->runner.at_end) return "its state machine is being upgraded";
+    if (node_machine_is_starting(&health->apply)) return "its state machine has restarted and is replaying the log";
     if (status->runner.applied_index < status->raft.commit || status->runner.call.kind != CALL_NONE)
-        return "its machine has not finished the committed commands";
+        return "its state machine has not finished the committed commands";
     if (status->raft.role != RAFT_LEADER) return "it lacks log entries that the leader has applied";
     return "no majority has stored the commands";
 }
@@ -332,7 +332,7 @@ static void health_status(const struct health *health, struct node_status *ret)
     if (health_stopped_by(ret) != NULL) return; /* the problems below would only repeat that problem */
     uint64_t used_bytes = health->host.machine_allocated_bytes, limit_bytes = health->options.memory_bytes;
     if (limit_bytes != 0 && used_bytes > limit_bytes / 10 * 9)
-        node_warn(ret, PROBLEM_MEMORY_LOW, "the machine uses %s, and runner.memory is %s",
+        node_warn(ret, PROBLEM_MEMORY_LOW, "the state machine uses %s, and runner.memory is %s",
                   text_about_bytes(used_bytes).text, text_about_bytes(limit_bytes).text);
 
     health_check_space(ret, health->host.data, ret->storage.snapshot_bytes, health->options.data_directory);

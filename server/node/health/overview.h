@@ -84,10 +84,10 @@ struct overview_application {
 };
 
 struct overview {
-    /* BAD: commands are refused. WARN: there is a problem above INFO. */
+    /* BAD: commands are rejected. WARN: there is a problem above INFO. */
     enum problem_level level;
     char headline[OVERVIEW_TEXT_BYTES]; /* "Working, with a problem" */
-    char sentence[OVERVIEW_TEXT_BYTES]; /* "n1 has led for 2 h. If one more node fails, commands are refused." */
+    char sentence[OVERVIEW_TEXT_BYTES]; /* "n1 has led for 2 h. If one more node fails, commands are rejected." */
     uint32_t voters, may_fail;
     unsigned self, leader;           /* indexes into `nodes`; OVERVIEW_NOBODY = no leader */
     uint64_t leader_ms;              /* for how long the leader has led */

@@ -167,8 +167,8 @@ void node_bootstrap_begin(struct membership *membership)
 
     struct problem_text text = problem_fact("this node has an empty data directory, and has found no cluster \"%s\"",
                                             membership->options.cluster);
-    problem_advise(&text,
-                   "if the cluster had data, mount that data or restore a backup. Begin a cluster only if it is new");
+    problem_advise(
+        &text, "if the cluster had data, mount that data or restore a backup. Bootstrap a cluster only if it is new");
     problem_suggest(&text, "lockstep cluster init");
     bootstrap_waits(membership, NODE_LOG_WARN, &text);
 }
@@ -458,7 +458,7 @@ static void bootstrap_refused(struct membership *membership, bool wiped)
     struct problem_text text;
     if (wiped)
         text = problem_fact(
-            "not admitted: cluster \"%s\" knows %s by another data directory, and an emptied node is no voter",
+            "not admitted: cluster \"%s\" knows %s by another data directory, and an emptied node is not a voter",
             o->cluster, self->name);
     else
         text = problem_fact("waiting to be admitted to cluster \"%s\"", o->cluster);

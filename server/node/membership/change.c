@@ -267,7 +267,7 @@ static bool change_propose(struct membership *membership, const struct configura
     case RAFT_CHANGE_NOT_LEADER: return false; /* node_change_step() ends the change */
     case RAFT_CHANGE_NOT_YET: change_progress(membership, "this leader is not ready yet"); return false;
     case RAFT_CHANGE_RUNS: change_progress(membership, "another change is being finished"); return false;
-    case RAFT_CHANGE_SAME: change_conclude(membership, "it is so already"); return false;
+    case RAFT_CHANGE_SAME: change_conclude(membership, "the change is already in effect"); return false;
     case RAFT_CHANGE_NO_LEARNER:
     case RAFT_CHANGE_INVALID:
         change_end(membership, LOCKSTEP_EINVAL,
@@ -326,8 +326,7 @@ static void begin_dial(struct membership *membership)
     struct node_change *c = membership->change;
     const struct node_change_request *r = &c->request;
     if (node_configuration(&membership->replication)->configuration.member_count == RAFT_MEMBERS_MAX) {
-        change_end(membership, LOCKSTEP_EINVAL, "the cluster has %d members, which is as many as it can have",
-                   RAFT_MEMBERS_MAX);
+        change_end(membership, LOCKSTEP_EINVAL, "the cluster has %d members, which is the maximum", RAFT_MEMBERS_MAX);
         return;
     }
 
@@ -356,18 +355,18 @@ static void dial_found_member(struct membership *membership, raft_member id)
     if (is_old)
         change_end(membership, LOCKSTEP_EINVAL,
                    "%s still runs with its old data (member id %016" PRIx64
-                   "), nothing was changed; to replace it, stop it, give it an empty directory, start it and ask again",
+                   "), nothing was changed; to replace it, stop it, give it an empty directory, start it and retry",
                    c->request.name, id);
     else if (id == c->old_id)
-        change_conclude(membership, "it is a member already");
+        change_conclude(membership, "it is already a member");
     else if (configuration_find(now, id) != NULL)
         change_end(membership, LOCKSTEP_EINVAL, "the node at %s is already the member %s", c->request.peer,
                    name_of(membership, id));
     else
-        change_end(membership, LOCKSTEP_EINVAL,
-                   "%s has a directory that was a member of this cluster before; give it an empty one: ids are never "
-                   "used again",
-                   c->request.name);
+        change_end(
+            membership, LOCKSTEP_EINVAL,
+            "%s has a directory that was a member of this cluster before; give it an empty one: ids are never reused",
+            c->request.name);
 }
 
 /* Wait until the new node is connected in both directions. Both sides have then accepted the handshake: cluster,
@@ -411,8 +410,7 @@ static void dial_step(struct membership *membership)
     if (ring_bytes < needed) {
         change_end(
             membership, LOCKSTEP_EINVAL,
-            "%s has limits.ring = %s, and the members agreed on %s at least; set it there, start %s again, and ask "
-            "again",
+            "%s has limits.ring = %s, and the members agreed on %s at least; set it there, restart %s, and retry",
             c->request.name, text_write_bytes(ring_bytes).text, text_write_bytes(needed).text, c->request.name);
         return;
     }
@@ -570,11 +568,10 @@ static void vote_step(struct membership *membership)
         if (!c->request.force && voter_is_silent(membership, c->old_id)) {
             change_progress(membership, "%s is unreachable", name_of(membership, c->old_id));
             if (membership->now_ns < c->hear_deadline_ns) return;
-            change_end(
-                membership, LOCKSTEP_EINVAL,
-                "%s is unreachable: start it, or use --force if it is gone for good; its data directory then cannot "
-                "be used again",
-                name_of(membership, c->old_id));
+            change_end(membership, LOCKSTEP_EINVAL,
+                       "%s is unreachable: start it, or use --force if it is permanently lost; its data directory then "
+                       "cannot be used again",
+                       name_of(membership, c->old_id));
             return;
         }
 
@@ -626,11 +623,10 @@ static void move_step(struct membership *membership)
         if (move_disconnects(membership, m)) {
             change_progress(membership, "%s answers at %s", m->name, m->peer);
             if (membership->now_ns < c->hear_deadline_ns) return; /* the member may have stopped a moment ago */
-            change_end(
-                membership, LOCKSTEP_EINVAL,
-                "%s answers at %s, and does not say that it is at %s: start it with that address in its configuration "
-                "file, then ask again",
-                m->name, m->peer, r->peer);
+            change_end(membership, LOCKSTEP_EINVAL,
+                       "%s answers at %s, and does not say that it is at %s: start it with that address in its "
+                       "configuration file, then retry",
+                       m->name, m->peer, r->peer);
             return;
         }
 
@@ -733,16 +729,16 @@ static void begin_replace(struct membership *membership)
         const struct configuration_member *taken = configuration_member_named(now, c->request.name);
         if (taken != NULL) c->id = taken->id;
         if (taken != NULL && is_as_asked(taken, &c->request) && change_names_former_member(now, c->request.old_name))
-            change_conclude(membership, "it has taken the old one's place already");
+            change_conclude(membership, "it has already replaced the old member");
         else
-            change_end(membership, LOCKSTEP_ENOTFOUND, "no member is called %s; `lockstep status` shows the names",
+            change_end(membership, LOCKSTEP_ENOTFOUND, "no member is named %s; `lockstep status` shows the names",
                        c->request.old_name);
         return;
     }
 
     if (old->id == membership->identity.member_id) {
         change_end(membership, LOCKSTEP_EINVAL,
-                   "%s leads: it is not gone; move leadership first: lockstep leader transfer", old->name);
+                   "%s is the current leader; transfer leadership first: lockstep leader transfer", old->name);
         return;
     }
 
@@ -759,7 +755,7 @@ static void begin_with_member(struct membership *membership)
     const struct configuration *now = &node_configuration(&membership->replication)->configuration;
     const struct configuration_member *m = configuration_member_named(now, c->request.name);
     if (m == NULL) {
-        change_end(membership, LOCKSTEP_ENOTFOUND, "no member is called %s; `lockstep status` shows the names",
+        change_end(membership, LOCKSTEP_ENOTFOUND, "no member is named %s; `lockstep status` shows the names",
                    c->request.name);
     } else if (c->request.kind == NODE_CHANGE_MOVE) {
         begin_move(membership, m);
@@ -788,7 +784,7 @@ void node_change_step(struct membership *membership)
     }
 
     if (!raft_is_leader(membership->raft)) {
-        change_end(membership, LOCKSTEP_EUNAVAILABLE, "leadership was lost; ask again: it goes on where it stopped");
+        change_end(membership, LOCKSTEP_EUNAVAILABLE, "leadership was lost; repeat the command to resume the change");
         return;
     }
 
@@ -796,8 +792,8 @@ void node_change_step(struct membership *membership)
         if (c->step == CHANGE_DIAL) /* nothing was appended */
             change_end(membership, LOCKSTEP_EUNAVAILABLE, "%s", c->progress);
         else
-            change_end(membership, LOCKSTEP_ETIMEDOUT, "%s; ask again: it goes on where it stopped",
-                       c->progress[0] != 0 ? c->progress : "not done in time");
+            change_end(membership, LOCKSTEP_ETIMEDOUT, "%s; repeat the command to resume the change",
+                       c->progress[0] != 0 ? c->progress : "timed out");
         return;
     }
 
@@ -817,7 +813,7 @@ void node_change_begin_step(struct membership *membership)
     struct node_change *c = membership->change;
     if (c->superseded) { /* a second call asked for the same change: it gets the result, and the first call ends here */
         const struct node_change_result result = {.error = LOCKSTEP_EUNAVAILABLE,
-                                                  .why = "the same change was asked for by another call"};
+                                                  .why = "the same change was requested by another call"};
         c->superseded = false;
         membership->owner.member_changed(membership->owner.context, c->superseded_tag, &result);
     }

@@ -235,8 +235,8 @@ static void snapshot_place(struct membership *membership, const struct storage_s
     }
 
     node_log(membership, NODE_LOG_WARN,
-             "repair: the snapshot of entry %" PRIu64 " cannot be used: %s; it is asked for again",
-             snapshot->base.index, lockstep_error_text(rc));
+             "repair: the snapshot of entry %" PRIu64 " cannot be used: %s; requesting it again", snapshot->base.index,
+             lockstep_error_text(rc));
     rc = storage_receive_drop(repair->receiver);
     if (rc != 0) repair_disk_failed(membership, rc);
 }
@@ -267,7 +267,7 @@ static void repair_chunk_take(struct membership *membership, const struct fetch_
         repair_explain(membership, ", and there is no space left for a snapshot of %" PRIu64 " bytes", is.bytes);
         problem_advise(&repair->why, "free some space");
     } else if (rc == LOCKSTEP_ECORRUPT) {
-        node_log(membership, NODE_LOG_WARN, "repair: the snapshot from %s is corrupt; it is asked for again", donor);
+        node_log(membership, NODE_LOG_WARN, "repair: the snapshot from %s is corrupt; requesting it again", donor);
     } else {
         repair_disk_failed(membership, rc);
     }

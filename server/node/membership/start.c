@@ -230,10 +230,10 @@ int node_check_bootstrap(const struct node_options *options, const struct bootst
                          options->data_directory, bootstrap->machine, options->plugin->name);
 
     if (bootstrap->configuration.level != (uint32_t)options->level)
-        return text_fail(LOCKSTEP_EFOREIGN, why, why_capacity,
-                         "%s: bootstrapped with durability \"%s\", the configuration says \"%s\"; write the former",
-                         options->data_directory, level_name(bootstrap->configuration.level),
-                         level_name(options->level));
+        return text_fail(
+            LOCKSTEP_EFOREIGN, why, why_capacity,
+            "%s: bootstrapped with durability \"%s\", the configuration says \"%s\"; restore the original setting",
+            options->data_directory, level_name(bootstrap->configuration.level), level_name(options->level));
     return 0;
 }
 

@@ -303,7 +303,7 @@ void node_removal_note(struct replication *replication)
     c->removed_ns = replication->now_ns;
     replication->changed = true;
 
-    node_log(replication, NODE_LOG_WARN, "removed: %s is no member of cluster %s any more: member=%016llx",
+    node_log(replication, NODE_LOG_WARN, "removed: %s is no longer a member of cluster %s: member=%016llx",
              replication->options.members[replication->options.self].name, replication->options.cluster,
              (unsigned long long)replication->identity.member_id);
 }

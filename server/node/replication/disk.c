@@ -172,25 +172,25 @@ static void disk_trouble_say(struct replication *replication, enum trouble troub
         problem_advise(&why, "free some space, and this node resumes automatically");
         break;
     case TROUBLE_JOURNAL_FULL:
-        why = problem_fact("the disk is full: the journal in %.512s cannot be written, so this node refuses commands "
+        why = problem_fact("the disk is full: the journal in %.512s cannot be written, so this node rejects commands "
                            "and casts no vote",
                            journal);
         problem_advise(&why, "free some space, and this node resumes automatically");
         break;
     case TROUBLE_SNAPSHOT_FULL:
-        why =
-            problem_fact("the disk is full: the snapshot of %llu bytes that the leader sends finds no space in %.512s",
-                         (unsigned long long)d->install.bytes, o->data_directory);
+        why = problem_fact("the disk is full: the snapshot of %llu bytes that the leader sends does not fit in %.512s",
+                           (unsigned long long)d->install.bytes, o->data_directory);
         problem_advise(&why, "free that much, and this node resumes automatically");
         break;
     case TROUBLE_JOURNAL_STALLED:
         why = problem_fact("the disk of the journal in %.512s does not complete a write", journal);
-        problem_advise(&why, "until it does this node neither leads nor votes");
+        problem_advise(&why, "until it does, this node neither leads nor votes");
         break;
     case TROUBLE_LOG_STALLED:
         why = problem_fact("the disk of the log in %.512s does not complete a write", o->data_directory);
         problem_advise(
-            &why, "until it does this node gives leadership to others, and commands are refused once the ring is full");
+            &why,
+            "until it does, this node gives leadership to others, and commands are rejected once the ring is full");
         break;
     }
 
@@ -199,7 +199,7 @@ static void disk_trouble_say(struct replication *replication, enum trouble troub
         if (d->why.line[0] == 0) d->since_ns = replication->now_ns;
         node_log(replication, NODE_LOG_WARN, "%s", why.line);
     } else {
-        node_log(replication, NODE_LOG_INFO, "the disk is well again: after_ms=%llu",
+        node_log(replication, NODE_LOG_INFO, "the disk has recovered: after_ms=%llu",
                  (unsigned long long)((replication->now_ns - d->since_ns) / NODE_MS));
     }
 

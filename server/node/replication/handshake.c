@@ -70,7 +70,7 @@ int node_handshake_refuse(struct replication *replication, char *reason, int cod
 
     m->lines++;
     m->refused_said[m->refused_next++ % NODE_REFUSALS_REMEMBERED] = crc;
-    node_log(replication, NODE_LOG_WARN, "handshake refused: %s", reason);
+    node_log(replication, NODE_LOG_WARN, "handshake rejected: %s", reason);
     return code;
 }
 
@@ -130,7 +130,7 @@ int node_handshake_compare(struct replication *replication, const struct transpo
 
     if (handshake->level != (uint32_t)o->level)
         return node_handshake_refuse(replication, reason, LOCKSTEP_EFOREIGN,
-                                     "%s has durability level %u, the other node has not; give all nodes the same",
+                                     "%s has durability level %u, the other node does not; give all nodes the same",
                                      handshake->name, handshake->level);
 
     /* A leader's lease relies on the promises of the other nodes, so all need the same settings. */
@@ -138,14 +138,13 @@ int node_handshake_compare(struct replication *replication, const struct transpo
     if (handshake->promise_ns != promise_ns && (handshake->promise_ns == 0 || promise_ns == 0))
         return node_handshake_refuse(
             replication, reason, LOCKSTEP_EFOREIGN,
-            "%s has raft.lease_reads %s, the other node has not; give all nodes the same and restart them all",
+            "%s has raft.lease_reads %s, the other node does not; give all nodes the same and restart them all",
             handshake->name, handshake->promise_ns != 0 ? "on" : "off");
     if (handshake->promise_ns != promise_ns)
-        return node_handshake_refuse(
-            replication, reason, LOCKSTEP_EFOREIGN,
-            "%s has an election timeout of %llu ms, the other node has not; with raft.lease_reads give all "
-            "nodes the same and restart them all",
-            handshake->name, (unsigned long long)(handshake->promise_ns / NODE_MS));
+        return node_handshake_refuse(replication, reason, LOCKSTEP_EFOREIGN,
+                                     "%s has an election timeout of %llu ms, the other node does not; with "
+                                     "raft.lease_reads give all nodes the same and restart them all",
+                                     handshake->name, (unsigned long long)(handshake->promise_ns / NODE_MS));
 
     /* If either side has no cluster yet, bootstrap.c decides. */
     if (replication->identity.state != IDENTITY_COMPLETE || handshake->cluster_id == 0) return 0;
@@ -177,7 +176,7 @@ int node_self_known(struct replication *replication, unsigned peer, const struct
     bool is_member = node_peer_at(replication, peer)->kind == NODE_PEER_MEMBER;
     if (!is_member && !node_peer_may_lead(replication, peer))
         return node_handshake_refuse(replication, reason, LOCKSTEP_EFOREIGN,
-                                     "%s is no member, but claims to know a newer directory of the other node",
+                                     "%s is not a member, but claims to know a newer directory of the other node",
                                      replication->options.members[peer].name);
 
     if (!knows_start)

@@ -29,8 +29,8 @@ static void safety_lost(struct replication *replication, const struct transport_
 {
     const struct raft_message *message = &received->raft;
     node_fail(replication, LOCKSTEP_ECORRUPT,
-              "a message from %s (type %u, term %llu) proves that the group's safety is lost: two leaders in a term "
-              "or a committed entry contradicted; keep all data directories as they are and find the corrupt one",
+              "a message from %s (type %u, term %llu) proves that the cluster's safety is violated: two leaders in a "
+              "term or a committed entry contradicted; keep all data directories as they are and find the corrupt one",
               replication->options.members[received->peer].name, message->type, (unsigned long long)message->term);
 }
 
@@ -210,7 +210,7 @@ bool node_raft_message(struct replication *replication, const struct transport_m
         if (replication->failed != 0) return false;
         if (count < 0) {
             replication->counters.frames_refused++;
-            node_log(replication, NODE_LOG_WARN, "AppendEntries refused: corrupt or out of chain: from=%s first=%llu",
+            node_log(replication, NODE_LOG_WARN, "AppendEntries rejected: corrupt or out of chain: from=%s first=%llu",
                      replication->options.members[received->peer].name,
                      (unsigned long long)message->as.append.prev_log_index + 1);
             return false;

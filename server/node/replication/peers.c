@@ -175,7 +175,7 @@ static bool name_is_of_leader(const struct replication *replication, const char 
 void node_peer_request_refused(struct replication *replication, unsigned number)
 {
     if (!replication->peers->table[number].was_refused)
-        node_log(replication, NODE_LOG_WARN, "a request was refused because %s is no member",
+        node_log(replication, NODE_LOG_WARN, "a request was rejected because %s is not a member",
                  replication->options.members[number].name);
     replication->peers->table[number].was_refused = true;
 }
@@ -277,14 +277,14 @@ static void warn_of_claims(const struct replication *replication, struct node_st
     }
 
     if (unknown[0] != 0) {
-        struct problem_text text = problem_fact("this node refuses %s, which its log and file lack", unknown);
+        struct problem_text text = problem_fact("this node rejects %s, which its log and file lack", unknown);
         problem_advise(&text, "add each one that is a member to the file, and restart the node");
         problem_suggest(&text, "lockstep member list");
         node_warn_about(ret, NODE_WARNING_OWN, PROBLEM_PEER_UNKNOWN, &text);
     }
 
     if (removed[0] != 0) {
-        struct problem_text text = problem_fact("this node refuses %s, which its log shows as removed", removed);
+        struct problem_text text = problem_fact("this node rejects %s, which its log shows as removed", removed);
         problem_advise(&text, "restart the node with --raft.trusted_peers and each one that is a member again");
         problem_suggest(&text, "lockstep member list");
         node_warn_about(ret, NODE_WARNING_OWN, PROBLEM_PEER_UNKNOWN, &text);
@@ -559,11 +559,10 @@ void node_peer_term_refused(struct replication *replication, const struct transp
     replication->counters.terms_refused++;
 
     if (peer->far_term <= ours)
-        node_log(
-            replication, NODE_LOG_WARN,
-            "a message was refused because its term is too far ahead: from=%s term=%llu our_term=%llu; it is forged or "
-            "corrupt, unless one of the two nodes was away for very long",
-            replication->options.members[message->peer].name, (unsigned long long)term, (unsigned long long)ours);
+        node_log(replication, NODE_LOG_WARN,
+                 "a message was rejected because its term is too far ahead: from=%s term=%llu our_term=%llu; it is "
+                 "forged or corrupt, unless one of the two nodes was away for very long",
+                 replication->options.members[message->peer].name, (unsigned long long)term, (unsigned long long)ours);
     if (peer->far_term < term) peer->far_term = term;
 }
 
@@ -732,15 +731,14 @@ static int refuse_fresh(struct replication *replication, const struct transport_
     const char *name = handshake->name;
     if (peer_named(replication, NODE_PEER_JOINING, name) != RAFT_MEMBERS_MAX)
         return node_handshake_refuse(replication, reason, LOCKSTEP_EUNAVAILABLE,
-                                     "%s is being asked at the address that was given for it", name);
+                                     "%s is being contacted at the address that was given for it", name);
     if (peer_named(replication, NODE_PEER_MEMBER, name) != RAFT_MEMBERS_MAX)
         return node_handshake_refuse(replication, reason, LOCKSTEP_EEXIST,
                                      "%s is a member of cluster \"%s\" with another directory", name,
                                      handshake->cluster);
     return node_handshake_refuse(
         replication, reason, LOCKSTEP_ENOTFOUND,
-        "%s is no member of cluster \"%s\"; admit it: lockstep member add %s --client HOST:PORT --peer "
-        "HOST:PORT",
+        "%s is not a member of cluster \"%s\"; admit it: lockstep member add %s --client HOST:PORT --peer HOST:PORT",
         name, handshake->cluster, name);
 }
 
@@ -766,8 +764,8 @@ static int welcome_provisional(struct replication *replication, unsigned *peer,
         if (handshake->configuration_index < node_configuration_committed(replication)->index)
             return node_handshake_refuse(
                 replication, reason, LOCKSTEP_EGONE,
-                "%s (member %016llx) was removed from cluster \"%s\"; its directory is of no more use", handshake->name,
-                (unsigned long long)handshake->member_id, handshake->cluster);
+                "%s (member %016llx) was removed from cluster \"%s\"; its data directory can no longer be used",
+                handshake->name, (unsigned long long)handshake->member_id, handshake->cluster);
         return node_handshake_refuse(replication, reason, LOCKSTEP_EUNAVAILABLE,
                                      "%s is not known to the other node yet", handshake->name);
     }
@@ -810,7 +808,7 @@ static int start_check(struct replication *replication, unsigned number, const s
     if (boot_counter(handshake->boot) <= boot_counter(seen))
         return node_handshake_refuse(
             replication, reason, LOCKSTEP_EFOREIGN,
-            "%s runs in an older copy of its directory: it says start %llu, and another start %llu was met",
+            "%s runs in an older copy of its directory: it reports start %llu, but another start %llu was seen",
             handshake->name, (unsigned long long)boot_counter(handshake->boot), (unsigned long long)boot_counter(seen));
 
     if (dialled) {
@@ -822,11 +820,11 @@ static int start_check(struct replication *replication, unsigned number, const s
      * connection to close. */
     const struct transport_peer_status peer = node_peer_link(replication, number);
     if (!peer.connected_out || seen == 0) return 0;
-    return node_handshake_refuse(
-        replication, reason, LOCKSTEP_EUNAVAILABLE,
-        "%s is connected with its start %llu, and sends a handshake with start %llu: the former has just ended, or one "
-        "of the two runs in a copy of the directory",
-        handshake->name, (unsigned long long)boot_counter(seen), (unsigned long long)boot_counter(handshake->boot));
+    return node_handshake_refuse(replication, reason, LOCKSTEP_EUNAVAILABLE,
+                                 "%s is connected with its start %llu, and sends a handshake with start %llu: the "
+                                 "former has just exited, or one of the two runs in a copy of the directory",
+                                 handshake->name, (unsigned long long)boot_counter(seen),
+                                 (unsigned long long)boot_counter(handshake->boot));
 }
 
 /* Checks that an incoming connection may speak for the known peer with this number. */
@@ -995,7 +993,7 @@ static void peer_progress_status(const struct replication *replication, struct n
     if (ret->raft.peers[at].state != RAFT_PROGRESS_SNAPSHOT || ret->members[number].note[0] != 0) return;
     snprintf(
         ret->members[number].note, sizeof ret->members[number].note,
-        "is behind the log, which begins at entry %llu: it is brought the snapshot of entry %llu, %llu of %llu bytes",
+        "is behind the log, which begins at entry %llu: it is receiving the snapshot of entry %llu, %llu of %llu bytes",
         (unsigned long long)ret->raft.base_index + 1, (unsigned long long)given->index,
         (unsigned long long)given->offset, (unsigned long long)given->bytes);
 }
@@ -1034,7 +1032,7 @@ static void peers_status(const struct replication *replication, struct node_stat
         /* Show a rejected term until our own term has reached it (R12). */
         if (replication->peers->table[number].far_term > ret->raft.term)
             snprintf(ret->members[number].note, sizeof ret->members[number].note,
-                     "a message in its name was refused: its term %llu is too far above this node's",
+                     "a message in its name was rejected: its term %llu is too far above this node's",
                      (unsigned long long)replication->peers->table[number].far_term);
         else
             snprintf(ret->members[number].note, sizeof ret->members[number].note, "%s", peer.reason);

@@ -47,7 +47,8 @@ static void request_skip(struct requests *requests, const struct node_machine_re
     enum skip_safety safety = node_skip_safety(requests, &why);
     if (halt->at.index == 0 || halt->at.position != request->position || halt->fault.call != CALL_APPLY) {
         request_end(ret, LOCKSTEP_EINVAL,
-                    "the leader is not halted at command %" PRIu64 "; `lockstep status` says where a machine is halted",
+                    "the leader is not halted at command %" PRIu64
+                    "; `lockstep status` says where a state machine is halted",
                     request->position);
     } else if (node_member_past(&requests->apply, halt->at) != 0) {
         request_end(ret, LOCKSTEP_EINVAL,
@@ -56,9 +57,9 @@ static void request_skip(struct requests *requests, const struct node_machine_re
     } else if (halt->memory_fault != MEMORY_FAULT_NONE && !request->confirmed) {
         ret->needs_confirmation = true;
         request_end(ret, LOCKSTEP_EINVAL,
-                    "the machine has run out of memory, and more memory lets it go on without a loss; a skip erases "
-                    "command %" PRIu64
-                    " even if it was acknowledged, and helps only if that command allocates without end",
+                    "the state machine has run out of memory, and more memory lets it continue without data loss; a "
+                    "skip erases command %" PRIu64
+                    " even if it was acknowledged, and helps only if that command allocates without bound",
                     request->position);
     } else if (safety == SKIP_IN_DOUBT && !request->confirmed) {
         ret->needs_confirmation = true;
@@ -103,7 +104,7 @@ static void request_finalize_upgrade(struct requests *requests, const struct nod
     if (c->format_level >= level) return; /* appended, but not committed yet */
 
     /* A node that is just joining has not been checked. */
-    if (members_change) request_end(ret, LOCKSTEP_EINVAL, "a change of members is under way; wait for its end");
+    if (members_change) request_end(ret, LOCKSTEP_EINVAL, "a change of members is in progress; wait for it to finish");
     for (uint32_t i = 0; i < c->member_count && ret->error == 0; i++) {
         const struct report *report = node_report_of(&requests->apply, c->members[i].id);
         const char *name = c->members[i].name;

@@ -607,7 +607,7 @@ void node_proposals_answer(struct requests *requests, log_position position, con
 static void proposals_status(const struct requests *requests, struct node_status *ret)
 {
     if (requests->options.is_read_only)
-        node_warn(ret, PROBLEM_READ_ONLY, "this node is read-only: it takes no command, and fires no timer");
+        node_warn(ret, PROBLEM_READ_ONLY, "this node is read-only: it accepts no commands, and fires no timers");
 
     if (!node_is_operational(requests) || !raft_is_leader(requests->raft) || requests->proposals->term_entry_due)
         return;

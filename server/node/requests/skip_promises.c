@@ -310,7 +310,7 @@ static void skip_promises_status(const struct requests *requests, struct node_st
 {
     if (requests->skip_promises->safety == SKIP_IN_DOUBT && requests->machine->halt.memory_fault == MEMORY_FAULT_NONE)
         node_warn(ret, PROBLEM_SKIP_IN_DOUBT,
-                  "the leader does not decide by itself, because a client may have seen a result: %s",
+                  "the leader does not decide automatically, because a client may have seen a result: %s",
                   requests->skip_promises->why);
 }
 

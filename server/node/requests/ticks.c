@@ -95,8 +95,8 @@ static void ticks_status(const struct requests *requests, struct node_status *re
 {
     if (ticks_follow_skip(requests) && requests->now_ns < requests->ticks->resume_ns)
         node_warn_advising(
-            ret, PROBLEM_MACHINE_DEGRADED, "see `lockstep machine skip --list`, and upgrade to a fixed machine",
-            "a timer or a waiting message has broken the machine, so all of them wait for up to a minute");
+            ret, PROBLEM_MACHINE_DEGRADED, "see `lockstep machine skip --list`, and upgrade to a fixed state machine",
+            "a timer or a waiting message has broken the state machine, so all of them wait for up to a minute");
 }
 
 const struct requests_module node_ticks_module = {NODE_STATE(ticks), .deadline_ns = ticks_deadline_ns,

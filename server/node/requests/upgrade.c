@@ -278,12 +278,12 @@ static void upgrade_switch(struct requests *requests)
             upgrade_wait(requests); /* a second machine change lets the version begin at that command */
         else if (halt->at.index != 0 && !raft_is_leader(requests->raft))
             upgrade_end(requests, LOCKSTEP_EUNAVAILABLE,
-                        "the machine is halted here, so the next leader tells the result");
+                        "the state machine is halted here, so the next leader reports the result");
     } else if (record->active_index <= u->index) {
         upgrade_end(requests, LOCKSTEP_EUNAVAILABLE, "leadership changed before the upgrade was committed");
     } else if (record->newest.kind == MACHINE_CHANGE_ROLLBACK) {
         upgrade_end(requests, LOCKSTEP_EINVAL,
-                    "the new version passed its dry run but then started on no member, so %s %s goes on: %s",
+                    "the new version passed its dry run but then started on no member, so %s %s remains active: %s",
                     requests->options.plugin->name, record->active.text, halt->why);
     } else {
         upgrade_end(requests, LOCKSTEP_EINVAL,
@@ -367,8 +367,9 @@ void node_upgrade_request(struct requests *requests, struct node_machine_request
     } else if (!raft_is_leader(requests->raft)) {
         ret->error = requests->leader != 0 ? LOCKSTEP_ENOTLEADER : LOCKSTEP_EUNAVAILABLE;
     } else if (node_upgrade_has_priority(requests)) {
-        ret->error = text_fail(LOCKSTEP_EINVAL, ret->text, sizeof ret->text,
-                               "an upgrade to %.12s is under way; wait for its end", version_hex(&u->request.id).text);
+        ret->error =
+            text_fail(LOCKSTEP_EINVAL, ret->text, sizeof ret->text,
+                      "an upgrade to %.12s is in progress; wait for it to finish", version_hex(&u->request.id).text);
     } else if (other != NULL) {
         ret->error = node_report_is_awaited(&requests->apply, other->id) ? 0 : LOCKSTEP_EINVAL;
         snprintf(ret->text, sizeof ret->text,

@@ -273,7 +273,7 @@ TEST_LOOP(operator_can_pass_a_command_for_which_no_memory_suffices, 0, 2) /* X11
     fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .how = CLUSTER_NO_MEMORY, .version = CLUSTER_V1});
     uint32_t command = propose_to(CLUSTER_FAULTY);
     cluster_run(cluster, SECOND);
-    expect_refusal(skip(2, false), "more memory lets it go on");
+    expect_refusal(skip(2, false), "more memory lets it continue");
     expect_done(_i == 0 ? upgrade(CLUSTER_V2) : skip(2, true));
     ck_assert_int_eq(outcome_of(command).state, _i == 0 ? PROPOSAL_APPLIED : PROPOSAL_SKIPPED);
 }
@@ -355,7 +355,7 @@ static uint32_t lose_member_after_command(void)
     isolate(other, true);
     cluster_run(cluster, 5 * SECOND);
     ck_assert_uint_eq(skipped_count(), 0);
-    expect_words(warnings_of(leader), "the leader does not decide by itself");
+    expect_words(warnings_of(leader), "the leader does not decide automatically");
     return faulty;
 }
 

@@ -115,7 +115,7 @@ TEST(leader_stays_while_all_machines_are_overloaded)
     cluster_machine_slow(cluster, other, 2500 * CLUSTER_MS);
     trickle(60);
     ck_assert_uint_eq(term(), before);
-    expect_commands_wait("its machine has not finished the committed commands");
+    expect_commands_wait("its state machine has not finished the committed commands");
 }
 
 TEST(status_says_that_commands_wait_for_a_replay)

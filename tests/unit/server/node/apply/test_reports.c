@@ -42,7 +42,7 @@ TEST_LOOP(replica_that_differs_from_the_majority_is_not_ready_within_seconds, 0,
         cluster_run(cluster, 5 * CLUSTER_MS);
         if (ms < 4000) continue;
         ck_assert(!status_of(cluster, odd).ready);
-        expect_words(warnings_of(odd), "it refuses requests until a state transfer");
+        expect_words(warnings_of(odd), "it rejects requests until a state transfer");
         expect_alarm_only(other, "a majority agrees with this node");
         ck_assert_uint_ne(leader_of(cluster), odd);
     }

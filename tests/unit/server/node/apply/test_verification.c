@@ -139,7 +139,7 @@ TEST(pause_that_expires_is_not_repeated_for_ever)
     lose_hash();
     propose_many(cluster, leader, 200, 1);
     cluster_run(cluster, 150 * SECOND);
-    expect_words(warnings_of(leader), "hash() has failed, and the machine wrote nothing");
+    expect_words(warnings_of(leader), "hash() has failed, and the state machine wrote nothing");
     ck_assert_int_eq(outcome_of(propose_to(0)).state, PROPOSAL_APPLIED);
 }
 

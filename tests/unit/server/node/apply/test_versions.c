@@ -158,7 +158,7 @@ TEST_LOOP(version_that_starts_nowhere_is_taken_back_at_the_same_position, 0, 2) 
     struct node_machine_request request = upgrade_ask(CLUSTER_V2);
     propose_many(cluster, leader, 100, 1);
     expect_refusal(operate(leader, request),
-                   "started on no member, so witness 1 goes on: restore() ended with signal 11");
+                   "started on no member, so witness 1 remains active: restore() ended with signal 11");
     expect_healthy(CLUSTER_V1);
     fault_everywhere(no_fault);
     power_cut_everywhere();
@@ -256,7 +256,7 @@ TEST(of_two_upgrades_at_once_the_first_wins) /* U1 */
     begin();
     struct node_machine_request second = request_for(leader, NODE_MACHINE_UPGRADE, CLUSTER_V3);
     struct node_machine_request first = upgrade_ask(CLUSTER_V2);
-    expect_refusal(operate(leader, second), "is under way");
+    expect_refusal(operate(leader, second), "is in progress");
     expect_done(operate(leader, first));
     expect_healthy(CLUSTER_V2);
 }
@@ -558,7 +558,7 @@ TEST(try_names_the_answers_that_differ_and_changes_nothing)
     ck_assert_uint_eq(result.commands, 3);
     ck_assert_uint_eq(result.differences, 1);
     expect_words(result.text, "position 2 ");
-    expect_words(result.text, "witness 1 refuses it (4: ");
+    expect_words(result.text, "witness 1 rejects it (4: ");
     expect_words(result.text, "witness 2 answers");
 
     request.follows = true;
@@ -611,7 +611,7 @@ TEST(level_is_raised_only_when_all_members_answer_and_read_it) /* U10 */
                      LOCKSTEP_ENOTLEADER);
     ck_assert_int_ge(cluster_change(cluster, leader, &add), 0);
     cluster_run(cluster, CLUSTER_MS);
-    expect_refusal(raise_level(), "a change of members is under way");
+    expect_refusal(raise_level(), "a change of members is in progress");
     isolate(follower, true);
     cluster_run(cluster, 4 * SECOND);
     expect_refusal(raise_level(), "does not answer");

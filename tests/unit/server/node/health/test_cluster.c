@@ -139,7 +139,7 @@ TEST(leader_without_a_majority_of_disks_is_not_ready)
     cluster_log_full(cluster, follower, true);
     cluster_log_full(cluster, other, true);
     trickle(2);
-    ck_assert_str_eq(view(other)->headline, "Commands are refused");
+    ck_assert_str_eq(view(other)->headline, "Commands are rejected");
     expect_words(view(other)->sentence, "1 of 3 voters can store commands, and 2 are needed.");
     ck_assert(!status_of(cluster, leader).ready);
 }

@@ -337,7 +337,7 @@ TEST(what_cannot_be_is_refused_with_the_reason)
     unsigned leader = leader_of(cluster), follower = (leader + 1) % 3;
     int number = cluster_change_kind(cluster, leader, NODE_CHANGE_REMOVE, 6, SECOND);
     ck_assert_int_eq(cluster_change_wait(cluster, number, SECOND), LOCKSTEP_ENOTFOUND);
-    ck_assert_ptr_nonnull(strstr(why_of(cluster, number), "no member is called n7"));
+    ck_assert_ptr_nonnull(strstr(why_of(cluster, number), "no member is named n7"));
     struct node_change_request taken = {
         .kind = NODE_CHANGE_ADD, .name = "n9", .client = "n9:1", .peer = "1:2", .timeout_ns = 60 * SECOND};
     number = cluster_change(cluster, leader, &taken);

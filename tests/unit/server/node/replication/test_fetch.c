@@ -274,7 +274,7 @@ TEST(leader_with_another_entry_of_the_same_index_and_term_is_the_proof_of_corrup
     ck_assert_int_eq(a->transport->ops->send(a->transport, &send), 0);
     for (unsigned ms = 0; ms < 1000 && cluster_runs(a->cluster, 0); ms++) cluster_run(a->cluster, CLUSTER_MS);
     ck_assert(!cluster_runs(a->cluster, 0));
-    ck_assert_msg(strstr(cluster_why(a->cluster), "safety is lost") != NULL, "%s", cluster_why(a->cluster));
+    ck_assert_msg(strstr(cluster_why(a->cluster), "safety is violated") != NULL, "%s", cluster_why(a->cluster));
     asker_close(a);
 }
 

@@ -201,13 +201,13 @@ static void expect_no_bootstrap(struct cluster_options options, const char *why)
 TEST(nodes_that_differ_in_lease_reads_refuse_each_other)
 {
     expect_no_bootstrap((struct cluster_options){.lease_reads = 3},
-                        "n1 has raft.lease_reads on, the other node has not");
+                        "n1 has raft.lease_reads on, the other node does not");
 }
 
 TEST(with_leases_nodes_that_differ_in_their_election_timeout_refuse_each_other)
 {
     expect_no_bootstrap((struct cluster_options){.lease_reads = ALL, .longer_timeouts = 4},
-                        "n1 has an election timeout of 300 ms, the other node has not");
+                        "n1 has an election timeout of 300 ms, the other node does not");
 }
 
 TEST(without_leases_every_node_may_have_its_own_election_timeout)

@@ -215,7 +215,7 @@ TEST_LOOP(a_node_whose_file_lacks_the_new_leader_says_so_and_finds_back, 0, 2)
     restart(2);
     propose_some(cluster, 10);
     ck_assert(!cluster_run_until_level(cluster, 5 * SECOND));
-    ck_assert(warns(2, "refuses n4, which its log and file lack"));
+    ck_assert(warns(2, "rejects n4, which its log and file lack"));
     if (_i == 0) {
         third_hears_only_fourth(false); /* n1 and n2 confirm n4 */
         for (unsigned ms = 0; ms < 5000 && status_of(cluster, 2).configuration_index < added; ms++)
@@ -247,7 +247,7 @@ TEST_LOOP(a_name_that_came_back_leads_a_node_that_missed_it, 0, 3) /* 0: replace
     propose_some(cluster, 10);
     if (_i > 0) {
         ck_assert(!cluster_run_until_level(cluster, 5 * SECOND));
-        ck_assert(warns(2, "refuses n4, which its log shows as removed"));
+        ck_assert(warns(2, "rejects n4, which its log shows as removed"));
     }
     if (_i == 1) {
         cluster_trust(cluster, 2, "n4");

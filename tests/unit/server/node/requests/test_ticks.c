@@ -148,7 +148,7 @@ static void begin_with_skipped_ticks(void)
     fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .version = CLUSTER_V1});
     cluster_run(cluster, 10 * SECOND);
     ck_assert_uint_eq(status_of(cluster, leader).commands_skipped, 4);
-    expect_words(warnings_of(leader), "a timer or a waiting message has broken the machine");
+    expect_words(warnings_of(leader), "a timer or a waiting message has broken the state machine");
 }
 
 TEST(skipped_tick_doubles_the_pause_and_the_next_tick_says_so)
