@@ -38,7 +38,8 @@ void raft_flow_arrived(struct flow *flow, uint64_t end, struct flow_limits limit
     flow->timed_end = 0;
     flow->sent_bytes = 0;
 
-    /* A delay that remains with the smallest window is not our queue: the route or the peer's disk has become slower. */
+    /* A delay that remains with the smallest window is not our queue: the route or the peer's disk has become
+     * slower. */
     uint64_t round_trip_ns = now_ns > flow->timed_ns ? now_ns - flow->timed_ns : 1;
     bool is_smallest = flow->window_bytes <= FLOW_WINDOW_BYTES_MIN;
     if (is_smallest || round_trip_ns < flow->idle_round_trip_ns) flow->idle_round_trip_ns = round_trip_ns;

@@ -18,7 +18,7 @@ enum raft_message_type {
     RAFT_REQUEST_VOTE_RESPONSE,
     RAFT_APPEND_ENTRIES,          /* AppendEntries */
     RAFT_HEARTBEAT,               /* the paper's AppendEntries without entries */
-    RAFT_APPEND_ENTRIES_RESPONSE, /* "ack" for short; also answers a heartbeat, and is sent whenever a flush completes */
+    RAFT_APPEND_ENTRIES_RESPONSE, /* "ack" for short; also answers a heartbeat, and is sent after each flush */
     RAFT_TIMEOUT_NOW,             /* TimeoutNow: the leader asks the receiver to campaign now */
     RAFT_INSTALL_SNAPSHOT,        /* InstallSnapshot: the peer needs compacted entries, and has to fetch a snapshot */
     RAFT_MESSAGE_TYPES,

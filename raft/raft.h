@@ -55,8 +55,8 @@ struct raft_configuration {
     } members[RAFT_MEMBERS_MAX];
 };
 
-/* Whether the configuration is valid: at most RAFT_MEMBERS_MAX members, unique ids other than 0, known roles, at least one
- * old voter and one new voter. Callers check configurations from peers and disks with this function before the core
+/* Whether the configuration is valid: at most RAFT_MEMBERS_MAX members, unique ids other than 0, known roles, at least
+ * one old voter and one new voter. Callers check configurations from peers and disks with this function before the core
  * sees them. */
 bool raft_configuration_is_valid(const struct raft_configuration *configuration);
 bool raft_configuration_is_joint(const struct raft_configuration *configuration);
@@ -148,7 +148,7 @@ enum raft_event_type {
     RAFT_EVENT_INSTALL,   /* the incoming snapshot is complete, checked and restorable; result.error: still needed? */
     RAFT_EVENT_INSTALLED, /* the snapshot is durable as the beginning of the log, and no entries follow */
     RAFT_EVENT_ABSTAIN,   /* J7, J8: whether this node may lead, campaign and grant votes; it always follows and acks */
-    RAFT_EVENT_DECLINE_LEADERSHIP, /* M5: whether this node may lead and campaign; it always votes. A leader hands over */
+    RAFT_EVENT_DECLINE_LEADERSHIP, /* M5: whether this node may lead and campaign; it always votes */
     RAFT_EVENT_AVOID, /* the members that a leader does not choose for a transfer; the caller may still name them */
     RAFT_EVENT_DISK_FAILED, /* R8: until the process exits, this node neither leads nor grants votes nor sends acks */
 };

@@ -272,7 +272,7 @@ static void step_ask_core(struct node *node)
     node_proposals_drain_step(&node->requests);
 }
 
-/* 4. Give committed entries to the machine, take its replies and events, and keep it running. */
+/* 4. Give committed entries to the state machine, take its replies and events, and keep it running. */
 static void step_run_machine(struct node *node)
 {
     node_children_step(&node->apply);

@@ -201,13 +201,13 @@ struct node_owner {
      *                          definitely not applied
      * ENOTFOUND, EWINDOW, EREPLIED
      *                          the session rejected this copy of the command (sessions_judge()). An earlier copy may
-     *                          have been applied; with EREPLIED one definitely was. A forwarded command also gets EREPLIED
+     *                          have been applied; with EREPLIED one was. A forwarded command also gets EREPLIED
      *                          if the leader has had no space for its reply.
      * A command with an idempotency key may get the errors of sessions_judge_key(). */
     void (*proposed)(void *context, uint64_t tag, const struct reply *outcome);
 
-    /* The errors: EMACHINE (X8: the body is the reason, as a text),
-     * ENOTLEADER, EUNAVAILABLE, EFULL, ETOOBIG, EINVAL (the machine answers no queries). */
+    /* The errors: EMACHINE (X8: the body is the reason, as a text), ENOTLEADER, EUNAVAILABLE, EFULL, ETOOBIG, EINVAL
+     * (the state machine answers no queries). */
     void (*queried)(void *context, uint64_t tag, const struct reply *answer);
 
     /* A partial answer to a query that runs in steps (SV9, statemachine/runner/step.h). The chunk is valid only if
@@ -347,7 +347,7 @@ struct node_watch_view node_watch_view(struct node *node);
 int node_transfer(struct node *node, const char *target, uint64_t tag);
 
 /* Order the listed nodes to bootstrap a new cluster. The order lasts a second, so repeat the call until it returns 0.
- * Returns 0: this node belongs to a cluster; EUNAVAILABLE: not yet; EEXIST: a cluster exists, and this node is no member. */
+ * Returns 0: this node belongs to a cluster; EUNAVAILABLE: not yet; EEXIST: a cluster exists without this node. */
 int node_cluster_init(struct node *node, enum node_init init);
 
 /* Change the members. Only the leader can do this, one change at a time. A second request for the same change takes
@@ -424,11 +424,11 @@ int node_machine_overview(const struct node *node, struct node_machine_overview 
 /* Whether commands and queries are rejected because the state machine is halted (X4) or has diverged (D2). */
 bool node_machine_refuses(const struct node *node);
 
-/* The kind of the machine that has started here last. */
+/* The kind of the state machine that has started here last. */
 enum node_machine_kind { NODE_MACHINE_NOT_STARTED, NODE_MACHINE_PLAIN, NODE_MACHINE_MANAGED, NODE_MACHINE_ENTITIES };
 enum node_machine_kind node_machine_kind_of(const struct node *node);
 
-/* The highest number of a shard that the running machine knows; 0 = the cluster is no shard. */
+/* The highest number of a shard that the running state machine knows; 0 = the cluster is no shard. */
 uint32_t node_shards(const struct node *node);
 
 /* A number that changes when the bucket leaves this shard or returns; 0 = the cluster is not a shard, or does not
@@ -437,10 +437,10 @@ uint32_t node_bucket_served_epoch(const struct node *node, uint32_t bucket);
 
 bool node_is_leading(const struct node *node);
 
-/* The service of that machine, valid until the next iteration; NULL = the machine has none. */
+/* The service of that machine, valid until the next iteration; NULL = the state machine has none. */
 const struct service_table *node_service(const struct node *node);
 
-/* Whether the machine has applied all that was committed before this process started. */
+/* Whether the state machine has applied all that was committed before this process started. */
 bool node_machine_has_caught_up(const struct node *node);
 
 /* The resident memory of the state machine's process; 0 = none is running. Reads a file in /proc. */
@@ -448,7 +448,7 @@ uint64_t node_machine_resident_bytes(const struct node *node);
 /* The same for the memory that runner.memory limits, which leaves out the sessions. */
 uint64_t node_machine_allocated_bytes(const struct node *node);
 
-/* The metrics of the machine that answers clients, as by metrics_read(); none while no machine runs. */
+/* The metrics of the state machine that answers clients, as by metrics_read(); none while no state machine runs. */
 size_t node_machine_metrics(const struct node *node, struct metric ret[METRICS_MAX]);
 
 /* Whether this leader is handing leadership over. If no other member takes it, this node accepts commands again

@@ -10,8 +10,8 @@
 #include "statemachine/runner/backtrace.h"
 #include "statemachine/runner/runner.h"
 
-/* The threads of a node. All but NODE_LOOP run node_work(); the simulator runs them one after the other.
- * NODE_MACHINE reads snapshots and old entries for the machine's processes. */
+/* The threads of a node. All but NODE_LOOP run node_work(); the simulator runs them one after the other. NODE_MACHINE
+ * reads snapshots and old entries for the state machine's processes. */
 enum node_thread { NODE_LOOP, NODE_JOURNAL, NODE_LOG, NODE_MACHINE, NODE_CONTROL, NODE_SNAPSHOTS, NODE_THREADS };
 
 enum node_log_level { NODE_LOG_ERROR, NODE_LOG_WARN, NODE_LOG_INFO, NODE_LOG_DEBUG };

@@ -10,14 +10,14 @@
 #include "statemachine/runner/step.h"
 
 enum {
-    /* Answers of the machine handled in one iteration; one answer is always handled. */
+    /* Answers of the state machine handled in one iteration; one answer is always handled. */
     ANSWERS_BYTES_MAX = 1 << 20,
     ANSWER_BYTES_MIN = 64, /* a shorter answer counts as this many bytes */
     QUARANTINE_MAX = 64,
 };
 #define QUARANTINE_NS (60000 * NODE_MS)
 
-/* The newest requests that broke the machine. */
+/* The newest requests that broke the state machine. */
 struct quarantine {
     struct command_mark marks[QUARANTINE_MAX];
     uint64_t until_ns[QUARANTINE_MAX];
@@ -258,8 +258,8 @@ static void answer_hand_out(struct apply *apply, struct runner_answer *answer)
         (void)queries_answer(apply, &reply);
 }
 
-/* The machine can produce long replies faster than clients receive them. Replies beyond the limit wait for the next
- * iteration, so that peers and timers are served in time. */
+/* The state machine can produce long replies faster than clients receive them. Replies beyond the limit wait for the
+ * next iteration, so that peers and timers are served in time. */
 void node_answers_step(struct apply *apply)
 {
     struct child *child = apply->machine->child;

@@ -85,23 +85,24 @@ static inline bool node_machine_is_late(const struct apply *apply)
     return apply->lag_ns > apply->options.election_timeout_ns;
 }
 
-/* --- answers.c: queries on their way to the machine, and the machine's answers on their way back. */
+/* --- answers.c: queries on their way to the state machine, and the state machine's answers on their way back. */
 /* Run a query as soon as its min_index has been applied; on_query_answered gets the answer with this tag. Queries run
  * in the order of these calls, and outlive the machine's process. The bytes are copied.
  * Errors  EFULL: retry later; ETOOBIG; EMACHINE: a query with these bytes broke the machine within the last minute. */
 int node_queries_add(struct apply *apply, uint32_t tag, const struct query_record *record, const uint8_t *bytes,
                      uint32_t count);
 
-/* Pass the added queries to the machine, with a single wake-up. node_answers_step() does that too. */
+/* Pass the added queries to the state machine, with a single wake-up. node_answers_step() does that too. */
 void node_queries_give(struct apply *apply);
 /* H8: nobody waits for this open query. If it has not begun, its answer is EUNAVAILABLE. */
 void node_queries_abandon(struct apply *apply, uint32_t tag);
-/* The machine's process was closed: give the open queries to the next process. SV21: the large query fails instead. */
+/* The state machine's process was closed: give the open queries to the next process. SV21: the large query fails
+ * instead. */
 void node_queries_rewind(struct apply *apply);
-/* X8: the machine failed in query(), so the oldest open query fails. false = the machine had no query. */
+/* X8: the state machine failed in query(), so the oldest open query fails. false = the state machine had no query. */
 bool node_queries_blame(struct apply *apply, struct machine_fault fault);
 
-/* Whether the machine has published answers that the next iteration will hand out. */
+/* Whether the state machine has published answers that the next iteration will hand out. */
 bool node_answers_wait(struct apply *apply);
 /* If this is the reply to a skipped command, replace its binary body with readable text, stored in `why` (U12). */
 void node_reply_explain_skip(struct reply *reply, struct fault_text *why);
@@ -243,7 +244,7 @@ bool node_divergence_wants_state(const struct apply *apply);
 int node_evidence_open(struct apply *apply, raft_index index, struct disk_file **ret);
 void node_evidence_done(struct apply *apply);
 
-/* --- dry_run.c: U6: tries another version beside the running machine. No client sees the dry run's state or
+/* --- dry_run.c: U6: tries another version beside the running state machine. No client sees the dry run's state or
  * answers. */
 enum dry_run_state { DRY_RUN_RUNS, DRY_RUN_PASSED, DRY_RUN_FAILED };
 
@@ -273,13 +274,13 @@ void node_install_announced(struct apply *apply, const struct raft_message *mess
 bool node_install_runs(const struct apply *apply);
 /* Whether the log thread is replacing the log. The storage's status may be ahead of the core meanwhile. */
 bool node_install_replaces_log(const struct apply *apply);
-/* Whether a machine is starting from another member's snapshot. */
+/* Whether a state machine is starting from another member's snapshot. */
 bool node_install_restores(const struct apply *apply);
 struct install_progress node_install_progress(const struct apply *apply);
 
 /* --- lag.c: measures how long entries wait at this node. */
 #define DELAY_CANNOT_SERVE UINT64_MAX
-/* X10: about how long a command would take if this node led. That is the longest recent wait for its disk or its
+/* X10: about how long a command would take if this node led. That is the longest recent wait for its disk or its state
  * machine, plus its round trip to a majority. */
 uint64_t node_delay_ns(const struct apply *apply);
 /* X15: for this long, this node reports at least its present delay. node_delay_remembered_ns() is 0 afterwards. */
@@ -320,7 +321,7 @@ bool node_machine_hangs_in_apply(const struct apply *apply);
 /* U7: the advice when the active version cannot hand its state over. The argument is the version_hex(). */
 #define NODE_SUBSTITUTE_ADVICE "start the nodes with a fixed build and --substitute-for %.12s"
 
-/* X4: the place that the machine could not pass twice. */
+/* X4: the place that the state machine could not pass twice. */
 struct machine_halt {
     struct log_point at;                     /* index 0 = the machine is not halted */
     struct machine_fault fault, shown_fault; /* see child_shown_fault() */
@@ -347,7 +348,7 @@ struct node_machine {
     bool snapshot_owed;             /* a snapshot would spare the next start a fault or an old version */
     raft_index leaky_index;         /* X14: the last entry in which memory has run out; outlasts the faults below */
 
-    /* The faults since the machine last made progress. */
+    /* The faults since the state machine last made progress. */
     unsigned faults;
     struct log_point fault_at; /* of the newest fault */
     log_position suspects_first, suspects_last;
@@ -367,31 +368,31 @@ static inline const struct runner_status *node_machine_status(const struct apply
 
 void node_machine_status_read(const struct apply *apply, struct runner_status *ret);
 
-/* X11: whether the machine is halted for a lack of memory for which no command is to blame. */
+/* X11: whether the state machine is halted for a lack of memory for which no command is to blame. */
 bool node_machine_lacks_memory(const struct apply *apply);
-/* How many commands were skipped. Until the machine has caught up, a machine change counts as one command. */
+/* How many commands were skipped. Until the state machine has caught up, a machine change counts as one command. */
 uint64_t node_machine_skipped(const struct apply *apply);
-/* Whether the machine has failed at a command that it has not passed since, or rejects requests. */
+/* Whether the state machine has failed at a command that it has not passed since, or rejects requests. */
 bool node_machine_fails(const struct apply *apply);
-/* Whether the machine is starting, applying old entries again, or changing its version. */
+/* Whether the state machine is starting, applying old entries again, or changing its version. */
 bool node_machine_is_starting(const struct apply *apply);
 
-/* The last entry that the machine may get: the commit index, unless a skip promise or a pending machine change comes
- * first. */
+/* The last entry that the state machine may get: the commit index, unless a skip promise or a pending machine change
+ * comes first. */
 raft_index node_machine_limit(const struct apply *apply);
 /* Let a halted state machine retry immediately, because the cause of its fault may be gone. */
 void node_machine_retry(struct apply *apply);
 /* The last entry of the newest snapshot; 0 = there is none. */
 raft_index node_snapshot_index(const struct apply *apply);
 
-/* --- machine.c: keeps the user's machine running. */
+/* --- machine.c: keeps the user's state machine running. */
 /* The node is about to be operational, with entries up to `commit` to apply. */
 void node_machine_start(struct apply *apply, raft_index commit);
 
 /* Terminate the state machine's process. The next iteration restarts it, unless the replica is halted or has
  * diverged. */
 void node_machine_end(struct apply *apply);
-/* The snapshot from which this child has started is the newest snapshot now: the child replaces the machine. */
+/* The snapshot from which this child has started is the newest snapshot now: the child replaces the state machine. */
 void node_machine_adopt(struct apply *apply, struct child **child);
 /* This leader waits for the answers from the position *unanswered on, which rises as they come; NULL = for none. */
 void node_machine_answer_from(struct apply *apply, const log_position *unanswered);
@@ -432,12 +433,12 @@ raft_index node_machine_changes_limit(const struct apply *apply);
 /* Read the machine changes after the newest snapshot from the log that was just opened. Errors as storage_read();
  * ENOMEM. */
 int node_machine_changes_recover(struct apply *apply, raft_index snapshot);
-/* This configuration is committed now. Returns whether its entry changes the machine. */
+/* This configuration is committed now. Returns whether its entry changes the state machine. */
 bool node_machine_changes_commit(struct apply *apply, const struct storage_configuration *configuration);
 /* No machine will apply the entries up to this index again. */
 void node_machine_changes_forget(struct apply *apply, raft_index index);
 
-/* --- replays.c: D5: compares a machine that applies the log again with the hashes that this node had before. */
+/* --- replays.c: D5: compares a state machine that applies the log again with the hashes that this node had before. */
 /* The entry at which a replay is still to be compared with the first run; 0 = none. */
 raft_index node_replay_goal(const struct apply *apply);
 /* The entry at which a replay has differed; 0 = none has, or no member has another state any more. */
@@ -478,9 +479,10 @@ const struct snapshot_report *node_verification_report(const struct apply *apply
  * was_paused  the machine applied no command until the node had the whole snapshot */
 void node_verification_expect(struct apply *apply, const struct child *writer, const char *failure, bool was_paused);
 
-/* Whether that snapshot is about to come into force, so that a machine should rather start from it a moment later. */
+/* Whether that snapshot is about to come into force, so that a state machine should rather start from it a moment
+ * later. */
 bool node_verification_is_awaited(const struct apply *apply);
-/* Whether the machine must apply no command while it writes its next snapshot. */
+/* Whether the state machine must apply no command while it writes its next snapshot. */
 bool node_verification_needs_pause(const struct apply *apply);
 
 /* A defect that verification has found in the snapshots of the active version. */
@@ -567,8 +569,8 @@ bool node_reports_await_agreement(const struct apply *apply);
 /* Send a report in this iteration or the next, because other members wait for the news. */
 void node_reports_soon(struct apply *apply);
 bool node_report_is_due(const struct apply *apply);
-/* The machine's process has ended. A report holds the hashes of one process only, because a majority that agrees with a
- * later hash is taken to agree with the earlier hashes, too. */
+/* The state machine's process has ended. A report holds the hashes of one process only, because a majority that agrees
+ * with a later hash is taken to agree with the earlier hashes, too. */
 void node_reports_drop_hashes(struct apply *apply);
 /* This node's state was replaced, so its earlier hashes say nothing any more. */
 void node_reports_forget(struct apply *apply);
@@ -598,7 +600,7 @@ bool node_snapshots_healing(const struct apply *apply);
 
 /* Whether a snapshot may be stored now. */
 bool node_machine_may_snapshot(const struct apply *apply);
-/* Ask the machine for a snapshot. false = the machine cannot take one now, or one is under way. */
+/* Ask the state machine for a snapshot. false = the state machine cannot take one now, or one is under way. */
 bool node_snapshot_want(struct apply *apply);
 /* Tell the machine whether it may take a snapshot. Returns true if this leader should append a marker (N1).
  * kept_bytes  BK6: backups need this many more bytes of the log */
@@ -606,7 +608,7 @@ bool node_snapshots_plan(struct apply *apply, uint64_t kept_bytes);
 /* Whether a snapshot is being written, or is not in force yet. */
 bool node_snapshots_busy(const struct apply *apply);
 
-/* The machine has begun a snapshot for the disk. The caller puts the further records into *ret_sink and wakes
+/* The state machine has begun a snapshot for the disk. The caller puts the further records into *ret_sink and wakes
  * NODE_SNAPSHOTS; NULL = the snapshot is not wanted. false = ask again in a later iteration. */
 bool node_snapshots_begin(struct apply *apply, const struct state_begin *begin, struct mailbox **ret_sink);
 /* The rest of that snapshot will not come. */
@@ -630,7 +632,7 @@ void node_snapshot_configuration(const struct apply *apply, const struct runner_
 bool node_base_same(const struct entry_base *a, const struct entry_base *b);
 uint64_t node_snapshots_work(struct apply *apply); /* thread: snapshots; returns the same as node_work() */
 
-/* --- versions.c: the files of the machine's versions at this node. */
+/* --- versions.c: the files of the state machine's versions at this node. */
 /* Store the configured file, before the node is operational. Blocks. Returns 0, or an error of the disk with `why`. */
 int node_versions_start(struct apply *apply, char *why, size_t why_capacity);
 

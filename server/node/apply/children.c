@@ -6,7 +6,7 @@
  *   ─> send the snapshot ─> send entries
  *
  * - The loop copies entries from the ring into the inbox, so a machine that hangs holds no part of the ring (M4).
- * - The machine reads older entries in LMDB's map, one range at a time. Only a machine that is too slow gets copies (J9).
+ * - The child reads older entries in LMDB's map, one range at a time. Only a slow child gets copies (J9).
  * - Reading from the disk is a job for the thread NODE_MACHINE. During a job, that thread owns the inbox and the
  *   fields marked so. A job is short and never waits for the child.
  * - A child knows the machine changes as of its start. A later one about an earlier entry ends all children (X6). */
@@ -188,7 +188,7 @@ static void child_end(struct apply *apply, struct child *child, struct machine_f
     else if (details[0] != 0)
         text_append(child->why, sizeof child->why, "%s%.380s", is_quote ? NODE_MACHINE_SAYS : ": ", details);
 
-    /* An error is split at a semicolon, and the machine's words must not pass for our advice. */
+    /* An error is split at a semicolon, and the state machine's words must not pass for our advice. */
     if (is_quote) {
         for (char *at = child->why; *at != 0; at++)
             if (*at == ';') *at = ',';
@@ -197,7 +197,7 @@ static void child_end(struct apply *apply, struct child *child, struct machine_f
     node_wake(apply, NODE_LOOP);
 }
 
-/* End a child for a reason outside the machine. */
+/* End a child for a reason outside the state machine. */
 static void child_give_up(struct apply *apply, struct child *child, enum fault_cause cause, int error,
                           const char *details)
 {
@@ -390,7 +390,7 @@ static void child_look(const struct apply *apply, struct child_private *c)
     child->writer_stuck_ns = writer_stalls ? child->writer_stuck_ns + apply->passed_ns : 0;
 }
 
-/* X1: whether the fields that only the node writes are unchanged. Otherwise answers could be missing for ever. */
+/* X1: whether the fields that only the node writes are unchanged. Otherwise answers could be missing forever. */
 static bool child_orders_are_intact(const struct child_private *c)
 {
     const struct child *child = &c->child;

@@ -217,7 +217,7 @@ void node_divergence_step(struct apply *apply)
     }
 
     if (is_lost) d->stays = false;
-    /* With snapshots turned off there is no state to take over, so the machine applies the whole log again. */
+    /* With snapshots turned off there is no state to take over, so the state machine applies the whole log again. */
     if (is_lost || apply->options.snapshot_after_bytes == 0) node_divergence_end(apply);
 }
 

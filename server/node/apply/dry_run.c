@@ -97,8 +97,9 @@ static void dry_run_start(struct apply *apply)
     const struct runner_status *running = node_machine_status(apply);
     struct child_plan plan = {.is_dry_run = true, .applies = t->is_try, .end = t->end};
 
-    /* The upgrade will need a snapshot of the running machine, so a dry run without that snapshot would prove less.
-     * But a machine that fails at a command may never take that snapshot, so then the newest snapshot must do. */
+    /* The upgrade will need a snapshot of the running state machine, so a dry run without that snapshot would prove
+     * less. But a state machine that fails at a command may never take that snapshot, so then the newest snapshot must
+     * do. */
     if (!t->is_try && !running->started && !node_machine_fails(apply)) return;
     if (t->active != NULL && !child_runs(t->active) && !child_has_ended(t->active)) return;
 

@@ -37,8 +37,8 @@ struct node_lag {
     uint64_t remembered_ns, remembered_until_ns; /* see node_delay_remember() */
 };
 
-/* O7: the last entry that waits for this node's machine. A leader's clients also wait for the entries that are not
- * committed, and for the next entry while an upgrade holds commands back. */
+/* O7: the last entry that waits for this node's state machine. A leader's clients also wait for the entries that are
+ * not committed, and for the next entry while an upgrade holds commands back. */
 static raft_index lag_last_waiting(const struct apply *apply)
 {
     if (raft_is_leader(apply->raft)) return raft_last_index(apply->raft);

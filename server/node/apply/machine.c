@@ -5,7 +5,7 @@
  *
  *   a fault ──> start again ──> the same fault at the same place ──> halted (X3, X4)
  *   halted  ──> a machine change, a state transfer, or a later try that passes the place ──> runs
- *   the child reaches the end of its version ──> a successor starts from the child's snapshot ──> replaces the child (U3)
+ *   the child reaches the end of its version ──> a successor starts from its snapshot ──> replaces the child (U3)
  *   the child has leaked too much within one entry ──> the same, with the same version (X14)
  *
  * Nothing here is stored. After a restart the node meets the same faults again. */
@@ -240,7 +240,8 @@ static struct child *machine_open_child(struct apply *apply, struct child *paren
     if (apply->now_ns < m->retry_ns || node_state_differs(apply) || node_install_replaces_log(apply)) return NULL;
     if (parent == NULL && node_verification_is_awaited(apply)) return NULL;
 
-    /* A halted machine does not try again while a machine change is pending, or another state needs the memory. */
+    /* A halted state machine does not try again while a machine change is pending, or another state needs the
+     * memory. */
     if (m->halt.at.index != 0 && (node_machine_limit(apply) < apply->effects.commit || node_install_restores(apply)))
         return NULL;
 
@@ -261,7 +262,7 @@ static struct child *machine_open_child(struct apply *apply, struct child *paren
                                                        .follows_fault = m->faults > 0});
 }
 
-/* Whether the running machine has published events that the node has not taken yet. */
+/* Whether the running state machine has published events that the node has not taken yet. */
 static bool machine_has_events(struct apply *apply)
 {
     struct child *child = apply->machine->child;
@@ -337,7 +338,7 @@ void node_machine_step(struct apply *apply)
         /* A skip, or an upgrade at an earlier command, may have removed the cause of the faults. */
         if (node_machine_changes_reach_back(apply, m->change_index, UINT64_MAX)) machine_forget_faults(apply);
 
-        /* X5: a skip has taken back all that a machine had applied from there on. */
+        /* X5: a skip has taken back all that a state machine had applied from there on. */
         const struct machine_change *newest = &node_record(apply)->newest;
         if (newest->kind == MACHINE_CHANGE_SKIP && m->reached.position >= newest->at.position)
             m->reached = (struct log_point){newest->at.index - 1, newest->at.position - 1};

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* progress.c - O12: measures how far each member is behind the committed log, and decides who is caught up.
  * Thread: loop. Owns: the history of the commit index, and each member's lags as of its newest report.
- *   - The history turns an index into a time: how long ago the entry after it was committed. The observer does this, and
+ *   - The history turns an index into a time: how long ago the entry after it was committed. The observer does this,
  *     not the member, because a member on a slow link does not know what it lacks.
  *   - A report is measured when it arrives, so the time between two reports does not count as lag. The leader also has
  *     the match indexes, which are always current.

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* replica.c - the condition of this node's replica of the machine, for all modules that need to know it. */
+/* replica.c - the condition of this node's replica of the state machine, for all modules that need to know it. */
 #include "server/node/apply/apply.h"
 
 void node_machine_status_read(const struct apply *apply, struct runner_status *ret)

@@ -116,9 +116,9 @@ static void report_read_confirmed(const struct report *report, raft_index ret[SC
     }
 }
 
-/* Whether this node's machine is behind all checkpoints of the new report, and has yet to pass those of the old report.
- * Then the old hashes must stay, or a replica that always lags would never be compared. A machine that has just started
- * has no checkpoint, and gets none in an idle cluster, so its newest hashes count, too. */
+/* Whether this node's state machine is behind all checkpoints of the new report, and has yet to pass those of the old
+ * report. Then the old hashes must stay, or a replica that always lags would never be compared. A state machine that
+ * has just started has no checkpoint, and gets none in an idle cluster, so its newest hashes count, too. */
 static bool report_comes_too_early(const struct apply *apply, const struct report *old, const struct report *newer)
 {
     const struct runner_hashes *own = apply->reports->own.hashes;
@@ -360,7 +360,8 @@ static raft_index report_majority_index(const struct apply *apply, const struct 
     return newest;
 }
 
-/* The index up to which this member says that a majority agrees with it. Only a running, healthy replica is believed. */
+/* The index up to which this member says that a majority agrees with it. Only a running, healthy replica is
+ * believed. */
 static raft_index report_relayed_index(const struct apply *apply, const struct report_peer *peer, enum scope scope)
 {
     if ((peer->report.flags & REPORT_HEALTHY) == 0 || node_report_of(apply, peer->from) != &peer->report) return 0;

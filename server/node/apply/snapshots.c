@@ -31,7 +31,7 @@ enum { SINK_BYTES = 8 * CHANNEL_STATE_BYTES_MAX };
  * a cluster of one node its state; any other node has to wait until the others have sent the state again. */
 #define LOOK_NS (3600 * 1000 * NODE_MS)
 
-/* J7: corruption on this node's disk that a new snapshot can replace, because the machine still has the state. */
+/* J7: corruption on this node's disk that a new snapshot can replace, because the state machine still has the state. */
 struct node_heal {
     bool is_snapshot;  /* true: the snapshot is corrupt; false: an entry of the log */
     raft_index index;  /* the corrupt entry, or the last entry of the corrupt snapshot; 0 = no corruption is left */
@@ -106,7 +106,7 @@ void node_snapshot_configuration(const struct apply *apply, const struct runner_
     lk_assert(rc == 0);
 }
 
-/* --- taking: loop --------------------------------------------------------------------------------------------------- */
+/* --- taking: loop ------------------------------------------------------------------------------------------------- */
 
 bool node_snapshots_busy(const struct apply *apply)
 {
@@ -228,7 +228,7 @@ uint64_t node_snapshot_worth_ns(const struct apply *apply)
     return work_ns != 0 ? MAX(work_ns / WORK_PER_SHORT_REPLAY, apply->snapshots->cost_ns) : UINT64_MAX;
 }
 
-/* --- taking: thread snapshots --------------------------------------------------------------------------------------- */
+/* --- taking: thread snapshots ------------------------------------------------------------------------------------- */
 
 /* How long to sleep after working this long; 0 = keep working.
  *
@@ -409,7 +409,7 @@ static void heal_say(struct apply *apply, bool is_snapshot, raft_index index)
     apply->changed = true;
 }
 
-/* J7: if the disk cannot return an entry or the newest snapshot, take a new snapshot: the machine still has the
+/* J7: if the disk cannot return an entry or the newest snapshot, take a new snapshot: the state machine still has the
  * state. */
 static void heal_step(struct apply *apply, const struct storage_status *status)
 {
@@ -454,8 +454,8 @@ static void space_step(struct apply *apply, const struct storage_status *status)
     (void)node_snapshot_want(apply);
 }
 
-/* N1: the leader marks the log whenever its machine has worked for an interval, and each replica watches for the case
- * that the markers do not keep up with its own work. Returns whether a marker is due. */
+/* N1: the leader marks the log whenever its state machine has worked for an interval, and each replica watches for the
+ * case that the markers do not keep up with its own work. Returns whether a marker is due. */
 static bool snapshots_schedule(struct apply *apply, struct child *child)
 {
     struct node_snapshots *s = apply->snapshots;
@@ -476,7 +476,8 @@ static bool snapshots_schedule(struct apply *apply, struct child *child)
     return is_due;
 }
 
-/* N1: whether the machine has been idle for an interval, and a restart would spend much of its time on a replay. */
+/* N1: whether the state machine has been idle for an interval, and a restart would spend much of its time on a
+ * replay. */
 static bool snapshots_suit_idle_machine(struct apply *apply, const struct child *child)
 {
     struct node_snapshots *s = apply->snapshots;
@@ -548,7 +549,7 @@ bool node_snapshots_plan(struct apply *apply, uint64_t kept_bytes)
     return needs_marker;
 }
 
-/* --- checking the newest snapshot: thread snapshots ----------------------------------------------------------------- */
+/* --- checking the newest snapshot: thread snapshots --------------------------------------------------------------- */
 
 /* Read the next chunk of the newest snapshot from the disk, not from the page cache. The storage notes corruption, and
  * heal_step() acts on it. A snapshot that replaces this one meanwhile is checked after the next interval. Returns the

@@ -25,7 +25,7 @@ struct node_verification {
     bool was_paused;      /* no command was applied while the snapshot was written */
     bool is_provable;     /* one of these holds, or a hash can be compared */
     bool pauses, is_owed; /* the next snapshot is taken with a pause; that snapshot is not requested yet */
-    /* Why a snapshot was rejected; "" = a snapshot has passed since, in a way that clears the machine. */
+    /* Why a snapshot was rejected; "" = a snapshot has passed since, in a way that clears the state machine. */
     char why[CHANNEL_TEXT_BYTES_MAX];
     enum snapshot_flaw flaw;
     struct version_id version; /* that wrote the snapshot */

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* watchdog.c - X9: warns of a call into the machine that does not return. Thread: loop. */
+/* watchdog.c - X9: warns of a call into the state machine that does not return. Thread: loop. */
 #include <inttypes.h>
 #include <stdio.h>
 

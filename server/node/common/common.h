@@ -53,7 +53,7 @@ struct common {
     void *listener;  /* the first argument of every event */
     uint64_t now_ns; /* read at the beginning of an iteration, and by receive.c after each message */
     /* When this iteration began, and the time since the iteration before. peers.c asks for an iteration every 250 ms.
-     * passed_ns is at most twice that, so that a host that was paused does not blame its machine. */
+     * passed_ns is at most twice that, so that a host that was paused does not blame its state machine. */
     uint64_t iteration_ns, passed_ns;
     bool in_iteration; /* node_drain() runs: its callbacks may not propose or query */
 

@@ -2,8 +2,8 @@
 /* problem_text.h - the description of a problem: a fact, optional advice, and an optional command to run.
  * Thread: any. Pure functions.
  *
- * Logs and /readyz show a description as one line, "FACT; ADVICE: COMMAND". `lockstep status` and the dashboard show the
- * parts separately. The position of each part is therefore recorded next to the line. No reader searches the line for
+ * Logs and /readyz show a description as one line, "FACT; ADVICE: COMMAND". `lockstep status` and the dashboard show
+ * the parts separately. So the position of each part is recorded next to the line. No reader searches the line for
  * separators, so a part may contain any punctuation. */
 #ifndef LOCKSTEP_SERVER_NODE_COMMON_PROBLEM_TEXT_H
 #define LOCKSTEP_SERVER_NODE_COMMON_PROBLEM_TEXT_H

@@ -33,7 +33,7 @@ uint32_t node_event_log_read(const struct common *common, struct logged_event re
 /* O10: the settings that must be equal on all nodes. Reports carry a digest of each, so a new setting goes to the end.
  * Not here: the settings that the peer handshake compares (cluster, machine, durability, leases), those that the log
  * decides (sessions, members, the smallest ring), and those that describe a host (paths, memory, disk, timeouts of its
- * machine). */
+ * state machine). */
 enum equal_setting {
     EQUAL_ACCESS,
     EQUAL_NODE_NAMES,

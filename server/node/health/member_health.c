@@ -98,7 +98,7 @@ const char *const node_queue_names[NODE_QUEUES] = {
     [NODE_QUEUE_DESCRIPTORS] = "descriptors",
 };
 
-/* X1: `used` may come from the machine's memory, and be any number. */
+/* X1: `used` may come from the state machine's memory, and be any number. */
 static void gauges_set(struct node_gauges *gauges, enum node_queue queue, uint64_t used, uint64_t limit)
 {
     if (used > limit) used = limit;

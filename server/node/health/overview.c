@@ -15,7 +15,7 @@
 enum { SHARD_STUCK_MS = 10000 };            /* a message or a move takes milliseconds, and an election a second */
 enum { APPLICATION_PAUSE_PER_SPENT = 100 }; /* so a machine with very many queues spends 1 % of its time on figures */
 
-/* The node asks only after the machine has applied something, so an idle machine is never woken. */
+/* The node asks only after the state machine has applied something, so an idle machine is never woken. */
 struct application_cache {
     raft_index asked_index; /* the machine's applied index at the last request */
     uint64_t resume_ns;     /* no request before then */
@@ -34,7 +34,7 @@ struct node_overview {
 
 /* --- O8: the application's figures: quota, keys, entities, queues and dead letters --- */
 
-/* The machine that could be asked now; NULL = none. A replay would show work that was finished long ago. */
+/* The state machine that could be asked now; NULL = none. A replay would show work that was finished long ago. */
 static struct child *application_child(const struct health *health)
 {
     return node_machine_is_starting(&health->apply) ? NULL : health->machine->child;

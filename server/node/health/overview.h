@@ -74,7 +74,7 @@ struct overview_wait {
     bool is_stuck; /* the wait is long enough to be a problem (O9) */
 };
 
-/* O8: the application, as this node's machine has it. */
+/* O8: the application, as this node's state machine has it. */
 struct overview_application {
     const struct application *figures;                   /* NULL = the machine has none, or has not started yet */
     struct overview_wait timers;                         /* by how much the next timer is overdue */

@@ -6,7 +6,7 @@
  *     members.
  *   - A node whose ring is too small for this number does not start (storage/open.c) and is not admitted
  *     (change.c).
- *   - A rolling restart raises the limits. Each node states the size of its ring in its handshake. When all members have
+ *   - A rolling restart raises the limits. Each node states its ring size in its handshake. When all members have
  *     space for more, the leader appends a configuration with the larger number.
  *   - The number never falls, because the log holds entries of that size. */
 #include <stdio.h>

@@ -188,7 +188,7 @@ static struct storage_incoming repair_incoming(const struct membership *membersh
 }
 
 /* Check that the received snapshot can be expanded, and is of this machine and the entry that its sender names. If the
- * machine then fails to start from the snapshot, the node halts and asks for a state transfer (D3). */
+ * state machine then fails to start from the snapshot, the node halts and asks for a state transfer (D3). */
 static int repair_snapshot_read(struct membership *membership, struct storage_install_configuration *ret)
 {
     struct storage_reader *reader = NULL;

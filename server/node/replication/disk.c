@@ -15,7 +15,7 @@
  *   slow log  The same for data.mdb. Commands are accepted while the ring has space, so the node reacts as to a full
  *             disk.
  *
- * Each of these states ends automatically. Only the time in which iterations run is counted, so a disk does not count as
+ * Each of these states ends automatically. Only the time in which iterations run counts, so a disk does not count as
  * stalled because the process was stopped. */
 #include <stdio.h>
 #include <string.h>

@@ -222,8 +222,8 @@ enum fetch_kind {
     FETCH_KINDS,
 };
 
-/* From this format level on, `kind` has this flag on the wire, and a struct fetch_range follows the struct fetch_request
- * or fetch_reply. A reply repeats the range of its request. */
+/* From this format level on, `kind` has this flag on the wire, and a struct fetch_range follows the struct
+ * fetch_request or fetch_reply. A reply repeats the range of its request. */
 enum { FETCH_RANGES_LEVEL = 400, FETCH_HAS_RANGE = 0x100 };
 struct fetch_range {
     uint64_t sent_ns; /* by the requester's clock */
@@ -275,8 +275,8 @@ struct fetch_progress {
 };
 const struct fetch_progress *node_fetch_progress(const struct replication *replication, unsigned peer);
 
-/* Copy the first `bytes` of a request or reply, and its range (all zero = none). Returns the size of both; 0 = the message
- * is malformed. */
+/* Copy the first `bytes` of a request or reply, and its range (all zero = none). Returns the size of both; 0 = the
+ * message is malformed. */
 size_t node_fetch_head_read(const struct transport_message *message, size_t bytes, struct fetch_reply *ret,
                             struct fetch_range *ret_range);
 void node_donor_request_message(struct replication *replication, const struct transport_message *message);

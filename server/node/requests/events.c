@@ -142,7 +142,7 @@ static bool events_are_watched(const struct requests *requests)
     return requests->now_ns < requests->events->watched_until_ns;
 }
 
-/* W3: whether this node knows of every machine change about the commands that its machine has applied. */
+/* W3: whether this node knows of every machine change about the commands that its state machine has applied. */
 static bool events_are_confirmed(const struct requests *requests)
 {
     const struct node_events *e = requests->events;

@@ -9,8 +9,8 @@
  *   - M8: log time advances while the leader can take commands. If nothing else is appended, an empty entry takes log
  *     time past the end of a session, so that the session can end. After an outage, no command is sealed until the
  *     majority's time is known.
- *   - Every accepted proposal gets exactly one outcome. When leadership ends, commands in the open entry were definitely
- *     not appended. The outcome of sealed commands is unknown, unless doubts.c finds it.
+ *   - Every accepted proposal gets exactly one outcome. When leadership ends, commands in the open entry were
+ *     definitely not appended. The outcome of sealed commands is unknown, unless doubts.c finds it.
  *
  * By position:   ... has its outcome | answered ... sealed | open_first ... in the open entry | next */
 #include <string.h>

@@ -4,8 +4,8 @@
  *
  *   LINEARIZABLE ─(leader)──> ROUNDS ── a round or the lease confirms: index ─┐
  *   FOLLOWER ─┬──(leader)──>                                                  ├─> index committed here?
- *             └─(follower)─> INDEXES ── the leader was asked for an index ────┤    yes: the machine answers, once applied
- *   BOUNDED_STALE ── an index known recently enough, else as FOLLOWER ────────┤    no:  PARKED until committed, or too late
+ *             └─(follower)─> INDEXES ── the leader was asked for an index ────┤    yes: answered once applied
+ *   BOUNDED_STALE ── an index known recently enough, else as FOLLOWER ────────┤    no:  PARKED until then
  *   LOCAL ── min_index, or none ──────────────────────────────────────────────┘
  *
  * R5  A read may only use a round, or a question for an index, that is sent after the read arrived. All queries of an
@@ -179,16 +179,16 @@ static struct node_read *read_queue_at(struct requests *requests, struct node_re
 
 /* --- one query --- */
 
-/* The last entry that the running machine will apply without waiting for anybody. U3: queries for later entries are
- * parked, so the old version still answers the others while its successor starts. */
+/* The last entry that the running state machine will apply without waiting for anybody. U3: queries for later entries
+ * are parked, so the old version still answers the others while its successor starts. */
 static raft_index reads_limit(const struct requests *requests)
 {
     const struct child *child = requests->machine->child;
     return child != NULL && child->end.index != 0 ? child->end.index - 1 : raft_commit_index(requests->raft);
 }
 
-/* Run a read whose index is known. If the index is not committed here yet, the read is parked: the machine's mailbox
- * keeps its order, so the read would hold up all others there. Error: the mailbox or the queue is full. */
+/* Run a read whose index is known. If the index is not committed here yet, the read is parked: the state machine's
+ * mailbox keeps its order, so the read would hold up all others there. Error: the mailbox or the queue is full. */
 static int read_run(struct requests *requests, const struct node_read *read, const uint8_t *query)
 {
     struct node_reads *r = requests->reads;
@@ -447,7 +447,7 @@ static void parked_compact(struct requests *requests)
 }
 
 /* Go through the parked reads: run those whose index is committed, end those whose deadline has passed, and free
- * cancelled ones. If the machine's mailbox is full, that read and all after it stay. */
+ * cancelled ones. If the state machine's mailbox is full, that read and all after it stay. */
 static void reads_unpark(struct requests *requests)
 {
     struct node_reads *r = requests->reads;

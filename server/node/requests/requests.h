@@ -74,7 +74,7 @@ struct command_trace {
 /* Take over a command with an unknown outcome. The owner gets exactly one outcome, possibly from within this call. */
 void node_doubts_add(struct requests *requests, const struct command_trace *trace);
 
-/* --- events.c: keeps the machine's newest events, and decides how far watchers may read them. */
+/* --- events.c: keeps the state machine's newest events, and decides how far watchers may read them. */
 /* The next machine replaces the whole history, because the state that produced the history is given up. */
 void node_events_distrust(struct requests *requests);
 /* The answer to node_index_from() with NODE_ORIGIN_EVENTS. */
@@ -130,14 +130,14 @@ bool node_propose_silence(struct requests *requests, raft_member id);
 /* The log was opened, or replaced by a snapshot. The next command has this position. */
 void node_proposals_begin_at(struct requests *requests, log_position next);
 void node_proposals_lead(struct requests *requests); /* leadership has begun */
-/* Leadership has ended: report an outcome for every waiting proposal. */
+/* Leadership has ended: report an outcome forevery waiting proposal. */
 void node_proposals_lose(struct requests *requests);
 
-/* The machine has applied a command: report the outcome. */
+/* The state machine has applied a command: report the outcome. */
 void node_proposals_answer(struct requests *requests, log_position position, const struct reply *reply);
 /* The position of the oldest proposal that waits for its outcome, or of the next proposal. */
 log_position node_proposals_unanswered(const struct requests *requests);
-/* The machine will not answer the committed proposals before this position: their outcome is unknown. */
+/* The state machine will not answer the committed proposals before this position: their outcome is unknown. */
 void node_proposals_give_up(struct requests *requests, log_position position);
 
 /* M8: a leader's log time. No later entry has an earlier time, unless it rewinds (M12). */
@@ -164,7 +164,7 @@ void node_reads_release(struct requests *requests, uint64_t ready_ticket, uint64
 bool node_reads_cancel(struct requests *requests, uint32_t place, uint8_t origin, uint64_t tag);
 /* How many of the queries_max slots are taken. */
 uint32_t node_reads_waiting(const struct requests *requests);
-/* The machine has answered a query. */
+/* The state machine has answered a query. */
 void node_reads_answer(struct requests *requests, uint32_t tag, const struct reply *answer);
 
 /* --- skip_promises.c: X5: finds out whether anybody can have seen a result of the command at which the leader is
@@ -183,7 +183,7 @@ void node_member_heard(struct requests *requests, unsigned peer);
 /* Append the entry that skips the command at which this leader is halted. Errors as node_append_version_change(). */
 int node_skip_halting_command(struct requests *requests);
 
-/* --- ticks.c: the leader appends a tick when the machine's timers are due. */
+/* --- ticks.c: the leader appends a tick when the state machine's timers are due. */
 /* The outcome of the tick that this node has proposed. */
 void node_ticks_answer(struct requests *requests, const struct reply *outcome);
 /* Another version is active. That version may be repaired, so its timers get a fresh try, without a pause. */

@@ -62,7 +62,7 @@ static void skip_promise_set(struct requests *requests, struct skip_promise prom
 {
     const struct child *child = requests->machine->child;
 
-    /* A machine that already has the entry could apply the command at any moment. */
+    /* A state machine that already has the entry could apply the command at any moment. */
     if (promise.at.index != 0 && child != NULL && child->granted >= promise.at.index &&
         !reach_passes(requests->machine->reached, promise.at))
         node_machine_end(&requests->apply);
@@ -151,7 +151,7 @@ static void exposures_update(struct requests *requests)
     }
 }
 
-/* Whether the machine is halted because the newest version does not start. */
+/* Whether the state machine is halted because the newest version does not start. */
 static bool skip_promises_halted_at_version(const struct requests *requests)
 {
     const struct machine_record *record = node_record(&requests->apply);
@@ -228,7 +228,8 @@ static bool skip_promises_collect(struct requests *requests, struct log_point at
     return complete;
 }
 
-/* Append the skip of the command at which the machine is halted, and of later commands with the same bytes (X7). */
+/* Append the skip of the command at which the state machine is halted, and of later commands with the same bytes
+ * (X7). */
 int node_skip_halting_command(struct requests *requests)
 {
     const struct machine_halt *halt = &requests->machine->halt;

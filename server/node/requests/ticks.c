@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* ticks.c - the leader appends a tick when the machine's timers are due. A tick is a command in the log, so it has a
- * position, and can be skipped like any command (X5). Nothing here is stored: a new leader asks its own machine, and a
- * needless tick does no harm. Rule, worded in README.md: M9 ticks-are-commands. */
+/* ticks.c - the leader appends a tick when the state machine's timers are due. A tick is a command in the log, so it
+ * has a position, and can be skipped like any command (X5). Nothing here is stored: a new leader asks its own machine,
+ * and a needless tick does no harm. Rule, worded in README.md: M9 ticks-are-commands. */
 #include "server/node/requests/requests.h"
 
 #define TICKS_GAP_NS       NODE_MS /* between two ticks, so that timers that are close together share an entry */

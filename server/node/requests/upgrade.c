@@ -178,7 +178,7 @@ static bool upgrade_collect(struct requests *requests)
     return true;
 }
 
-/* X5: a version that counts from the place where the machine is halted needs the same care as a skip. */
+/* X5: a version that counts from the place where the state machine is halted needs the same care as a skip. */
 static bool upgrade_may_pass_halt(struct requests *requests, struct log_point at)
 {
     const char *why;
@@ -205,7 +205,7 @@ static bool upgrade_may_pass_halt(struct requests *requests, struct log_point at
     return false;
 }
 
-/* The caller may have asked a fenced shard, or a node whose machine is halted or had not started yet. */
+/* The caller may have asked a fenced shard, or a node whose state machine is halted or had not started yet. */
 static bool upgrade_leaves_shards_out(const struct requests *requests)
 {
     return requests->machine->is_shard && !requests->upgrade->request.is_of_shard;
