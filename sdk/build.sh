@@ -247,7 +247,8 @@ link_guest() {
     if uses cxx; then libraries='-lc++ -lc++abi'; else libraries=; fi
     clang $wasm -O2 -mbulk-memory -mmutable-globals -fno-builtin -I. -c sandbox/guest.c -o 100.o
     clang $wasm -nostartfiles ./*.o $libraries -lc-printscan-long-double -o guest.wasm \
-        -Wl,--no-entry,--fatal-warnings,--global-base=$((64 << 10)),-z,stack-size=$((1 << 20)),--max-memory=$((16 << 20)) \
+        -Wl,--no-entry,--fatal-warnings,--global-base=$((64 << 10)) \
+        -Wl,-z,stack-size=$((1 << 20)),--max-memory=$((16 << 20)) \
         -Wl,--export=lockstep_guest_turn,--export=lockstep_guest_calls,--export=lockstep_guest_invariant \
         -Wl,--export-if-defined=lockstep_entities \
         -Wl,--export=__wasm_call_ctors,--export=__heap_base,--export=__stack_pointer,--export=errno
@@ -259,7 +260,8 @@ check_guest() {
     outside=$(awk -F '"' '/^ *\(import / && $2 != "lockstep" { print $4 }' guest.wat | sort | paste -sd ' ')
     [ -z "$outside" ] || refuse "the code needs the operating system ($outside);" \
         "a handler has no clock, files, printf()," \
-        "environment or exit(): use turn->time_ns for the time, lockstep_log() for output, and a job for the world outside"
+        "environment or exit(): use turn->time_ns for the time, lockstep_log() for output," \
+        "and a job for the world outside"
 }
 
 add_checks() {
@@ -279,7 +281,8 @@ link_sandbox() {
     add_checks
     wasm2c checked.wasm -n guest -o sandbox/module.c
     # wabt's headers have no version, so the generated names themselves tell sandbox/wasm2c.h how to spell them.
-    if grep -q wasm2c_guest_instantiate sandbox/module.h; then echo '#define WASM2C_HAS_W2C_NAMES' >>sandbox/module.h; fi
+    if grep -q wasm2c_guest_instantiate sandbox/module.h; then
+echo '#define WASM2C_HAS_W2C_NAMES' >>sandbox/module.h; fi
 
     ln -s ../sandbox sdk/sandbox # includes are written from the root of lockstep's tree
     cc $shared -shared $bind_locally -I. -DNDEBUG -fno-math-errno -fno-strict-aliasing -Wno-trigraphs \

@@ -2,8 +2,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Builds the documentation site in BUILD/site/html, and fails on any broken link. Usage: build.py BUILD
 
-The pages are written for the repository. MkDocs gets a copy in which docs/ is the root, and every other file that a page
-links to is a page under source/.
+The pages are written for the repository. MkDocs gets a copy in which docs/ is the root, and every other file that a
+page links to is a page under source/.
 """
 
 import html.parser

@@ -60,7 +60,8 @@ class Kit(CrashCase):
         ):
             with self.subTest(line):
                 self.assertIn(
-                    f"{ending}\n{indented(frames)}  the state machine restarts", self.machine("run crashing.so", 1, line)
+                    f"{ending}\n{indented(frames)}  the state machine restarts",
+                    self.machine("run crashing.so", 1, line),
                 )
 
     def test_a_call_that_hangs_shows_where(self):

@@ -110,7 +110,9 @@ class Json(Case):
         self.fails(405, 12, "use POST", "/total", method="DELETE")
         self.assertEqual(self.fails(400, 3, "nubmer", "/add", {"nubmer": 1}), "not-appended")
         self.assertEqual(self.fails(400, 3, "no parameters", "/add?number=1"), "not-appended")
-        self.assertEqual(self.fails(503, 14, "not a member", "/add", **{"Lockstep-Cluster-Id": "0" * 16}), "not-appended")
+        self.assertEqual(
+            self.fails(503, 14, "not a member", "/add", **{"Lockstep-Cluster-Id": "0" * 16}), "not-appended"
+        )
         lines = [json.loads(line) for line in self.follow(text="refuse")]
         self.assertEqual(
             lines,

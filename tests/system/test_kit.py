@@ -909,7 +909,9 @@ class Services(KitCase):
             static const lockstep_service service = LOCKSTEP_SERVICE(methods, descriptors);
             LOCKSTEP_MANAGED("note", "1", .service = &service);""")
         self.machine("build note.cpp note.proto '--flags=-O0 -g0'")
-        warning = "warning: the state machine needs a shared library, which is outside the file's version (libprotobuf.so"
+        warning = (
+            "warning: the state machine needs a shared library, which is outside the file's version (libprotobuf.so"
+        )
         self.assertEqual(
             [found["name"] for found in json.loads(self.machine("check note.so -o json"))["diagnostics"]], ["library"]
         )

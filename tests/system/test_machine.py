@@ -617,7 +617,8 @@ class Backups(MachineCase):
         )
         with switched_on("fragile", self.node):
             self.assertRegex(
-                self.verify("--restore", code=7), rf"version 1 of the state machine fails after command \d+: apply.. {SEGV}"
+                self.verify("--restore", code=7),
+                rf"version 1 of the state machine fails after command \d+: apply.. {SEGV}",
             )
 
 

@@ -350,7 +350,9 @@ class Commands(ShardsCase):
         node.close()
         shutil.rmtree(node.data)
         self.shards[2].start().settled()
-        self.wait(lambda: "not a member of the shard" in self.shards.run("ask", "pump/b", "set", "--timeout", "500ms")[2])
+        self.wait(
+            lambda: "not a member of the shard" in self.shards.run("ask", "pump/b", "set", "--timeout", "500ms")[2]
+        )
         self.assertEqual(self.shards.objects("list", "pump", shard=2), [])
 
     def test_a_shard_command_goes_on_when_two_nodes_are_lost_during_its_query(self):

@@ -19,6 +19,7 @@ test('a whole number is a bigint only beyond 2^53, and no text or double is take
     nested: { fraction: 0.12345678901234568, yes: true },
   };
   assert.deepEqual(parse(write(record)), record);
+  // eslint-disable-next-line no-loss-of-precision -- the imprecise number is the subject
   assert.deepEqual(parse('[12345678901234567890.0,1e+16]'), [12345678901234567890, 1e16]);
 });
 
@@ -60,8 +61,8 @@ test('a signal or close() ends a call that waits for a silent node', async (t) =
   const client = new Client(`127.0.0.1:${/** @type {net.AddressInfo} */ (server.address()).port}`, {
     timeoutMs: Infinity,
   });
-  const controller = new AbortController(),
-    { signal } = controller;
+  const controller = new AbortController();
+  const { signal } = controller;
   const aborted = [
     client.ask('a/1', 'b', {}, { signal }),
     client.show('a/1', { signal }),

@@ -18,9 +18,9 @@ export async function application(client: api.Client): Promise<number> {
     { idempotencyKey: 'a' },
   );
   // @ts-expect-error: the answer has no such field
-  answer.cents;
+  void answer.cents;
   // @ts-expect-error: the entity may not exist
-  (await client.show<Order>('order/42')).record;
+  void (await client.show<Order>('order/42')).record;
   for await (const order of client.list<Order>('order', { by: 'customer', equal: 7 })) return order.record.cents;
   for await (const order of await client.watch<Order>('order/42')) return order.record.cents;
   await new api.Worker<Order>(client, 'payments', async ({ fields }) => ['charged', { payment: fields.cents }]).run();

@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A service for test_languages.py, with the methods of tests/support/service_machine.proto. Only a note's text is used.
+//! A service for test_languages.py, with the methods of tests/support/service_machine.proto. Only a note's text is
+//! used.
 #![forbid(unsafe_code)]
 
 use lockstep_state::{status, Method, Refusal, Result, Service, State, Step, View};
@@ -14,7 +15,9 @@ lockstep_state::machine! {
             Method::pipelined_command("/test.v1.Counter/AddEach", add),
             Method::operator_command("/test.v1.Counter/Unserved", add),
             Method::query("/test.v1.Counter/Get", get),
-            Method::node_query("/test.v1.Counter/Node", |view, _, node| view.reply(note(&[b'0' + !node.is_empty() as u8]))),
+            Method::node_query("/test.v1.Counter/Node", |view, _, node| {
+                view.reply(note(&[b'0' + !node.is_empty() as u8]))
+            }),
             Method::streaming_query("/test.v1.Counter/Follow", follow),
             Method::streaming_query("/test.v1.Counter/Talk", spell),
             Method::command("/test.v1.Counter/AddAll", add),

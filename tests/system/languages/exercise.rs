@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A machine for test_languages.py that uses all of the crate `lockstep-state`, and makes the mistakes that a command names.
+//! A machine for test_languages.py that uses all of the crate `lockstep-state`, and makes the mistakes that a command
+//! names.
 #![forbid(unsafe_code)]
 
 use lockstep_state::{Job, Refusal, Result, State, View};
