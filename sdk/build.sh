@@ -282,7 +282,8 @@ link_sandbox() {
     wasm2c checked.wasm -n guest -o sandbox/module.c
     # wabt's headers have no version, so the generated names themselves tell sandbox/wasm2c.h how to spell them.
     if grep -q wasm2c_guest_instantiate sandbox/module.h; then
-echo '#define WASM2C_HAS_W2C_NAMES' >>sandbox/module.h; fi
+        echo '#define WASM2C_HAS_W2C_NAMES' >>sandbox/module.h
+    fi
 
     ln -s ../sandbox sdk/sandbox # includes are written from the root of lockstep's tree
     cc $shared -shared $bind_locally -I. -DNDEBUG -fno-math-errno -fno-strict-aliasing -Wno-trigraphs \
