@@ -653,7 +653,7 @@ class Versions(BankCase):
             self.command("machine", "try", self.second, "--follow", to=self.nodes.leader().client_endpoint)
         )
         self.assertIn(
-            '"transfer alice bob 500": bank 1 refuses it (4: lack of funds), bank 2 answers "-500"',
+            '"transfer alice bob 500": bank 1 rejects it (4: lack of funds), bank 2 answers "-500"',
             canary.stdout.readline(),
         )
         self.lockstep("propose", "transfer alice bob 7", code=5)
