@@ -1,5 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* group_client.c - see group_client.h. Owns: a client for each list of endpoints that was used. */
+/* group_client.c - see group_client.h. Owns: a client for each list of endpoints that was used.
+ *
+ * The operations in server/shards/ do no I/O. The first part of this file implements their struct group_env with
+ * blocking client calls, a progress bar and a confirmation prompt. The second part resolves --shard for other
+ * commands. The third checks node settings that the state machine cannot see, before a shard is added. */
 #include "cli/shards/group_client.h"
 
 #include <inttypes.h>
@@ -49,7 +53,7 @@ struct lockstep_client *group_client_link(struct group_client *client, const cha
 }
 
 /* The result is valid only during the callback, so copy the text and the reply. */
-static void group_client_path_ended(void *context, const struct lockstep_result *result)
+static void group_client_store_result(void *context, const struct lockstep_result *result)
 {
     struct group_client *client = context;
     buffer_clear(&client->reply);
@@ -65,13 +69,14 @@ static void group_client_path_ended(void *context, const struct lockstep_result 
 static void group_client_call_path(struct group_client *client, struct lockstep_client *link, const char *path,
                                    struct word bytes)
 {
-    int rc = client_call_path(link, path, (const uint8_t *)bytes.text, bytes.bytes, group_client_path_ended, client);
+    int rc = client_call_path(link, path, (const uint8_t *)bytes.text, bytes.bytes, group_client_store_result, client);
     if (rc == 0)
         cli_wait(NULL, link);
     else
         client->result = (struct lockstep_result){.error = rc, .text = lockstep_error_text(rc)};
 }
 
+/* Implements group_env.call. The answer points into the client's buffers, and is valid until the next call. */
 static int group_client_call(void *context, const char *endpoints, enum pb_kind kind, struct word bytes,
                              struct group_answer *ret)
 {
@@ -119,7 +124,8 @@ static void group_client_announce(void *context, const char *line)
     fflush(stdout);
 }
 
-/* --timeout applies to each move, not to the whole operation. */
+/* Sleep between two polls of a move. Returns false once the move has timed out. --timeout applies to each move,
+ * because the duration of a whole rebalance depends on the amount of data. */
 static bool group_client_pause(void *context)
 {
     const struct group_client *client = context;
@@ -135,6 +141,8 @@ static bool group_client_draws_bar(const struct group_client *client)
     return !client->cli->json && isatty(STDERR_FILENO) == 1;
 }
 
+/* Record the progress, and show a bar on a terminal or an occasional line otherwise. Each completed move restarts
+ * the timeout. */
 static void group_client_progress(void *context, const struct group_progress *progress)
 {
     struct group_client *client = context;
@@ -159,6 +167,7 @@ static void group_client_progress(void *context, const struct group_progress *pr
             show_count(progress->entities), draws_bar ? "\033[K" : "\n");
 }
 
+/* Print the differences that a rejoin found, and ask the operator to confirm with the cluster's name. */
 static bool group_client_accepts(void *context, const char *differences)
 {
     struct group_client *client = context;
@@ -246,6 +255,7 @@ static int group_client_read_overview(const struct cli *cli, struct lockstep_cli
     }
     admin_free(overview);
 
+    /* An incomplete list is good enough if the user wants the shard that has just answered. */
     if (is_whole || cli->shard == map->self) return EXIT_OK;
     return cli_fail(cli, EXIT_NOT_READY, cli->command->name,
                     map->self != 0 ? "ask another shard, or give --shard with the number of the shard of --to"
@@ -253,6 +263,7 @@ static int group_client_read_overview(const struct cli *cli, struct lockstep_cli
                     "this shard cannot list the other shards at the moment");
 }
 
+/* Read the map of the cluster behind `link`. For an unsharded cluster, this succeeds and leaves the map empty. */
 static int group_client_read_map(const struct cli *cli, struct lockstep_client *link, struct shard_map *map)
 {
     static struct lockstep_status status; /* large */
@@ -294,6 +305,8 @@ int group_client_select_shard(struct cli *cli)
 
     code = group_client_find_shards(cli, link, &map);
     lockstep_client_close(link);
+
+    /* An unsharded cluster has self == 0, and answers to --shard 1. */
     if (code != EXIT_OK || cli->shard == MAX(map->self, 1)) return code;
 
     if (!shard_map_has(map, cli->shard))

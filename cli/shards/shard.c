@@ -1,5 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* shard.c - `lockstep shard add`, `rebalance`, `move`, `remove` and `rejoin`. server/shards/group.h does the work. */
+/* shard.c - `lockstep shard add`, `rebalance`, `move`, `remove` and `rejoin`. server/shards/group.h does the work.
+ *
+ * Every subcommand starts in shard_run(), which reads the maps of all shards. The functions above then parse their
+ * arguments, call one operation, and print the outcome. */
 #include <inttypes.h>
 #include <time.h>
 
@@ -61,6 +64,7 @@ const struct command command_shard_add = {
 
 /* --- rebalance and remove --- */
 
+/* Report the result of an operation that moves buckets, and return the exit code. */
 static int shard_print_moves(struct group_client *client, int error)
 {
     const struct group_progress *progress = &client->progress;
@@ -188,6 +192,7 @@ static const struct cli_flag rejoin_flags[] = {
     {NULL, NULL, NULL},
 };
 
+/* Rejoin the shards. Each argument gives the endpoints of a shard that was restored at a new address. */
 static int shard_rejoin(struct group_client *client)
 {
     struct group *group = &client->group;

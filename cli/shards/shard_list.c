@@ -1,5 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* shard_list.c - `lockstep shard list`: a line for each shard, or for each of the largest buckets. */
+/* shard_list.c - `lockstep shard list`: a line for each shard, or for each of the largest buckets.
+ *
+ * The list is most needed when something is wrong, so a shard that fails gets a row with the reason, and does not
+ * end the command. */
 #include <inttypes.h>
 #include <stdlib.h>
 #include <unistd.h>
@@ -80,6 +83,7 @@ static void shard_row_read(struct group_client *client, uint32_t number, struct 
     const struct shard *shard = &group->map.shards[number];
     const enum pb_shard_mode mode = group->members[number].mode;
 
+    /* An error is kept across samples, so that an unavailable shard does not cost a second timeout. */
     if (row->error == 0) row->error = group->members[number].error;
     if (row->error == 0) row->error = shard_row_read_numbers(group, number, row);
     if (row->error == 0) row->error = group_client_status(client, shard->endpoints, &status);

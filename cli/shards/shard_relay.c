@@ -1,7 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* shard_relay.c - `lockstep shard relay`: the connections and the clock for server/shards/relay.h.
  * Thread: main. Owns: a client for the home shard, and two for each other shard, of which only the first names a
- * cluster id. */
+ * cluster id.
+ *
+ * The leader of each shard runs this command as a child process. relay.h decides which requests to send, and the
+ * *carrier* in this file sends them. Each iteration of the loop keeps a watch open on the home shard, sends the
+ * requests that are due, and sleeps in poll(). A *link* is one client with its endpoints. */
 #include <poll.h>
 #include <signal.h>
 #include <stdio.h>
@@ -29,17 +33,18 @@ static const struct cli_flag flags[] = {
 static struct {
     struct relay *relay;
     struct lockstep_watch *watch;
-    bool watches;
+    bool watches;                        /* `watch` is open and has not ended */
     char members[SHARD_ENDPOINTS_BYTES]; /* the endpoints last published to the home shard */
     uint32_t last;                       /* the highest link with a client */
     struct relay_link {
         struct lockstep_client *client;
         char *endpoints;
-        uint64_t failing_ns, said_ns;      /* when the failures began, and the last warning; 0 = none */
-    } links[2 * SHARDS_MAX + 1];           /* 0 = home */
-    struct relay_link *slots[RELAY_SLOTS]; /* the link that carries each slot's request */
+        uint64_t failing_since_ns, warned_at_ns; /* when the failures began, and the last warning; 0 = none */
+    } links[2 * SHARDS_MAX + 1];                 /* 0 = home */
+    struct relay_link *slots[RELAY_SLOTS];       /* the link that carries each slot's request */
 } carrier;
 
+/* Pass a result to the relay. The context points into carrier.slots, and so identifies both the slot and the link. */
 static void carrier_answered(void *context, const struct lockstep_result *result)
 {
     struct relay_link **slot = context, *link = *slot;
@@ -48,11 +53,12 @@ static void carrier_answered(void *context, const struct lockstep_result *result
 
     /* Warn only about lasting failures. A fenced shard is not a failure: the operator has restored that shard. */
     if (result->error == 0 && (result->code == 0 || result->code == LOCKSTEP_FENCED)) {
-        link->failing_ns = 0;
-    } else if (link->failing_ns == 0) {
-        link->failing_ns = now_ns;
-    } else if (now_ns - link->failing_ns > TROUBLE_NS && (link->said_ns == 0 || now_ns - link->said_ns > QUIET_NS)) {
-        link->said_ns = now_ns;
+        link->failing_since_ns = 0;
+    } else if (link->failing_since_ns == 0) {
+        link->failing_since_ns = now_ns;
+    } else if (now_ns - link->failing_since_ns > TROUBLE_NS &&
+               (link->warned_at_ns == 0 || now_ns - link->warned_at_ns > QUIET_NS)) {
+        link->warned_at_ns = now_ns;
         fprintf(stderr, "lockstep: shard relay: still trying %s: %s\n", link->endpoints, result->text);
     }
 }
@@ -75,6 +81,7 @@ static int carrier_connect(struct relay_link *link, const char *endpoints, char 
     return cli_open_client(copy, RELAY_DEADLINE_MS, &link->client, why, why_capacity);
 }
 
+/* Send one of the relay's requests, connecting to the shard first if necessary. */
 static void carrier_send(const struct relay_request *request)
 {
     char why[1024] = "";
@@ -154,7 +161,8 @@ static void carrier_published(void *context, const struct lockstep_result *resul
 }
 
 /* Publish the home shard's endpoints when its membership changes. Only the leader's view counts (SH13). */
-static void carrier_located(void *context, const struct lockstep_result *result, const struct lockstep_status *status)
+static void carrier_publish_members(void *context, const struct lockstep_result *result,
+                                    const struct lockstep_status *status)
 {
     char members[SHARD_ENDPOINTS_BYTES] = "", request[SHARD_ENDPOINTS_BYTES + 8];
     (void)context, (void)result;
@@ -175,6 +183,7 @@ static void carrier_located(void *context, const struct lockstep_result *result,
         strcpy(carrier.members, members);
 }
 
+/* Send the heartbeat to the parent, and check whether the home shard's membership has changed. */
 static void carrier_each_second(uint64_t now_ns, bool has_parent)
 {
     static uint64_t next_ns;
@@ -183,7 +192,7 @@ static void carrier_each_second(uint64_t now_ns, bool has_parent)
 
     /* The parent node kills a relay that stays silent. */
     if (has_parent) (void)!write(STDOUT_FILENO, ".", 1);
-    (void)lockstep_status(carrier.links[0].client, 0, carrier_located, NULL);
+    (void)lockstep_status(carrier.links[0].client, 0, carrier_publish_members, NULL);
 }
 
 /* Wait for the clients, and poll those that have work. Returns false at a signal. */
@@ -191,6 +200,8 @@ static bool carrier_wait(int signals)
 {
     static struct pollfd fds[2 * SHARDS_MAX + 2];
     const uint64_t now_ns = cli_now_ns(), due_ns = relay_due_ns(carrier.relay);
+
+    /* Round up. Waking before the relay is due would make the loop spin. */
     const uint64_t due_in_ms = due_ns > now_ns ? (due_ns - now_ns) / 1000000 + 1 : 0;
     int wait_ms = (int)MIN(due_in_ms, HEARTBEAT_NS / 1000000);
 

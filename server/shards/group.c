@@ -1,5 +1,17 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* group.c - see group.h: reading the shards, adding and removing shards, moving buckets. */
+/* group.c - see group.h: reading the shards, adding and removing shards, moving buckets.
+ *
+ * Entities are hashed into *buckets*, and each bucket is served by one shard. A move takes a bucket from a *giver*
+ * to a *receiver*, and raises the bucket's *epoch*, so the copy with the highest epoch is the newest. Each shard has
+ * its own *map*, which lists the shards and a probable owner for each bucket. In this file a *member* is a whole
+ * shard, not a Raft node.
+ *
+ * There is no central coordinator. An operation merges the maps of all shards into group->map, changes that local
+ * copy, and sends the result back to every shard. The owners in a map may be out of date, so an operation that moves
+ * buckets first makes a *survey*, which asks each shard for its actual buckets. A *plan* is an array with the
+ * receiver of each bucket, or 0 for a bucket that stays.
+ *
+ * Labels such as SH17 refer to statemachine/runtime/entities/README.md. */
 #include "server/shards/group.h"
 
 #include <inttypes.h>
@@ -45,6 +57,7 @@ void group_clear_map(struct shard_map *map)
     memset(map, 0, offsetof(struct shard_map, shards) + (map->last + 1) * sizeof *map->shards);
 }
 
+/* Return the address of a shard. Endpoints that the operator supplied for a restored shard override the map. */
 static const char *group_endpoints(const struct group *group, uint32_t number)
 {
     return group->members[number].located != NULL ? group->members[number].located
@@ -83,8 +96,9 @@ static int group_send_map(struct group *group, uint32_t number, enum pb_kind kin
 
 /* --- reading --- */
 
-/* A leaving shard that does not answer is left out, so that a lost shard without buckets can be removed. */
-static bool group_asks(const struct group *group, uint32_t number)
+/* Whether a shard takes part in an operation. An active shard always does, so its failure fails the operation. A
+ * leaving shard that does not answer is left out; otherwise a lost shard could never be removed, even if empty. */
+static bool group_includes(const struct group *group, uint32_t number)
 {
     return shard_map_has(&group->map, number) &&
            (group->map.shards[number].status == SHARD_STATUS_ACTIVE || group->members[number].error == 0);
@@ -102,7 +116,7 @@ int group_read_one(struct group *group, const char *endpoints)
 }
 
 /* Read a shard's map into group->scratch, without merging, and check that the expected shard has answered. */
-static int group_look_at_member(struct group *group, uint32_t number)
+static int group_identify_member(struct group *group, uint32_t number)
 {
     const char *endpoints = group_endpoints(group, number);
     int rc = group_read_one(group, endpoints);
@@ -122,9 +136,10 @@ static int group_look_at_member(struct group *group, uint32_t number)
     return 0;
 }
 
+/* Read one shard's map, and merge that map into group->map. */
 static int group_read_member(struct group *group, uint32_t number)
 {
-    int rc = group_look_at_member(group, number);
+    int rc = group_identify_member(group, number);
     if (rc != 0) return rc;
 
     /* A newer generation of the map replaces ours, and an older one is ignored. Merging across generations would
@@ -162,6 +177,8 @@ int group_read(struct group *group, const char *endpoints)
 
     group->first = group->scratch.self;
     group->first_id = group->answer.cluster_id;
+
+    /* An unsharded cluster has no group id yet. Its cluster id becomes the group id when a shard is added. */
     group->map.group = group->scratch.self != 0 ? group->scratch.group : group->answer.cluster_id;
     (void)shard_map_merge(&group->map, &group->scratch);
 
@@ -173,7 +190,7 @@ int group_read(struct group *group, const char *endpoints)
     /* A fenced shard may be a copy, and its map then leads to the original shards. Their later changes do not apply
      * to the copy, so do not merge their maps (SH14). */
     for (uint32_t number = 1; number <= group->map.last; number++)
-        group->members[number].error = shard_map_has(&group->map, number) ? group_look_at_member(group, number) : 0;
+        group->members[number].error = shard_map_has(&group->map, number) ? group_identify_member(group, number) : 0;
     return 0;
 }
 
@@ -203,7 +220,7 @@ int group_check_members(struct group *group)
 {
     for (uint32_t number = 1; number <= group->map.last; number++) {
         struct group_member *member = &group->members[number];
-        if (member->error == 0 || !group_asks(group, number)) continue;
+        if (member->error == 0 || !group_includes(group, number)) continue;
 
         /* Retry. If the shard fails again, group->why describes this shard. */
         member->error = group_read_member(group, number);
@@ -217,6 +234,8 @@ static void group_note_bucket(struct group_bucket *bucket, uint32_t shard, const
 {
     const enum pb_bucket_state state = record->state;
     bool is_served = state == BUCKET_STATE_SERVED, is_away = state == BUCKET_STATE_AWAY;
+
+    /* A bucket that is being received or deleted is incomplete, so that shard cannot count as the holder. */
     bool has_copy = !is_away && state != BUCKET_STATE_RECEIVING && state != BUCKET_STATE_DELETING;
 
     bucket->last_epoch = MAX(bucket->last_epoch, record->epoch);
@@ -245,7 +264,7 @@ int group_survey(struct group *group)
     int rc = group_check_members(group);
     memset(group->buckets, 0, sizeof group->buckets);
     for (uint32_t number = 1; rc == 0 && number <= group->map.last; number++) {
-        if (!group_asks(group, number)) continue;
+        if (!group_includes(group, number)) continue;
         rc = GROUP_CALL(group, number, KIND_LIST_BUCKETS, &(struct pb_bucket_range){0});
         if (rc != 0) break;
 
@@ -262,7 +281,7 @@ static int group_spread_map_before(struct group *group, uint32_t last)
     for (uint32_t number = 1; number <= group->map.last; number++) {
         if (number == last || !shard_map_has(&group->map, number) || group->members[number].error != 0) continue;
         int rc = group_send_map(group, number, KIND_TEACH, word_of(""));
-        if (rc != 0 && group_asks(group, number)) return rc;
+        if (rc != 0 && group_includes(group, number)) return rc;
     }
     return 0;
 }
@@ -277,7 +296,7 @@ static int group_check_serving(struct group *group)
 {
     int rc = group_check_members(group);
     for (uint32_t number = 1; rc == 0 && number <= group->map.last; number++)
-        if (group_asks(group, number) && group->members[number].mode != SHARD_MODE_SERVING)
+        if (group_includes(group, number) && group->members[number].mode != SHARD_MODE_SERVING)
             rc = group_fail(group, LOCKSTEP_EINVAL, "shard %" PRIu32 " is %s; run 'lockstep shard rejoin' first",
                             number, pb_shard_mode.names[group->members[number].mode]);
     return rc;
@@ -291,7 +310,7 @@ static int group_read_clock(struct group *group, const char *endpoints, uint64_t
 }
 
 /* Fails unless both clusters run the same plugin and have about the same log time. */
-static int group_check_alike(struct group *group, const char *first, const char *other)
+static int group_check_compatible(struct group *group, const char *first, const char *other)
 {
     struct group_version versions[2];
     int rc = group->env.version(group->env.context, first, &versions[0]);
@@ -323,13 +342,15 @@ static int group_check_alike(struct group *group, const char *first, const char 
 /* --- adding --- */
 
 /* Enter a shard into the local map, or update its endpoints. */
-static int group_record(struct group *group, uint32_t number, uint64_t cluster_id, const char *endpoints)
+static int group_record_shard(struct group *group, uint32_t number, uint64_t cluster_id, const char *endpoints)
 {
     lk_assert(number >= 1 && number <= SHARDS_MAX);
     struct shard *shard = &group->map.shards[number];
     if (!shard_endpoints_are_valid(endpoints, strlen(endpoints)))
         return group_fail(group, LOCKSTEP_EINVAL,
                           "the endpoints of a shard must have at most 1,023 bytes and no spaces");
+
+    /* Leave the version alone if nothing has changed, so that repeating an add has no effect. */
     if (strcmp(shard->endpoints, endpoints) == 0) return 0;
 
     *shard = (struct shard){
@@ -344,7 +365,7 @@ static int group_record(struct group *group, uint32_t number, uint64_t cluster_i
 }
 
 /* Turn an unsharded cluster into shard 1, which owns all buckets. */
-static int group_begin(struct group *group, const char *endpoints)
+static int group_create_first_shard(struct group *group, const char *endpoints)
 {
     int rc = group_send(group, endpoints, KIND_READ_CLOCK, &(struct pb_empty){0});
     if (rc != 0) return rc;
@@ -352,12 +373,13 @@ static int group_begin(struct group *group, const char *endpoints)
     /* Another group may have started from a copy of the same cluster. Deriving the generation from the clock makes
      * the later group win (SH17). */
     group->map.shards[1].version = group->response.clock.time_ns / 1000000 * SHARD_VERSION_STEP;
-    rc = group_record(group, 1, group->map.group, endpoints);
+    rc = group_record_shard(group, 1, group->map.group, endpoints);
     for (uint32_t bucket = 0; bucket < BUCKETS; bucket++) group->map.owners[bucket].shard = 1;
     return rc == 0 ? group_send_map(group, 1, KIND_JOIN, word_of("")) : rc;
 }
 
-/* The new shard gets the settings of a page of queues. Returns the next page in *page. */
+/* Copy the settings of one page of queues from shard `from` to shard `to`. *page selects the page, and is set to the
+ * next one, or to 0 after the last. */
 static int group_copy_queues(struct group *group, uint32_t from, uint32_t to, uint64_t *page)
 {
     struct pb_list_queues_response response;
@@ -397,7 +419,8 @@ static int group_copy_settings(struct group *group, uint32_t from, uint32_t to)
     return rc;
 }
 
-/* The number for the cluster at these endpoints, which group->scratch describes. */
+/* Check that the cluster at these endpoints may be added, and choose its shard number. The caller must have read
+ * that cluster's map into group->scratch. */
 static int group_choose_number(struct group *group, const char *endpoints, uint64_t cluster_id, uint32_t *ret)
 {
     const struct shard_map *own = &group->scratch;
@@ -435,8 +458,9 @@ static int group_choose_number(struct group *group, const char *endpoints, uint6
                       endpoints);
 }
 
-/* All shards know the new shard before it exists, so every hint names a known shard. Two runs cannot give the same
- * number to different clusters, because both tell the first shard first. */
+/* The existing shards learn of the new shard before that shard joins, so no map can name an unknown shard as a
+ * bucket's owner. If two operators concurrently pick the same number for different clusters, both send their maps in
+ * the order of shard numbers, and the first shard rejects whichever map arrives second. */
 int group_add(struct group *group, const char *first, const char *endpoints, uint32_t *ret_number)
 {
     int rc = group->map.last != 0 ? group_check_first(group) : 0;
@@ -444,17 +468,18 @@ int group_add(struct group *group, const char *first, const char *endpoints, uin
     const uint64_t cluster_id = group->answer.cluster_id;
     const bool has_joined = group->scratch.self != 0;
     if (rc == 0) rc = group_choose_number(group, endpoints, cluster_id, ret_number);
-    if (rc == 0 && !has_joined) rc = group_check_alike(group, first, endpoints);
+    if (rc == 0 && !has_joined) rc = group_check_compatible(group, first, endpoints);
     if (rc != 0) return rc;
 
     const uint32_t number = *ret_number;
     uint32_t source = 1;
-    if (group->map.last == 0) rc = group_begin(group, first);
+    if (group->map.last == 0) rc = group_create_first_shard(group, first);
 
+    /* Every active shard has to receive the new map, so retry those that did not answer group_read(). */
     for (uint32_t other = 1; rc == 0 && other <= group->map.last; other++)
-        if (other != number && group->members[other].error != 0 && group_asks(group, other))
+        if (other != number && group->members[other].error != 0 && group_includes(group, other))
             rc = group_read_member(group, other);
-    if (rc == 0) rc = group_record(group, number, cluster_id, endpoints);
+    if (rc == 0) rc = group_record_shard(group, number, cluster_id, endpoints);
 
     /* The error makes group_spread_map() skip a cluster that has not joined yet. */
     group->members[number].error = has_joined ? 0 : LOCKSTEP_EFOREIGN;
@@ -463,7 +488,7 @@ int group_add(struct group *group, const char *first, const char *endpoints, uin
 
     /* Joining comes last: a repeated add returns above once the shard has joined, so the settings must be complete
      * by then. */
-    while (source == number || !group_asks(group, source)) source = source % group->map.last + 1;
+    while (source == number || !group_includes(group, source)) source = source % group->map.last + 1;
     rc = group_copy_settings(group, source, number);
     if (rc == 0) rc = GROUP_CALL(group, source, KIND_GET_SECRET, &(struct pb_empty){0});
     if (rc != 0) return rc;
@@ -510,6 +535,7 @@ static uint32_t group_plan(const struct group *group, uint32_t ret[BUCKETS])
     for (uint32_t bucket = 0; bucket < BUCKETS; bucket++) counts[group->buckets[bucket].holder]++;
     group_plan_targets(&group->map, counts, targets);
 
+    /* Move buckets from shards above their target to shards below. `receiver` drops to 0 once no shard needs more. */
     for (uint32_t bucket = BUCKETS, receiver = group->map.last; bucket-- > 0;) {
         const uint32_t holder = group->buckets[bucket].holder;
         while (receiver > 0 && counts[receiver] >= targets[receiver]) receiver--;
@@ -529,19 +555,19 @@ static uint32_t group_plan(const struct group *group, uint32_t ret[BUCKETS])
 
 /* The effect of a plan on one shard. */
 struct group_change {
-    int32_t buckets;
+    int32_t buckets;                 /* received minus given */
     uint64_t entities, bytes, quota; /* before the moves */
-    double gained_bytes;
+    double gained_bytes;             /* negative if the shard gives more than it receives */
 };
 
 /* Estimate each shard's usage after the plan, and check that the shards are compatible. */
-static int group_weigh_plan(struct group *group, const uint32_t plan[BUCKETS], struct group_change *changes)
+static int group_estimate_plan(struct group *group, const uint32_t plan[BUCKETS], struct group_change *changes)
 {
     const char *first = NULL;
     for (uint32_t number = 1; number <= group->map.last; number++) {
         const char *endpoints = group->map.shards[number].endpoints;
-        if (!group_asks(group, number)) continue;
-        int rc = first != NULL ? group_check_alike(group, first, endpoints) : 0;
+        if (!group_includes(group, number)) continue;
+        int rc = first != NULL ? group_check_compatible(group, first, endpoints) : 0;
         if (rc == 0) rc = GROUP_CALL(group, number, KIND_GET_USAGE, &(struct pb_empty){0});
         if (rc != 0) return rc;
 
@@ -585,7 +611,7 @@ static int group_check_plan(struct group *group, const uint32_t plan[BUCKETS], b
 {
     struct group_change changes[SHARDS_MAX + 1] = {{0}};
     char line[256];
-    int rc = group_weigh_plan(group, plan, changes);
+    int rc = group_estimate_plan(group, plan, changes);
     if (rc != 0) return rc;
 
     for (uint32_t number = 1; number <= group->map.last; number++) {
@@ -620,7 +646,8 @@ static const char *group_explain_decline(enum pb_decline decline)
     }
 }
 
-/* Wait until a shard's record of the bucket has reached this epoch, and is at rest. */
+/* Poll a shard until its record of the bucket has reached this epoch and the move is over, which means that the
+ * bucket is either served or away. *ret is that record. */
 static int group_await_bucket(struct group *group, uint32_t shard, uint32_t bucket, uint64_t epoch,
                               struct group_progress progress, struct pb_bucket_record *ret)
 {
@@ -653,6 +680,8 @@ static int group_move(struct group *group, const uint32_t plan[BUCKETS], uint32_
     for (; *next < MIN(first + MOVES_AT_ONCE, (uint32_t)BUCKETS) && plan[*next] == receiver; ++*next) {
         const struct group_bucket *bucket = &group->buckets[*next];
         entities += bucket->entities;
+
+        /* The first bucket is exempt from the size limit; otherwise a large bucket could never move. */
         if (*next > first && (bucket->holder != giver || entities > MOVE_ENTITIES_MAX)) break;
         moves[*next - first] = (struct pb_bucket_owner){*next, bucket->epoch, receiver};
     }
@@ -674,7 +703,8 @@ static int group_move(struct group *group, const uint32_t plan[BUCKETS], uint32_
     return rc;
 }
 
-/* Survey until no bucket moves, and put the owners into the map. */
+/* Repeat the survey until every bucket is served and none is moving, and record the owners in group->map. A plan
+ * that was based on a moving bucket would name the wrong giver. */
 static int group_survey_at_rest(struct group *group)
 {
     for (unsigned rounds_without_move = 0;;) {
@@ -721,6 +751,8 @@ int group_rebalance(struct group *group)
         if (rc != 0) break;
 
         progress.planned = progress.moved + group_plan(group, plan);
+
+        /* Nothing is left to move. Publish the final owners, because most shards took no part in the moves. */
         if (progress.planned == progress.moved) return group_spread_map(group);
 
         rc = group_check_plan(group, plan, progress.moved == 0);
@@ -730,6 +762,7 @@ int group_rebalance(struct group *group)
             else
                 number++;
 
+        /* Another operation moved a bucket first. The plan is out of date, and the next pass makes a new one. */
         if (rc == LOCKSTEP_ABSENT) rc = 0;
         if (rc == 0) group_read_members(group); /* another run may have added or removed a shard */
     }
@@ -773,6 +806,8 @@ int group_cancel_removal(struct group *group, uint32_t number)
         return group_fail(group, LOCKSTEP_EINVAL,
                           "shard %" PRIu32 " is removed already; add an empty cluster as a new shard", number);
 
+    /* A shard's status normally only advances when maps are merged. The higher count of returns lets this step back
+     * take precedence over the maps that still say "leaving". */
     if (shard->status == SHARD_STATUS_LEAVING) shard->returns++;
     shard->status = SHARD_STATUS_ACTIVE;
 
@@ -783,7 +818,9 @@ int group_cancel_removal(struct group *group, uint32_t number)
     return rc == 0 ? group_send_map(group, number, KIND_TEACH, word_of("")) : rc;
 }
 
-/* No shard gives a bucket to a shard that it knows to be leaving. So the shard stays empty once no bucket moves. */
+/* Remove a shard in three steps: announce that the shard is leaving, move its buckets away, and announce that the
+ * shard is removed. The first step stops other shards from giving buckets to the leaving shard, so a concurrent
+ * rebalance cannot fill that shard again. */
 int group_remove(struct group *group, uint32_t number)
 {
     uint32_t others = 0, plan[BUCKETS];
@@ -800,7 +837,7 @@ int group_remove(struct group *group, uint32_t number)
     int rc = group_check_serving(group);
 
     /* A shard that does not answer has no plan to check. The rebalance fails if that shard has buckets. */
-    if (rc == 0 && group_asks(group, number)) {
+    if (rc == 0 && group_includes(group, number)) {
         rc = group_survey_at_rest(group);
         if (rc == 0 && group_plan(group, plan) > 0) rc = group_check_plan(group, plan, false);
     }
@@ -820,7 +857,7 @@ int group_remove(struct group *group, uint32_t number)
 
     if (rc != 0) return rc;
 
-    bool answers = group_asks(group, number);
+    bool answers = group_includes(group, number);
     if (shard->status != SHARD_STATUS_REMOVED) {
         /* Watchers need a position after the shard's last event (SH15). The shard is empty, so any command gives
          * one. A query would not, because queries have no position. */
@@ -828,6 +865,8 @@ int group_remove(struct group *group, uint32_t number)
         shard->last_position = has_position ? group->answer.position : UINT64_MAX;
     }
 
+    /* group_spread_map() skips removed shards, so the shard itself is told separately. A failure there is harmless,
+     * because the shard owns nothing. */
     shard->status = SHARD_STATUS_REMOVED;
     rc = group_spread_map(group);
     if (rc == 0 && answers) (void)group_send_map(group, number, KIND_TEACH, word_of(""));

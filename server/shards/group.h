@@ -56,18 +56,19 @@ struct group_env {
 
 /* The state of a bucket, combined from the records of all shards. */
 struct group_bucket {
-    uint32_t holder; /* the shard with the newest copy; 0 = none */
-    bool is_served;  /* by the holder */
-    bool is_pinned;  /* at the holder */
-    bool is_busy;    /* some shard packs or unpacks the bucket */
-    bool is_moving;  /* some shard has the bucket in a state other than away or served */
-    uint32_t copies; /* shards that serve the bucket */
-    uint64_t epoch;  /* of the holder's copy */
-    uint64_t last_epoch, entities;
+    uint32_t holder;      /* the shard with the newest copy; 0 = none */
+    bool is_served;       /* by the holder */
+    bool is_pinned;       /* at the holder */
+    bool is_busy;         /* some shard packs or unpacks the bucket */
+    bool is_moving;       /* some shard has the bucket in a state other than away or served */
+    uint32_t copies;      /* shards that serve the bucket */
+    uint64_t epoch;       /* of the holder's copy */
+    uint64_t last_epoch;  /* the highest epoch in any record, including those of shards without a copy */
+    uint64_t entities;    /* in the holder's copy */
     uint64_t first_epoch; /* the lowest of the served copies */
 };
 
-/* Large; zero it, and set `env`. */
+/* The caller's view of all shards. The struct is too large for the stack. Zero the struct, and set `env`. */
 struct group {
     struct group_env env;
     struct shard_map map; /* merged from all shards; self = 0 */
@@ -84,14 +85,15 @@ struct group {
 
         /* For rejoin.c. */
         const char *located; /* the endpoints of group_locate(); NULL = those of the map */
-        bool is_given_up, is_held;
+        bool is_given_up;    /* the operator has declared the shard lost */
+        bool is_held;        /* the shard was serving until this rejoin put it on hold */
     } members[SHARDS_MAX + 1];
 
     struct group_bucket buckets[BUCKETS]; /* set by group_survey() */
     struct group_answer answer;           /* of the last call */
     union pb_any response;                /* of that call, if it has succeeded */
 
-    struct shard_map scratch;
+    struct shard_map scratch; /* the map of the shard that was read last */
     char request[SHARD_MAP_BYTES_MAX + 64], encoded_map[SHARD_MAP_BYTES_MAX];
     char why[GROUP_WHY_BYTES];
 };

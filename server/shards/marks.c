@@ -1,7 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* marks.c - see group.h: the rounds in which a backup finds restore points.
  * Every request between shards carries the sender's mark, and raises the receiver's mark first. The states of all
- * shards just before they reached the same mark are therefore consistent, and no shard has to pause (SH10). */
+ * shards just before they reached the same mark are therefore consistent, and no shard has to pause (SH10).
+ *
+ * Backups of individual shards are not enough: if a receiver is restored to after a message and the sender to
+ * before, the message has an effect but no cause. A *restore point* is one log position per shard without such a
+ * pair. A *mark* is a counter in each shard's state, which works like a Lamport clock. */
 #include <inttypes.h>
 #include <stdio.h>
 
@@ -30,6 +34,9 @@ static int marks_ask_member(struct group *group, uint32_t number, enum pb_kind k
     struct group_member *member = &group->members[number];
 
     int rc = marks_send(group, shard->endpoints, kind, request);
+
+    /* Without a map in the reply, the error does not name the shard yet. A cluster that lacks the method cannot be
+     * the expected shard at all. */
     if (rc != 0 && group->scratch.self == 0)
         return group_fail(group, rc == LOCKSTEP_ENOTFOUND ? LOCKSTEP_EFOREIGN : rc, "shard %" PRIu32 ": %s", number,
                           group->answer.why);

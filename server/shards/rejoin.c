@@ -6,7 +6,12 @@
  *
  * Comparing changes nothing. A bucket that gets an owner here is held until the end, so it sends no message with a
  * wrong number.
- * Rules, worded in statemachine/runtime/entities/README.md: SH9 restore-is-fenced; SH17 later-rejoin-wins. */
+ * Rules, worded in statemachine/runtime/entities/README.md: SH9 restore-is-fenced; SH17 later-rejoin-wins.
+ *
+ * A restored shard has gone back in time, while the other shards have not. The restored shard may claim buckets that
+ * have since moved, and may have forgotten messages that were sent or received. The shard therefore starts *fenced*,
+ * and serves nothing until a rejoin. The other shards are *held* during the repair: they pause the work between
+ * shards, so that the counts and owners do not change while they are being corrected. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -37,7 +42,7 @@ int group_locate(struct group *group, const char *endpoints)
 /* --- buckets --- */
 
 /* Whether exactly one shard serves the newest copy of the bucket, and the map does not contradict that. */
-static bool rejoin_is_in_order(const struct group *group, uint32_t number)
+static bool rejoin_bucket_is_consistent(const struct group *group, uint32_t number)
 {
     const struct group_bucket *bucket = &group->buckets[number];
     const struct bucket_owner *hint = &group->map.owners[number];
@@ -79,6 +84,9 @@ static void rejoin_describe_buckets(const struct group *group, struct buffer *to
     bool is_lost[BUCKETS], goes_back[BUCKETS], has_left[BUCKETS];
     for (uint32_t number = 0; number < BUCKETS; number++) {
         const struct group_bucket *bucket = &group->buckets[number];
+
+        /* A bucket is lost if no shard has a copy, and goes back if some shard knows of a later epoch than the best
+         * copy has. A bucket has left if a shard still serves an old copy, while a newer copy exists elsewhere. */
         is_lost[number] = bucket->holder == 0;
         goes_back[number] = bucket->holder != 0 && bucket->epoch < bucket->last_epoch;
         has_left[number] = bucket->copies > 0 && bucket->first_epoch < bucket->epoch;
@@ -105,6 +113,7 @@ static int rejoin_survey(struct group *group)
     }
 }
 
+/* Tell one shard the owner that group->map has for bucket `number`. Retry while the shard reports that it is busy. */
 static int rejoin_assign_at(struct group *group, uint32_t shard, uint32_t number)
 {
     const struct bucket_owner *owner = &group->map.owners[number];
@@ -132,17 +141,21 @@ static int rejoin_assign(struct group *group, uint32_t number)
     return rc;
 }
 
+/* Assign an owner to each bucket on which the shards disagree. Then survey again, because the message counts must be
+ * read from the new owners. */
 static int rejoin_buckets(struct group *group)
 {
     int rc = 0;
     for (uint32_t number = 0; rc == 0 && number < BUCKETS; number++)
-        if (!rejoin_is_in_order(group, number)) rc = rejoin_assign(group, number);
+        if (!rejoin_bucket_is_consistent(group, number)) rc = rejoin_assign(group, number);
     return rc == 0 ? rejoin_survey(group) : rc;
 }
 
 /* --- the counts of messages --- */
 
-/* For consistent shards, confirmed <= handled <= sent holds for each pair of buckets (SH3). */
+/* Messages between each pair of buckets are numbered. The sender counts those sent, and those confirmed and deleted
+ * from its outbox. The receiver counts those handled. Unless one side has been restored, confirmed <= handled <=
+ * sent (SH3). */
 struct counts {
     struct pair_counts {
         uint64_t sent, confirmed, handled;
@@ -151,6 +164,8 @@ struct counts {
     uint64_t lost[SHARDS_MAX + 1], forgotten[SHARDS_MAX + 1];
 };
 
+/* Add the message counts of bucket `own` to the table. The sender and the receiver each report only their own side
+ * of a pair, so the sum of both reports is the complete row. */
 static int rejoin_read_bucket(struct group *group, uint32_t own, struct counts *counts)
 {
     int rc = GROUP_CALL(group, group->buckets[own].holder, KIND_LIST_COUNTS, &(struct pb_bucket_range){own, 1});
@@ -171,7 +186,9 @@ static int rejoin_read_counts(struct group *group, struct counts *counts)
     return rc;
 }
 
-/* The counts of two serving shards change while they are read, and those of a packed bucket cannot be read. */
+/* Whether a mismatch in the counts of two buckets is real. Two serving shards exchange messages between our reads,
+ * and would appear to disagree, so at least one must be fenced. Both buckets must be served, because the counts of a
+ * bucket that is packed for a move cannot be read. */
 static bool rejoin_can_compare(const struct group *group, uint32_t from, uint32_t to)
 {
     const struct group_bucket *a = &group->buckets[from], *b = &group->buckets[to];
@@ -179,6 +196,7 @@ static bool rejoin_can_compare(const struct group *group, uint32_t from, uint32_
            (group->members[a->holder].mode == SHARD_MODE_FENCED || group->members[b->holder].mode == SHARD_MODE_FENCED);
 }
 
+/* Report how many messages each shard has lost or forgotten, and which buckets are involved. */
 static void rejoin_describe_counts(const struct group *group, struct counts *counts, struct buffer *to)
 {
     bool differs[BUCKETS] = {false};
@@ -211,7 +229,7 @@ static void rejoin_describe_counts(const struct group *group, struct counts *cou
 
 /* Raise the counts of one bucket until they are consistent. Otherwise a receiver would wait forever for a lost
  * message, or take new messages for duplicates. */
-static int rejoin_raise(struct group *group, uint32_t own, const struct counts *counts)
+static int rejoin_raise_counts(struct group *group, uint32_t own, const struct counts *counts)
 {
     struct pb_pair_count raised[2 * BUCKETS], *end = raised;
     for (uint32_t other = 0; other < BUCKETS; other++) {
@@ -310,8 +328,10 @@ static bool rejoin_original_runs(struct group *group, uint32_t number)
            group->answer.cluster_id != member->cluster_id;
 }
 
-/* Copies of running shards, such as those for a test, may only join each other. */
-static int rejoin_check_rivals(struct group *group)
+/* Reject a rejoin that would mix copies with a running application. Suppose that an operator restores shard 1 on a
+ * test host, and names no copy of shard 2. The restored map still leads to the production shard 2, which the rejoin
+ * would then attach to the test copy. */
+static int rejoin_check_copies(struct group *group)
 {
     uint32_t replaced = 0, shared = 0;
     for (uint32_t number = 1; number <= group->map.last; number++) {
@@ -327,7 +347,7 @@ static int rejoin_check_rivals(struct group *group)
 
 /* Fails while a shard that was added after the backup still serves. The restored shards own the same buckets, which
  * would then have two owners (SH17). */
-static int rejoin_check_strangers(struct group *group)
+static int rejoin_check_later_shards(struct group *group)
 {
     for (uint32_t number = 1; number <= group->map.last; number++) {
         char endpoints[SHARD_ENDPOINTS_BYTES];
@@ -348,6 +368,8 @@ static int rejoin_check_strangers(struct group *group)
     return 0;
 }
 
+/* Mark a lost shard as removed, in the local map only. A shard that still answers cannot be given up, and neither
+ * can the last shard. */
 static int rejoin_give_up(struct group *group, uint32_t number)
 {
     struct shard *shard = &group->map.shards[number];
@@ -413,6 +435,8 @@ static int rejoin_agree(struct group *group, struct counts *counts, bool *ret_di
 
         /* Do not keep the application on hold while waiting for a person. */
         rejoin_undo_hold(group);
+
+        /* An empty report still has its terminating NUL. That byte also makes the loop run at least once. */
         *ret_differ = buffer_count(&accepted) > 1;
         if (*ret_differ && !group->env.accepts(group->env.context, (const char *)buffer_bytes(&accepted)))
             rc = group_fail(
@@ -466,16 +490,18 @@ int group_rejoin(struct group *group, uint32_t lost, bool *ret_differ)
     if (counts == NULL) return group_fail(group, LOCKSTEP_ENOMEM, "out of memory");
 
     group_read_members(group); /* at the endpoints of group_locate() */
-    int rc = rejoin_check_rivals(group);
+    int rc = rejoin_check_copies(group);
     if (rc == 0 && lost != 0) rc = rejoin_give_up(group, lost);
     if (rc == 0) rc = group_check_members(group);
 
+    /* group_check_members() tolerates a silent shard that is leaving. A rejoin cannot, because that shard may have
+     * the only copy of a bucket. */
     for (uint32_t number = 1; rc == 0 && number <= group->map.last; number++)
         if (group->members[number].error != 0 && shard_map_has(&group->map, number))
             rc =
                 group_fail(group, group->members[number].error,
                            "shard %" PRIu32 " does not answer; start or restore it, or name it with --give-up", number);
-    if (rc == 0) rc = rejoin_check_strangers(group);
+    if (rc == 0) rc = rejoin_check_later_shards(group);
     if (rc == 0) rc = rejoin_agree(group, counts, ret_differ);
 
     /* The shards are held and the operator has agreed. From here on, a failure leaves the shards held until the
@@ -483,7 +509,7 @@ int group_rejoin(struct group *group, uint32_t lost, bool *ret_differ)
     if (rc == 0) rc = rejoin_record_clusters(group);
     if (rc == 0) rc = rejoin_buckets(group);
     if (rc == 0) rc = rejoin_read_counts(group, counts);
-    for (uint32_t number = 0; rc == 0 && number < BUCKETS; number++) rc = rejoin_raise(group, number, counts);
+    for (uint32_t number = 0; rc == 0 && number < BUCKETS; number++) rc = rejoin_raise_counts(group, number, counts);
 
     for (uint32_t number = 1; rc == 0 && number <= group->map.last; number++)
         if (shard_map_has(&group->map, number))

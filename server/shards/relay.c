@@ -3,7 +3,12 @@
  *
  * The *poller* asks the home shard for tasks. A task runs in a *slot*, of which each other shard has its own, so a
  * shard that does not answer delays no other shard. A task goes back and forth, and each RelayStep has the next
- * request; shards.proto shows the sequences. After a task without progress, its slot pauses. */
+ * request; shards.proto shows the sequences. After a task without progress, its slot pauses.
+ *
+ * A state machine cannot do I/O, so a shard only stores its outgoing messages in an outbox. To deliver them, a slot
+ * sends ReadOutbox to the home shard, Deliver to the remote shard, and Confirm to the home shard. The relay normally
+ * forwards these requests without decoding them. If a step fails, the slot drops the task: the home shard still has
+ * the work, and lists the task again. */
 #include "server/shards/relay.h"
 
 #include <stdlib.h>
@@ -24,11 +29,11 @@ enum {
 enum slot_kind { SLOT_MESSAGES, SLOT_MAP, SLOT_BUCKET, SHARD_SLOTS = SLOT_BUCKET + MOVES_AT_ONCE };
 
 struct slot {
-    enum { SLOT_IDLE, SLOT_READY, SLOT_SENT } state;
-    bool is_at_home;
-    uint32_t pause_ms;
-    uint64_t idle_until_ns;
-    char *endpoints; /* from malloc */
+    enum { SLOT_IDLE, SLOT_READY, SLOT_SENT } state; /* no task; a request is ready; awaiting the reply */
+    bool targets_home;                               /* the request goes to the home shard, not to the remote one */
+    uint32_t pause_ms;                               /* the current back-off */
+    uint64_t idle_until_ns;                          /* no new task starts before this time */
+    char *endpoints;                                 /* of the remote shard; from malloc */
     uint64_t cluster_id;
     enum pb_kind kind;
     struct buffer request; /* the next one, or the one that was sent */
@@ -38,7 +43,7 @@ struct slot {
 };
 
 struct relay {
-    bool is_woken;
+    bool is_woken;                 /* poll immediately, without waiting for poller_ns */
     uint32_t slot_count;           /* one more than the highest slot ever used */
     uint64_t poller_ns, gossip_ns; /* when the next poll and the next exchange of maps are due */
     uint64_t turn;                 /* selects the shard for that exchange */
@@ -65,18 +70,20 @@ void relay_close(struct relay *relay)
 
 /* --- slots --- */
 
-/* Returns the buffer for the slot's next request. */
-static struct buffer *slot_prepare(struct slot *slot, bool is_at_home, enum pb_kind kind)
+/* Make the slot ready to send a request of this kind. Returns an empty buffer, which the caller fills with the
+ * request. */
+static struct buffer *slot_prepare(struct slot *slot, bool targets_home, enum pb_kind kind)
 {
     if (slot->request.limit_bytes == 0) buffer_open(&slot->request, LOCKSTEP_MESSAGE_BYTES_MAX);
     buffer_clear(&slot->request);
 
     slot->kind = kind;
-    slot->is_at_home = is_at_home;
+    slot->targets_home = targets_home;
     slot->state = SLOT_READY;
     return &slot->request;
 }
 
+/* Return a slot to idle. After progress there may be more work, so the poller runs again immediately. */
 static void slot_end_task(struct relay *relay, struct slot *slot, bool has_progressed, uint64_t now_ns)
 {
     slot->state = SLOT_IDLE;
@@ -90,7 +97,8 @@ static void slot_end_task(struct relay *relay, struct slot *slot, bool has_progr
     relay->is_woken |= has_progressed;
 }
 
-/* Returns false if the batch has no further message. */
+/* Prepare a Deliver with only the next message of a batch that was split up. Returns false if no message remains, or
+ * if no batch was split. */
 static bool slot_deliver_next(struct slot *slot)
 {
     struct pb_carried_message message;
@@ -102,7 +110,7 @@ static bool slot_deliver_next(struct slot *slot)
 
 /* The receiver cannot apply the slot's command, which would block all later traffic. Prepare a smaller command
  * instead. Returns false if there is none. */
-static bool slot_try_less(struct slot *slot, bool is_too_big)
+static bool slot_retry_smaller(struct slot *slot, bool is_too_big)
 {
     union pb_any sent;
     if (!pb_read_as(pb_method_of(slot->kind)->request, word_of_buffer(&slot->request), &sent)) return false;
@@ -128,6 +136,7 @@ static bool slot_try_less(struct slot *slot, bool is_too_big)
     return true;
 }
 
+/* Handle the result of a slot's request: retry the request, continue with the next step, or end the task. */
 static void slot_answered(struct relay *relay, struct slot *slot, const struct lockstep_result *result, uint64_t now_ns)
 {
     bool is_rejected = result->error == LOCKSTEP_ESKIPPED || result->error == LOCKSTEP_EQUARANTINED;
@@ -138,14 +147,14 @@ static void slot_answered(struct relay *relay, struct slot *slot, const struct l
         slot->cluster_id = 0;
         slot->state = SLOT_READY;
     } else if (is_rejected || result->error == LOCKSTEP_ETOOBIG) {
-        if (!slot_try_less(slot, !is_rejected)) slot_end_task(relay, slot, false, now_ns);
+        if (!slot_retry_smaller(slot, !is_rejected)) slot_end_task(relay, slot, false, now_ns);
     } else if (result->error != 0 || result->code != 0 || !pb_read(result_reply(result), &step)) {
         slot_end_task(relay, slot, false, now_ns);
     } else if (pb_method_of(step.kind) != NULL && pb_method_of(step.kind)->permission == PERMISSION_SHARD) {
         /* The reply contains the next request. The permission check keeps a shard from making the relay call
          * arbitrary methods. */
-        const bool is_at_home = step.stays ? slot->is_at_home : !slot->is_at_home;
-        buffer_append(slot_prepare(slot, is_at_home, step.kind), step.request.text, step.request.bytes);
+        const bool targets_home = step.stays ? slot->targets_home : !slot->targets_home;
+        buffer_append(slot_prepare(slot, targets_home, step.kind), step.request.text, step.request.bytes);
     } else if (!slot_deliver_next(slot)) {
         slot_end_task(relay, slot, step.progressed, now_ns);
     }
@@ -177,6 +186,9 @@ static void poller_begin_task(struct relay *relay, const struct pb_relay_task *t
     free(slot->endpoints);
     slot->endpoints = strndup(task->shard.endpoints.text, task->shard.endpoints.bytes);
     slot->cluster_id = task->shard.cluster_id;
+
+    /* Vary where the outbox is read first. A batch has a limited size, so a fixed start would let the first pairs of
+     * buckets starve the later ones. */
     relay->start = (relay->start + START_STEP) % (BUCKETS * BUCKETS);
     if (slot->endpoints == NULL) return;
 
@@ -189,6 +201,7 @@ static void poller_begin_task(struct relay *relay, const struct pb_relay_task *t
         (void)slot_prepare(slot, true, KIND_GOSSIP);
 }
 
+/* Start the tasks that the home shard has listed, and schedule the next poll. */
 static void poller_answered(struct relay *relay, const struct lockstep_result *result, uint64_t now_ns)
 {
     struct pb_list_tasks_response response;
@@ -214,6 +227,9 @@ static void poller_answered(struct relay *relay, const struct lockstep_result *r
 static void poller_ask(struct relay *relay, uint64_t now_ns)
 {
     struct buffer *request = slot_prepare(&relay->slots[POLLER], true, KIND_LIST_TASKS);
+
+    /* Clear the flag when the poll is sent, not when it is answered, so that an event in between causes another
+     * poll. */
     relay->is_woken = false;
 
     /* A request with a turn also asks for an exchange of maps. */
@@ -230,14 +246,16 @@ bool relay_next(struct relay *relay, uint64_t now_ns, struct relay_request *ret)
 
     for (uint32_t number = 0; number < relay->slot_count; number++) {
         struct slot *slot = &relay->slots[number];
+
+        /* If memory ran out while the request was encoded, fail the task instead of sending a truncated request. */
         if (slot->state == SLOT_READY && slot->request.incomplete)
             relay_answered(relay, number, &(struct lockstep_result){.error = LOCKSTEP_ENOMEM}, now_ns);
         if (slot->state != SLOT_READY) continue;
 
         slot->state = SLOT_SENT;
         *ret = (struct relay_request){.slot = number,
-                                      .shard = slot->is_at_home ? 0 : number / SHARD_SLOTS,
-                                      .endpoints = slot->is_at_home ? NULL : slot->endpoints,
+                                      .shard = slot->targets_home ? 0 : number / SHARD_SLOTS,
+                                      .endpoints = slot->targets_home ? NULL : slot->endpoints,
                                       .cluster_id = slot->cluster_id,
                                       .kind = slot->kind,
                                       .bytes = word_of_buffer(&slot->request)};
