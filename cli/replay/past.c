@@ -1,5 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* past.c - see past.h. */
+/* past.c - see past.h.
+ *
+ * These are the helpers that the searches and the prompt share. A *position* is the number of a command in the log,
+ * counted from 1. A *point* is the user's way to name one: a position, a time, or "end". Being at a position means
+ * that all earlier commands are applied, and that command is not. */
 #include "cli/replay/past.h"
 
 #include <inttypes.h>
@@ -11,6 +15,7 @@
 #include "cli/data/offline.h"
 #include "lockstep/errors.h"
 
+/* A positive result of a callback stops backup_plan_read() without an error. */
 enum { PAST_IS_FOUND = 1 };
 
 /* --- positions and times --- */
@@ -40,6 +45,7 @@ static int past_find_time_on_entry(void *context, const uint8_t *entry, const st
     return PAST_IS_FOUND;
 }
 
+/* Find the first command at or after a time. If there is none, the position is past->end. */
 static int past_find_time(struct past *past, uint64_t time_ns, struct child_stamp *ret)
 {
     char why[BACKUP_WHY_BYTES];
@@ -105,6 +111,8 @@ int past_seek(struct past *past, log_position position)
 {
     struct replay *r = &past->replay;
     const int rc = replay_seek(r, &past->range, position);
+
+    /* The seek may have crossed an upgrade, and the prompt must parse lines for the version that runs now. */
     past->prompt.runner.machine = r->child->machine;
     return rc;
 }
@@ -204,6 +212,7 @@ void past_print(struct past *past, const char *kind, log_position position, Outp
     const struct shown_command shown =
         has_command ? past_show_command(past->replay.child->machine, &command.view) : (struct shown_command){0};
 
+    /* Erase the progress line, so that the output starts on a clean line. */
     show_replay_progress(NULL, 0, 0);
     if (past->prompt.cli->json) {
         if (finding == NULL) finding = OUTPUT(Replayed, .kind = NULL);

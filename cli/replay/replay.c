@@ -1,5 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* replay.c - `lockstep machine replay`: opens the source, and starts a search or the prompt. Thread: main. */
+/* replay.c - `lockstep machine replay`: opens the source, and starts a search or the prompt. Thread: main.
+ *
+ * The *source* is a backup file, the directory of a continuous backup, or a running cluster. A cluster is first
+ * downloaded into a temporary backup, so the rest of the code only reads backups. A directory may have gaps in its
+ * log; a replay works within one contiguous *range*. With --machine, the user's own build is the *substitute* for a
+ * version that the cluster ran. */
 #include <errno.h>
 #include <inttypes.h>
 #include <stdlib.h>
@@ -131,6 +136,7 @@ static int source_choose_range(struct past *past, const char *path, struct backu
     return 0;
 }
 
+/* Open the source, set past->first, past->end and past->until, and tell the user which commands can be reached. */
 static int source_open(struct past *past, struct cli *cli)
 {
     struct backup_until point = {BACKUP_UNTIL_END, 0};
@@ -154,6 +160,8 @@ static int source_open(struct past *past, struct cli *cli)
 
     past->first = past->range.from.next_position;
     past->end = past->range.to.next_position;
+
+    /* A snapshot outside the chosen range shows that the directory has history on the other side of a gap. */
     const struct archive_base *bases = ARCHIVE_ITEMS(struct archive_base, past->plan.archive.bases);
     const size_t last_base = ARCHIVE_COUNT(struct archive_base, past->plan.archive.bases) - 1;
     const bool has_gap =
@@ -174,8 +182,9 @@ static int source_open(struct past *past, struct cli *cli)
     return code == EXIT_OK ? past_position_of(past, "--until", point, &past->until) : code;
 }
 
-/* The earlier commands are applied, but no search looks at them. */
-static int source_begin_later(struct past *past, const char *since)
+/* Move the start of all searches to the point of --since. The earlier commands are still needed to build the state,
+ * but are not examined. */
+static int source_apply_since(struct past *past, const char *since)
 {
     const struct cli *cli = past->prompt.cli;
     struct backup_until point;
@@ -210,6 +219,7 @@ static int replay_check_flags(const struct cli *cli)
     return EXIT_OK;
 }
 
+/* Run the search or the prompt that the flags select, and return the exit code. */
 static int replay_dispatch(struct past *past)
 {
     const char *const *given = past->prompt.cli->values;
@@ -265,7 +275,7 @@ static int replay_run(struct cli *cli)
     }
 
     if (code == EXIT_OK) code = source_open(&past, cli);
-    if (code == EXIT_OK && cli->values[FLAG_SINCE] != NULL) code = source_begin_later(&past, cli->values[FLAG_SINCE]);
+    if (code == EXIT_OK && cli->values[FLAG_SINCE] != NULL) code = source_apply_since(&past, cli->values[FLAG_SINCE]);
     r->substitute_position = past.until;
     if (code == EXIT_OK) code = replay_dispatch(&past);
 

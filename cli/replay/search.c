@@ -1,6 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* search.c - searches the log for commands: by the invariant, by another build's answers, by a key, or by a query.
- * The child process examines each command, and reports only changes. Thread: main. */
+ * The child process examines each command, and reports only changes. Thread: main.
+ *
+ * The invariant search checks at intervals, because a check can be much slower than a command, and then narrows down
+ * the first interval that fails. The difference search runs two builds side by side. A *watch* reads a key or runs a
+ * query after each command. The command that a search blames is the *culprit*. */
 #include <inttypes.h>
 #include <sys/param.h>
 
@@ -63,11 +67,14 @@ int search_invariant(struct past *past, bool checks_every_command)
         return code;
     }
 
+    /* Narrowing replayed the same commands, so only a nondeterministic state machine can make the violation vanish. */
     if (pass.broken.position == 0)
         return cli_fail(past->prompt.cli, EXIT_FAILED, "the invariant",
                         "the state machine is not deterministic; run 'lockstep machine test'",
                         "it was broken in one replay, and has held in the next");
 
+    /* Blame a command only if the invariant held before that command. Otherwise the state was already bad when the
+     * search began, or became bad in the conversion of an upgrade. */
     if (pass.broken.position > pass.held) {
         past->culprit = pass.broken.position;
         past_print(past, "broken", past->culprit, NULL, "the invariant is broken after this command: %s",
@@ -195,7 +202,8 @@ struct watch {
     struct past *past;
     struct interaction query; /* has no payload if a key of the map is watched */
     const char *expected;     /* NULL = every change is printed */
-    bool has_value, is_right;
+    bool has_value;           /* the initial value has arrived; that value is not a change */
+    bool is_right;            /* the current value matches `expected` */
     uint64_t changes;
     struct buffer result, text; /* the present value: as the child has sent it, and for display */
 };
@@ -219,6 +227,7 @@ static void watch_write_value(struct watch *watch, struct kit_message value, uin
     buffer_close(&responses);
 }
 
+/* Whether the watched key or entity does not exist. The error of any other query counts as an ordinary value. */
 static bool watch_is_absent(const struct watch *watch, struct kit_message value)
 {
     if (watch->query.kind != INTERACTION_QUERY) return value.number != 0;
@@ -239,6 +248,7 @@ static void watch_print_value(const struct watch *watch, const char *label, stru
     }
 }
 
+/* Print the old and the new value, with the command or the upgrade that caused the change. */
 static void watch_print_change(struct watch *watch, struct child_change change, struct kit_message value,
                                struct word text)
 {
@@ -286,6 +296,9 @@ static int watch_take_value(struct watch *watch, struct kit_message value)
     const bool is_right =
         watch->expected != NULL && expectation_matches(machine, interaction_method(machine, &watch->query),
                                                        watch->expected, word_of_buffer(&text), why);
+
+    /* Only a change from right to wrong is a finding. The answer may be wrong at first simply because the data has
+     * not been created yet. */
     const bool turns_wrong = watch->is_right && !is_right;
     if (turns_wrong || (watch->has_value && watch->expected == NULL))
         watch_print_change(watch, change, value, word_of_buffer(&text));
@@ -302,6 +315,7 @@ static int watch_take_value(struct watch *watch, struct kit_message value)
     return turns_wrong ? EXIT_FAILED : EXIT_OK;
 }
 
+/* Print the outcome of a watch that reached the end of its range, and return the exit code. */
 static int watch_print_summary(struct watch *watch)
 {
     const struct kit_message value = kit_message_first(word_of_buffer(&watch->result));
@@ -352,7 +366,8 @@ static int watch_run(struct watch *watch, struct word watched)
     return code;
 }
 
-/* Keys and queries are read as the newest version would read them. */
+/* Seek to the start of the search, and return the version that runs at its end. The user writes keys and queries for
+ * that version, which may have methods that earlier versions lack. */
 static int search_choose_machine(struct past *past, const struct machine_under_test **ret)
 {
     int rc = past_seek(past, past->first);
@@ -360,6 +375,7 @@ static int search_choose_machine(struct past *past, const struct machine_under_t
     return rc != 0 ? past_fail(past, rc) : EXIT_OK;
 }
 
+/* Parse a query in the syntax of the prompt, and watch its answer. */
 static int search_line(struct past *past, const struct machine_under_test *machine, const char *flag, const char *line,
                        const char *expected)
 {

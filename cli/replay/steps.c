@@ -25,13 +25,15 @@ static bool steps_reaches_machine(const struct replay_command *command)
     return command_is_for_machine(kind) || command_is_tick(kind);
 }
 
+/* Whether the user has applied a command that is not in the log. A replay always sets a pause position, and the
+ * first typed command clears that position. */
 static bool steps_have_left_log(const struct past *past)
 {
     return past->replay.child->pid != 0 && past->replay.child->page->orders.pause_position == 0;
 }
 
 /* Prepare the script runner for the position at which the state machine has arrived. */
-static void steps_settle(struct past *past)
+static void steps_sync_runner(struct past *past)
 {
     struct script_runner *runner = &past->prompt.runner;
     script_runner_forget(runner);
@@ -53,22 +55,23 @@ static int steps_fail(struct past *past, int error)
     const int code = past_fail(past, error);
 
     past->replay.unskipped = 0;
-    if (past->culprit != 0 && past_seek(past, past->culprit) == 0) steps_settle(past);
+    if (past->culprit != 0 && past_seek(past, past->culprit) == 0) steps_sync_runner(past);
     return code;
 }
 
-/* Go to a position, without the user's own commands. */
+/* Go to a position in the log. Typed commands cannot be undone, so if there were any, stop the process, which makes
+ * the seek start again from a snapshot. */
 static int steps_go(struct past *past, log_position position)
 {
     if (steps_have_left_log(past)) child_process_stop(past->replay.child);
 
     const int rc = past_seek(past, position);
     if (rc != 0) return steps_fail(past, rc);
-    steps_settle(past);
+    steps_sync_runner(past);
     return EXIT_OK;
 }
 
-static int steps_go_and_tell(struct past *past, log_position position)
+static int steps_go_and_print(struct past *past, log_position position)
 {
     const int code = steps_go(past, position);
     const struct skipped_command *skip = replay_skip_at(&past->replay, position);
@@ -121,21 +124,23 @@ static int steps_apply_next(struct past *past, unsigned line_number)
     return rc == 0 ? past_seek(past, position + 1) : rc; /* an upgrade may follow */
 }
 
+/* Implements .step: discard any typed commands, and then apply and print `count` commands of the log. */
 static int steps_step(struct past *past, uint64_t count, unsigned line_number)
 {
     struct replay *r = &past->replay;
     int code = steps_go(past, r->position);
     for (; code == EXIT_OK && count > 0 && !ferror(stdout); count--) {
-        if (r->position == past->end) return steps_go_and_tell(past, past->end);
+        if (r->position == past->end) return steps_go_and_print(past, past->end);
 
         past_print(past, "command", r->position, NULL, "%s", "");
         const int rc = steps_apply_next(past, line_number);
         if (rc != 0) return steps_fail(past, rc);
-        steps_settle(past);
+        steps_sync_runner(past);
     }
     return code;
 }
 
+/* Implements .unskip: apply the next command although the cluster skipped that command. */
 static int steps_unskip(struct past *past, const char *where, unsigned line_number)
 {
     struct replay *r = &past->replay;
@@ -172,6 +177,7 @@ static int steps_run_own_line(struct past *past, const char *line, unsigned numb
     return code;
 }
 
+/* Run one line of the prompt. Lines other than the navigation commands are handled as in `machine run`. */
 static int steps_run_line(struct prompt *prompt, const char *line, unsigned number)
 {
     struct past *past = steps_past_of(prompt, offsetof(struct past, prompt));
@@ -188,7 +194,7 @@ static int steps_run_line(struct prompt *prompt, const char *line, unsigned numb
         log_position target = 0;
         int code = past_point_read(prompt->cli, where, argument, &point);
         if (code == EXIT_OK) code = past_position_of(past, where, point, &target);
-        return code == EXIT_OK ? steps_go_and_tell(past, target) : code;
+        return code == EXIT_OK ? steps_go_and_print(past, target) : code;
     }
 
     if (!word_is(verb, ".log") && !word_is(verb, ".step") && !word_is(verb, ".back"))
@@ -200,7 +206,7 @@ static int steps_run_line(struct prompt *prompt, const char *line, unsigned numb
 
     if (word_is(verb, ".log")) return steps_list(past, count);
     if (word_is(verb, ".step")) return steps_step(past, count, number);
-    return steps_go_and_tell(past, position - MIN(count, position - past->first));
+    return steps_go_and_print(past, position - MIN(count, position - past->first));
 }
 
 void steps_init(struct past *past)
@@ -212,7 +218,10 @@ void steps_init(struct past *past)
 
 int steps_prompt(struct past *past, log_position position)
 {
-    const int code = steps_go_and_tell(past, position);
+    const int code = steps_go_and_print(past, position);
+
+    /* If a command crashed on the way, the replay now stands before that command, and the prompt is still useful.
+     * Give up only if no state is left to inspect. */
     if (past->replay.child->pid == 0 || !past->replay.has_arrived) return code;
     const int lines_code = prompt_loop(&past->prompt, stdin);
     return code != EXIT_OK ? code : lines_code;

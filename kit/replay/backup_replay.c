@@ -4,7 +4,12 @@
  * The backup is read twice, because a machine-change entry comes after the command that the change affects (X6), and
  * the plugins come last.
  * The child never receives an entry beyond the one with the pause, so the kit's own commands can follow a pause.
- * Positions come from the log, never from the child process, which is untrusted. */
+ * Positions come from the log, never from the child process, which is untrusted.
+ *
+ * For example, a cluster crashes on command 100 and appends the decision to skip that command much later. A replay
+ * must know of the skip before reaching 100. The first pass therefore collects all skips, and the position at which
+ * each *version* of the plugin takes over. The second pass restores the *base*, which is the snapshot that the
+ * replay starts from, and feeds the entries to a child process. Each version gets a new process. */
 #include "kit/replay/backup_replay.h"
 
 #include <errno.h>
@@ -39,6 +44,7 @@ static void replay_plan_version(struct replay *r, struct replay_version added)
     size_t count = ITEM_COUNT(struct replay_version, r->versions);
     const struct replay_version *list = ITEMS(struct replay_version, r->versions);
 
+    /* A version that took over at or before the snapshot runs from the first replayed command. */
     if (log_point_compare(added.from, start) <= 0)
         added = (struct replay_version){start, r->base.next_position, added.is};
 
@@ -47,6 +53,7 @@ static void replay_plan_version(struct replay *r, struct replay_version added)
     if (count == 0 || !version_same(&list[count - 1].is.id, &added.is.id)) kit_append(&r->versions, BYTES_OF(added));
 }
 
+/* Take the cluster's settings and the initial version from the head of the backup. */
 static int replay_plan_head(void *context, const struct backup_head *head)
 {
     struct replay *r = context;
@@ -68,6 +75,7 @@ static int replay_plan_head(void *context, const struct backup_head *head)
     return 0;
 }
 
+/* Record the version change or the skips that a log entry makes, if any. */
 static int replay_plan_entry(void *context, const uint8_t *entry, const struct entry_header *header)
 {
     struct replay *r = context;
@@ -97,6 +105,7 @@ static struct machine_under_test *replay_machine_of(const struct replay *r, cons
     return NULL;
 }
 
+/* Keep a copy of a plugin from the backup, unless an earlier pass has already stored that plugin. */
 static int replay_plan_file(void *context, const struct version_file *file)
 {
     struct replay *r = context;
@@ -122,6 +131,7 @@ static struct replay_version *replay_version_at(const struct replay *r, log_posi
     return &list[nth];
 }
 
+/* Run the first pass over the history that follows r->plan->base. */
 static int replay_plan(struct replay *r)
 {
     const struct backup_sink sink = {
@@ -180,6 +190,7 @@ static void replay_reader_close(struct replay *r)
     r->reader = NULL;
 }
 
+/* Fork the process that streams the log entries. The pipe blocks that process whenever the replay pauses. */
 static int replay_reader_open(struct replay *r)
 {
     int ends[2];
@@ -273,6 +284,7 @@ static int replay_check(struct replay *r, const struct child_process *child)
                        child_process_explain(child));
 }
 
+/* Find the plugin for a version: the user's substitute if the ids match, and otherwise the file from the backup. */
 static int replay_machine_for(struct replay *r, const struct machine_version *version,
                               const struct machine_under_test **ret)
 {
@@ -321,6 +333,7 @@ struct replay_restoring {
     uint64_t bytes;
 };
 
+/* Decompress one chunk of the snapshot, and pass the bytes to the child process. */
 static int replay_on_chunk(void *context, const uint8_t *bytes, size_t count)
 {
     struct replay_restoring *restoring = context;
@@ -349,6 +362,7 @@ static int replay_on_snapshot_end(void *context)
     return REPLAY_SNAPSHOT_IS_READ;
 }
 
+/* Stream the base snapshot into the child process, which must be waiting to restore. */
 static int replay_restore(struct replay *r)
 {
     static struct backup_summary unused;
@@ -369,6 +383,8 @@ int replay_start(struct replay *r)
 {
     child_process_stop(r->child);
     replay_reader_close(r);
+
+    /* The result of the first pass stays valid as long as the replay starts from the same snapshot. */
     int rc = strcmp(r->planned.text, r->plan->base.text) != 0 ? replay_plan(r) : 0;
     if (rc != 0) return rc;
 
@@ -442,6 +458,8 @@ static bool replay_feed(struct replay *r, log_position until)
         const uint8_t *entry = replay_entry_at(r, r->fed_bytes, &header);
         if (entry == NULL) return false;
 
+        /* If the next version takes over in this entry, tell the child where to stop before sending the entry.
+         * Otherwise the old version would apply commands that belong to the new one. */
         r->is_ending =
             r->next_version < ITEM_COUNT(struct replay_version, r->versions) && next->from.index == header.index;
         if (r->is_ending) {
@@ -459,6 +477,7 @@ static bool replay_feed(struct replay *r, log_position until)
     return true;
 }
 
+/* Let the current version apply one batch of commands before `until`, and update r->position and r->answer. */
 static int replay_apply(struct replay *r, log_position until)
 {
     struct child_process *child = r->child;
@@ -481,6 +500,9 @@ static int replay_apply(struct replay *r, log_position until)
         r->answer = word_of_buffer(&child->output);
         r->position = MIN(reached, MAX(r->position, child->status.applied_position + 1));
     }
+
+    /* If the version ends exactly at `until`, the replay has not arrived yet: the upgrade comes first, so that
+     * queries go to the version that will apply the next command. */
     r->has_arrived = end > until && (!has_more || r->fed.next_position > until);
 
     /* A command that the user types at the prompt continues the log from here. */

@@ -1,5 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* seek.c - see seek.h. */
+/* seek.c - see seek.h.
+ *
+ * An invariant may scan the whole state, so checking after every command of a long log is too slow. A *pass* replays
+ * an interval and checks once every `distance` commands. When a check fails, the offending command lies between the
+ * last good check and the failed one, and further passes repeat only that interval with shorter distances. */
 #include "kit/replay/seek.h"
 
 #include <sys/param.h>
