@@ -1,7 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* admin.c - an operator who looks after the state machine: raises the format level, stores, tries and upgrades
  * versions, and helps a halted leader. Like the command line, the operator repeats one request until it ends.
- * The operator confirms a machine change only if the simulator knows that no replica can ever pass the place. */
+ * The operator confirms a machine change only if the simulator knows that no replica can ever pass the place.
+ *
+ * A replica *halts* when its state machine keeps failing at one place in the log. A *machine change* is a log entry
+ * that gets the cluster past that place, by skipping the command or by switching versions. If the leader cannot
+ * prove that no client has seen a result of that command, the change needs the operator's confirmation. A wrong
+ * confirmation would break a check through no fault of the node. */
 #include <string.h>
 
 #include "server/node/layers.h"
@@ -42,6 +47,7 @@ static void admin_send_request(struct member *m, const struct node_machine_reque
     if (ret->text[0] != 0) sim_host_log(&m->host, "operator", ret->text);
 }
 
+/* Upload the file of a version to one member, in chunks. */
 static void admin_store(struct member *m, unsigned version)
 {
     const struct version_file *file = &m->world->files[version].file;
@@ -55,6 +61,7 @@ static void admin_store(struct member *m, unsigned version)
     }
 }
 
+/* Prepare a request, which admin_work() then repeats until the request ends or five seconds have passed. */
 static void admin_begin(struct member *m, enum node_machine_action action, unsigned version)
 {
     struct world *world = m->world;
@@ -66,7 +73,8 @@ static void admin_begin(struct member *m, enum node_machine_action action, unsig
     admin->give_up_ns = world->now_ns + 5 * SIM_S;
 }
 
-static void admin_repeat(struct world *world)
+/* Send the pending request again. A dry run stays with its member; all other requests go to the current leader. */
+static void admin_poll_request(struct world *world)
 {
     struct admin *admin = &world->admin;
     struct member *m = admin->request.action == NODE_MACHINE_TRY ? admin->asked : admin_leader(world);
@@ -90,7 +98,7 @@ static void admin_restart(struct member *m)
     world_crash(m->world, m->i, false, m->world->now_ns + 10 * SIM_MS);
 }
 
-/* The members follow one by one (admin_roll). The other nodes are restarted at once, so that no old build joins. */
+/* The members follow one by one (admin_restart_next). The other nodes are restarted at once, so that no old build joins. */
 static void admin_install_build(struct world *world)
 {
     world->admin.has_new_build = true;
@@ -117,7 +125,7 @@ void admin_happen(struct member *m)
 }
 
 /* Restart the next member with the newly configured file, or with the new build. */
-static void admin_roll(struct world *world)
+static void admin_restart_next(struct world *world)
 {
     for (struct member *m = world->members; m < world->members + world->plan.nodes; m++) {
         if (!world_serves(m)) continue;
@@ -130,7 +138,8 @@ static void admin_roll(struct world *world)
     }
 }
 
-/* The leader waits for the operator if it has doubts, or is configured to wait (X5). */
+/* Get a halted leader past its fault, with a skip or an upgrade. The leader needs this help if it cannot prove that
+ * a skip is safe, or is configured not to skip automatically (X5). */
 static void admin_help_leader(struct world *world)
 {
     struct member *m = admin_leader(world);
@@ -143,8 +152,8 @@ static void admin_help_leader(struct world *world)
     admin_begin(m, skips ? NODE_MACHINE_SKIP : NODE_MACHINE_UPGRADE, other % SIM_VERSIONS_SOUND);
 }
 
-/* A single voter, or the voters with diverged replays, may be the majority.
- * Without snapshots, no member can take over that diverged state. */
+/* Restart the diverged members if they may form the majority and the plan has no snapshots. The other members could
+ * not copy the majority's state then, so the replicas would never agree again. */
 static void admin_restart_diverged(struct world *world)
 {
     if (world->plan.snapshot_after_bytes != 0 || (checks_voters(world) > 1 && !world->has_diverged_replay)) return;
@@ -168,6 +177,7 @@ static void admin_help_member(struct member *m)
     struct node *node = m->host.node;
     const struct child *child = node->machine->child;
 
+    /* Find out which version files still exist on some member, and how many members could supply their state. */
     unsigned files = 0, donors = 0;
     for (const struct member *other = world->members; other < world->members + world->plan.nodes; other++) {
         if (other->given_up || checks_role(world, other->i) == 0) continue;
@@ -200,13 +210,13 @@ void admin_work(struct world *world)
     struct admin *admin = &world->admin;
     if (admin->due_ns > world->now_ns) return;
 
-    if (world->faults_on) admin_roll(world);
+    if (world->faults_on) admin_restart_next(world);
     if (!world->faults_on) defects_end(world);
     for (unsigned i = 0; i < world->plan.nodes && !world->faults_on; i++)
         if (world_serves(&world->members[i])) admin_help_member(&world->members[i]);
 
     if (admin->asked == NULL) admin_help_leader(world);
-    if (admin->asked != NULL) admin_repeat(world);
+    if (admin->asked != NULL) admin_poll_request(world);
 
     admin->due_ns = world->now_ns + random_between(&world->random, SIM_MS, admin->asked != NULL ? 200 * SIM_MS : SIM_S);
 }

@@ -2,7 +2,12 @@
 /* audit.c - see audit.h. The sums come from the items of the state machine's lists, not from the state machine's own
  * counters.
  * Rules, defined in README.md: A19 money-stays; A20 timers-as-set; A26 quota-rejects-only-growth; A27
- * right-receiver. */
+ * right-receiver.
+ *
+ * Comparing replicas cannot find a bug that all replicas share, such as a runtime that drops a message. The audit
+ * finds those with a conservation law. In the accounts, every message and job carries money, and the total over
+ * entities, waiting messages, jobs and dead letters must always be zero. The handlers also record in their entities
+ * when they expect a timer, and whether a message arrived out of order. */
 #include "kit/sim/audit.h"
 
 #include <inttypes.h>
@@ -37,7 +42,7 @@ static void audit_answer(struct lockstep_replies *replies, enum lockstep_outcome
     memcpy(reply, bytes, count);
 }
 
-/* The reply is valid until the next query. */
+/* Query the state machine directly, without going through the node. The reply is valid until the next query. */
 static struct word audit_send(const struct audit *audit, enum pb_kind kind, struct word request)
 {
     struct lockstep_replies replies = {
@@ -118,6 +123,8 @@ static void audit_add_message(struct audit_sum *sum, const struct pb_kept_messag
     sum->cents += (int64_t)copies * (is_of_worker || message->timer.bytes > 0 ? 1 : audit_cents_in(message->fields));
 }
 
+/* Check one entity's timer against the time that its handlers expect, and check the counters in which the handlers
+ * record a misdelivery. */
 static void audit_entity(const struct audit *audit, const struct pb_entity *entity)
 {
     const struct member *m = audit->m;
@@ -168,7 +175,7 @@ static struct audit_sum audit_add_up_waiting(const struct audit *audit)
     return sum;
 }
 
-/* id  NULL = all */
+/* Add up the dead letter with this id, or all dead letters if `id` is NULL. */
 static struct audit_sum audit_add_up_dead_letters(const struct audit *audit, const uint64_t *id)
 {
     struct audit_sum sum = {0};
@@ -181,7 +188,7 @@ static struct audit_sum audit_add_up_dead_letters(const struct audit *audit, con
     return sum;
 }
 
-/* Each job holds a cent. id  empty = all */
+/* Count the open or the failed jobs with this id, or all of them if `id` is empty. Each job holds one cent. */
 static int64_t audit_count_jobs(const struct audit *audit, bool failed, struct word id)
 {
     int64_t count = 0;
@@ -333,8 +340,8 @@ void audit_answered(struct audit *audit, int32_t code, const void *bytes, size_t
     if (c->is_first) (void)workload_copy_reply(c->method, code, word_of_bytes(bytes, count), c->reply, sizeof c->reply);
 }
 
-/* The growth that kept replies may cause above the quota (Y33). Their number shows whether they have an eighth of it
- * already. */
+/* Return how many bytes this command may add above the quota by keeping replies. Kept replies have an allowance of
+ * an eighth of the quota, so the result is 0 once their number proves that the allowance is used up (Y33). */
 static int64_t audit_kept_growth(const struct pb_usage *before, const struct pb_usage *after)
 {
     enum { KEPT_BYTES_MIN = 48, KEPT_BYTES_MAX = 256 };
@@ -348,6 +355,7 @@ bool audit_has_effect(const struct audit *audit)
     return audit->command.events != 0 || memcmp(&hash, &audit->command.hash, sizeof hash) != 0;
 }
 
+/* Check that the quota rejects exactly the commands that it should, and that a rejection has no effect (A26). */
 static void audit_check_quota(const struct audit *audit, const struct pb_usage *after)
 {
     const struct audit_command *c = &audit->command;
@@ -367,6 +375,7 @@ static void audit_check_quota(const struct audit *audit, const struct pb_usage *
     if (wrong != NULL) world_violated(audit->m->world, "A26: a command on n%u %s", audit->m->i + 1, wrong);
 }
 
+/* Count the edge cases that this command has reached. main.c fails a run in which a case never occurred. */
 static void audit_count(const struct audit *audit, const struct pb_usage *after)
 {
     const struct audit_command *c = &audit->command;

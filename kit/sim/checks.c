@@ -9,7 +9,15 @@
  *   A12       a cluster is bootstrapped once
  *   A18       ticks are of the right kind
  * Each check examines only the changes since the previous check, so the cost is proportional to those changes. The
- * checks read the internal state of nodes, but never change that state. */
+ * checks read the internal state of nodes, but never change that state.
+ *
+ * The method is the same throughout. The first node to hold, commit or apply something records that fact in struct
+ * truth, and every later node is compared with the record. The truth survives crashes, so a violation is found even
+ * if the two conflicting nodes never run at the same time. Entries are compared by their header checksums. Each
+ * checksum covers the previous one, so equal checksums imply equal logs up to that index.
+ *
+ * There are three ways in. The scheduler calls checks_after_iteration() after each iteration of a node's loop, the
+ * transports report each message, and witness.c reports each command that a state machine applies. */
 #include <stdlib.h>
 #include <string.h>
 
@@ -43,7 +51,7 @@ struct command_applied {
     struct lockstep_hash state;
     uint64_t time_ns;
     struct event_hashes events;
-    bool there, has_state, has_events, is_tick;
+    bool there, has_state, has_events, is_tick; /* `there` is false if no state machine got this position */
 };
 
 /* said: the highest values that a node acked to a peer in a term. asked: the newest round that a leader started. */
@@ -99,7 +107,8 @@ struct truth {
     uint64_t iterations;
 };
 
-static void *item(struct array *array, uint64_t i, size_t bytes)
+/* Return item i, growing the array if necessary. Growth invalidates earlier pointers into the same array. */
+static void *array_item(struct array *array, uint64_t i, size_t bytes)
 {
     if (i >= array->capacity) {
         uint64_t capacity = i < 512 ? 1024 : 2 * i;
@@ -110,7 +119,7 @@ static void *item(struct array *array, uint64_t i, size_t bytes)
     }
     return (uint8_t *)array->items + i * bytes;
 }
-#define ITEM(array, i, type) ((type *)item(&(array), (i), sizeof(type)))
+#define ITEM(array, i, type) ((type *)array_item(&(array), (i), sizeof(type)))
 
 /* The value for a key, inserted as 0 if absent. The pointer is valid until the next call. */
 static uint64_t *map_find(struct map *map, uint64_t key)
@@ -187,7 +196,7 @@ static bool entry_of(const struct member *m, raft_index index, raft_term *ret_te
 
 /* Check log matching for one entry (A2). Returns true if earlier entries need no check, because this entry is
  * compacted or was seen on this node before: each checksum covers the previous entry. */
-static bool note_entry(struct member *m, raft_index index)
+static bool check_log_entry(struct member *m, raft_index index)
 {
     struct truth *truth = m->world->truth;
     raft_term term;
@@ -198,6 +207,8 @@ static bool note_entry(struct member *m, raft_index index)
     if (*chain == crc) return true;
     *chain = crc;
 
+    /* Compare with every entry that any node has held at this index. Different terms may coexist, but two entries of
+     * the same term must be identical. */
     uint32_t *head = ITEM(truth->heads, index, uint32_t);
     for (uint32_t at = *head; at != 0; at = ITEM(truth->seen, at - 1, struct entry_seen)->next) {
         const struct entry_seen *seen = ITEM(truth->seen, at - 1, struct entry_seen);
@@ -214,11 +225,12 @@ static bool note_entry(struct member *m, raft_index index)
     return false;
 }
 
-static void note_log(struct member *m)
+/* Check the entries that a node has added since the last call, going backwards until a known entry is reached. */
+static void check_node_log(struct member *m)
 {
     raft_index last = raft_last_index(m->host.node->raft);
     for (raft_index index = last; index > 0; index--)
-        if (note_entry(m, index)) break;
+        if (check_log_entry(m, index)) break;
 
     /* The entries above `last` are gone. Forget them, so that new entries at those indexes are checked again. */
     raft_index *chain_last = &m->world->truth->chain_last[m->i];
@@ -239,7 +251,7 @@ static bool holds_durably(const struct member *m, raft_index index, uint32_t crc
     return durable >= index && *ITEM(m->world->truth->chain[m->i], index, uint32_t) == crc;
 }
 
-static raft_index base_of(const struct member *m)
+static raft_index member_compacted_index(const struct member *m)
 {
     struct raft_status status;
     raft_status_read(m->host.node->raft, &status);
@@ -257,6 +269,7 @@ const uint8_t *checks_entry(const struct member *m, raft_index index, struct ent
     return entry;
 }
 
+/* If a newly committed entry skips a command or changes the version, pass the change to machine_changes.c. */
 static void note_machine_change(struct member *m, raft_index index)
 {
     struct entry_header header;
@@ -271,7 +284,7 @@ static void note_machine_change(struct member *m, raft_index index)
 }
 
 /* A node has committed this entry. All nodes must commit the same entry at an index (A3). */
-static void note_commit(struct member *m, raft_index index)
+static void check_committed_entry(struct member *m, raft_index index)
 {
     struct world *world = m->world;
     struct truth *truth = world->truth;
@@ -281,8 +294,10 @@ static void note_commit(struct member *m, raft_index index)
     uint32_t *chain = ITEM(truth->chain[m->i], index, uint32_t);
     if (index <= truth->committed_last && *chain == committed->crc) return;
 
+    /* A node may lack an entry that it commits only if a snapshot covers the entry, and then another node must have
+     * committed the entry before. */
     if (!entry_of(m, index, &term, &crc)) {
-        if (index > truth->committed_last || index > base_of(m))
+        if (index > truth->committed_last || index > member_compacted_index(m))
             world_violated(world, "A3: n%u commits entry %llu and does not hold it", m->i + 1,
                            (unsigned long long)index);
         *chain = committed->crc; /* the installed snapshot covers the entry */
@@ -345,6 +360,8 @@ static bool is_majority(const struct world *world, const struct raft_configurati
     return before_has > before / 2 && after_has > after / 2;
 }
 
+/* Check that a newly committed entry is durable on a majority. This catches a premature commit immediately, without
+ * waiting for the crashes that would lose the entry (A9). */
 static void check_majority(struct member *m, raft_index index)
 {
     struct world *world = m->world;
@@ -360,6 +377,7 @@ static void check_majority(struct member *m, raft_index index)
                        (unsigned long long)index, m->i + 1);
 }
 
+/* Take the committed configuration from a node that knows the newest commit. */
 static void note_configuration(struct member *m)
 {
     struct truth *truth = m->world->truth;
@@ -422,7 +440,7 @@ bool checks_in_use(const struct world *world, raft_member id)
     return false;
 }
 
-static bool is_left(const struct member *m, raft_index index, uint32_t crc)
+static bool member_is_not_given_up(const struct member *m, raft_index index, uint32_t crc)
 {
     (void)index;
     (void)crc;
@@ -433,11 +451,12 @@ bool checks_majority_left(const struct world *world)
 {
     struct raft_configuration c;
     for (unsigned at = 0; configuration_next(world, &at, &c);)
-        if (!is_majority(world, &c, is_left, 0, 0)) return false;
+        if (!is_majority(world, &c, member_is_not_given_up, 0, 0)) return false;
     return true;
 }
 
-static void note_commits(struct member *m)
+/* Check that the commit index never falls within one process, and check each newly committed entry. */
+static void check_node_commits(struct member *m)
 {
     raft_index commit = raft_commit_index(m->host.node->raft);
     if (commit < m->seen.commit)
@@ -445,10 +464,10 @@ static void note_commits(struct member *m)
                        (unsigned long long)m->seen.commit, (unsigned long long)commit);
     if (commit == m->seen.commit) return;
 
-    bool news = commit > m->world->truth->committed_last;
-    for (raft_index index = m->seen.commit + 1; index <= commit; index++) note_commit(m, index);
+    bool is_new_commit = commit > m->world->truth->committed_last;
+    for (raft_index index = m->seen.commit + 1; index <= commit; index++) check_committed_entry(m, index);
     m->seen.commit = commit;
-    if (news) check_majority(m, commit);
+    if (is_new_commit) check_majority(m, commit);
     if (commit == m->world->truth->committed_last) note_configuration(m);
 }
 
@@ -461,7 +480,8 @@ static bool rot_hides_entry(const struct member *m, raft_index index)
     return rot->on && rot->i == m->i && rot->where == ROT_ENTRY && rot->number == index;
 }
 
-static void note_role(struct member *m)
+/* Check that the node's term never falls. For a new leader, also check election safety and leader completeness. */
+static void check_term_and_leader(struct member *m)
 {
     struct world *world = m->world;
     struct truth *truth = world->truth;
@@ -489,7 +509,7 @@ static void note_role(struct member *m)
     raft_term held_term;
     uint32_t held;
 
-    if (index <= base_of(m)) return;
+    if (index <= member_compacted_index(m)) return;
     bool holds = raft_last_index(m->host.node->raft) >= index;
     if (holds && !rot_hides_entry(m, index))
         holds =
@@ -506,7 +526,7 @@ void checks_dies(struct member *m)
     if (m->host.node->raft == NULL) return;
     struct raft_status status;
     raft_status_read(m->host.node->raft, &status);
-    note_log(m); /* record the node's last entries in chain[] */
+    check_node_log(m); /* record the node's last entries in chain[] */
 
     m->died_term = status.term;
     m->lost_skip_promise |= m->host.node->skip_promise.at.index != 0;
@@ -524,7 +544,7 @@ void checks_dies(struct member *m)
 }
 
 /* The newest entry that is committed and was durable on this node when it died. */
-static raft_index committed_here(const struct member *m)
+static raft_index member_last_committed(const struct member *m)
 {
     struct truth *truth = m->world->truth;
     raft_index index = m->died_durable < truth->committed_last ? m->died_durable : truth->committed_last;
@@ -574,9 +594,11 @@ void checks_forget_from(struct world *world, log_position position)
 void checks_new_incarnation(struct member *m)
 {
     struct truth *truth = m->world->truth;
-    raft_index kept = committed_here(m);
+    raft_index kept = member_last_committed(m);
     raft_index survivor_last = truth->chain_last[m->i];
 
+    /* The new incarnation may reuse terms. Clearing leader_term obliges every future leader to hold the kept
+     * entries. */
     for (raft_index i = 1; i <= kept; i++) ITEM(truth->committed, i, struct entry_committed)->leader_term = 0;
     for (raft_index i = kept + 1; i < truth->heads.capacity; i++) *ITEM(truth->heads, i, uint32_t) = 0;
     for (raft_index i = kept + 1; i <= truth->observed_last; i++) *ITEM(truth->observed, i, uint32_t) = 0;
@@ -622,6 +644,7 @@ static void check_persistent_state(struct member *m)
     trace_event(&world->trace, world->now_ns, m->i, TRACE_START, boot_counter(m->host.node->boot), status.term,
                 status.last_index, status.commit);
 
+    /* A node that forgot a term or a vote that it has sent could vote twice, and so elect two leaders. */
     if (status.term < truth->said[m->i])
         world_violated(world, "A6: n%u starts in term %llu and has spoken in term %llu", m->i + 1,
                        (unsigned long long)status.term, (unsigned long long)truth->said[m->i]);
@@ -629,11 +652,13 @@ static void check_persistent_state(struct member *m)
     if (*vote != 0 && *vote != status.vote)
         world_violated(world, "A6: n%u has forgotten its vote of term %llu", m->i + 1, (unsigned long long)status.term);
 
+    /* The leader may have counted the node's acknowledgements, so those entries must survive. In a later term, a new
+     * leader may legitimately have truncated them. */
     if (status.term == m->died_term && status.last_index < m->died_promised)
         world_violated(world, "A7: n%u starts with entry %llu as its last and had promised %llu", m->i + 1,
                        (unsigned long long)status.last_index, (unsigned long long)m->died_promised);
 
-    raft_index index = committed_here(m);
+    raft_index index = member_last_committed(m);
     if (index <= status.base_index) index = 0; /* compacted */
     raft_term term;
     uint32_t crc;
@@ -643,6 +668,8 @@ static void check_persistent_state(struct member *m)
                        (unsigned long long)index);
 }
 
+/* Check that all nodes have the same bootstrap record. A second id means that emptied nodes have formed a cluster of
+ * their own (A12). */
 static void check_cluster(struct member *m)
 {
     struct truth *truth = m->world->truth;
@@ -676,9 +703,9 @@ void checks_after_iteration(struct member *m)
     m->seen.operational = true;
     rot_survived(m);
 
-    note_log(m);
-    note_role(m);
-    note_commits(m);
+    check_node_log(m);
+    check_term_and_leader(m);
+    check_node_commits(m);
 
     if (m->host.node->counters.state_differs != 0) machine_changes_check_alarm(m);
     machine_changes_check_replay(m);
@@ -700,7 +727,7 @@ void checks_started(struct member *m)
 
 /* --- messages ------------------------------------------------------------------------------------------------- */
 
-static void note_vote(struct world *world, unsigned voter, raft_term term, raft_member candidate)
+static void check_single_vote(struct world *world, unsigned voter, raft_term term, raft_member candidate)
 {
     raft_member *vote = ITEM(world->truth->votes[voter], term, raft_member);
     if (*vote != 0 && *vote != candidate)
@@ -708,8 +735,9 @@ static void note_vote(struct world *world, unsigned voter, raft_term term, raft_
     *vote = candidate;
 }
 
-static void note_message(struct world *world, unsigned from, unsigned to, const struct raft_message *message,
-                         uint64_t bytes)
+/* Check that a sender's term never falls and that the sender votes once per term, and trace the message. */
+static void check_sent_message(struct world *world, unsigned from, unsigned to, const struct raft_message *message,
+                               uint64_t bytes)
 {
     struct trace *trace = &world->trace;
     raft_term *said = &world->truth->said[from];
@@ -722,7 +750,7 @@ static void note_message(struct world *world, unsigned from, unsigned to, const 
     switch (message->type) {
     case RAFT_REQUEST_VOTE:
     case RAFT_PRE_VOTE:
-        if (message->type == RAFT_REQUEST_VOTE) note_vote(world, from, message->term, message->from);
+        if (message->type == RAFT_REQUEST_VOTE) check_single_vote(world, from, message->term, message->from);
         trace_event(trace, world->now_ns, from, TRACE_SEND_REQUEST_VOTE, to, message->type == RAFT_PRE_VOTE,
                     message->as.vote.campaign_term, message->as.vote.last_index, message->as.vote.last_term,
                     message->as.vote.transfer);
@@ -730,7 +758,7 @@ static void note_message(struct world *world, unsigned from, unsigned to, const 
     case RAFT_REQUEST_VOTE_RESPONSE:
     case RAFT_PRE_VOTE_RESPONSE:
         if (message->type == RAFT_REQUEST_VOTE_RESPONSE && message->as.vote_response.granted)
-            note_vote(world, from, message->as.vote_response.campaign_term, message->to);
+            check_single_vote(world, from, message->as.vote_response.campaign_term, message->to);
         trace_event(trace, world->now_ns, from, TRACE_SEND_VOTE_RESPONSE, to, message->type == RAFT_PRE_VOTE_RESPONSE,
                     message->as.vote_response.campaign_term, message->as.vote_response.granted, message->term);
         break;
@@ -763,7 +791,7 @@ void checks_sent(struct world *world, unsigned from, unsigned to, const struct t
         hash = trace_hash(hash, send->entries[i].iov_base, send->entries[i].iov_len);
 
     if (send->type == MESSAGE_RAFT)
-        note_message(world, from, to, send->raft, hash);
+        check_sent_message(world, from, to, send->raft, hash);
     else
         trace_event(&world->trace, world->now_ns, from, TRACE_SEND_OTHER, to, send->type, bytes, hash);
 }
@@ -821,6 +849,8 @@ static void check_pulled_entry(struct member *m, const struct entry_header *head
                    (unsigned long long)header->index, (unsigned long long)header->term);
 }
 
+/* Check the entries that a follower has read from the leader's ring. The leader may overwrite the ring at any time,
+ * so this looks for torn or missing entries. Returns the last entry's checksum, for the trace. */
 static uint64_t check_pulled(struct member *m, const struct transport_message *message)
 {
     const struct raft_append_entries *append = &message->raft.as.append;
@@ -846,7 +876,7 @@ static uint64_t check_pulled(struct member *m, const struct transport_message *m
 
 /* The ack must have been given to this leader in this term (A10). An ack from an older term may still arrive, but the
  * record of that term is gone, so the ack is not checked. */
-static void check_page_ack(struct member *m, const struct raft_message *message)
+static void check_shared_ack(struct member *m, const struct raft_message *message)
 {
     const struct raft_append_entries_response *ack = &message->as.ack;
     const struct said *newest = said_between(m->world, message->from, message->to);
@@ -859,6 +889,8 @@ static void check_page_ack(struct member *m, const struct raft_message *message)
                        (unsigned long long)message->term);
 }
 
+/* Check that the leader has really started this heartbeat round. An acknowledgement of an invented round could
+ * confirm a later read. */
 static void check_round(struct member *m, const struct member *from, const struct raft_message *message, uint64_t round)
 {
     if (from == NULL) return; /* the sender's directory is gone */
@@ -896,7 +928,7 @@ void checks_shared(struct member *m, const struct transport_message *received)
                        m->i + 1, (unsigned long long)message->term);
 
     /* A client's request can seal a full entry before the leader's iteration, so record the leader's log now. */
-    if (is_up) note_log(&world->members[i]);
+    if (is_up) check_node_log(&world->members[i]);
 
     switch (message->type) {
     case RAFT_APPEND_ENTRIES:
@@ -912,7 +944,7 @@ void checks_shared(struct member *m, const struct transport_message *received)
     case RAFT_APPEND_ENTRIES_RESPONSE:
         trace_event(&world->trace, world->now_ns, m->i, TRACE_PAGE_ACK, i, message->term, ack->durable_index,
                     ack->validated_index, ack->round);
-        check_page_ack(m, message);
+        check_shared_ack(m, message);
         break;
     default: world_violated(world, "A10: a message of type %u comes from memory", message->type);
     }
@@ -1014,6 +1046,8 @@ void checks_applied(struct member *m, const struct lockstep_command *command, in
 
     log_position position = command->position;
     struct command_applied *applied = ITEM(truth->applied, position, struct command_applied);
+
+    /* Another replica has been here before, so the command and the reply must match that replica's. */
     if (position <= truth->applied_last) {
         if (!applied->there)
             world_violated(world, "A8: n%u applies position %llu, which others did not", m->i + 1,

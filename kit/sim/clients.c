@@ -8,7 +8,11 @@
  *   L2  answers agree with the log
  *   L3  answers respect real-time order and min_index, with any state machine
  *   L4  with kv, histories are linearizable (linearizable.h)
- *   L10 a session serves only its own client */
+ *   L10 a session serves only its own client
+ *
+ * Real-time order is checked with a *floor*: the highest position and index that any client has been told. A command
+ * that starts later must land above the floor, and a linearizable read must see at least the floor. The *thief* is
+ * an extra client that tries to use the sessions of others. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -19,7 +23,8 @@
 #include "kit/sim/workload.h"
 #include "kit/sim/world.h"
 
-enum { CLIENT_RESTS = 1, CLIENT_WAITS, CLIENT_HEARS, CLIENT_BACKS_OFF };
+/* A client is between operations, is waiting for a node, has an answer on its way, or is pausing before a retry. */
+enum { CLIENT_IDLE = 1, CLIENT_WAITS, CLIENT_RECEIVES, CLIENT_BACKS_OFF };
 enum { CALL_TRAVELS = 1, CALL_WAITS, CALL_ENDED };
 enum { THIEF_CALLS = 32 }; /* the thief imitates one of so many calls */
 #define LINEARIZABLE_STEPS_MAX UINT64_C(300000)
@@ -60,7 +65,7 @@ struct operation {
     raft_index floor_index;
 };
 
-static void *grow(void *items, uint32_t count, uint32_t *capacity, size_t bytes)
+static void *clients_grow_array(void *items, uint32_t count, uint32_t *capacity, size_t bytes)
 {
     if (count < *capacity) return items;
     *capacity = *capacity == 0 ? 1024 : 2 * *capacity;
@@ -75,12 +80,13 @@ struct floor {
     raft_index index;
 };
 
-/* A client was told of this entry. */
+/* Raise the floor, because a client has been told of this entry. Old floors are kept for bounded-stale reads. */
 static void client_record_answer(struct world *world, raft_index index)
 {
     if (index <= world->floor_index) return;
     world->floor_index = index;
-    world->floors = grow(world->floors, world->floor_count, &world->floor_capacity, sizeof *world->floors);
+    world->floors =
+        clients_grow_array(world->floors, world->floor_count, &world->floor_capacity, sizeof *world->floors);
     world->floors[world->floor_count++] = (struct floor){.since_ns = world->now_ns, .index = index};
 }
 
@@ -93,7 +99,7 @@ static raft_index floor_at(const struct world *world, uint64_t at_ns)
 }
 
 /* The read must see every entry that a client was told of by this time. Allows for a slow clock on the node. */
-static uint64_t oldest_ns(const struct world *world, const struct call *c)
+static uint64_t call_fresh_since_ns(const struct world *world, const struct call *c)
 {
     uint64_t ns = world->operations[c->operation].what.max_staleness_ns;
     if (ns > 0) ns += ns * world->plan.drift_ppm_max / (1000000 - world->plan.drift_ppm_max) + 1; /* round up */
@@ -110,7 +116,7 @@ void clients_open(struct world *world)
 {
     workload_reset(world->workload, world->plan.has_transfers);
     for (unsigned c = 0; c < world->plan.clients; c++) {
-        world->clients[c].state = CLIENT_RESTS;
+        world->clients[c].state = CLIENT_IDLE;
         world->clients[c].node = (unsigned)random_below(&world->random, world->plan.nodes);
         world->clients[c].due_ns = world->now_ns + random_below(&world->random, 2 * SIM_S);
         world->clients[c].has_sessions = random_chance(&world->random, world->plan.sessions_per_100, 100);
@@ -136,7 +142,7 @@ uint64_t clients_next_ns(const struct world *world)
 bool clients_idle(const struct world *world)
 {
     for (unsigned c = 0; c < world->plan.clients; c++)
-        if (world->clients[c].state != CLIENT_RESTS) return false;
+        if (world->clients[c].state != CLIENT_IDLE) return false;
     return streams_idle(world);
 }
 
@@ -144,13 +150,14 @@ bool clients_idle(const struct world *world)
 
 static void client_rest(struct world *world, struct client *client)
 {
-    client->state = CLIENT_RESTS;
+    client->state = CLIENT_IDLE;
     client->due_ns = world->clients_rest
                          ? SIM_NEVER
                          : world->now_ns + random_between(&world->random, SIM_US, world->plan.think_ns_max);
 }
 
-static void back_off(struct world *world, struct client *client, bool elsewhere)
+/* Pause before the next attempt. With `elsewhere`, that attempt goes to a random node. */
+static void client_back_off(struct world *world, struct client *client, bool elsewhere)
 {
     client->state = CLIENT_BACKS_OFF;
     client->due_ns = world->now_ns + random_between(&world->random, SIM_MS, 50 * SIM_MS);
@@ -168,7 +175,7 @@ static void client_attempt(struct world *world, struct client *client)
     struct operation *operation = &world->operations[client->operation];
     struct member *m = &world->members[client->node];
 
-    world->calls = grow(world->calls, world->call_count, &world->call_capacity, sizeof *world->calls);
+    world->calls = clients_grow_array(world->calls, world->call_count, &world->call_capacity, sizeof *world->calls);
     client->call = world->call_count++;
     struct call *c = &world->calls[client->call];
     memset(c, 0, sizeof *c);
@@ -177,6 +184,8 @@ static void client_attempt(struct world *world, struct client *client)
     c->operation = client->operation;
     c->timeout_ns = world->now_ns + world->plan.client_timeout_ns;
 
+    /* A client that has heard nothing since a recovery sends its index from the old incarnation, which the node must
+     * reject. */
     if (operation->what.has_min_index) {
         bool is_old = client->told_incarnation != world->incarnations;
         c->min_index = (is_old ? client->told_index : world->floor_index) + operation->what.entries_ahead;
@@ -186,7 +195,7 @@ static void client_attempt(struct world *world, struct client *client)
 
     if (m->host.node == NULL || m->calls_tail - m->calls_head == SIM_CALLS_WAITING_MAX) { /* down or overloaded */
         c->state = CALL_ENDED;
-        back_off(world, client, true);
+        client_back_off(world, client, true);
         return;
     }
 
@@ -199,7 +208,8 @@ static void client_attempt(struct world *world, struct client *client)
     client->due_ns = c->timeout_ns;
 }
 
-/* A key is surely kept only as long as the runner's table has never been full (SV11). */
+/* Give the operation a new idempotency key, if one is available. A full key table evicts keys, and a retry could
+ * then be applied twice. So either stay within the table's size, or do not retry (SV11). */
 static void operation_take_key(struct world *world, struct operation *operation)
 {
     uint64_t *count = &world->counts[COUNT_KEYS];
@@ -239,10 +249,11 @@ static bool operation_wants_key(struct world *world, const struct workload_opera
            random_chance(&world->random, 1, what->is_transfer ? 2 : 16);
 }
 
+/* Choose the client's next operation, record the current floor for the later checks, and make the first attempt. */
 static void client_begin_operation(struct world *world, struct client *client)
 {
-    world->operations =
-        grow(world->operations, world->operation_count, &world->operation_capacity, sizeof *world->operations);
+    world->operations = clients_grow_array(world->operations, world->operation_count, &world->operation_capacity,
+                                           sizeof *world->operations);
     client->operation = world->operation_count++;
     struct operation *operation = &world->operations[client->operation];
     memset(operation, 0, sizeof *operation);
@@ -288,12 +299,14 @@ static void payload_free(struct operation *operation)
 }
 
 /* Whether no call of the operation had an effect, and no call is still travelling. */
-static bool is_surely_none(const struct operation *operation)
+static bool operation_had_no_effect(const struct operation *operation)
 {
     return operation->possible == 0 && operation->travelling == 0;
 }
 
-/* End the client's operation. The effect is known, unknown, or surely none. */
+/* End the client's operation. `known` means that the client has the result. `none` means that the operation
+ * certainly had no effect, so the history omits the operation. With neither, the operation stays in the history, and
+ * may take effect at any later time. */
 static void client_end_operation(struct world *world, struct client *client, bool known, bool none)
 {
     struct operation *operation = &world->operations[client->operation];
@@ -328,7 +341,10 @@ static void client_end_operation(struct world *world, struct client *client, boo
          * incarnation and ended in this one enters no history as known. */
         operation->what.seen.known = c->incarnation == operation->incarnation;
         if (operation->what.query && c->incarnation != operation->incarnation) operation->what.has_history = false;
-        if (operation->what.consistency == NODE_BOUNDED_STALE) operation->what.seen.called_ns = oldest_ns(world, c);
+
+        /* A bounded-stale read behaves like a linearizable read that was called earlier by its permitted staleness. */
+        if (operation->what.consistency == NODE_BOUNDED_STALE)
+            operation->what.seen.called_ns = call_fresh_since_ns(world, c);
 
         if (c->incarnation == world->incarnations && c->position > world->floor_position)
             world->floor_position = c->position;
@@ -343,6 +359,7 @@ static void client_end_operation(struct world *world, struct client *client, boo
             world->newest_known_call_ns = operation->called_ns;
     }
 
+    /* A call that the client gave up may still reach its node, and needs the payload then. */
     if (operation->travelling == 0) payload_free(operation);
     client_rest(world, client);
 }
@@ -360,7 +377,7 @@ static void client_handle_answer(struct world *world, struct client *client)
 
     if (c->error == 0 && operation->what.is_transfer && operation->is_repeated && !late &&
         random_chance(&world->random, 1, 3)) {
-        back_off(world, client, true); /* the answer is lost on its way */
+        client_back_off(world, client, true); /* the answer is lost on its way */
     } else if (c->error == 0) {
         client_end_operation(world, client, true, false);
     } else if (c->error == LOCKSTEP_ESKIPPED || c->error == LOCKSTEP_EMACHINE) {
@@ -373,12 +390,12 @@ static void client_handle_answer(struct world *world, struct client *client)
         if (c->error == LOCKSTEP_ENOTFOUND) client->session = 0;
         client_end_operation(world, client, false, false);
     } else if (late || (c->error == LOCKSTEP_EUNKNOWN && !again)) {
-        client_end_operation(world, client, false, is_surely_none(operation));
+        client_end_operation(world, client, false, operation_had_no_effect(operation));
     } else {
         unsigned leader = SIM_NODES_MAX;
         struct member *m = &world->members[c->node];
         if (m->host.node != NULL && c->error == LOCKSTEP_ENOTLEADER) leader = world_leader(m);
-        back_off(world, client, leader >= world->plan.nodes);
+        client_back_off(world, client, leader >= world->plan.nodes);
         if (leader < world->plan.nodes) client->node = leader;
 
         /* A command that was rejected after the log counts as load, which the slow phase must control. */
@@ -388,7 +405,7 @@ static void client_handle_answer(struct world *world, struct client *client)
 }
 
 /* The call timed out. A command may still be appended later. */
-static void no_answer(struct world *world, struct client *client)
+static void client_handle_timeout(struct world *world, struct client *client)
 {
     struct operation *operation = &world->operations[client->operation];
     client->node = (unsigned)random_below(&world->random, world->plan.nodes);
@@ -404,17 +421,18 @@ void clients_work(struct world *world)
         struct client *client = &world->clients[i];
         if (client->due_ns > world->now_ns) continue;
         switch (client->state) {
-        case CLIENT_RESTS:
+        case CLIENT_IDLE:
             if (world->clients_rest)
                 client->due_ns = SIM_NEVER;
             else
                 client_begin_operation(world, client);
             break;
-        case CLIENT_WAITS: no_answer(world, client); break;
-        case CLIENT_HEARS: client_handle_answer(world, client); break;
+        case CLIENT_WAITS: client_handle_timeout(world, client); break;
+        case CLIENT_RECEIVES: client_handle_answer(world, client); break;
         case CLIENT_BACKS_OFF:
             if (world->now_ns >= client->give_up_ns)
-                client_end_operation(world, client, false, is_surely_none(&world->operations[client->operation]));
+                client_end_operation(world, client, false,
+                                     operation_had_no_effect(&world->operations[client->operation]));
             else
                 client_attempt(world, client);
             break;
@@ -424,6 +442,7 @@ void clients_work(struct world *world)
 
 /* --- the node's side ------------------------------------------------------------------------------------------ */
 
+/* Store a node's answer to a call, and schedule its arrival if the client is still waiting for that call. */
 static void call_record_result(struct world *world, uint32_t number, int error, int32_t code, raft_index index,
                                log_position position, const uint8_t *reply, uint32_t reply_bytes)
 {
@@ -449,7 +468,7 @@ static void call_record_result(struct world *world, uint32_t number, int error, 
 
     struct client *client = &world->clients[c->client];
     if (client->state != CLIENT_WAITS || client->call != number) return; /* the client gave up this call */
-    client->state = CLIENT_HEARS;
+    client->state = CLIENT_RECEIVES;
     client->due_ns = client_arrival_ns(world);
 }
 
@@ -460,6 +479,8 @@ static void operation_may_be_appended(struct world *world, struct operation *ope
         checks_attempt(world, operation->command_hash, 1);
 }
 
+/* The node has promised that one call was not appended. Once that holds for all calls, the command must never be
+ * applied. */
 static void operation_was_not_appended(struct world *world, struct operation *operation)
 {
     lk_assert(operation->possible > 0);
@@ -508,6 +529,8 @@ static uint64_t take_count(uint64_t *counter)
     return count;
 }
 
+/* A node has answered a command. Check the answer against the log and the floor. Except for the thief and the
+ * keeper, the tag is the index of the call. */
 static void owner_proposed(void *context, uint64_t tag, const struct reply *outcome)
 {
     struct member *m = context;
@@ -554,6 +577,7 @@ static void owner_proposed(void *context, uint64_t tag, const struct reply *outc
                        outcome->body, (uint32_t)outcome->body_bytes);
 }
 
+/* A node has answered a query. Check that the state was as recent as the consistency level and min_index require. */
 static void owner_queried(void *context, uint64_t tag, const struct reply *answer)
 {
     struct member *m = context;
@@ -654,7 +678,7 @@ void clients_arrive(struct world *world, struct member *m)
                                    .max_staleness_ns = what->max_staleness_ns,
                                    .query = what->payload,
                                    .query_bytes = what->payload_bytes};
-        c->floor_index = what->consistency == NODE_LOCAL ? 0 : floor_at(world, oldest_ns(world, c));
+        c->floor_index = what->consistency == NODE_LOCAL ? 0 : floor_at(world, call_fresh_since_ns(world, c));
         rc = node_query(m->host.node, &query, forward && what->consistency == NODE_LINEARIZABLE, number);
         if (rc != 0) check_incarnation(world, c, number, rc);
     } else {
@@ -675,7 +699,7 @@ void clients_arrive(struct world *world, struct member *m)
 
     const struct client *client = &world->clients[c->client];
     /* Free the payload if the client has ended the operation and no other call is travelling. */
-    bool ended = client->state == CLIENT_RESTS || client->operation != c->operation;
+    bool ended = client->state == CLIENT_IDLE || client->operation != c->operation;
     if (ended && operation->travelling == 0) payload_free(&world->operations[c->operation]);
 
     if (rc == 0) return;
@@ -699,7 +723,7 @@ void clients_node_died(struct world *world, struct member *m)
         if (c->node != m->i) continue;
         c->state = CALL_ENDED;
         c->error = LOCKSTEP_EUNKNOWN;
-        client->state = CLIENT_HEARS;
+        client->state = CLIENT_RECEIVES;
         client->due_ns = client_arrival_ns(world);
         client->node = (unsigned)random_below(&world->random, world->plan.nodes);
     }
@@ -717,7 +741,7 @@ void clients_new_incarnation(struct world *world)
     world->floor_index = world->floor_count > 0 ? world->floors[world->floor_count - 1].index : 0;
     if (world->floor_position > checks_applied_last(world)) world->floor_position = checks_applied_last(world);
     for (unsigned i = 0; i < world->plan.clients; i++) {
-        if (world->clients[i].state == CLIENT_RESTS) continue;
+        if (world->clients[i].state == CLIENT_IDLE) continue;
         struct operation *operation = &world->operations[world->clients[i].operation];
         if (operation->floor_position > world->floor_position) operation->floor_position = world->floor_position;
         if (operation->floor_index > world->floor_index) operation->floor_index = world->floor_index;
@@ -729,7 +753,7 @@ void clients_start_anew(struct world *world, unsigned half)
     for (unsigned i = 0; i < world->plan.clients; i++) {
         struct client *client = &world->clients[i];
         if (client->has_sessions && i % 2 == half) {
-            if (client->state != CLIENT_RESTS) client_end_operation(world, client, false, false);
+            if (client->state != CLIENT_IDLE) client_end_operation(world, client, false, false);
             client->session = client->told_index = client->told_cluster_id = 0;
         } else if (client->due_ns != SIM_NEVER) {
             client->due_ns += random_below(&world->random, 5 * SIM_S);
@@ -739,14 +763,16 @@ void clients_start_anew(struct world *world, unsigned half)
 
 /* --- checking the histories --- */
 
-static int by_key(const void *left, const void *right)
+static int operation_compare_keys(const void *left, const void *right)
 {
     const struct operation *a = *(struct operation *const *)left, *b = *(struct operation *const *)right;
     if (a->what.key != b->what.key) return a->what.key < b->what.key ? -1 : 1;
     return a < b ? -1 : a > b; /* both are in one array, in the order in which they began */
 }
 
-static void judge_key(struct world *world, struct operation **list, uint32_t count)
+/* Check that the operations on one key are linearizable, and print them if they are not. A history that is too long
+ * or too hard to search is counted as undecided. */
+static void history_check_key(struct world *world, struct operation **list, uint32_t count)
 {
     static struct linearizable_operation history[LINEARIZABLE_OPERATIONS_MAX];
     if (count > LINEARIZABLE_OPERATIONS_MAX) {
@@ -784,12 +810,12 @@ void clients_judge(struct world *world)
 
     for (uint32_t i = 0; i < world->operation_count; i++)
         if (world->operations[i].what.has_history) list[count++] = &world->operations[i];
-    qsort(list, count, sizeof(struct operation *), by_key);
+    qsort(list, count, sizeof(struct operation *), operation_compare_keys);
 
     /* Linearizability composes, so each key can be checked separately. */
     for (uint32_t first = 0, last; first < count; first = last) {
         for (last = first; last < count && list[last]->what.key == list[first]->what.key;) last++;
-        judge_key(world, list + first, last - first);
+        history_check_key(world, list + first, last - first);
     }
     free(list);
 }

@@ -4,7 +4,10 @@
  * No leader may write a log time that the clocks of a majority have not reached, so no timer fires early (A25). A
  * clock that was set back counts with its highest offset, because log time never goes back.
  * No command may get a log time before the true time, beyond the clock errors and the delay of one message (A31).
- * That bounds how much shorter than requested a timer or a lease can be. */
+ * That bounds how much shorter than requested a timer or a lease can be.
+ *
+ * *Log time* is the timestamp that the leader writes into each entry, and the only clock that a state machine sees.
+ * All comparisons use *offsets* from the true, simulated time; a positive offset is ahead. */
 #include "server/node/layers.h"
 #include "kit/sim/world.h"
 
@@ -29,6 +32,7 @@ static int64_t clocks_majority_offset_ns(const struct member *leader, bool after
             offsets_ns[count++] = m->host.wall_offset_ns;
     }
 
+    /* Take the highest offset that more than half of the voters have reached or passed. */
     for (unsigned i = 0; i < count; i++) {
         unsigned later = 0;
         for (unsigned k = 0; k < count; k++) later += offsets_ns[k] >= offsets_ns[i];

@@ -44,7 +44,7 @@ UNSEEN static void copy_words(uint64_t *to, const uint64_t *from, size_t bytes)
     for (size_t i = 0; i < bytes / sizeof *to; i++) unseen[i] = from[i];
 }
 
-static bool contains(const struct dl_phdr_info *info, uintptr_t address)
+static bool object_contains_address(const struct dl_phdr_info *info, uintptr_t address)
 {
     for (const ElfW(Phdr) *header = info->dlpi_phdr; header < info->dlpi_phdr + info->dlpi_phnum; header++)
         if (header->p_type == PT_LOAD && address - (info->dlpi_addr + header->p_vaddr) < header->p_memsz) return true;
@@ -52,11 +52,13 @@ static bool contains(const struct dl_phdr_info *info, uintptr_t address)
 }
 
 /* Record the writable segments of the copy's object, except the part that is read-only after relocation. */
-static int note_segments(struct dl_phdr_info *info, size_t size, void *context)
+static int copy_save_segments(struct dl_phdr_info *info, size_t size, void *context)
 {
     struct copy *copy = context;
     (void)size;
-    if (!contains(info, (uintptr_t)copy->plugin.machine.apply)) return 0;
+
+    /* dl_iterate_phdr() visits every loaded object. This copy is the one that contains the copy's apply(). */
+    if (!object_contains_address(info, (uintptr_t)copy->plugin.machine.apply)) return 0;
 
     uintptr_t fixed_end = 0;
     for (unsigned i = 0; i < info->dlpi_phnum; i++) {
@@ -99,7 +101,7 @@ static int copies_load(const char *path, const char *name, unsigned count, struc
     for (; rc == 0 && copies->count < count; copies->count++) {
         struct copy *copy = &copies->list[copies->count];
         rc = plugin_load(&file, path, name, &copy->plugin, why, why_capacity);
-        if (rc == 0) dl_iterate_phdr(note_segments, copy);
+        if (rc == 0) dl_iterate_phdr(copy_save_segments, copy);
     }
     free(file.bytes);
 

@@ -3,7 +3,11 @@
  * failure out.
  * Most defects end with the faults. Two kinds last, because the cluster must get past them:
  *   - a command that no replica can apply, until it is skipped or a fixed version applies it;
- *   - a command that one replica cannot apply, as long as another member can give its state. */
+ *   - a command that one replica cannot apply, as long as another member can give its state.
+ *
+ * A *defect* models a bug in the state machine: a kind of call, the nodes and versions on which the call fails, and
+ * optionally a log position. A real bug fails again when the command is replayed, so defects are stored, instead of
+ * being drawn anew for each call. */
 #include <stdio.h>
 
 #include "server/node/layers.h"
@@ -53,7 +57,7 @@ void defects_break_release(struct world *world, uint64_t until_ns)
                                       .every = (unsigned)random_between(&world->random, 1, 8)});
 }
 
-static bool defect_meets(const struct defect *d, log_position position)
+static bool defect_matches_position(const struct defect *d, log_position position)
 {
     return d->every != 0 ? position >= d->position && position % d->every == 0 : position == d->position;
 }
@@ -113,6 +117,8 @@ void defects_break_file(struct member *m)
 
     bool lost = random_chance(&world->random, 1, 2);
     trace_event(&world->trace, world->now_ns, m->i, TRACE_VERSION_FILE, version + 1, lost);
+
+    /* A zero in the first byte is how defects_file_is_intact() recognises the corruption. */
     defects_version_bytes(m, version, &count)[0] = 0;
     if (!lost) return;
 
@@ -143,7 +149,8 @@ enum failure defects_failure(const struct member *m, unsigned version, bool is_d
 
         if ((d->nodes >> m->i & 1) == 0 || (d->versions >> version & 1) == 0 || (is_dry_run && d->spares_dry_runs))
             continue;
-        if ((d->position != 0 && !defect_meets(d, position)) || (d->at_replay && position > m->applied_last)) continue;
+        if ((d->position != 0 && !defect_matches_position(d, position)) || (d->at_replay && position > m->applied_last))
+            continue;
 
         /* A snapshot has three calls, and each of them must get its turn. */
         if (call == CALL_SNAPSHOT && random_chance(&world->random, 1, 2)) continue;
@@ -160,8 +167,8 @@ enum failure defects_failure(const struct member *m, unsigned version, bool is_d
 bool defects_stop_everybody(const struct world *world, log_position position)
 {
     for (const struct defect *d = world->defects; d < world->defects + SIM_DEFECTS_MAX; d++)
-        if (defect_meets(d, position) && d->until_ns == SIM_NEVER && d->failure != FAILURE_SLOW && d->nodes == EVERY &&
-            (d->versions >> machine_changes_version(world, position) & 1) != 0)
+        if (defect_matches_position(d, position) && d->until_ns == SIM_NEVER && d->failure != FAILURE_SLOW &&
+            d->nodes == EVERY && (d->versions >> machine_changes_version(world, position) & 1) != 0)
             return true;
     return position == world->ticks.crashed;
 }

@@ -8,7 +8,8 @@
  * shorter than the wait for a reset of the reply hash, which must not be needed (D6). */
 #define OUTVOTED_NS (7 * SIM_S)
 
-/* A follower to make wrong; NULL = the other replicas could not outvote one. */
+/* Choose the follower whose state will be corrupted. Returns NULL if a member is down or has no state hash, or if
+ * the remaining voters would not be a majority. */
 static struct member *divergence_choose(struct world *world)
 {
     struct member *chosen = NULL;
@@ -25,6 +26,7 @@ static struct member *divergence_choose(struct world *world)
     return voters > checks_voters(world) / 2 + 1 ? chosen : NULL;
 }
 
+/* Cut the follower off from all nodes except the leader, or heal all its links again. */
 static void divergence_partition(struct world *world, const struct member *wrong, bool is_partitioned)
 {
     for (const struct member *m = world->members; m < world->members + world->plan.nodes; m++) {

@@ -6,7 +6,10 @@
  *               exempt: that frame may be the newest, so an older journal looks the same as a corrupt journal.
  *   all files   by a peer's answer to the handshake, if the peer has seen a newer start or an ack of an entry that
  *               the copy lacks. If the node reaches no such peer, the copy cannot be detected and need not be.
- * Then the newest files are put back, and the member continues. */
+ * Then the newest files are put back, and the member continues.
+ *
+ * This models an operator who restores a disk image or a VM snapshot. Such a node has forgotten votes and
+ * acknowledgements, and could make the cluster lose committed entries if it were allowed to rejoin. */
 #include <stdio.h>
 
 #include "base/ids.h"
@@ -20,6 +23,8 @@ enum { JOURNAL = 1, DATA, ALL_FILES };
 
 static const char *const files[ALL_FILES] = {"boot", [JOURNAL] = "journal", [DATA] = "data.mdb"};
 
+/* Return the start counter in a directory's boot file, or 0 if the file is unreadable. *ret_complete says whether
+ * that start finished. */
 static uint64_t newest_start(struct sim_disk *disk, unsigned i, bool *ret_complete)
 {
     struct boot boot;
@@ -91,6 +96,7 @@ static bool has_corrupt_frame(struct member *m)
     return false;
 }
 
+/* Start the node with one old file among the current ones, and check that the node reports corruption. */
 static void earlier_try_one_file(struct world *world, struct member *m, unsigned what)
 {
     char why[NODE_WHY_BYTES_MAX] = "";
@@ -106,7 +112,7 @@ static void earlier_try_one_file(struct world *world, struct member *m, unsigned
 }
 
 /* How often the copied member has greeted node i. Returns 0 unless node i knows of state that the copy lacks. */
-static uint64_t handshakes(const struct world *world, unsigned i)
+static uint64_t earlier_count_handshakes(const struct world *world, unsigned i)
 {
     const struct earlier *earlier = &world->earlier;
     const struct member *peer = &world->members[i];
@@ -119,11 +125,13 @@ static uint64_t handshakes(const struct world *world, unsigned i)
     return knows ? known->handshake_number : 0;
 }
 
+/* Start the node on the whole old directory. The copy is consistent in itself, so a rejection is required only if
+ * the node reached a peer that knows better. */
 static void earlier_try_all_files(struct world *world, struct member *m)
 {
     uint64_t before[SIM_NODES_MAX];
     char why[NODE_WHY_BYTES_MAX] = "";
-    for (unsigned i = 0; i < world->plan.nodes; i++) before[i] = handshakes(world, i);
+    for (unsigned i = 0; i < world->plan.nodes; i++) before[i] = earlier_count_handshakes(world, i);
 
     earlier_put_back(m, world->earlier.disk, world->earlier.kv, ALL_FILES);
     int rc = world_try(world, m->i, why);
@@ -132,7 +140,7 @@ static void earlier_try_all_files(struct world *world, struct member *m)
     if (rc != 0 && rc != LOCKSTEP_ECORRUPT)
         world_violated(world, "n%u cannot be started on a copy: error %d: %s", m->i + 1, rc, why);
     for (unsigned i = 0; i < world->plan.nodes; i++)
-        if (rc == 0 && handshakes(world, i) > before[i])
+        if (rc == 0 && earlier_count_handshakes(world, i) > before[i])
             world_violated(world, "I1: n%u continues in an older copy of its directory, though n%u knows what it lacks",
                            m->i + 1, i + 1);
     if (rc != 0) world->put_back++;

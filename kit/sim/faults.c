@@ -1,5 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* faults.c - chooses the faults and their times. Each kind recurs after a random time around the plan's mean. */
+/* faults.c - chooses the faults and their times. Each kind recurs after a random time around the plan's mean.
+ *
+ * The scheduler calls faults_work() at world->faults_next_ns. Simple faults are injected here; those that need their
+ * own checks are in rot.c, earlier.c, incarnation.c, members.c, defects.c and admin.c. When the safety phase ends,
+ * faults_end() repairs the cluster but *gives up* a random minority, which stays broken. That tests whether a
+ * majority alone really suffices. */
 #include "base/assert.h"
 #include "kit/sim/world.h"
 
@@ -66,6 +71,7 @@ void faults_begin(struct world *world)
 
 /* --- links ---------------------------------------------------------------------------------------------------- */
 
+/* Block one direction of a link. If partitions overlap, the later end wins. */
 static void partition_link(struct world *world, unsigned from, unsigned to, uint64_t until_ns)
 {
     if (from == to || until_ns <= world->partitions[from][to].until_ns) return;
@@ -83,12 +89,14 @@ static void partition_heal(struct world *world, unsigned from, unsigned to)
     sim_net_partition(world->net, from, to, false);
 }
 
-/* ways  1: node i cannot send, 2: node i cannot receive, 3: both */
-static void isolate(struct world *world, unsigned i, unsigned ways, uint64_t until_ns)
+enum { ISOLATE_SENDING = 1, ISOLATE_RECEIVING = 2 };
+
+/* Cut node i off from all other nodes. `ways` has one or both of the bits above. */
+static void partition_isolate(struct world *world, unsigned i, unsigned ways, uint64_t until_ns)
 {
     for (unsigned k = 0; k < world->plan.nodes; k++) {
-        if (ways & 1) partition_link(world, i, k, until_ns);
-        if (ways & 2) partition_link(world, k, i, until_ns);
+        if (ways & ISOLATE_SENDING) partition_link(world, i, k, until_ns);
+        if (ways & ISOLATE_RECEIVING) partition_link(world, k, i, until_ns);
     }
 }
 
@@ -133,6 +141,8 @@ static void fault_slow_thread(struct world *world, unsigned i, enum node_thread 
         sim_host_block(&world->members[i].host, thread, ns);
 }
 
+/* Arm a power cut for one of the next disk operations. Unlike a crash between two steps, this can fall between a
+ * write and its flush. */
 static void power_cut_soon(struct world *world, struct member *m)
 {
     uint64_t operations = random_below(&world->random, 12);
@@ -169,7 +179,7 @@ static void disk_freed(struct world *world, struct member *m)
     m->full_until_ns = 0;
 }
 
-static void memory_away(struct world *world, struct member *m, uint64_t until_ns)
+static void fault_cut_shared_memory(struct world *world, struct member *m, uint64_t until_ns)
 {
     if (until_ns <= m->away_until_ns) return;
     trace_event(&world->trace, world->now_ns, m->i, TRACE_AWAY, 1);
@@ -177,25 +187,25 @@ static void memory_away(struct world *world, struct member *m, uint64_t until_ns
     m->away_until_ns = until_ns;
 }
 
-static void memory_back(struct world *world, struct member *m)
+static void fault_restore_shared_memory(struct world *world, struct member *m)
 {
     trace_event(&world->trace, world->now_ns, m->i, TRACE_AWAY, 0);
     sim_link_away(world->links, m->i, false);
     m->away_until_ns = 0;
 }
 
-static void all_down(struct world *world)
+static void fault_cut_all_power(struct world *world)
 {
     for (unsigned i = 0; i < world->plan.nodes; i++)
         if (world->members[i].host.node != NULL) world_crash(world, i, true, world->now_ns + fault_duration_ns(world));
 }
 
-static void all_asleep(struct world *world, uint64_t ns)
+static void fault_pause_all(struct world *world, uint64_t ns)
 {
     for (unsigned i = 0; i < world->plan.nodes; i++) pause_node(world, i, ns);
 }
 
-static void all_full(struct world *world, uint64_t ns)
+static void fault_fill_all_disks(struct world *world, uint64_t ns)
 {
     for (unsigned i = 0; i < world->plan.nodes; i++) disk_full(world, &world->members[i], world->now_ns + ns);
 }
@@ -241,6 +251,7 @@ static void fault_transfer_leadership(struct world *world, struct member *m)
     trace_event(&world->trace, world->now_ns, m->i, TRACE_TRANSFER, target, (uint64_t)(int64_t)rc);
 }
 
+/* Inject one fault at a random node. A fault that does not apply, such as killing a node that is down, is dropped. */
 static void fault_inject(struct world *world, enum plan_fault kind)
 {
     unsigned i = (unsigned)random_below(&world->random, world->plan.nodes);
@@ -265,7 +276,7 @@ static void fault_inject(struct world *world, enum plan_fault kind)
     case FAULT_KILL:
         if (runs) world_crash(world, i, false, until_ns);
         break;
-    case FAULT_ALL_DOWN: all_down(world); break;
+    case FAULT_ALL_DOWN: fault_cut_all_power(world); break;
     case FAULT_STOP:
         if (runs && !m->stopping) {
             trace_event(&world->trace, world->now_ns, i, TRACE_STOP, 0);
@@ -275,7 +286,7 @@ static void fault_inject(struct world *world, enum plan_fault kind)
         break;
     case FAULT_FLUSH: flush_fails_soon(world, m); break;
     case FAULT_FULL: disk_full(world, m, until_ns); break;
-    case FAULT_ISOLATE: isolate(world, i, 1 + (unsigned)random_below(&world->random, 3), until_ns); break;
+    case FAULT_ISOLATE: partition_isolate(world, i, 1 + (unsigned)random_below(&world->random, 3), until_ns); break;
     case FAULT_SPLIT: partition_split(world, until_ns); break;
     case FAULT_LINK: partition_link(world, i, other, until_ns); break;
     case FAULT_HANG_UP:
@@ -314,10 +325,10 @@ static void fault_inject(struct world *world, enum plan_fault kind)
         sim_link_hang_up(world->links, i, other);
         break;
     case FAULT_EARLIER: earlier_happen(world, m); break;
-    case FAULT_AWAY: memory_away(world, m, until_ns); break;
+    case FAULT_AWAY: fault_cut_shared_memory(world, m, until_ns); break;
     case FAULT_MAJORITY: majority_lost(world, m); break;
-    case FAULT_ASLEEP: all_asleep(world, length_of_outage(world)); break;
-    case FAULT_ALL_FULL: all_full(world, length_of_outage(world)); break;
+    case FAULT_ASLEEP: fault_pause_all(world, length_of_outage(world)); break;
+    case FAULT_ALL_FULL: fault_fill_all_disks(world, length_of_outage(world)); break;
     case FAULT_CALL: defects_break_call(m, until_ns); break;
     case FAULT_COMMAND: defects_break_command(m, until_ns); break;
     case FAULT_CHILDREN: kill_children(world, i); break;
@@ -334,7 +345,7 @@ void faults_work(struct world *world)
     for (unsigned i = 0; i < world->plan.nodes; i++) {
         struct member *m = &world->members[i];
         if (m->full_until_ns != 0 && m->full_until_ns <= world->now_ns) disk_freed(world, m);
-        if (m->away_until_ns != 0 && m->away_until_ns <= world->now_ns) memory_back(world, m);
+        if (m->away_until_ns != 0 && m->away_until_ns <= world->now_ns) fault_restore_shared_memory(world, m);
     }
 
     for (unsigned from = 0; from < world->plan.nodes; from++)
@@ -356,7 +367,7 @@ void faults_work(struct world *world)
 }
 
 /* Choose a lasting fault for a node that is given up. */
-static void give_up(struct world *world, struct member *m)
+static void fault_give_up_member(struct world *world, struct member *m)
 {
     m->given_up = true;
     unsigned how = (unsigned)random_below(&world->random, 4);
@@ -371,18 +382,21 @@ static void give_up(struct world *world, struct member *m)
         break;
     default:
         /* Cut shared memory, too. Otherwise the node could keep leading the nodes of its host, and starve the rest. */
-        isolate(world, m->i, 1 + (unsigned)random_below(&world->random, 3), SIM_NEVER - 1);
-        if (world->plan.shares_memory) memory_away(world, m, SIM_NEVER - 1);
+        partition_isolate(world, m->i, 1 + (unsigned)random_below(&world->random, 3), SIM_NEVER - 1);
+        if (world->plan.shares_memory) fault_cut_shared_memory(world, m, SIM_NEVER - 1);
     }
 }
 
+/* End all faults of one host, and make sure that a node that is down starts within a second. */
 static void fault_repair_member(struct world *world, struct member *m)
 {
     m->given_up = false;
     if (m->full_until_ns != 0) disk_freed(world, m);
-    if (m->away_until_ns != 0) memory_back(world, m);
+    if (m->away_until_ns != 0) fault_restore_shared_memory(world, m);
 
     sim_disk_power_cut_after(m->host.disk, UINT64_MAX - sim_disk_operations(m->host.disk));
+
+    /* A flush that has already failed stays failed, because the node must still exit for that failure. */
     if (m->flush_failed_ns == 0) sim_disk_fail_flush_after(m->host.disk, UINT64_MAX);
 
     m->iteration_stops_ns = 0;
@@ -431,7 +445,7 @@ void faults_end(struct world *world)
         /* Set the flag tentatively, to ask whether a majority would remain. */
         m->given_up = true;
         if (checks_majority_left(world))
-            give_up(world, m);
+            fault_give_up_member(world, m);
         else
             m->given_up = false;
     }

@@ -1,6 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* health.c - compares the cluster health that the nodes report (O2) with the real condition of the cluster, and
- * removes voters to test the reported fault tolerance (A22, A23). */
+ * removes voters to test the reported fault tolerance (A22, A23).
+ *
+ * Each node reports `may_fail`, the number of voters that the cluster can still lose. Operators rely on that number
+ * before taking a node down, so it is tested in both directions: the cluster must work without that many voters, and
+ * must stop without one more. Reports take time to spread, so a wrong report is a violation only if it persists. */
 #include "server/node/layers.h"
 #include "server/node/health/overview.h"
 #include "kit/sim/world.h"
@@ -43,7 +47,7 @@ static bool member_serves(const struct world *world, raft_member id)
 
 /* Describes how this node's reported health is wrong, or returns NULL. Nothing may be broken except the members that
  * are gone. `works` says whether the remaining members should be able to commit. */
-static const char *health_flaw(const struct member *m, bool works)
+static const char *health_find_mismatch(const struct member *m, bool works)
 {
     static struct node_status status;
     const struct overview *o = node_overview(m->host.node);
@@ -68,7 +72,7 @@ static const char *health_flaw(const struct member *m, bool works)
     return NULL;
 }
 
-static void health_pass(struct world *world, uint64_t ns)
+static void health_run_for(struct world *world, uint64_t ns)
 {
     world_run_until(world, world->now_ns + ns);
 }
@@ -81,14 +85,14 @@ unsigned health_settle(struct world *world, bool works, uint64_t bound_ns)
     /* A node that the operator is restarting would count as gone, and then come back. */
     for (struct member *m = world->members; m < world->members + world->plan.nodes; m++)
         while (!m->given_up && checks_role(world, m->i) != 0 && !world_serves(m) && world->now_ns < end_ns)
-            health_pass(world, 100 * SIM_MS);
+            health_run_for(world, 100 * SIM_MS);
 
     for (struct member *m = world->members; m < world->members + world->plan.nodes; m++) {
         while (member_is_left(m)) {
-            const char *flaw = health_flaw(m, works);
+            const char *flaw = health_find_mismatch(m, works);
             if (flaw == NULL) break;
             if (world->now_ns >= end_ns) world_violated(world, "A22: n%u still says: %s", m->i + 1, flaw);
-            health_pass(world, 100 * SIM_MS);
+            health_run_for(world, 100 * SIM_MS);
         }
 
         if (member_is_left(m) && node_overview(m->host.node)->may_fail > may_fail)
@@ -121,7 +125,7 @@ void health_expect_refusal(struct world *world, uint64_t bound_ns)
     for (const struct member *m = world->members; m < world->members + world->plan.nodes; m++)
         if (member_is_left(m) && raft_last_index(m->host.node->raft) > last) last = raft_last_index(m->host.node->raft);
 
-    health_pass(world, SIM_S);
+    health_run_for(world, SIM_S);
     if (health_settle(world, false, bound_ns) != 0 || checks_committed(world) > last)
         world_violated(world, "A22: the cluster continues, although one voter more than may_fail is gone");
     world->counts[COUNT_PROMISES]++;
@@ -132,7 +136,8 @@ static bool member_has_applied(const struct member *m, raft_index index)
     return node_machine_status(&m->host.node->apply)->applied_index >= index;
 }
 
-/* A follower that needs a snapshot has a problem of level info. */
+/* Whether an overview reports a lagging follower. Needing a snapshot is only informational and leaves the overall
+ * level at OK, so that problem is looked for separately. */
 static bool health_shows_lag(const struct overview *o)
 {
     for (const struct overview_problem *p = o->problems; p < o->problems + o->problem_count; p++)
@@ -150,9 +155,9 @@ void health_slow_follower(struct world *world)
     if (slow == NULL) return;
 
     slow->slow_until_ns = SIM_NEVER;
-    health_pass(world, 4 * SIM_S);
+    health_run_for(world, 4 * SIM_S);
     raft_index committed = checks_committed(world);
-    health_pass(world, 4 * SIM_S); /* a second for the news of the commit, two of lag, and one for the report */
+    health_run_for(world, 4 * SIM_S); /* a second for the news of the commit, two of lag, and one for the report */
 
     struct member *leader = NULL;
     for (struct member *m = world->members; m < world->members + world->plan.nodes; m++) {
@@ -167,7 +172,7 @@ void health_slow_follower(struct world *world)
         uint64_t elections = slow->host.node->counters.elections;
         const char name[] = {'n', (char)('1' + slow->i), 0};
         (void)node_transfer(leader->host.node, random_chance(&world->random, 1, 2) ? name : "", 0);
-        health_pass(world, world->plan.election_timeout_ns);
+        health_run_for(world, world->plan.election_timeout_ns);
         if (member_is_left(slow) && slow->host.node->counters.elections != elections)
             world_violated(world, "A23: n%u is 4 s behind, and is made the leader", slow->i + 1);
         world->counts[COUNT_LAGS]++;

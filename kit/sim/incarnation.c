@@ -19,7 +19,7 @@
 enum { OPERATIONS_MAX = 40 };
 
 /* Read the state of the member's directory, as `lockstep inspect` would show it. */
-static void directory_look(struct member *m, struct inspect_view *ret)
+static void survivor_inspect(struct member *m, struct inspect_view *ret)
 {
     char directory[8], why[1024];
     struct inspection *inspection;
@@ -41,7 +41,9 @@ static void directory_look(struct member *m, struct inspect_view *ret)
     inspect_close(inspection);
 }
 
-static int recover(struct member *m)
+/* Run the equivalent of `lockstep recover` on the survivor's directory. Only a power cut or a full disk may make
+ * that fail. */
+static int survivor_recover(struct member *m)
 {
     const struct sim_plan *plan = &m->world->plan;
     char name[8], client[8], peer[8], why[1024];
@@ -75,21 +77,21 @@ static int recover(struct member *m)
 }
 
 /* Make one attempt to recover. Returns true if the new incarnation has begun. */
-static bool incarnation_begins(struct member *m)
+static bool incarnation_try_begin(struct member *m)
 {
     static struct inspect_view before, after;
     struct world *world = m->world;
     world_disarm(m);
-    directory_look(m, &before);
+    survivor_inspect(m, &before);
 
     if (random_chance(&world->random, 3, 4))
         sim_disk_power_cut_after(m->host.disk, random_below(&world->random, OPERATIONS_MAX));
-    int rc = recover(m);
+    int rc = survivor_recover(m);
     bool power_cut = !sim_disk_powered(m->host.disk);
     if (power_cut) sim_disk_power_on(m->host.disk);
 
     world_disarm(m);
-    directory_look(m, &after);
+    survivor_inspect(m, &after);
     bool begun = after.configuration.configuration.incarnation > before.configuration.configuration.incarnation;
     trace_event(&world->trace, world->now_ns, m->i, TRACE_INCARNATION, begun, power_cut, after.last,
                 after.hard_state.term);
@@ -124,7 +126,8 @@ void majority_lost(struct world *world, struct member *m)
     clients_start_anew(world, 0);
 }
 
-static void others_lost(struct world *world)
+/* Wipe every node except the survivor. The nodes restart empty, and wait to be added again. */
+static void incarnation_wipe_others(struct world *world)
 {
     for (unsigned i = 0; i < world->plan.nodes; i++) {
         if (i == world->survivor.m->i) continue;
@@ -147,11 +150,11 @@ void incarnation_work(struct world *world)
 
     survivor->due_ns = world->now_ns + random_between(&world->random, SIM_MS, SIM_S);
     if (!survivor->is_alone) {
-        if (!world->rot.on) others_lost(world);
+        if (!world->rot.on) incarnation_wipe_others(world);
         return;
     }
 
-    if (!incarnation_begins(m)) return;
+    if (!incarnation_try_begin(m)) return;
     survivor->m = NULL;
     checks_new_incarnation(m);
     clients_new_incarnation(world);

@@ -1,5 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* linearizable.c - see linearizable.h. */
+/* linearizable.c - see linearizable.h.
+ *
+ * The search is depth-first. To *place* an operation is to make that operation the next one in the sequential order.
+ * Any operation may be placed that was called before the earliest remaining return, provided that its result fits
+ * the register. Reaching a return means that all candidates have failed, so the search backtracks. Different orders
+ * of the same operations often give the same value; remembering those combinations avoids most of the exponential
+ * work. */
 #include "kit/sim/linearizable.h"
 
 #include <stdlib.h>
@@ -10,7 +16,7 @@
 enum { SET_WORDS = LINEARIZABLE_OPERATIONS_MAX / 64 };
 
 struct state {
-    bool there;
+    bool there; /* false if the register is empty */
     int64_t number;
 };
 
@@ -30,6 +36,7 @@ struct tried {
     bool used;
 };
 
+/* A placed operation on the search stack, with the state to restore when backtracking. */
 struct choice {
     struct moment *call;
     struct state before;
@@ -40,13 +47,13 @@ struct search {
     uint32_t count;
     struct moment head, *moments;
     struct choice *stack;
-    uint64_t done[SET_WORDS];
+    uint64_t done[SET_WORDS]; /* a bit for each placed operation */
     struct tried *table;
     uint64_t table_capacity, table_used; /* the capacity is a power of two */
 };
 
 /* Apply the operation to the state. Returns false if the operation's result does not fit this state. */
-static bool apply(const struct linearizable_operation *op, struct state *state)
+static bool register_apply(const struct linearizable_operation *op, struct state *state)
 {
     switch ((enum linearizable_kind)op->kind) {
     case LINEARIZABLE_GET:
@@ -82,7 +89,7 @@ static uint64_t hash_of(const uint64_t done[SET_WORDS], const struct state *stat
     return hash;
 }
 
-static bool same(const struct tried *tried, const uint64_t done[SET_WORDS], const struct state *state)
+static bool tried_equals(const struct tried *tried, const uint64_t done[SET_WORDS], const struct state *state)
 {
     return tried->state.there == state->there && tried->state.number == state->number &&
            memcmp(tried->done, done, sizeof tried->done) == 0;
@@ -112,7 +119,7 @@ static bool search_mark_tried(struct search *s, const struct state *state)
 
     uint64_t at = hash_of(s->done, state) & (s->table_capacity - 1);
     for (; s->table[at].used; at = (at + 1) & (s->table_capacity - 1))
-        if (same(&s->table[at], s->done, state)) return false;
+        if (tried_equals(&s->table[at], s->done, state)) return false;
 
     s->table[at] = (struct tried){.state = *state, .used = true};
     memcpy(s->table[at].done, s->done, sizeof s->done);
@@ -121,20 +128,20 @@ static bool search_mark_tried(struct search *s, const struct state *state)
 }
 
 /* Unlink a moment. The moment keeps its own links, so undoing in reverse order restores the list. */
-static void take_out(struct moment *moment)
+static void moment_unlink(struct moment *moment)
 {
     moment->before->after = moment->after;
     if (moment->after != NULL) moment->after->before = moment->before;
 }
 
-static void put_back(struct moment *moment)
+static void moment_relink(struct moment *moment)
 {
     moment->before->after = moment;
     if (moment->after != NULL) moment->after->before = moment;
 }
 
 /* By time; calls before returns of the same instant, so that they count as having overlapped. */
-static int by_time(const void *left, const void *right)
+static int moment_compare(const void *left, const void *right)
 {
     const struct moment *a = left, *b = right;
     if (a->at_ns != b->at_ns) return a->at_ns < b->at_ns ? -1 : 1;
@@ -143,7 +150,8 @@ static int by_time(const void *left, const void *right)
     return a->operation < b->operation ? -1 : a->operation > b->operation;
 }
 
-/* An operation with an unknown outcome has no return. The search ends when every known operation is placed. */
+/* Build the list of calls and returns in time order, and count the operations with a known outcome. The others get
+ * no return, so the search may place them at any later point, or never. */
 static void list_build(struct search *s, uint32_t *ret_known)
 {
     static struct moment a_return; /* marks calls while the list is being sorted */
@@ -158,7 +166,7 @@ static void list_build(struct search *s, uint32_t *ret_known)
         s->moments[used++] = (struct moment){.operation = i, .at_ns = op->returned_ns};
     }
 
-    qsort(s->moments, used, sizeof *s->moments, by_time);
+    qsort(s->moments, used, sizeof *s->moments, moment_compare);
     struct moment **calls = calloc(s->count + 1, sizeof(struct moment *));
     lk_assert(calls != NULL);
 
@@ -208,12 +216,12 @@ enum linearizable_result linearizable(const struct linearizable_operation *opera
             uint32_t i = at->operation;
             struct state next = state;
             s.done[i / 64] |= UINT64_C(1) << i % 64;
-            if (apply(&operations[i], &next) && search_mark_tried(&s, &next)) {
+            if (register_apply(&operations[i], &next) && search_mark_tried(&s, &next)) {
                 s.stack[depth].call = at;
                 s.stack[depth++].before = state;
                 state = next;
-                take_out(at);
-                if (at->end != NULL) take_out(at->end);
+                moment_unlink(at);
+                if (at->end != NULL) moment_unlink(at->end);
                 if (operations[i].known) known--;
                 at = s.head.after;
                 continue;
@@ -232,8 +240,8 @@ enum linearizable_result linearizable(const struct linearizable_operation *opera
             state = s.stack[depth].before;
             s.done[call->operation / 64] &= ~(UINT64_C(1) << call->operation % 64);
             if (operations[call->operation].known) known++;
-            if (call->end != NULL) put_back(call->end);
-            put_back(call);
+            if (call->end != NULL) moment_relink(call->end);
+            moment_relink(call);
             at = call->after;
             is_choice = operations[call->operation].kind != LINEARIZABLE_GET;
         }

@@ -78,6 +78,7 @@ static _Noreturn void comparison_violated(const struct comparison *c, const char
                    listed, scanned);
 }
 
+/* List one type through an index, page by page, and compare each row with the sorted scan. */
 static void comparison_run(struct comparison *c, const char *type, const char *phase, const char *by)
 {
     const bool is_reverse = random_chance(&c->random, 1, 2);
@@ -105,7 +106,8 @@ static void comparison_run(struct comparison *c, const char *type, const char *p
     c->audit->m->world->counts[COUNT_INDEXED_ROWS] += seen;
 }
 
-/* index  as the behaviour spells it */
+/* Check one index, named as in the behaviour: FIELD, phase, or phase+FIELD. An index by phase is listed once for
+ * each phase. */
 static void comparison_of_index(struct comparison *c, const struct lockstep_behaviour *behaviour, const char *index)
 {
     if (!audit_has_start(index, "phase")) {

@@ -3,7 +3,12 @@
  * (A14 to A17, A24, L7). A machine change may be about a command that a replica has applied already, as long as no
  * client has seen a result. The truth then forgets the commands from there on. A state machine is outdated until its
  * node knows that machine change: the checks ignore what such a state machine applies, but not what its node tells
- * clients. */
+ * clients.
+ *
+ * A *machine change* is a log entry that skips a command or switches the state machine's version. The change
+ * *reaches back* if it takes effect before its own entry. For example, the leader crashes on command 100 and later
+ * commits a skip, while one follower has applied 100 successfully. That follower must discard its state. This is
+ * safe only if no client saw the result, so world->shown tracks the furthest result that any client has seen. */
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
@@ -13,9 +18,9 @@
 #include "kit/sim/world.h"
 
 struct known_change {
-    struct machine_change is;
-    log_position position; /* the skipped command, or the version's first command */
-    bool reaches_back;
+    struct machine_change is; /* as the log records the change */
+    log_position position;    /* the skipped command, or the version's first command */
+    bool reaches_back;        /* takes effect before its own log entry */
     unsigned version;
     struct command_mark mark; /* SKIP */
     uint64_t copy_hash;       /* not 0: the checks_command_hash() of a later command with the same bytes (X7) */
@@ -82,8 +87,8 @@ static void machine_changes_add(struct world *world, struct known_change d)
     world->machine_changes[world->machine_change_count++] = d;
 }
 
-/* Add the later commands with the bytes of the skipped command, up to the machine change or to the next version
- * (X7). */
+/* A skip also covers identical commands that the same client sent again before the skip was decided. Find those
+ * copies in the log, up to the change's entry or the next version, and record a skip for each (X7). */
 static void machine_changes_add_copies(struct member *m, const struct machine_record *record, struct known_change d)
 {
     struct command_view skipped = {.position = 0}, view;
@@ -169,6 +174,7 @@ void machine_changes_new_incarnation(struct world *world, raft_index kept, raft_
     world->shown.index = MAX(world->shown.index, world->shown_before_recovery.index);
     world->shown.position = MAX(world->shown.position, world->shown_before_recovery.position);
 
+    /* Changes after the last kept entry are lost with the majority, and so are the results that depended on them. */
     if (world->shown.index > kept) world->shown.index = kept;
     while (world->machine_change_count > 0 && world->machine_changes[world->machine_change_count - 1].is.index > kept) {
         const struct known_change *d = &world->machine_changes[--world->machine_change_count];

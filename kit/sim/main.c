@@ -1,7 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* main.c - lockstep-sim: runs a state machine on simulated clusters, one seed after another.
  * Seeds run in worker processes, so a failed assertion fails only that seed.
- * A canary runs first, on disks that ignore flushes. If the checks miss that fault, their results mean nothing. */
+ * A canary runs first, on disks that ignore flushes. If the checks miss that fault, their results mean nothing.
+ *
+ * Workers take seeds from a counter in shared memory, and add their statistics there. A failed check aborts the
+ * worker, whose signal handler prints the end of the trace and the command that replays the seed. At the end, the
+ * statistics serve as a coverage check: a run fails if enough seeds have passed without ever reaching a case that
+ * they are meant to test. */
 #include <errno.h>
 #include <getopt.h>
 #include <inttypes.h>
@@ -97,7 +102,7 @@ static const char *death_reason(int signal_number)
 }
 
 /* On a fatal signal, print the last events and the seed. */
-static void died(int number)
+static void sim_on_fatal_signal(int number)
 {
     char text[4096];
     signal(number, SIG_DFL);
@@ -116,10 +121,10 @@ static void died(int number)
     raise(number);
 }
 
-static void catch_death(void)
+static void sim_catch_signals(void)
 {
     static const int numbers[] = {SIGABRT, SIGSEGV, SIGBUS, SIGFPE, SIGILL, SIGALRM, SIGPROF, SIGXCPU};
-    for (size_t i = 0; i < sizeof numbers / sizeof numbers[0]; i++) signal(numbers[i], died);
+    for (size_t i = 0; i < sizeof numbers / sizeof numbers[0]; i++) signal(numbers[i], sim_on_fatal_signal);
 }
 
 /* Zero removes a limit. */
@@ -130,6 +135,7 @@ static void seed_limit_time(time_t cpu_seconds, unsigned wall_seconds)
     (void)alarm(wall_seconds);
 }
 
+/* Run one seed, and add its statistics to the shared totals. Does not return if a check fails. */
 static void seed_run(uint64_t seed)
 {
     struct sim_plan plan;
@@ -191,7 +197,7 @@ static uint64_t end_us; /* no seed begins later */
 
 static _Noreturn void sim_worker_run(unsigned job)
 {
-    catch_death();
+    sim_catch_signals();
     for (;;) {
         if (shared->failed > 0 && !options.keep_going) break;
         if (now_us(CLOCK_MONOTONIC) >= end_us) break;
@@ -253,6 +259,7 @@ static pid_t sim_worker_spawn(unsigned job)
     return child;
 }
 
+/* Run the workers until all have exited. With --keep-going, a worker that dies is replaced. */
 static void run_all(void)
 {
     pid_t jobs[JOBS_MAX];
@@ -287,6 +294,7 @@ static bool runs_machine(const char *name)
     return strcmp(copies_fresh(copies, 0)->name, name) == 0;
 }
 
+/* Whether a counter applies to the state machine under test. This relies on the order of enum count. */
 static bool machine_has_count(unsigned count)
 {
     return count < COUNT_WAITED || runs_machine(count < COUNT_FIRED ? AUDIT_ACCOUNTS : AUDIT_LOCKS);
@@ -396,19 +404,21 @@ static void summary_print(uint64_t real_us)
 }
 
 /* Whether enough seeds had shared memory or observers, but no traffic took that path. The path is then untested. */
-static bool memory_is_idle(void)
+static bool memory_is_untested(void)
 {
-    bool idle = (shared->sharing >= SHARING_SEEDS_MIN && (shared->pulled == 0 || shared->page_acks == 0)) ||
-                (shared->observing >= SHARING_SEEDS_MIN && (shared->observed == 0 || shared->observers_told == 0));
-    if (idle) printf("no traffic went through shared memory, so that path is untested\n");
-    return idle;
+    bool is_untested =
+        (shared->sharing >= SHARING_SEEDS_MIN && (shared->pulled == 0 || shared->page_acks == 0)) ||
+        (shared->observing >= SHARING_SEEDS_MIN && (shared->observed == 0 || shared->observers_told == 0));
+    if (is_untested) printf("no traffic went through shared memory, so that path is untested\n");
+    return is_untested;
 }
 
-/* The same for the limits that the accounts and the locks must meet. */
-static bool limits_are_idle(void)
+/* Whether a run of the accounts or the locks has missed one of their edge cases. Rarer cases are required only after
+ * more seeds. */
+static bool limits_are_untested(void)
 {
     enum { SEEDS_MIN = 16, LOCKS_SEEDS_MIN = 200, RARE_SEEDS_MIN = 400 };
-    bool idle = false;
+    bool is_untested = false;
     if (!(runs_machine(AUDIT_ACCOUNTS) || runs_machine(AUDIT_LOCKS)) || options.second == NULL ||
         shared->done < SEEDS_MIN)
         return false;
@@ -417,33 +427,33 @@ static bool limits_are_idle(void)
         const bool is_rare = i == COUNT_CONVERTED_WAITING || i >= COUNT_REPLIES_AT_ONCE;
         unsigned seeds_min = is_rare ? RARE_SEEDS_MIN : SEEDS_MIN;
         if (i >= COUNT_FIRED) seeds_min = LOCKS_SEEDS_MIN;
-        idle |= machine_has_count(i) && shared->counts[i] == 0 && shared->done >= seeds_min;
+        is_untested |= machine_has_count(i) && shared->counts[i] == 0 && shared->done >= seeds_min;
     }
 
-    if (idle) printf("a count of the machine is 0: that case is untested\n");
-    return idle;
+    if (is_untested) printf("a count of the machine is 0: that case is untested\n");
+    return is_untested;
 }
 
-/* The same for the witness's service, with kv. */
-static bool service_is_idle(void)
+/* Whether a run of kv has missed one of the cases of the witness's service. */
+static bool service_is_untested(void)
 {
     enum { SEEDS_MIN = 48 };
-    bool idle = false;
+    bool is_untested = false;
     if (strcmp(copies_fresh(copies, 0)->name, "kv") != 0 || shared->done < SEEDS_MIN) return false;
-    for (unsigned i = COUNT_CALLS; i <= COUNT_REPEATED_STEPS; i++) idle |= shared->counts[i] == 0;
-    if (idle) printf("a count of the service is 0: that case is untested\n");
-    return idle;
+    for (unsigned i = COUNT_CALLS; i <= COUNT_REPEATED_STEPS; i++) is_untested |= shared->counts[i] == 0;
+    if (is_untested) printf("a count of the service is 0: that case is untested\n");
+    return is_untested;
 }
 
-/* The same for the checks of the slow phase. */
-static bool slowness_is_idle(void)
+/* Whether one of the checks of the slow phase has never run. */
+static bool slowness_is_untested(void)
 {
     enum { SEEDS_MIN = 48 };
-    bool idle = false;
+    bool is_untested = false;
     if (shared->done < SEEDS_MIN) return false;
-    for (unsigned i = COUNT_SLOW_ELECTIONS; i <= COUNT_SLOW_BACKLOGS; i++) idle |= shared->counts[i] == 0;
-    if (idle) printf("a count of the slow phase is 0: that case is untested\n");
-    return idle;
+    for (unsigned i = COUNT_SLOW_ELECTIONS; i <= COUNT_SLOW_BACKLOGS; i++) is_untested |= shared->counts[i] == 0;
+    if (is_untested) printf("a count of the slow phase is 0: that case is untested\n");
+    return is_untested;
 }
 
 static bool sim_parse_number(const char *text, uint64_t *ret)
@@ -556,7 +566,7 @@ int main(int argc, char **argv)
 
     /* A single seed runs in this process, so that gdb works. */
     if (options.one_seed) {
-        catch_death();
+        sim_catch_signals();
         seed_run(options.first_seed);
         return 0;
     }
@@ -572,6 +582,6 @@ int main(int argc, char **argv)
 
     run_all();
     summary_print(now_us(CLOCK_MONOTONIC) - begin_us);
-    if (options.only_slow) return shared->failed == 0 && !slowness_is_idle() ? 0 : 1;
-    return shared->failed == 0 && !memory_is_idle() && !limits_are_idle() && !service_is_idle() ? 0 : 1;
+    if (options.only_slow) return shared->failed == 0 && !slowness_is_untested() ? 0 : 1;
+    return shared->failed == 0 && !memory_is_untested() && !limits_are_untested() && !service_is_untested() ? 0 : 1;
 }

@@ -49,7 +49,7 @@ static void members_request_change(struct world *world, enum node_change_kind ki
 }
 
 /* Make node i lose its data. */
-static void take_directory(struct world *world, unsigned i)
+static void members_wipe_node(struct world *world, unsigned i)
 {
     uint64_t restart_ns = world->now_ns + random_between(&world->random, SIM_MS, 2 * SIM_S);
     if (world->members[i].host.node != NULL) world_crash(world, i, false, SIM_NEVER);
@@ -71,8 +71,10 @@ void members_operate(struct world *world)
     uint8_t role = checks_role(world, i);
     if (m->id == 0 || world->survivor.m != NULL) return; /* the directory is still empty, or no node leads */
 
+    /* Choose an action that fits the node's role. A wiped voter stays in the configuration under its old id, so that
+     * node is replaced and not added. */
     if (role == 0 && m->was_member) {
-        take_directory(world, i); /* a removed member's directory is of no more use */
+        members_wipe_node(world, i); /* a removed member's directory is of no more use */
     } else if (role == 0 && world->lost != 0 && i == world->lost_i) {
         members_request_change(world, NODE_CHANGE_REPLACE, i);
     } else if (role == 0) {
@@ -87,7 +89,7 @@ void members_operate(struct world *world)
 
         world->lost = m->id;
         world->lost_i = i;
-        take_directory(world, i);
+        members_wipe_node(world, i);
     } else if (random_chance(&world->random, 1, 3)) {
         members_request_change(world, NODE_CHANGE_MOVE, i);
     } else if (world->lost == 0) {

@@ -44,7 +44,8 @@ static bool watch_entries_idle(struct transport *t, unsigned peer)
     return watch_of(t)->inner->ops->entries_idle(watch_of(t)->inner, peer);
 }
 
-static void from_memory(struct watch *watch, const struct transport_message *received)
+/* Check and count a message that the filter has built from shared memory. */
+static void watch_check_shared(struct watch *watch, const struct transport_message *received)
 {
     struct world *world = watch->m->world;
     const struct raft_message *message = &received->raft;
@@ -81,7 +82,7 @@ static bool watch_next(struct transport *t, struct transport_message *ret)
 
     /* A message that the simulated network has not delivered must have come from shared memory. */
     if (!sim_net_hands(watch->m->world->net, watch->m->i)) {
-        from_memory(watch, ret);
+        watch_check_shared(watch, ret);
     } else if (ret->type == MESSAGE_RAFT && ret->raft.type == RAFT_APPEND_ENTRIES && ret->body_bytes > 0 &&
                ret->raft.term == watch->pulled_in[ret->peer]) {
         watch_count_fallback(watch, ret->peer);

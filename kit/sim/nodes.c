@@ -1,5 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* nodes.c - starts, crashes and wipes the nodes of a world, and reports each of these events to the checks. */
+/* nodes.c - starts, crashes and wipes the nodes of a world, and reports each of these events to the checks.
+ *
+ * A simulated process cannot die in the middle of a function. After a power cut, the node's code therefore runs to
+ * the end of its step, while all its disk operations fail and all its messages are dropped. The scheduler then calls
+ * world_crash(). To the other nodes, the process died at the instant of the cut. */
 #include "kit/sim/world.h"
 
 #include <stdio.h>
@@ -39,7 +43,7 @@ void world_open_disk(struct member *m)
     sim_disk_lie(m->host.disk, m->world->plan.lying_disk);
 }
 
-static void options_of(const struct member *m, struct node_options *options)
+static void member_make_options(const struct member *m, struct node_options *options)
 {
     const struct sim_plan *plan = &m->world->plan;
     const unsigned growth = world_growth(m->world);
@@ -119,7 +123,7 @@ static struct member *world_find_dialler(struct world *world)
 
 /* Deliver a member's handshake directly to the node plan.hears. I2 needs one listed node to hear of the existing
  * cluster before bootstrapping another. Handshakes to the other nodes are subject to faults. */
-static void member_dials(const struct member *from, const struct transport_owner *to)
+static void member_deliver_handshake(const struct member *from, const struct transport_owner *to)
 {
     char reason[TRANSPORT_REASON_BYTES_MAX];
     struct transport_handshake handshake;
@@ -139,7 +143,7 @@ static int member_open(struct member *m, char why[NODE_WHY_BYTES_MAX])
     memset(&m->seen, 0, sizeof m->seen);
 
     struct node_options options;
-    options_of(m, &options);
+    member_make_options(m, &options);
     struct node_env env = sim_host_env(&m->host);
     struct node_owner owner = clients_owner(m);
     int rc = sim_host_start(&m->host, &options, &env, &owner, why);
@@ -174,7 +178,7 @@ void world_start(struct world *world, unsigned i)
     }
 
     struct transport_owner transport_owner = node_transport_owner(m->host.node);
-    if (hears && m->host.node->identity.state != IDENTITY_COMPLETE) member_dials(from, &transport_owner);
+    if (hears && m->host.node->identity.state != IDENTITY_COMPLETE) member_deliver_handshake(from, &transport_owner);
     checks_started(m);
     m->host.due_ns[NODE_LOOP] = world->now_ns;
 }

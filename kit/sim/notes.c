@@ -3,7 +3,10 @@
  * that its runtime lists.
  * The state machine itself finds a call that comes twice or early. This file finds the work that is lost, is left
  * over, or is late.
- * Rules, defined in README.md: A32 timers-fire-once; A33 jobs-end-once. */
+ * Rules, defined in README.md: A32 timers-fire-once; A33 jobs-end-once.
+ *
+ * A *note* is a key that the state machine puts into its own map when it sets a timer or creates a job, and deletes
+ * when that work ends. The notes are thus an independent list of the work that the runtime still owes. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -71,7 +74,8 @@ static void notes_expect(const struct notes *notes, bool holds, struct word key,
                        otherwise);
 }
 
-/* The runtime lists this timer or job. */
+/* Mark the note of a timer or job that the runtime lists. Fails if there is no such note, or if the note was already
+ * marked. */
 static const struct note *notes_match(struct notes *notes, struct word key)
 {
     char text[NOTE_KEY_BYTES];
@@ -85,6 +89,7 @@ static const struct note *notes_match(struct notes *notes, struct word key)
     return note;
 }
 
+/* Match each listed timer with its note, and check that the timer has the right time and is not overdue. */
 static void notes_match_timers(struct notes *timers)
 {
     size_t count;
@@ -107,7 +112,8 @@ static uint64_t notes_match_jobs(struct notes *jobs, bool failed)
     return jobs->listed_count - before;
 }
 
-/* A timer that does no harm is blamed only if the witness has failed a tick (Y12). */
+/* Whether a timer has a valid reason for being a dead letter: its handler rejects or crashes on purpose. An innocent
+ * timer may be blamed only if the witness has injected a failure into a tick (Y12). */
 static bool notes_excuse_timer(const struct world *world, const struct pb_kept_message *timer)
 {
     if (timer->code != LOCKSTEP_FAULTED)

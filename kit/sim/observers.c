@@ -4,7 +4,11 @@
  * saved command, or elsewhere. A11: observers get the committed commands in order, each once. They save the cluster's
  * id with the position, and start over when the cluster begins a new incarnation.
  *
- *   LOOKING -> GREETING [dial] -> FOLLOWING [granted] -> LOOKING [ended]     killed: LOOKING, as another process */
+ *   DISCONNECTED -> CONNECTING [dial] -> FOLLOWING [granted] -> DISCONNECTED [ended]     killed: DISCONNECTED, as another process
+ *
+ * An observer reads entries directly from the node's *ring*, a circular buffer in shared memory. The node never
+ * waits for an observer, so a slow one is *lapped*: the entries that it needs are overwritten, and it has to ask the
+ * node to read them from the log. */
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
@@ -16,7 +20,7 @@
 
 enum { RETRY_MS = 100, FAULT_ONE_IN = 300 };
 
-enum observer_state { LOOKING, GREETING, FOLLOWING };
+enum observer_state { DISCONNECTED, CONNECTING, FOLLOWING };
 
 struct observer {
     struct world *world;
@@ -32,8 +36,8 @@ struct observer {
     unsigned cluster_incarnation; /* world.incarnations at the dial */
     raft_member member;
     struct tail_reader reader;
-    uint64_t lapped; /* the reader's laps that are already counted */
-    bool asking;
+    uint64_t lapped;        /* the reader's laps that are already counted */
+    bool asking;            /* a request for entries from the log is outstanding */
     size_t packet_bytes;    /* size of the answer; 0 = no answer yet */
     log_position next;      /* the position that must come next; 0 = any */
     uint64_t next_id;       /* the id of the cluster to which `next` belongs; 0 = any */
@@ -83,7 +87,7 @@ static int judge(void *context, unsigned connection, const struct local_handshak
 static int granted(void *context, unsigned connection, const struct local_reply *reply, const struct local_grant *grant)
 {
     struct observer *o = context;
-    lk_assert(o->state == GREETING && connection == o->connection);
+    lk_assert(o->state == CONNECTING && connection == o->connection);
     int rc = tail_reader_attach(&o->reader, reply, grant->ring_fd, grant->page_fd);
     close(grant->ring_fd);
     close(grant->page_fd);
@@ -107,10 +111,10 @@ static int packet(void *context, unsigned connection, const uint8_t *bytes, size
     return 0;
 }
 
-static void look_again(struct observer *o)
+static void observer_disconnect(struct observer *o)
 {
     tail_reader_detach(&o->reader);
-    o->state = LOOKING;
+    o->state = DISCONNECTED;
     o->asking = false;
     o->packet_bytes = 0;
     o->due_ns = o->world->now_ns + RETRY_MS * SIM_MS;
@@ -121,7 +125,7 @@ static void observer_ended(void *context, unsigned connection, const char *why)
     struct observer *o = context;
     (void)why;
     lk_assert(connection == o->connection);
-    look_again(o);
+    observer_disconnect(o);
 }
 
 static uint64_t clock_of(const void *context)
@@ -129,8 +133,7 @@ static uint64_t clock_of(const void *context)
     return ((const struct observer *)context)->world->now_ns;
 }
 
-/* --- a process
- * -------------------------------------------------------------------------------------------------------- */
+/* --- an observer's process --- */
 
 /* Start a new process. from = 0: begin with the next committed command. cluster_id = 0: follow any cluster. */
 static void observer_start(struct observer *o, log_position from, uint64_t cluster_id)
@@ -147,7 +150,7 @@ static void observer_start(struct observer *o, log_position from, uint64_t clust
     o->lapped = 0;
     o->next = from;
     o->next_id = cluster_id;
-    look_again(o);
+    observer_disconnect(o);
 }
 
 static void observer_exit(struct observer *o)
@@ -205,7 +208,7 @@ static bool observer_inject_fault(struct observer *o)
     }
 }
 
-static bool may_be_found(const struct observer *o, const struct member *m)
+static bool observer_can_dial(const struct observer *o, const struct member *m)
 {
     if (m->i >= o->world->plan.nodes || o->world->plan.host[m->i] != o->host) return false;
     if (m->host.node == NULL || !m->host.node->operational) return false;
@@ -213,7 +216,8 @@ static bool may_be_found(const struct observer *o, const struct member *m)
     return o->world->faults_on || (!m->given_up && checks_role(o->world, m->i) != 0);
 }
 
-static void dial(struct observer *o)
+/* Connect to a random node of the observer's host, or schedule another attempt. */
+static void observer_dial(struct observer *o)
 {
     struct world *world = o->world;
     unsigned first = (unsigned)random_below(&world->random, world->plan.nodes);
@@ -221,7 +225,7 @@ static void dial(struct observer *o)
 
     for (unsigned n = 0; n < world->plan.nodes; n++) {
         struct member *m = &world->members[(first + n) % world->plan.nodes];
-        if (!may_be_found(o, m)) continue;
+        if (!observer_can_dial(o, m)) continue;
 
         o->node = m->i;
         o->starts = m->starts;
@@ -238,14 +242,13 @@ static void dial(struct observer *o)
         const struct local_handshake handshake = {
             .kind = LOCAL_OBSERVER, .cluster_id = o->cluster_id, .wanted_id = o->member};
         if (o->link->ops->dial(o->link, &handshake, &o->connection) != 0) return;
-        o->state = GREETING;
+        o->state = CONNECTING;
         o->due_ns = SIM_NEVER;
         return;
     }
 }
 
-/* --- reading
- * ---------------------------------------------------------------------------------------------------------- */
+/* --- reading --- */
 
 /* The reader has failed. The only acceptable reason is that the wanted position was compacted. */
 static void observer_stopped(struct observer *o)
@@ -262,7 +265,8 @@ static void observer_stopped(struct observer *o)
     observer_start(o, oldest, o->next_id); /* like an observer that has loaded a snapshot */
 }
 
-static void hand_out(struct observer *o)
+/* Take the commands that the reader has ready, and check that they are consecutive and committed. */
+static void observer_check_records(struct observer *o)
 {
     struct lockstep_tail_record record;
     struct world *world = o->world;
@@ -290,7 +294,7 @@ static void hand_out(struct observer *o)
 }
 
 /* Poll the reader once, and hand out the new commands. */
-static void follow(struct observer *o)
+static void observer_follow(struct observer *o)
 {
     struct world *world = o->world;
     struct local_ask question;
@@ -309,7 +313,7 @@ static void follow(struct observer *o)
         return;
     }
 
-    if (move == TAIL_MOVED) hand_out(o);
+    if (move == TAIL_MOVED) observer_check_records(o);
     if (o->reader.error != 0) {
         observer_stopped(o);
         return;
@@ -326,7 +330,7 @@ static void follow(struct observer *o)
     if (move == TAIL_NOTHING && tail_reader_sleep(&o->reader)) o->due_ns = SIM_NEVER; /* sleep until a doorbell (S7) */
 }
 
-static void step(struct observer *o)
+static void observer_step(struct observer *o)
 {
     struct world *world = o->world;
     o->due_ns = SIM_NEVER;
@@ -334,11 +338,11 @@ static void step(struct observer *o)
     if (observer_inject_fault(o)) return;
 
     switch (o->state) {
-    case LOOKING:
-        if (o->due_ns == SIM_NEVER) dial(o); /* otherwise the connection has just ended */
+    case DISCONNECTED:
+        if (o->due_ns == SIM_NEVER) observer_dial(o); /* otherwise the connection has just ended */
         break;
-    case GREETING: o->due_ns = SIM_NEVER; break;
-    case FOLLOWING: follow(o); break;
+    case CONNECTING: o->due_ns = SIM_NEVER; break;
+    case FOLLOWING: observer_follow(o); break;
     }
 }
 
@@ -364,7 +368,7 @@ void observers_close(struct world *world)
     free(world->observers);
 }
 
-static uint64_t next_ns(const struct observer *o)
+static uint64_t observer_next_ns(const struct observer *o)
 {
     uint64_t news_ns = sim_link_first_ns(o->world->links, observer_end_of(o));
     uint64_t due_ns = news_ns < o->due_ns ? news_ns : o->due_ns;
@@ -375,7 +379,7 @@ uint64_t observers_next_ns(const struct world *world)
 {
     uint64_t first_ns = SIM_NEVER;
     for (unsigned k = 0; k < world->plan.observers; k++) {
-        uint64_t ns = next_ns(&world->observers->all[k]);
+        uint64_t ns = observer_next_ns(&world->observers->all[k]);
         if (ns < first_ns) first_ns = ns;
     }
     return first_ns;
@@ -384,7 +388,7 @@ uint64_t observers_next_ns(const struct world *world)
 void observers_work(struct world *world)
 {
     for (unsigned k = 0; k < world->plan.observers; k++)
-        if (next_ns(&world->observers->all[k]) <= world->now_ns) step(&world->observers->all[k]);
+        if (observer_next_ns(&world->observers->all[k]) <= world->now_ns) observer_step(&world->observers->all[k]);
 }
 
 static bool observer_is_caught_up(const struct observer *o)
@@ -395,7 +399,7 @@ static bool observer_is_caught_up(const struct observer *o)
         return excused || o->reader.next_index > checks_committed(o->world);
     }
     for (unsigned i = 0; i < o->world->plan.nodes; i++)
-        if (may_be_found(o, &o->world->members[i])) return false;
+        if (observer_can_dial(o, &o->world->members[i])) return false;
     return true; /* the observer has no node to follow */
 }
 

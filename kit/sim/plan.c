@@ -1,5 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* plan.c - see plan.h. */
+/* plan.c - see plan.h.
+ *
+ * Sizes are far smaller than in production, so that a run of a few simulated seconds wraps the ring, fills the
+ * journal and takes snapshots. The later functions adjust earlier choices, to exclude combinations that no cluster
+ * could survive. The order of the random draws defines each seed's plan: inserting a draw changes all later choices
+ * of the same stream. */
 #include "kit/sim/plan.h"
 
 #include <inttypes.h>
@@ -43,7 +48,7 @@ static const struct {
 };
 
 /* A roughly log-uniform number: each power of two is as likely as the next. */
-static uint64_t spread(struct random *r, uint64_t min, uint64_t max)
+static uint64_t plan_log_uniform(struct random *r, uint64_t min, uint64_t max)
 {
     unsigned doublings = 0;
     while (doublings < 40 && min << (doublings + 1) <= max) doublings++;
@@ -71,8 +76,8 @@ static void plan_sizes(struct sim_plan *plan, struct random *r)
     plan->ring_bytes = UINT64_C(65536) << (random_below(r, 4) & random_below(r, 4));
     plan->journal_bytes = plan->ring_bytes * random_between(r, 4, 8);
     plan->entry_bytes_max = (uint32_t)(plan->ring_bytes / 4 >> random_below(r, 3));
-    if (random_chance(r, 3, 4)) plan->snapshot_after_bytes = spread(r, 4096, 4 * plan->ring_bytes);
-    plan->chunk_bytes = (uint32_t)spread(r, 512, 65536);
+    if (random_chance(r, 3, 4)) plan->snapshot_after_bytes = plan_log_uniform(r, 4096, 4 * plan->ring_bytes);
+    plan->chunk_bytes = (uint32_t)plan_log_uniform(r, 512, 65536);
     plan->command_bytes_max = plan->entry_bytes_max / 2;
 }
 
@@ -81,28 +86,30 @@ static void plan_delays(struct sim_plan *plan, struct random *r)
     plan->election_timeout_ns = random_between(r, 2, 10) * 100 * SIM_MS;
     plan->heartbeat_ns = plan->election_timeout_ns / random_between(r, 3, 6);
 
-    plan->delay_ns_min = spread(r, 10 * SIM_US, 2 * SIM_MS);
-    plan->delay_ns_max = plan->delay_ns_min + spread(r, 10 * SIM_US, plan->election_timeout_ns / 8);
-    if (random_chance(r, 1, 2)) plan->loss_per_1000 = (uint32_t)spread(r, 1, 100);
-    if (random_chance(r, 1, 2)) plan->duplicate_per_1000 = (uint32_t)spread(r, 1, 100);
+    plan->delay_ns_min = plan_log_uniform(r, 10 * SIM_US, 2 * SIM_MS);
+    plan->delay_ns_max = plan->delay_ns_min + plan_log_uniform(r, 10 * SIM_US, plan->election_timeout_ns / 8);
+    if (random_chance(r, 1, 2)) plan->loss_per_1000 = (uint32_t)plan_log_uniform(r, 1, 100);
+    if (random_chance(r, 1, 2)) plan->duplicate_per_1000 = (uint32_t)plan_log_uniform(r, 1, 100);
 
     for (unsigned thread = 0; thread < NODE_THREADS; thread++) {
-        plan->work_ns_min[thread] = spread(r, SIM_US, 50 * SIM_US);
-        plan->work_ns_max[thread] = plan->work_ns_min[thread] + spread(r, SIM_US, 500 * SIM_US);
+        plan->work_ns_min[thread] = plan_log_uniform(r, SIM_US, 50 * SIM_US);
+        plan->work_ns_max[thread] = plan->work_ns_min[thread] + plan_log_uniform(r, SIM_US, 500 * SIM_US);
     }
     plan->work_ns_max[NODE_LOOP] = plan->work_ns_min[NODE_LOOP] + 20 * SIM_US;
-    plan->work_ns_max[NODE_JOURNAL] += spread(r, 50 * SIM_US, 20 * SIM_MS);
-    if (random_chance(r, 1, 3)) plan->work_ns_max[NODE_MACHINE] += spread(r, 1 * SIM_MS, 200 * SIM_MS);
-    plan->work_ns_max[NODE_LOG] += spread(r, 50 * SIM_US, 50 * SIM_MS);
+    plan->work_ns_max[NODE_JOURNAL] += plan_log_uniform(r, 50 * SIM_US, 20 * SIM_MS);
+    if (random_chance(r, 1, 3)) plan->work_ns_max[NODE_MACHINE] += plan_log_uniform(r, 1 * SIM_MS, 200 * SIM_MS);
+    plan->work_ns_max[NODE_LOG] += plan_log_uniform(r, 50 * SIM_US, 50 * SIM_MS);
 
     plan->lease_reads = random_chance(r, 1, 3);
-    plan->drift_ppm_max = random_chance(r, 1, 2) ? 0 : (uint32_t)spread(r, 10, plan->lease_reads ? 49000 : 1000);
+    plan->drift_ppm_max =
+        random_chance(r, 1, 2) ? 0 : (uint32_t)plan_log_uniform(r, 10, plan->lease_reads ? 49000 : 1000);
 }
 
+/* Decide whether this seed has a kind of fault, and how often the fault occurs. */
 static void plan_fault(struct sim_plan *plan, struct random *r, enum plan_fault kind)
 {
     /* Draw the mean in either case, so that changing one fault's probability leaves the later draws alone. */
-    uint64_t mean_ns = spread(r, faults[kind].mean_ms_min, faults[kind].mean_ms_max) * SIM_MS;
+    uint64_t mean_ns = plan_log_uniform(r, faults[kind].mean_ms_min, faults[kind].mean_ms_max) * SIM_MS;
     if (random_below(r, 100) < faults[kind].in_of_100) plan->fault_ns[kind] = mean_ns;
 }
 
@@ -114,40 +121,42 @@ static void plan_faults(struct sim_plan *plan, struct random *r)
         if (plan->nodes > SIM_NODES_MAX) plan->nodes = SIM_NODES_MAX;
     }
 
-    plan->fault_length_ns_max = spread(r, 50 * SIM_MS, 8 * SIM_S);
+    plan->fault_length_ns_max = plan_log_uniform(r, 50 * SIM_MS, 8 * SIM_S);
     plan->faults_from_bootstrap = random_chance(r, 1, 4);
     plan->safety_ns = random_between(r, 8, 40) * SIM_S;
 }
 
 static void plan_clients(struct sim_plan *plan, struct random *r)
 {
-    plan->clients = (unsigned)spread(r, 1, 24);
+    plan->clients = (unsigned)plan_log_uniform(r, 1, 24);
     bool busy = random_chance(r, 1, 10); /* a short run under heavy load */
-    plan->think_ns_max = busy ? spread(r, 1 * SIM_MS, 20 * SIM_MS) : spread(r, 200 * SIM_MS, 5 * SIM_S);
+    plan->think_ns_max =
+        busy ? plan_log_uniform(r, 1 * SIM_MS, 20 * SIM_MS) : plan_log_uniform(r, 200 * SIM_MS, 5 * SIM_S);
     if (busy) plan->safety_ns /= 4;
 
-    if (random_chance(r, 1, 4)) plan->large_per_1000 = (uint32_t)spread(r, 1, 400);
+    if (random_chance(r, 1, 4)) plan->large_per_1000 = (uint32_t)plan_log_uniform(r, 1, 400);
     plan->query_per_1000 = (uint32_t)random_between(r, 0, 600);
     plan->forward_per_1000 = (uint32_t)random_between(r, 0, 500);
 
     plan->sessions_per_100 = (uint32_t)random_below(r, 3) * 50;
-    plan->sessions.window = (uint32_t)spread(r, 1, SESSIONS_WINDOW_MAX);
-    plan->sessions.sessions_max = (uint32_t)spread(r, 8, 64);
+    plan->sessions.window = (uint32_t)plan_log_uniform(r, 1, SESSIONS_WINDOW_MAX);
+    plan->sessions.sessions_max = (uint32_t)plan_log_uniform(r, 8, 64);
     plan->sessions.replies_bytes = (uint64_t)SESSIONS_REPLIES_BYTES_MIN << random_below(r, 5);
-    plan->sessions.expiry_ns = spread(r, 2 * SIM_S, 60 * SIM_S);
-    plan->client_timeout_ns = spread(r, 200 * SIM_MS, 10 * SIM_S);
+    plan->sessions.expiry_ns = plan_log_uniform(r, 2 * SIM_S, 60 * SIM_S);
+    plan->client_timeout_ns = plan_log_uniform(r, 200 * SIM_MS, 10 * SIM_S);
 }
 
 /* With durability "os", processes are killed and stopped as with "fsync". But a power cut loses the node's data, and a
  * failed flush may too. So only members.c takes data away, from a minority. All hosts go down at the end (run.c). */
 static void plan_level(struct sim_plan *plan, struct random *r)
 {
-    static const enum plan_fault takes_promises[] = {FAULT_POWER_CUT, FAULT_ALL_DOWN, FAULT_FLUSH};
+    static const enum plan_fault data_losing_faults[] = {FAULT_POWER_CUT, FAULT_ALL_DOWN, FAULT_FLUSH};
     plan->level = DURABILITY_LEVEL_FSYNC;
     if (plan->listed < 3 || !random_chance(r, 1, 6)) return;
 
     plan->level = DURABILITY_LEVEL_OS;
-    for (size_t i = 0; i < sizeof takes_promises / sizeof takes_promises[0]; i++) plan->fault_ns[takes_promises[i]] = 0;
+    for (size_t i = 0; i < sizeof data_losing_faults / sizeof data_losing_faults[0]; i++)
+        plan->fault_ns[data_losing_faults[i]] = 0;
     if (plan->fault_ns[FAULT_MEMBERS] == 0) plan->fault_ns[FAULT_MEMBERS] = random_between(r, 300, 3000) * SIM_MS;
 }
 
@@ -162,7 +171,7 @@ static void plan_laps(struct sim_plan *plan, struct random *r)
     plan->command_bytes_max = plan->entry_bytes_max / 2;
 
     plan->clients = (unsigned)random_between(r, 8, 24);
-    plan->think_ns_max = spread(r, 2 * SIM_MS, 40 * SIM_MS);
+    plan->think_ns_max = plan_log_uniform(r, 2 * SIM_MS, 40 * SIM_MS);
     plan->large_per_1000 = (uint32_t)random_between(r, 200, 800);
     plan->query_per_1000 /= 4;
     plan->safety_ns /= 3;
@@ -180,11 +189,11 @@ static void plan_hosts(struct sim_plan *plan, struct random *r)
     plan->shares_memory = pick >= 33 && plan->nodes > 1;
     for (unsigned i = 0; i < SIM_NODES_MAX; i++) plan->host[i] = pick < 75 ? 0 : (uint8_t)random_below(r, 2);
 
-    plan->doorbell_ns_min = spread(r, 1 * SIM_US, 100 * SIM_US);
-    plan->doorbell_ns_max = plan->doorbell_ns_min + spread(r, 10 * SIM_US, plan->election_timeout_ns / 8);
-    plan->refused_per_1000 = random_chance(r, 1, 2) ? (uint32_t)spread(r, 10, 500) : 0;
-    plan->late_per_1000 = random_chance(r, 1, 2) ? (uint32_t)spread(r, 10, 500) : 0;
-    plan->broken_per_1000 = random_chance(r, 1, 2) ? (uint32_t)spread(r, 10, 300) : 0;
+    plan->doorbell_ns_min = plan_log_uniform(r, 1 * SIM_US, 100 * SIM_US);
+    plan->doorbell_ns_max = plan->doorbell_ns_min + plan_log_uniform(r, 10 * SIM_US, plan->election_timeout_ns / 8);
+    plan->refused_per_1000 = random_chance(r, 1, 2) ? (uint32_t)plan_log_uniform(r, 10, 500) : 0;
+    plan->late_per_1000 = random_chance(r, 1, 2) ? (uint32_t)plan_log_uniform(r, 10, 500) : 0;
+    plan->broken_per_1000 = random_chance(r, 1, 2) ? (uint32_t)plan_log_uniform(r, 10, 300) : 0;
     bool laps = random_chance(r, 1, 5);
     if (!plan->shares_memory) return;
 
@@ -196,16 +205,16 @@ static void plan_hosts(struct sim_plan *plan, struct random *r)
     }
 
     if (random_chance(r, 1, 2)) plan->observers = 1 + (unsigned)random_below(r, SIM_OBSERVERS_MAX);
-    plan->observer_ns_max = spread(r, 10 * SIM_US, 100 * SIM_MS);
+    plan->observer_ns_max = plan_log_uniform(r, 10 * SIM_US, 100 * SIM_MS);
 }
 
-/* Some clusters begin small: then all nodes of the first file may be emptied while a majority of today's members
- * runs. */
+/* Let some clusters bootstrap with one or two nodes, and grow. All nodes of the original configuration file can then
+ * be wiped while a majority still runs, which tempts them to bootstrap a second cluster. */
 static void plan_growth(struct sim_plan *plan, struct random *r)
 {
     bool small = random_chance(r, 1, 3);
     unsigned listed = 1 + (unsigned)random_below(r, 2);
-    uint64_t members_ns = spread(r, 200, 2000) * SIM_MS;
+    uint64_t members_ns = plan_log_uniform(r, 200, 2000) * SIM_MS;
     plan->keeps_flag = random_chance(r, 1, 2);
 
     if (small && plan->fault_ns[FAULT_MEMBERS] != 0 && plan->nodes > 2 && plan->level == DURABILITY_LEVEL_FSYNC) {
@@ -240,7 +249,7 @@ static void plan_outages(struct sim_plan *plan, struct random *r)
     plan_fault(plan, r, FAULT_ALL_FULL);
     if (plan->fault_ns[FAULT_ASLEEP] == 0 && plan->fault_ns[FAULT_ALL_FULL] == 0) return;
 
-    plan->sessions.expiry_ns = spread(r, 2 * SIM_S, 5 * SIM_S);
+    plan->sessions.expiry_ns = plan_log_uniform(r, 2 * SIM_S, 5 * SIM_S);
     if (plan->level == DURABILITY_LEVEL_OS || random_chance(r, 2, 3)) return;
 
     plan->nodes = plan->listed = 1;
@@ -249,6 +258,7 @@ static void plan_outages(struct sim_plan *plan, struct random *r)
     plan->fault_ns[FAULT_ROT] = 0; /* there is no peer to repair corruption */
 }
 
+/* Choose the format level, and the faults of the state machine and its operator. */
 static void plan_machine(struct sim_plan *plan, struct random *r)
 {
     const bool is_old_cluster = plan->seed % 4 == 0;
@@ -261,7 +271,7 @@ static void plan_machine(struct sim_plan *plan, struct random *r)
     for (enum plan_fault kind = FAULT_CALL; kind < FAULTS; kind++) plan_fault(plan, r, kind);
     plan->gets_new_build = random_chance(r, 1, 5);
     plan->stops_on_fault = random_chance(r, 1, 6);
-    plan->call_timeout_ns = spread(r, 1 * SIM_S, 7 * SIM_S);
+    plan->call_timeout_ns = plan_log_uniform(r, 1 * SIM_S, 7 * SIM_S);
 }
 
 /* One resource is always slow, and each of the others sometimes. Disks and links may be slower than the election
@@ -279,14 +289,15 @@ static void plan_slowness(struct sim_plan *plan, struct random *r)
     for (unsigned i = 0; i < RESOURCES; i++) is_slow[i] = random_chance(r, 1, 5);
     is_slow[random_below(r, RESOURCES)] = true;
 
-    if (is_slow[FLUSHES]) slow->host.flush_ns = spread(r, timeout_ns / 2, 7 * timeout_ns);
+    if (is_slow[FLUSHES]) slow->host.flush_ns = plan_log_uniform(r, timeout_ns / 2, 7 * timeout_ns);
     if (is_slow[DISK_BANDWIDTH]) {
-        slow->host.read_ns = spread(r, SIM_MS, 50 * SIM_MS);
-        slow->host.disk_bytes_per_second = spread(r, plan->ring_bytes, 8 * plan->ring_bytes);
+        slow->host.read_ns = plan_log_uniform(r, SIM_MS, 50 * SIM_MS);
+        slow->host.disk_bytes_per_second = plan_log_uniform(r, plan->ring_bytes, 8 * plan->ring_bytes);
     }
-    if (is_slow[CPU]) slow->host.cpu_ns = spread(r, timeout_ns / 64, timeout_ns / 4);
-    if (is_slow[LINK_DELAY]) slow->link.delay_ns = spread(r, timeout_ns / 8, 3 * timeout_ns / 2);
-    if (is_slow[LINK_BANDWIDTH]) slow->link.bytes_per_second = spread(r, plan->ring_bytes / 4, plan->ring_bytes);
+    if (is_slow[CPU]) slow->host.cpu_ns = plan_log_uniform(r, timeout_ns / 64, timeout_ns / 4);
+    if (is_slow[LINK_DELAY]) slow->link.delay_ns = plan_log_uniform(r, timeout_ns / 8, 3 * timeout_ns / 2);
+    if (is_slow[LINK_BANDWIDTH])
+        slow->link.bytes_per_second = plan_log_uniform(r, plan->ring_bytes / 4, plan->ring_bytes);
 }
 
 void plan_spare_machine(struct sim_plan *plan)
@@ -330,13 +341,14 @@ void plan_of_seed(struct sim_plan *plan, uint64_t seed)
 
     /* Each later group of choices has its own random stream, so adding a choice keeps the others of a seed. */
     random_seed(&r, ~seed);
-    if (random_chance(&r, 1, 3)) plan->snapshot_age_ns = spread(&r, 1 * SIM_S, 20 * SIM_S);
+    if (random_chance(&r, 1, 3)) plan->snapshot_age_ns = plan_log_uniform(&r, 1 * SIM_S, 20 * SIM_S);
     plan_hosts(plan, &r);
     plan_growth(plan, &r);
     plan_incarnations(plan, &r);
-    plan->snapshot_look_ns = spread(&r, 100 * SIM_MS, 5 * SIM_S);
+    plan->snapshot_look_ns = plan_log_uniform(&r, 100 * SIM_MS, 5 * SIM_S);
     /* Take snapshots often, so that there are snapshots to corrupt. */
-    if (plan->fault_ns[FAULT_ROT] != 0 && random_chance(&r, 2, 3)) plan->snapshot_after_bytes = spread(&r, 4096, 16384);
+    if (plan->fault_ns[FAULT_ROT] != 0 && random_chance(&r, 2, 3))
+        plan->snapshot_after_bytes = plan_log_uniform(&r, 4096, 16384);
 
     random_seed(&r, seed ^ UINT64_C(0x736c656570));
     plan_outages(plan, &r);
@@ -345,8 +357,8 @@ void plan_of_seed(struct sim_plan *plan, uint64_t seed)
     plan_machine(plan, &r);
 
     random_seed(&r, seed ^ UINT64_C(0x736e6170));
-    plan->snapshot_work_ns = random_chance(&r, 1, 2) ? spread(&r, SIM_MS, 200 * SIM_MS) : 0;
-    plan->command_ns = plan->snapshot_work_ns != 0 ? spread(&r, 10000, 300000) : 0;
+    plan->snapshot_work_ns = random_chance(&r, 1, 2) ? plan_log_uniform(&r, SIM_MS, 200 * SIM_MS) : 0;
+    plan->command_ns = plan->snapshot_work_ns != 0 ? plan_log_uniform(&r, 10000, 300000) : 0;
     plan->writes_wrong_snapshots = plan->troubles_machine && random_chance(&r, 1, 2);
     if (random_chance(&r, 1, 4)) plan->spools = (unsigned)random_u64(&r);
 
@@ -359,7 +371,7 @@ void plan_of_seed(struct sim_plan *plan, uint64_t seed)
     random_seed(&r, seed ^ UINT64_C(0x63616c6c));
     plan->has_service = random_chance(&r, 1, 3);
     plan->evicts_keys = plan->has_service && random_chance(&r, 1, 4);
-    if (plan->has_service) plan->sessions.keys_max = plan->evicts_keys ? (uint32_t)spread(&r, 2, 64) : 2048;
+    if (plan->has_service) plan->sessions.keys_max = plan->evicts_keys ? (uint32_t)plan_log_uniform(&r, 2, 64) : 2048;
     plan->has_transfers = random_chance(&r, 1, 2);
     if (plan->has_transfers && !plan->has_service) plan->sessions.keys_max = 2048;
 

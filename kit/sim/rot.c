@@ -5,7 +5,10 @@
  * member continues and replaces those that it finds corrupt. A corrupt snapshot is no reason to exit or to reject a
  * start, unless the member is alone.
  * The journal's newest frames never rot. Corruption counts as a torn tail unless a later frame records the corrupt
- * frame as flushed (J2), and a power cut may remove the newest frame. */
+ * frame as flushed (J2), and a power cut may remove the newest frame.
+ *
+ * *Rot* is silent corruption of data that was already durable. rot_happen() changes the bytes and keeps the
+ * originals. The episode ends when the node has repaired the damage, or when rot_undo() puts the originals back. */
 #include <stdio.h>
 #include <string.h>
 
@@ -43,7 +46,7 @@ static uint8_t *rot_target_bytes(struct world *world, size_t *ret_bytes)
 }
 
 /* Whether the corrupt bytes are still in place. */
-static bool rot_is_there(struct world *world)
+static bool rot_is_unrepaired(struct world *world)
 {
     const struct rot *rot = &world->rot;
     size_t all = 0;
@@ -177,7 +180,7 @@ void rot_undo(struct world *world)
     struct rot *rot = &world->rot;
     size_t all = 0;
     /* Keep bytes that were repaired or rewritten since the corruption. */
-    if (rot_is_there(world)) memcpy(rot_target_bytes(world, &all) + rot->offset, rot->was, rot->count);
+    if (rot_is_unrepaired(world)) memcpy(rot_target_bytes(world, &all) + rot->offset, rot->was, rot->count);
     trace_event(&world->trace, world->now_ns, rot->i, TRACE_ROT_UNDONE, rot->where);
     rot->on = false;
 }
@@ -191,7 +194,7 @@ void rot_work(struct world *world)
     rot->undo_ns = world->now_ns + SIM_S;
     if (m->host.node == NULL) return; /* the node has not seen the corruption yet */
 
-    if (rot->runs && rot->starts == m->starts && !rot_is_there(world)) {
+    if (rot->runs && rot->starts == m->starts && !rot_is_unrepaired(world)) {
         rot->on = false;
         world->healed++;
         return;

@@ -25,7 +25,7 @@ const struct trace *run_trace(void)
 }
 
 /* How long a cluster without faults may take to make progress. */
-static uint64_t bound_ns(const struct world *world)
+static uint64_t run_progress_bound_ns(const struct world *world)
 {
     /* A halted machine tries again after a minute at most. A command that hangs costs two call timeouts. */
     uint64_t machine_ns = world->plan.troubles_machine ? 60 * SIM_S + 4 * world->plan.call_timeout_ns : 0;
@@ -39,9 +39,9 @@ static bool is_bootstrapped(const struct world *world)
     return true;
 }
 
-/* L6 (M8): whether log time has caught up to within a second of the majority's clocks. The leader knows these
- * clocks only by reports, for whose way and age it gets half a second more. Members that are given up are
- * skipped, because a paused member may still have the role of leader. */
+/* Whether log time has caught up to within a second of the majority's clocks. The leader learns those clocks from
+ * periodic reports, so another half second is allowed. Members that are given up are ignored, because a paused
+ * member may still believe that it leads (L6, M8). */
 static bool log_is_on_time(const struct world *world)
 {
     for (unsigned i = 0; i < world->plan.nodes; i++) {
@@ -52,7 +52,7 @@ static bool log_is_on_time(const struct world *world)
     return true;
 }
 
-/* L8 (M9): whether a state machine still waits for a tick. */
+/* Whether a state machine is still waiting for a tick that must come before the phase ends (L8, M9). */
 static bool timers_wait(const struct world *world)
 {
     for (const struct member *m = world->members; m < world->members + world->plan.nodes; m++)
@@ -61,8 +61,9 @@ static bool timers_wait(const struct world *world)
     return false;
 }
 
-/* Whether these machines have equal hashes. D2: a diverged state stays if no majority of the voters agrees.
- * D5: a replica whose replay has differed counts for no majority until all agree. */
+/* Whether the replicas' hashes are as equal as they can become. After an injected divergence, states may stay
+ * different if no majority of the voters agrees on one (D2). A replica whose replay has differed does not count
+ * towards such a majority (D5). */
 static bool hashes_have_converged(const struct world *world, const struct runner_status *machines)
 {
     for (const struct runner_status *a = machines; a < machines + world->plan.nodes; a++) {
@@ -109,7 +110,7 @@ static void run_enter_phase(struct world *world, const char *name, uint64_t numb
 static void run_bootstrap(struct world *world)
 {
     run_enter_phase(world, "bootstrap", 0);
-    uint64_t end_ns = world->now_ns + bound_ns(world);
+    uint64_t end_ns = world->now_ns + run_progress_bound_ns(world);
     const struct sim_plan *plan = &world->plan;
     sim_net_faults_set(
         world->net, &(struct sim_net_faults){.delay_ns_min = plan->delay_ns_min, .delay_ns_max = plan->delay_ns_max});
@@ -119,7 +120,8 @@ static void run_bootstrap(struct world *world)
     if (plan->faults_from_bootstrap) return;
     while (!is_bootstrapped(world) && world_step(world, end_ns)) continue;
     if (!is_bootstrapped(world))
-        world_violated(world, "no cluster is bootstrapped in %llu s", (unsigned long long)(bound_ns(world) / SIM_S));
+        world_violated(world, "no cluster is bootstrapped in %llu s",
+                       (unsigned long long)(run_progress_bound_ns(world) / SIM_S));
 }
 
 static void run_safety(struct world *world)
@@ -137,6 +139,7 @@ static void run_wake_clients(struct world *world)
         if (world->clients[c].due_ns == SIM_NEVER) world->clients[c].due_ns = world->now_ns;
 }
 
+/* Whether the cluster is at rest: no request is open, and every replica and reader has reached the end of the log. */
 static bool run_is_settled(struct world *world)
 {
     if (!clients_idle(world) || !members_are_caught_up(world) || !log_is_on_time(world)) return false;
@@ -151,39 +154,42 @@ static bool run_has_stable_members(struct world *world)
 /* Run until a new command is applied and the members that are not given up have caught up. */
 static void run_until_progress(struct world *world, const char *whose)
 {
-    uint64_t begin_ns = world->now_ns, end_ns = begin_ns + bound_ns(world);
+    uint64_t begin_ns = world->now_ns, end_ns = begin_ns + run_progress_bound_ns(world);
     log_position applied_before = checks_applied_last(world);
 
     run_wake_clients(world);
     while (world->newest_known_call_ns < begin_ns && world_step(world, end_ns)) continue;
     if (world->newest_known_call_ns < begin_ns)
         world_violated(world, "%s take no command for %llu s although all faults have ended", whose,
-                       (unsigned long long)(bound_ns(world) / SIM_S));
+                       (unsigned long long)(run_progress_bound_ns(world) / SIM_S));
 
     /* Stop the load, so that the log has an end that every node can reach. */
     world->clients_rest = true;
     /* Without a new command, a state machine does not show the timers that the previous phase has hidden. */
     if (checks_applied_last(world) > applied_before) world->timers_end_ns = checks_applied_time_ns(world) + SIM_S;
-    end_ns = world->now_ns + bound_ns(world);
+    end_ns = world->now_ns + run_progress_bound_ns(world);
     while (!run_is_settled(world) && world_step(world, end_ns)) continue;
 
+    /* If the bound has expired, report which condition of run_is_settled() is not met. */
     if (!log_is_on_time(world))
         world_violated(world, "L6: log time is still behind the majority's clocks after %llu s",
-                       (unsigned long long)(bound_ns(world) / SIM_S));
+                       (unsigned long long)(run_progress_bound_ns(world) / SIM_S));
     if (!observers_are_caught_up(world))
         world_violated(world, "A11: an observer of %s has not caught up after %llu s although all faults have ended",
-                       whose, (unsigned long long)(bound_ns(world) / SIM_S));
+                       whose, (unsigned long long)(run_progress_bound_ns(world) / SIM_S));
     if (!clients_idle(world) || !members_are_caught_up(world))
         world_violated(world, "%s have not caught up after %llu s although all faults have ended", whose,
-                       (unsigned long long)(bound_ns(world) / SIM_S));
+                       (unsigned long long)(run_progress_bound_ns(world) / SIM_S));
     if (!watchers_are_caught_up(world))
         world_violated(world, "A21: a watcher of %s has not caught up after %llu s", whose,
-                       (unsigned long long)(bound_ns(world) / SIM_S));
+                       (unsigned long long)(run_progress_bound_ns(world) / SIM_S));
     if (timers_wait(world))
         world_violated(world, "L8: a timer of %s is still due after %llu s", whose,
-                       (unsigned long long)(bound_ns(world) / SIM_S));
+                       (unsigned long long)(run_progress_bound_ns(world) / SIM_S));
 }
 
+/* Slow down one follower's state machine, and check that the cluster notices. The phase is skipped if the call
+ * timeout is so short that the slowness could count as a hang. */
 static void run_lag(struct world *world)
 {
     if (world->plan.call_timeout_ns != 0 && world->plan.call_timeout_ns < 2 * SIM_SLOW_NS) return;
@@ -199,7 +205,7 @@ static void run_lag(struct world *world)
     health_slow_follower(world);
     world->plan.think_ns_max = think_ns_max;
     run_until_progress(world, "the nodes");
-    (void)health_settle(world, true, bound_ns(world));
+    (void)health_settle(world, true, run_progress_bound_ns(world));
 }
 
 static void run_divergence(struct world *world)
@@ -209,22 +215,23 @@ static void run_divergence(struct world *world)
     run_wake_clients(world);
     divergence_expect_outvoted(world);
     run_until_progress(world, "A35: the replicas that differed");
-    (void)health_settle(world, true, bound_ns(world));
+    (void)health_settle(world, true, run_progress_bound_ns(world));
 }
 
+/* Deploy a version that keeps failing under load, and check that the operator can roll back. */
 static void run_release(struct world *world)
 {
     run_enter_phase(world, "release", 8);
 
     /* A call that has hung since the faults fails a dry run, until the node or the operator has ended it (X9). */
-    const uint64_t end_ns = world->now_ns + bound_ns(world);
+    const uint64_t end_ns = world->now_ns + run_progress_bound_ns(world);
     for (unsigned i = 0; i < world->plan.nodes; i++)
         while (sim_processes_hang(&world->members[i].host) && world_step(world, end_ns)) continue;
 
     run_wake_clients(world);
-    admin_roll_back(world, bound_ns(world));
+    admin_roll_back(world, run_progress_bound_ns(world));
     run_until_progress(world, "L9: the nodes that went back");
-    (void)health_settle(world, true, bound_ns(world));
+    (void)health_settle(world, true, run_progress_bound_ns(world));
 }
 
 /* Commands continue without may_fail voters, and not without one more (A22). The voters go in several steps, so that
@@ -233,7 +240,7 @@ static void run_promise(struct world *world)
 {
     run_enter_phase(world, "promise", 6);
     for (;;) {
-        const unsigned may_fail = health_settle(world, true, bound_ns(world));
+        const unsigned may_fail = health_settle(world, true, run_progress_bound_ns(world));
         if (may_fail == 0) break;
 
         health_take_voters(world, (unsigned)random_between(&world->random, 1, may_fail));
@@ -242,7 +249,7 @@ static void run_promise(struct world *world)
 
     health_take_voters(world, 1);
     run_wake_clients(world);
-    health_expect_refusal(world, bound_ns(world));
+    health_expect_refusal(world, run_progress_bound_ns(world));
     faults_end(world);
     run_until_progress(world, "the nodes");
 }
@@ -256,9 +263,10 @@ static void run_slow(struct world *world)
     run_wake_clients(world);
     slow_run(world);
     run_until_progress(world, "the nodes");
-    (void)health_settle(world, true, bound_ns(world));
+    (void)health_settle(world, true, run_progress_bound_ns(world));
 }
 
+/* Lift all limits, and check that all postponed work completes and that every waiting client gets its result. */
 static void run_drain(struct world *world)
 {
     /* Each attempt runs a second of ticks. After a skip, 4,096 ticks may deliver only one message each (Y12). */
@@ -286,8 +294,9 @@ static void run_drain(struct world *world)
     }
 }
 
-/* No second cluster is bootstrapped if one emptied node hears of the existing cluster (I2). That node must be a member,
- * because only members are dialled. A12 detects a second cluster. */
+/* Wipe all nodes of the original configuration file, and restart them while later members still run. The wiped nodes
+ * must not bootstrap a second cluster, provided that one of them hears from the existing one (I2, A12). That node
+ * must be a member, because only members are dialled. */
 static void run_set_up_anew(struct world *world)
 {
     struct sim_plan *plan = &world->plan;
@@ -365,14 +374,14 @@ void run_seed(const struct sim_plan *plan, struct copies *copies, struct workloa
 
     run_enter_phase(world, "liveness", 2);
     faults_end(world);
-    uint64_t mended_ns = world->now_ns;
+    uint64_t repaired_at_ns = world->now_ns;
     run_until_progress(world, "a majority of the nodes");
-    uint64_t recovery_ns = world->now_ns - mended_ns;
+    uint64_t recovery_ns = world->now_ns - repaired_at_ns;
 
     run_enter_phase(world, "end", 3);
     faults_end(world);
     run_until_progress(world, "the nodes");
-    (void)health_settle(world, true, bound_ns(world));
+    (void)health_settle(world, true, run_progress_bound_ns(world));
 
     /* The optional phases. Each starts and ends with a healthy cluster. */
     if (random_chance(&world->random, 1, 4) && run_has_stable_members(world)) run_lag(world);

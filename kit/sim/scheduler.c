@@ -1,6 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* scheduler.c - creates a world, and runs it as a discrete-event simulation: find the earliest step, jump to its time,
- * and run that step. */
+ * and run that step.
+ *
+ * A *step* is one piece of work of one actor: a thread of a node, a client, or the fault injector. Steps never
+ * overlap and take no simulated time; concurrency comes from the random delays that decide their order. There is no
+ * event queue. Each actor keeps the time of its next step, and the few actors are scanned before each step. */
 #include "kit/sim/world.h"
 
 #include <stdlib.h>
@@ -104,12 +108,15 @@ static void world_node_ended(struct member *m, int error, const char *why)
     if (rotten) rot_undo(world);
 }
 
+/* Run one iteration of a node's event loop, run the checks, and end the process if the node wants to exit. */
 static void loop_iterate(struct member *m)
 {
     struct world *world = m->world;
     trace_event(&world->trace, world->now_ns, m->i, TRACE_ITERATION, 0);
     sim_host_work(&m->host, NODE_LOOP);
 
+    /* After a power cut within the iteration, the node's memory reflects work that never happened, so skip the
+     * checks. */
     if (!sim_disk_powered(m->host.disk)) {
         world_crash(world, m->i, true, restart_soon(world));
         return;

@@ -3,7 +3,10 @@
  * The command Apply passes its request to the real machine; for entities, a first byte has the kind.
  * Each step of the stream Follow sends the witness's position and lineage, at times in so many copies that they take
  * several chunks. A client here asks for steps as the API server does.
- * Rule, defined in README.md: A28 streams-see-the-log. */
+ * Rule, defined in README.md: A28 streams-see-the-log.
+ *
+ * The *lineage* is a hash of all positions that a replica has applied. A client can compute the same hash from the
+ * truth, and so verify that a step saw exactly a prefix of the log. */
 #include <string.h>
 
 #include "base/assert.h"
@@ -17,7 +20,8 @@ static const char descriptors[] = "\12\117\12\11sim.proto\22\3sim\42\3\12\1M\62\
                                   "\22\27\12\5Apply\22\6.sim.M\32\6.sim.M"
                                   "\22\32\12\6Follow\22\6.sim.M\32\6.sim.M\60\1";
 
-/* Every other version has its rows in the other order (SV2). */
+/* Odd versions use rows 1 and 2, and even versions rows 0 and 1. The method numbers then change in an upgrade, which
+ * exposes a node that identifies a method by its number instead of its path (SV2). */
 static const struct lockstep_method methods[] = {{.path = SIM_APPLY_PATH, .kind = LOCKSTEP_METHOD_COMMAND},
                                                  {.path = FOLLOW_PATH, .kind = LOCKSTEP_METHOD_QUERY},
                                                  {.path = SIM_APPLY_PATH, .kind = LOCKSTEP_METHOD_COMMAND}};
@@ -71,6 +75,7 @@ static void sim_stream_end(struct world *world, struct stream *stream)
                               .node = (unsigned)random_below(&world->random, world->plan.nodes)};
 }
 
+/* Request the stream's next step. The first step carries the request, and later steps carry the previous cursor. */
 static void stream_ask(struct world *world, struct stream *stream)
 {
     struct member *m = &world->members[stream->node];
@@ -119,6 +124,7 @@ static void stream_check(struct world *world, const struct stream *stream, struc
     if (world->shown.position < now.position) world->shown.position = now.position;
 }
 
+/* Check a step whose last chunk has arrived, and keep its cursor for the next step. */
 static void stream_take(struct world *world, struct stream *stream, const struct step_chunk *last, raft_index index)
 {
     const uint8_t *response = buffer_bytes(&stream->responses) + STEP_PREFIX_BYTES;

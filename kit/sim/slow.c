@@ -5,7 +5,11 @@
  *   L12  a connected majority elects a leader and commits
  *   L13  a follower whose link and disk can carry the load catches up
  *   L14  leadership does not flap
- *   A34  the reported fault tolerance counts no voter that is far behind */
+ *   A34  the reported fault tolerance counts no voter that is far behind
+ *
+ * All time limits are multiples of a *round*, the estimated time to replicate one window of entries on the slow
+ * hardware. The load is likewise a fraction of the estimated capacity. The checks thus demand only progress that the
+ * hardware permits. */
 #include <sys/param.h>
 
 #include "server/node/health/overview.h"
@@ -24,7 +28,7 @@ enum {
     SLOW_CATCH_UP_ROUNDS = 200, /* the same (L13) */
 };
 
-static void slow_pass(struct world *world, uint64_t ns)
+static void slow_run_for(struct world *world, uint64_t ns)
 {
     world_run_until(world, world->now_ns + ns);
 }
@@ -114,8 +118,8 @@ static void slow_load_set(struct sim_plan *plan, uint64_t bytes_per_second)
     plan->think_ns_max = 2 * plan->clients * SIM_S / per_second;
 }
 
-/* A request that begins from now on succeeds, and a command is applied, under a leader of this term or a later one
- * (L12). */
+/* Run until a leader of at least this term has applied a command and a new request has succeeded, and return that
+ * leader. Fails if this takes too long (L12). */
 static struct member *slow_await_service(struct world *world, raft_term term)
 {
     const uint64_t begin_ns = world->now_ns;
@@ -123,7 +127,7 @@ static struct member *slow_await_service(struct world *world, raft_term term)
     log_position applied = checks_applied_last(world);
 
     while (world->now_ns - begin_ns < bound_ns) {
-        slow_pass(world, SLOW_CHECK_INTERVAL_NS);
+        slow_run_for(world, SLOW_CHECK_INTERVAL_NS);
 
         struct member *leader = slow_leader(world);
         if (leader == NULL || leader->seen.term < term) applied = checks_applied_last(world);
@@ -160,17 +164,18 @@ static void slow_await_catch_up(struct world *world, const struct member *m)
 
     for (uint64_t end_ns = world->now_ns + bound_ns; world->now_ns < end_ns;) {
         raft_index committed = checks_committed(world);
-        slow_pass(world, slow_bound_ns(&world->plan, 2));
+        slow_run_for(world, slow_bound_ns(&world->plan, 2));
         if (slow_is_running(m) && node_machine_status(&m->host.node->apply)->applied_index >= committed) return;
     }
     world_violated(world, "L13: n%u can carry the load, and has not caught up after %llu s", m->i + 1,
                    (unsigned long long)(bound_ns / SIM_S));
 }
 
+/* Stop a voter for a while, and check that the voter catches up after its restart. */
 static void slow_check_return(struct world *world, struct member *victim)
 {
     if (victim->host.node != NULL) world_crash(world, victim->i, false, world->now_ns + SLOW_ABSENCE_NS);
-    slow_pass(world, SLOW_ABSENCE_NS);
+    slow_run_for(world, SLOW_ABSENCE_NS);
 
     slow_await_catch_up(world, victim);
     world->counts[COUNT_SLOW_RETURNS]++;
@@ -206,12 +211,12 @@ static void slow_check_burst(struct world *world, const struct member *victim)
     const uint64_t capacity = slow_capacity_bytes_per_second(&world->plan);
 
     slow_load_set(&world->plan, OVERLOAD_FACTOR * capacity);
-    slow_pass(world, SLOW_BACKLOG_NS / 2);
+    slow_run_for(world, SLOW_BACKLOG_NS / 2);
     slow_load_set(&world->plan, capacity / SLOW_LOAD_DIVISOR);
 
     for (unsigned i = 0; i < CHECKS; i++) {
         raft_index committed = checks_committed(world);
-        slow_pass(world, SLOW_BACKLOG_NS);
+        slow_run_for(world, SLOW_BACKLOG_NS);
         slow_check_tolerance(world, committed);
     }
     slow_await_catch_up(world, victim);
@@ -226,7 +231,7 @@ static void slow_check_stability(struct world *world)
     unsigned changes = 0;
 
     for (uint64_t end_ns = world->now_ns + SLOW_STABLE_NS; world->now_ns < end_ns;) {
-        slow_pass(world, SLOW_CHECK_INTERVAL_NS);
+        slow_run_for(world, SLOW_CHECK_INTERVAL_NS);
         leader = slow_leader(world);
         if (leader == NULL || leader->seen.term == term) continue;
 
@@ -256,7 +261,7 @@ void slow_run(struct world *world)
     plan->has_large_state = true;
     plan->query_per_1000 = MIN(plan->query_per_1000, 200);
     slow_load_set(plan, 16 * (uint64_t)plan->command_bytes_max);
-    slow_pass(world, 2 * SIM_S);
+    slow_run_for(world, 2 * SIM_S);
 
     slow_hardware_set(world, &plan->slow, victim);
     slow_load_set(plan, slow_capacity_bytes_per_second(plan) / SLOW_LOAD_DIVISOR);
@@ -275,6 +280,6 @@ void slow_run(struct world *world)
     }
 
     slow_hardware_set(world, &(struct plan_slowness){.is_everywhere = true}, victim);
-    slow_pass(world, plan->client_timeout_ns + plan->think_ns_max);
+    slow_run_for(world, plan->client_timeout_ns + plan->think_ns_max);
     *plan = original;
 }

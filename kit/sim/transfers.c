@@ -5,7 +5,11 @@
  * The model learns what the handlers have done from the events of their entities, so it does not depend on the code
  * for replies.
  * Only the first replica that applies a command feeds the model; A8 compares the other replicas with that replica.
- * Rules, defined in README.md: A29 one-true-result; L11 callers-get-their-results. */
+ * Rules, defined in README.md: A29 one-true-result; L11 callers-get-their-results.
+ *
+ * A client asks a *teller* entity to move money. The teller defers its reply until the receiver confirms or the
+ * money comes back. Meanwhile the client is told "pending", with a reply number for fetching the result. Each
+ * transfer must get exactly one result: the teller's reply, a timeout, or the notice that the teller has ended. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -76,6 +80,7 @@ void transfers_close(struct world *world)
 
 /* --- the events of a command --- */
 
+/* A teller has deferred a reply. Add the transfer to the model, and check that the reply number is new. */
 static void transfer_begin(const struct audit *audit, unsigned teller, const char *line)
 {
     const struct audit_command *c = &audit->command;
@@ -96,13 +101,15 @@ static void transfer_begin(const struct audit *audit, unsigned teller, const cha
     all->list[all->count++] = t;
 }
 
-/* A teller has given a reply, which must agree with the way of the money. */
+/* Record a teller's reply. Success is correct only if the receiver has the money, and a rejection only if not. */
 static void transfer_reply(struct audit *audit, struct transfer *t, int32_t code, const char *line)
 {
     if (t->returned != 0 || (t->received != 0) != (code == 0))
         transfer_violated(audit->m->world, "A29", t, "gets a reply that does not agree with its money", line);
 
     if (code != 0) t->returned = audit->command.position;
+
+    /* The first result stays. A reply after a timeout must become a dead letter, which transfers_end() checks. */
     if (t->code == LOCKSTEP_PENDING) t->code = code;
     audit->command.replies++;
 }

@@ -16,7 +16,8 @@ void watchers_hash_event(struct event_hashes *hashes, struct lockstep_payload na
             hashes->of[i] = trace_hash(trace_hash(hashes->of[i], name.bytes, name.count), content.bytes, content.count);
 }
 
-/* End the call. A new call knows only position and number. */
+/* End the subscription. Keep only the position and the event number, as a real client's bookmark would; the rest of
+ * the cursor is specific to one node. */
 static void watcher_hang_up(struct world *world, struct watcher *w)
 {
     const struct member *m = &world->members[w->node];
@@ -39,14 +40,15 @@ static void watcher_begin_at(struct world *world, struct watcher *w, log_positio
     w->seen_count = 0;
 }
 
-/* The result of this command must stay from now on (A15). */
+/* Record that a client has seen this command's result, so no later machine change may revoke the result (A15). */
 static void watcher_has_seen(struct world *world, log_position position)
 {
     if (checks_events_of(world, position) != NULL && world->shown.position < position) world->shown.position = position;
 }
 
-/* The watcher was told that it has everything before this position. */
-static void watcher_pass(struct world *world, struct watcher *w, log_position next)
+/* The node claims that the watcher has received everything before `next`. Compare each position up to there with the
+ * truth, including positions for which nothing was received. */
+static void watcher_check_up_to(struct world *world, struct watcher *w, log_position next)
 {
     if (next <= w->checked)
         world_violated(world, "A21: n%u takes a watcher back to position %" PRIu64, w->node + 1, next);
@@ -65,6 +67,7 @@ static void watcher_pass(struct world *world, struct watcher *w, log_position ne
     }
 }
 
+/* Check that a watched command has the outcome and the reply that the replicas produced. */
 static void watcher_check_command(struct world *world, const struct history_item *item)
 {
     const struct command_record *record = &item->record;
@@ -84,7 +87,7 @@ static void watcher_check_command(struct world *world, const struct history_item
 static void watcher_take(struct world *world, struct watcher *w, const struct history_item *item)
 {
     log_position position = item->record.head.position;
-    watcher_pass(world, w, position);
+    watcher_check_up_to(world, w, position);
     if (w->subscriber.cursor.commands)
         watcher_check_command(world, item);
     else if (checks_events_of(world, position) == NULL)
@@ -97,7 +100,7 @@ static void watcher_take(struct world *world, struct watcher *w, const struct hi
     world->counts[COUNT_WATCHED]++;
 }
 
-/* Returns whether the node is up to date, by its own account. */
+/* Read and check a random amount from the watcher's node. Returns whether the node believes that it is up to date. */
 static bool watcher_read(struct world *world, struct watcher *w)
 {
     struct member *m = &world->members[w->node];
@@ -119,7 +122,7 @@ static bool watcher_read(struct world *world, struct watcher *w)
 
     trace_event(&world->trace, world->now_ns, m->i, TRACE_WATCHED, (uint64_t)(w - world->watchers),
                 w->subscriber.cursor.position, w->subscriber.cursor.number, view.last, (uint64_t)(int64_t)rc);
-    watcher_pass(world, w, w->subscriber.cursor.position);
+    watcher_check_up_to(world, w, w->subscriber.cursor.position);
     if (rc == LOCKSTEP_EGONE)
         watcher_begin_at(world, w, history_oldest(topics_history(view.topics), w->subscriber.cursor.commands));
     return view.is_current;

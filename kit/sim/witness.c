@@ -6,7 +6,11 @@
  * In some seeds the witness adds a service (service.c).
  * The runner sees a plain state machine, whatever the real machine is, so a second process verifies each snapshot
  * (N5).
- * The witness lets calls fail as defects.c decides, but never while the real machine is in a call. */
+ * The witness lets calls fail as defects.c decides, but never while the real machine is in a call.
+ *
+ * In the names below, *outer* is the runner's side and *inner* is the real state machine. A simulated crash is a
+ * longjmp(), which would leave the inner state machine half-updated and unsafe to close. That is why failures are
+ * injected only between its calls. */
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
@@ -32,7 +36,7 @@ struct witness {
     struct member *m;
     const struct lockstep_machine *inner_table;
     void *inner;
-    unsigned copy;
+    unsigned copy; /* which copy of the plugin this process uses (copies.h) */
     bool is_dry_run, is_frozen;
     struct lockstep_host host;
     struct witness_state state;
@@ -64,28 +68,31 @@ static struct witness *of_replies(struct lockstep_replies *replies)
 
 /* Whether this process must agree with the truth up to this position. A dry run need not, nor does a process that a
  * machine change has made obsolete. */
-static bool witness_counts(const struct witness *w, log_position position)
+static bool witness_is_checked(const struct witness *w, log_position position)
 {
     return !w->is_dry_run && !machine_changes_outdate(w->m, position);
 }
 
+/* Return the plugin that implements a version. With --second, the odd versions use the second file. */
 static struct copies *witness_copies(const struct world *world, unsigned version)
 {
     struct copies *second = copies_second(world->copies);
     return second != NULL && version % 2 == 1 ? second : world->copies;
 }
 
+/* Check that all replicas get the same result for the same action at this position. `does` names the action in the
+ * error. A conversion may change the state, so only replicas with equally many conversions are compared. */
 static void witness_compare(const struct witness *w, const struct witness_state *state, const char *does,
                             uint64_t question_hash, uint64_t result_hash)
 {
-    if (!witness_counts(w, state->position)) return;
+    if (!witness_is_checked(w, state->position)) return;
     checks_same(w->m, state->position, trace_hash(question_hash + state->conversions, does, strlen(does)), result_hash,
                 does);
 }
 
 static void witness_check_state(const struct witness *w)
 {
-    if (!witness_counts(w, w->state.position)) return;
+    if (!witness_is_checked(w, w->state.position)) return;
 
     struct lockstep_hash hash = w->inner_table->hash(w->inner);
     hash.low ^= w->state.lineage;
@@ -126,13 +133,13 @@ static int witness_write(const struct witness *w, const struct witness_state *st
     return rc;
 }
 
-/* Look at all entities. The snapshot is written at once, so a snapshot that is written beside commands can be
- * compared with it.
- * reads_lists  false = another replica has applied these commands first, and its lists were read */
+/* Audit the whole state, and hash a snapshot that is written immediately. That hash is the reference for snapshots
+ * that other replicas write while commands continue. The lists are expensive, so callers clear `reads_lists` if
+ * another replica has already been audited for these commands. */
 static void witness_audit(const struct witness *w, bool reads_lists)
 {
     void *frozen;
-    if (!witness_compares_snapshots(w) || !witness_counts(w, w->state.position)) return;
+    if (!witness_compares_snapshots(w) || !witness_is_checked(w, w->state.position)) return;
     if (reads_lists) audit_state(&w->audit, w->state.position, w->state.dropped_cents, w->state.conversions != 0);
 
     if (w->is_frozen || w->inner_table->snapshot_begin(w->inner, &frozen) != 0) return;
@@ -140,6 +147,7 @@ static void witness_audit(const struct witness *w, bool reads_lists)
     w->inner_table->snapshot_end(w->inner, frozen);
 }
 
+/* Ask defects.c how this call fails. A slow call is carried out here, and is returned as FAILURE_NONE. */
 static enum failure witness_failure(const struct witness *w, enum machine_call call,
                                     const struct lockstep_command *command)
 {
@@ -159,7 +167,7 @@ static enum failure witness_failure(const struct witness *w, enum machine_call c
 }
 
 /* Crash or hang, or return whether this call must return an error. */
-static bool witness_fails(const struct witness *w, enum machine_call call)
+static bool witness_inject_failure(const struct witness *w, enum machine_call call)
 {
     enum failure failure = witness_failure(w, call, NULL);
     if (failure == FAILURE_CRASH) sim_process_crash();
@@ -167,7 +175,8 @@ static bool witness_fails(const struct witness *w, enum machine_call call)
     return failure != FAILURE_NONE;
 }
 
-/* Returns the result of apply(). */
+/* Carry out an injected failure of the current command, if any. Returns the result for apply(), unless the failure
+ * is a crash or a hang. */
 static int witness_fail_command(enum failure failure, struct lockstep_replies *replies)
 {
     static uint8_t wrong[LOCKSTEP_REPLY_BYTES_MAX + 1];
@@ -190,6 +199,8 @@ static int witness_fail_command(enum failure failure, struct lockstep_replies *r
     return 0;
 }
 
+/* Add a command to the witness's own state. A planned divergence changes only this state, so the node sees a wrong
+ * hash while the checks can still compare the real state machine. */
 static void witness_advance(struct witness *w, log_position position)
 {
     struct world *world = w->m->world;
@@ -260,7 +271,9 @@ static void witness_check_invariant(const struct witness *w)
                        (unsigned long long)w->state.position, (int)sizeof why, why);
 }
 
-static const struct lockstep_command *next(struct lockstep_batch *batch)
+/* Hand the real state machine its next command, after reporting the previous one to the checks. Returns NULL to end
+ * the batch. */
+static const struct lockstep_command *witness_next(struct lockstep_batch *batch)
 {
     struct witness *w = of_batch(batch);
     if (w->has_crashed) return NULL;
@@ -280,7 +293,7 @@ static const struct lockstep_command *next(struct lockstep_batch *batch)
     if (command == NULL) return NULL;
     command = witness_unwrap(w, command);
 
-    bool counts = witness_counts(w, command->position);
+    bool counts = witness_is_checked(w, command->position);
     if (counts) {
         checks_skipped(w->m, w->state.position, command->position);
         machine_changes_check_given(w->m, w->state.version, command);
@@ -306,11 +319,14 @@ static size_t witness_peek(struct lockstep_batch *batch, struct lockstep_payload
     return of_batch(batch)->outer_batch->peek(of_batch(batch)->outer_batch, ret, capacity);
 }
 
-static void answer(struct lockstep_replies *replies, enum lockstep_outcome outcome, int32_t code, const void *bytes,
-                   size_t count)
+/* Report the real state machine's reply to the checks, and forward the reply to the runner. */
+static void witness_command_answer(struct lockstep_replies *replies, enum lockstep_outcome outcome, int32_t code,
+                                   const void *bytes, size_t count)
 {
     struct witness *w = of_replies(replies);
     struct world *world = w->m->world;
+
+    /* The locks ask for a crash with a special code. witness_apply() crashes once their call has returned. */
     w->has_crashed = code == LOCKS_CODE_CRASHED && w->audit.command.is_open;
     if (w->has_crashed && w->command != NULL) world->ticks.crashed = MAX(world->ticks.crashed, w->command->position);
     if (w->has_crashed) return;
@@ -342,8 +358,9 @@ static int witness_apply(void *machine, struct lockstep_batch *batch, struct loc
     struct witness *w = machine;
     w->outer_batch = batch;
     w->outer_replies = replies;
-    w->batch = (struct lockstep_batch){.size = sizeof w->batch, .next = next, .peek = witness_peek};
-    w->replies = (struct lockstep_replies){.size = sizeof w->replies, .answer = answer, .event = witness_event};
+    w->batch = (struct lockstep_batch){.size = sizeof w->batch, .next = witness_next, .peek = witness_peek};
+    w->replies =
+        (struct lockstep_replies){.size = sizeof w->replies, .answer = witness_command_answer, .event = witness_event};
     w->command = NULL;
 
     log_position before = w->state.position, known = checks_applied_last(w->m->world);
@@ -381,7 +398,7 @@ static int witness_answer(void *machine, uint32_t kind, const uint8_t *query, si
                           struct lockstep_replies *replies)
 {
     struct witness *w = machine;
-    if (witness_fails(w, CALL_QUERY)) return -1;
+    if (witness_inject_failure(w, CALL_QUERY)) return -1;
 
     w->query_hash = trace_hash(kind, query, query_bytes);
     w->outer_replies = replies;
@@ -399,7 +416,7 @@ static int witness_query(void *machine, const uint8_t *query, size_t query_bytes
 static int witness_serve(void *machine, struct lockstep_call *call)
 {
     const struct witness *w = machine;
-    if (witness_fails(w, CALL_QUERY)) return -1;
+    if (witness_inject_failure(w, CALL_QUERY)) return -1;
     service_follow(w->m, (struct sight){w->state.position, w->state.lineage, w->state.version}, call);
     return 0;
 }
@@ -407,14 +424,15 @@ static int witness_serve(void *machine, struct lockstep_call *call)
 static struct lockstep_hash witness_hash(void *machine)
 {
     struct witness *w = machine;
-    if (witness_fails(w, CALL_HASH)) sim_process_crash();
+    if (witness_inject_failure(w, CALL_HASH)) sim_process_crash();
     struct lockstep_hash hash = w->inner_table->hash(w->inner);
     hash.low = trace_hash(hash.low, &w->state, sizeof w->state);
     return hash;
 }
 
-/* Work that a tick has left over is due just after that tick, however old the work is. So such a time is never
- * hidden. */
+/* Return when the next tick is due. While the clients rest, later timers are hidden, because a periodic timer would
+ * keep the log growing and the run would never settle. Work that the last tick left over is due 1 ns after that
+ * tick, and is never hidden. */
 static uint64_t witness_due_ns(void *machine)
 {
     const struct witness *w = machine;
@@ -423,8 +441,7 @@ static uint64_t witness_due_ns(void *machine)
     return is_hidden ? UINT64_MAX : due_ns;
 }
 
-/* --- snapshots: the witness's state, then the state machine's bytes
- * ------------------------------------------------ */
+/* --- snapshots: the witness's state, then the state machine's bytes --- */
 
 struct frozen {
     struct witness_state state;
@@ -434,7 +451,7 @@ struct frozen {
 static int witness_snapshot_begin(void *machine, void **ret_snapshot)
 {
     struct witness *w = machine;
-    if (witness_fails(w, CALL_SNAPSHOT)) return -1;
+    if (witness_inject_failure(w, CALL_SNAPSHOT)) return -1;
 
     struct frozen *frozen = calloc(1, sizeof *frozen);
     lk_assert(frozen != NULL);
@@ -450,9 +467,10 @@ static int witness_snapshot_begin(void *machine, void **ret_snapshot)
     return rc;
 }
 
-/* A wrong snapshot has the live state in place of the frozen state, or has a mistake that hash() shows (N5). The
- * checks of restore() find such a snapshot if it comes into force. A successor cannot compare hashes, so it gets no
- * mistake. */
+/* Return the witness state for a snapshot. Some seeds falsify the state, to test the node's verification of
+ * snapshots: they write the live lineage instead of the frozen one, or flip a bit. If the node accepts such a
+ * snapshot, the checks fail after the next restore. No bit is flipped for an upgrade, where the new version cannot
+ * compare hashes (N5). */
 static struct witness_state witness_state_to_write(const struct witness *w, const struct frozen *frozen)
 {
     struct world *world = w->m->world;
@@ -473,7 +491,7 @@ static int witness_snapshot_write(void *machine, void *snapshot, struct lockstep
     struct frozen *frozen = snapshot;
     struct witness_state state = witness_state_to_write(w, frozen);
     int rc = writer->write(writer, &state, sizeof state);
-    if (witness_fails(w, CALL_SNAPSHOT)) return -1;
+    if (witness_inject_failure(w, CALL_SNAPSHOT)) return -1;
     if (rc == 0) rc = witness_write(w, &frozen->state, frozen->inner, writer);
     checks_snapshot(w->m, frozen->state.position, rc);
     return rc;
@@ -486,7 +504,7 @@ static void witness_snapshot_end(void *machine, void *snapshot)
     w->inner_table->snapshot_end(w->inner, frozen->inner);
     w->is_frozen = false;
     free(frozen);
-    (void)witness_fails(w, CALL_SNAPSHOT);
+    (void)witness_inject_failure(w, CALL_SNAPSHOT);
 }
 
 /* snapshot_write() of a version without snapshot_begin() (N6). The real machine may have that function. */
@@ -499,7 +517,7 @@ static int witness_snapshot_spool(void *machine, void *snapshot, struct lockstep
     lk_assert(snapshot == NULL);
 
     int rc = writer->write(writer, &state, sizeof state);
-    if (rc != 0 || witness_fails(w, CALL_SNAPSHOT)) return -1;
+    if (rc != 0 || witness_inject_failure(w, CALL_SNAPSHOT)) return -1;
 
     witness_audit(w, true);
     if (freezes && w->inner_table->snapshot_begin(w->inner, &frozen.inner) != 0) return -1;
@@ -519,7 +537,7 @@ static int witness_restore(void *machine, struct lockstep_reader *reader)
         if (rc != 0) return rc;
         if (count == 0) return -1;
     }
-    if (witness_fails(w, CALL_RESTORE)) return -1;
+    if (witness_inject_failure(w, CALL_RESTORE)) return -1;
 
     struct world *world = w->m->world;
     const char *writer = reader->version;
@@ -534,6 +552,7 @@ static int witness_restore(void *machine, struct lockstep_reader *reader)
     state.version = w->state.version;
     w->state = state;
 
+    /* A snapshot carries an injected divergence to the member that restores the snapshot. */
     world->divergence_has_spread |= state.divergence != 0 && node_replay_differs(&w->m->host.node->apply) == 0;
     world->diverged |= (unsigned)state.divergence << w->m->i;
 
@@ -555,7 +574,7 @@ static int witness_open_machine(const struct lockstep_host *host, void **ret_mac
                         .is_dry_run = board->setup.is_dry_run,
                         .state.version = world_version_number(world, &board->setup.file)};
     m->has_lacked_hash |= board->setup.without_hash;
-    if (witness_fails(&w, CALL_OPEN)) return -1;
+    if (witness_inject_failure(&w, CALL_OPEN)) return -1;
 
     /* Each simulated process gets its own copy of the plugin, and so its own static variables. */
     while (w.copy < SIM_COPIES && world->copy_is_used[w.copy]) w.copy++;

@@ -1,5 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* workload.c - see workload.h. */
+/* workload.c - see workload.h.
+ *
+ * Some commands need a value that only the state machine knows, such as the id of a job. The workload therefore
+ * remembers the last few such words from replies, and substitutes them into later lines. A remembered id may be
+ * stale by then, which also exercises the rejections. */
 #include "kit/sim/workload.h"
 
 #include <errno.h>
@@ -308,12 +312,13 @@ size_t workload_copy_reply(uint32_t kind, int32_t code, struct word reply, char 
 /* --- kv ------------------------------------------------------------------------------------------------------- */
 
 /* A value that a recent put may have stored. Values are the numbers of operations. */
-static int64_t some_value(struct random *r, uint32_t number)
+static int64_t kv_recent_value(struct random *r, uint32_t number)
 {
     uint64_t back = random_below(r, 12);
     return back < number ? (int64_t)(number - back) : 0;
 }
 
+/* Make a put with a large value. These keys have no history; their purpose is to fill the ring and the snapshots. */
 static void kv_large(struct workload *workload, struct random *r, const struct sim_plan *plan, uint32_t number,
                      struct workload_operation *op)
 {
@@ -329,6 +334,8 @@ static void kv_large(struct workload *workload, struct random *r, const struct s
     payload_set(op, workload->text, bytes);
 }
 
+/* Make an operation for kv, and describe the operation for the linearizability check. Few keys are in use at a time,
+ * so that clients conflict, and the keys change regularly, so that each history stays short enough to search. */
 static void kv_make(struct workload *workload, struct random *r, const struct sim_plan *plan, uint32_t number,
                     struct workload_operation *op)
 {
@@ -354,7 +361,7 @@ static void kv_make(struct workload *workload, struct random *r, const struct si
         used = snprintf(text, capacity, "put k%" PRIu64 " %" PRId64, op->key, seen->a);
     } else if (pick < 65) {
         seen->kind = LINEARIZABLE_CAS;
-        seen->a = some_value(r, number);
+        seen->a = kv_recent_value(r, number);
         seen->b = (int64_t)number + 1;
         used = snprintf(text, capacity, "cas k%" PRIu64 " %" PRId64 " %" PRId64, op->key, seen->a, seen->b);
     } else if (pick < 92) {
@@ -428,8 +435,9 @@ static size_t line_fill(struct workload *workload, struct random *r, const char 
     return used;
 }
 
-static void any_make(struct workload *workload, struct random *r, const struct lines *lines, uint32_t number,
-                     struct workload_operation *op)
+/* Make an operation from a random line, or from random bytes if there are no lines. */
+static void workload_make_from_lines(struct workload *workload, struct random *r, const struct lines *lines,
+                                     uint32_t number, struct workload_operation *op)
 {
     const char *line = workload->only_line;
     size_t bytes;
@@ -448,7 +456,7 @@ static void any_make(struct workload *workload, struct random *r, const struct l
         payload_set(op, workload->text, bytes);
 }
 
-static void read_make(struct random *r, struct workload_operation *op)
+static void workload_choose_consistency(struct random *r, struct workload_operation *op)
 {
     uint64_t pick = random_below(r, 5);
     static const enum node_consistency levels[] = {NODE_LINEARIZABLE, NODE_LINEARIZABLE, NODE_FOLLOWER,
@@ -465,15 +473,15 @@ void workload_make(struct workload *workload, struct random *r, const struct sim
 {
     op->query = random_chance(r, plan->query_per_1000, 1000) && workload->only_line == NULL;
     if (!workload->kv && op->query && workload->queries.count == 0 && workload->commands.count > 0) op->query = false;
-    if (op->query) read_make(r, op);
+    if (op->query) workload_choose_consistency(r, op);
 
     bool is_for_transfers =
         workload->has_transfers && !op->query && workload->only_line == NULL && random_chance(r, 1, 3);
     if (workload->kv && !random_chance(r, 1, 8))
         kv_make(workload, r, plan, number, op);
     else if (is_for_transfers)
-        any_make(workload, r, &workload->transfers, number, op);
+        workload_make_from_lines(workload, r, &workload->transfers, number, op);
     else
-        any_make(workload, r, op->query ? &workload->queries : &workload->commands, number, op);
+        workload_make_from_lines(workload, r, op->query ? &workload->queries : &workload->commands, number, op);
     op->is_transfer = is_for_transfers && op->kind == KIND_ASK;
 }

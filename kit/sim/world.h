@@ -3,7 +3,16 @@
  * the simulator share this header; README.md lists the files and the checks. Thread: one.
  *
  * A seed must give the same run on every host and compiler. So never let floating point, an address or the order of
- * a hash table decide anything, and never draw two random numbers in one expression, where C leaves the order open. */
+ * a hash table decide anything, and never draw two random numbers in one expression, where C leaves the order open.
+ *
+ * The *world* is the whole state of one run, and the *plan* is the set of sizes and fault rates that the seed chose.
+ * A *member* is a host with its disk; the member outlives the crashes of its node, and need not be in the Raft
+ * configuration. The *truth* is the checks' own record of everything that any node has committed or applied. The
+ * *witness* wraps the state machine under test, and reports each call to the checks.
+ *
+ * A member is *given up* if it stays broken on purpose while the majority must make progress. An *incarnation* is
+ * the life of the cluster between two recoveries from quorum loss. Labels such as A8 and L3 name the checks in
+ * README.md. */
 #ifndef LOCKSTEP_KIT_SIM_WORLD_H
 #define LOCKSTEP_KIT_SIM_WORLD_H
 
@@ -50,14 +59,14 @@ struct seen {
 struct member {
     struct sim_host host; /* first, so that sim_host_working leads to the member */
     struct world *world;
-    unsigned i;
+    unsigned i;                /* the index in world.members; the node is called n<i + 1> */
     unsigned configured;       /* the version in the node's configuration file */
     log_position applied_last; /* the furthest command that a state machine has applied on this host */
 
     /* Time. */
-    uint64_t restart_ns; /* when the node starts again, while it is down */
-    int64_t log_late_ns; /* how far the node's newest entry as leader was behind the majority's clocks */
-    int64_t wall_offset_ns_max;
+    uint64_t restart_ns;         /* when the node starts again, while it is down */
+    int64_t log_late_ns;         /* how far the node's newest entry as leader was behind the majority's clocks */
+    int64_t wall_offset_ns_max;  /* the furthest that the wall clock has ever been ahead */
     uint64_t iteration_stops_ns; /* the next iteration pauses this long after its first look at the clock */
 
     /* Faults that are under way. */
@@ -91,7 +100,7 @@ struct member {
     } replay;
     bool has_lacked_hash;   /* a state machine has run without hash() on this host (X8) */
     bool lost_skip_promise; /* a process of this node has died while it held a skip promise */
-    uint64_t starts;
+    uint64_t starts;        /* counts the node's starts, and so identifies the current process */
 
     raft_member id;         /* the id that the directory has had since it was first opened */
     uint64_t trust_look_ns; /* when the operator next looks for the problem peer_unknown */
@@ -100,7 +109,7 @@ struct member {
 
 /* A client: one operation at a time. */
 struct client {
-    uint8_t state;
+    uint8_t state; /* CLIENT_* of clients.c */
     unsigned node; /* the node that was asked last */
     uint64_t due_ns;
     uint32_t call; /* the call under way */
@@ -173,14 +182,14 @@ enum { ROT_JOURNAL = 1, ROT_ENTRY, ROT_STATE, ROT_SMALL_FILE, ROT_SNAPSHOT };
 /* Corruption of a member's files whose outcome is not known yet. */
 struct rot {
     bool on;
-    bool runs;       /* the member was running when its files were corrupted, and keeps running */
-    uint64_t starts; /* member.starts at the time of the corruption */
-    unsigned i;
+    bool runs;               /* the member was running when its files were corrupted, and keeps running */
+    uint64_t starts;         /* member.starts at the time of the corruption */
+    unsigned i;              /* the affected member */
     unsigned where;          /* ROT_* */
     uint64_t number, offset; /* which value or file, and where in it */
     uint32_t count;
-    uint8_t was[512], is[512];
-    uint64_t undo_ns; /* when the bytes come back from a copy, if no peer could repair them */
+    uint8_t was[512], is[512]; /* the original bytes, and the corrupt ones */
+    uint64_t undo_ns;          /* when the bytes come back from a copy, if no peer could repair them */
 };
 
 /* A member's data directory as it was earlier. */
@@ -228,7 +237,7 @@ enum failure {
 
 /* A reason for which calls of the state machine fail. */
 struct defect {
-    uint64_t until_ns;
+    uint64_t until_ns; /* the defect ends at this time, and its slot is then free */
     enum machine_call call;
     enum failure failure;
     unsigned nodes, versions; /* a bit for each */
@@ -368,8 +377,8 @@ struct world {
     struct call *calls;
     uint32_t call_count, call_capacity;
     log_position floor_position; /* the highest position that any client was told */
-    raft_index floor_index;
-    struct floor *floors; /* every past floor_index, with the time when it was reached */
+    raft_index floor_index;      /* the same as an entry index; a later linearizable read must see this entry */
+    struct floor *floors;        /* every past floor_index, with the time when it was reached */
     uint32_t floor_count, floor_capacity;
     uint64_t applied_operations;
     uint64_t newest_known_call_ns; /* the start time of the last operation that ended with a known outcome */
@@ -404,8 +413,8 @@ struct world {
     uint64_t put_back;        /* earlier directories and files that were rejected */
     bool all_hosts_went_down; /* at durability "os": a start is rejected from now on */
     raft_member lost;         /* the voter whose directory was taken away; 0 = none */
-    unsigned lost_i;
-    unsigned changes; /* changes of members that were requested and have not ended */
+    unsigned lost_i;          /* that voter's index in `members` */
+    unsigned changes;         /* changes of members that were requested and have not ended */
     uint64_t changes_until_ns;
     uint64_t fault_due_ns[FAULTS], faults_next_ns;
     struct {

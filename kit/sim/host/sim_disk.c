@@ -1,5 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* sim_disk.c - see sim_disk.h. */
+/* sim_disk.c - see sim_disk.h.
+ *
+ * Every file exists twice: `now` is the page cache, which reads and writes use, and `medium` is the data that would
+ * survive a power cut. A flush copies the dirty sectors to the medium. Directory entries are kept in the same way,
+ * with a list of the changes that are not durable yet.
+ *
+ * Each operation that changes the disk first calls sim_disk_operation(), which gives two answers: whether the
+ * operation takes effect (`happened`), and whether the power is still on afterwards (`alive`). A caller can thus get
+ * EIO for a write that did reach the disk. */
 #include "kit/sim/host/sim_disk.h"
 
 #include <stdio.h>
@@ -59,7 +67,10 @@ struct sim_disk {
     bool killed;         /* only the process died, so cached writes stay */
     bool lies, cannot_reserve;
     enum sim_disk_full_at full_at;
-    uint64_t operations, flush_operations, cut_at, flushes, fail_flush_at, capacity;
+    uint64_t operations, flush_operations; /* all changing operations so far, and the flushes among them */
+    uint64_t cut_at;                       /* the value of `operations` at which the power fails */
+    uint64_t flushes, fail_flush_at;       /* flushes of files so far, and the first that fails */
+    uint64_t capacity;                     /* in bytes; UINT64_MAX = unlimited */
     struct sim_disk_usage usage;
     struct sim_disk_watch watch;
 };
@@ -91,6 +102,7 @@ static void names_remove(struct names *names, size_t i)
     names->count--;
 }
 
+/* Create or replace a directory entry. A NULL inode removes the entry, unless the entry is a directory. */
 static void names_set(struct names *names, const char *path, struct inode *inode, bool directory)
 {
     struct name *name = names_find(names, path);
@@ -102,13 +114,14 @@ static void names_set(struct names *names, const char *path, struct inode *inode
         names_add(names, path, inode, directory);
 }
 
+/* Change a directory entry. The change is visible immediately, and durable after the next flush of a directory. */
 static void name_change(struct sim_disk *sim, const char *path, struct inode *inode, bool directory)
 {
     names_set(&sim->now, path, inode, directory);
     names_add(&sim->changes, path, inode, directory);
 }
 
-static void watched(struct sim_disk *sim, enum sim_disk_operation_kind kind, uint64_t offset, uint64_t bytes)
+static void disk_notify_watch(struct sim_disk *sim, enum sim_disk_operation_kind kind, uint64_t offset, uint64_t bytes)
 {
     if (sim->watch.operation != NULL) sim->watch.operation(sim->watch.context, kind, offset, bytes);
 }
@@ -277,7 +290,7 @@ static int disk_pwritev(struct disk_file *file, const struct iovec *parts, int c
     }
 
     sim->usage.written_bytes += bytes;
-    watched(sim, SIM_DISK_WRITE, offset, bytes);
+    disk_notify_watch(sim, SIM_DISK_WRITE, offset, bytes);
     return disk_operation_end(sim, alive);
 }
 
@@ -311,7 +324,7 @@ static void inode_flush_failed(struct sim_disk *sim, struct inode *inode)
 }
 
 /* Whether this operation must fail with ENOSPC. The fault happens only once. */
-static bool is_full_at(struct sim_disk *sim, enum sim_disk_full_at at)
+static bool disk_take_full_fault(struct sim_disk *sim, enum sim_disk_full_at at)
 {
     if (!sim->powered || sim->full_at != at) return false;
     sim->full_at = SIM_DISK_FULL_NOWHERE;
@@ -324,13 +337,13 @@ static int disk_flush(struct disk_file *file, bool metadata)
     bool happened;
     (void)metadata; /* fdatasync also writes a changed size, because reads need the size */
 
-    if (is_full_at(sim, SIM_DISK_FULL_AT_FLUSH)) {
+    if (disk_take_full_fault(sim, SIM_DISK_FULL_AT_FLUSH)) {
         inode_flush_failed(sim, file->inode);
         return LOCKSTEP_ENOSPC;
     }
 
     if (sim->powered && sim->flushes++ >= sim->fail_flush_at) {
-        watched(sim, SIM_DISK_FLUSH_FAILED, 0, 0);
+        disk_notify_watch(sim, SIM_DISK_FLUSH_FAILED, 0, 0);
         inode_flush_failed(sim, file->inode);
         return LOCKSTEP_EIO;
     }
@@ -339,7 +352,7 @@ static int disk_flush(struct disk_file *file, bool metadata)
     sim->flush_operations += sim->powered;
     if (happened && !sim->lies) inode_flush(file->inode);
     sim->usage.flushes++;
-    watched(sim, SIM_DISK_FLUSH, 0, 0);
+    disk_notify_watch(sim, SIM_DISK_FLUSH, 0, 0);
     return disk_operation_end(sim, alive);
 }
 
@@ -378,7 +391,7 @@ static int disk_rename(void *context, const char *from, const char *to)
     bool happened;
     struct name *name = names_find(&sim->now, from);
     if (sim->powered && name == NULL) return LOCKSTEP_ENOTFOUND;
-    if (is_full_at(sim, SIM_DISK_FULL_AT_RENAME)) return LOCKSTEP_ENOSPC;
+    if (disk_take_full_fault(sim, SIM_DISK_FULL_AT_RENAME)) return LOCKSTEP_ENOSPC;
 
     bool alive = sim_disk_operation(sim, &happened);
     if (happened) {
@@ -419,7 +432,7 @@ static int disk_flush_directory(void *context, const char *path)
     struct sim_disk *sim = context;
     bool happened;
     (void)path;
-    if (is_full_at(sim, SIM_DISK_FULL_AT_NAMES)) return LOCKSTEP_ENOSPC;
+    if (disk_take_full_fault(sim, SIM_DISK_FULL_AT_NAMES)) return LOCKSTEP_ENOSPC;
 
     bool alive = sim_disk_operation(sim, &happened);
     sim->flush_operations += sim->powered;

@@ -1,5 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* sim_host.c - see sim_host.h. */
+/* sim_host.c - see sim_host.h.
+ *
+ * This file supplies the struct node_env through which a node reads clocks, draws random numbers and wakes its
+ * threads. Three times decide when a thread runs: due_ns says when it has work, blocked_ns delays it for a pause,
+ * and busy_ns charges it for earlier work on slow hardware. The thread runs at the latest of the three. */
 #include "kit/sim/host/sim_host.h"
 
 #include <stdio.h>
@@ -12,8 +16,7 @@
 
 struct sim_host *sim_host_working;
 
-/* --- clocks: a host's clock runs a little faster or slower than simulated time
- * ------------------------------------- */
+/* --- clocks: a host's clock runs a little faster or slower than simulated time --- */
 
 static uint64_t clock_at(const struct sim_host *host, uint64_t at_ns)
 {
@@ -230,6 +233,7 @@ uint64_t sim_host_due_ns(const struct sim_host *host, enum node_thread thread)
     return MAX(due_ns, MAX(host->blocked_ns[thread], host->busy_ns[thread]));
 }
 
+/* Run one piece of a thread's work, and schedule the next piece. */
 static void sim_thread_run(struct sim_host *host, enum node_thread thread)
 {
     uint64_t done_ns = *host->site->now_ns + US; /* all work takes some time */
@@ -273,8 +277,9 @@ void sim_host_work(struct sim_host *host, enum node_thread thread)
         cost_ns -= MIN(cost_ns, host->flush_waited_ns);
         host->flush_waited_ns = 0;
     }
-    if (thread ==
-        NODE_MACHINE) { /* the state machine's processes share this simulated thread, but not its disk waits */
+
+    /* The state machine's processes share this simulated thread, but must not wait for its disk reads. */
+    if (thread == NODE_MACHINE) {
         host->feed_busy_ns = MAX(host->feed_busy_ns, *host->site->now_ns + cost_ns);
         cost_ns = host->slow.cpu_ns;
     }

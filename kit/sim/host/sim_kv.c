@@ -1,5 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* sim_kv.c - see sim_kv.h. */
+/* sim_kv.c - see sim_kv.h.
+ *
+ * This stands in for LMDB, and gives the same snapshot isolation. A *version* is a sorted array of pairs for each
+ * table. A reader holds a reference to the version that was committed when the reader began. The single writer
+ * changes a copy of the arrays, and a commit makes that copy the current version. Values are reference-counted, and
+ * shared between versions. */
 #include "kit/sim/host/sim_kv.h"
 
 #include <stdio.h>
@@ -302,6 +307,7 @@ static int kv_seek(struct kv_txn *txn, uint32_t table, uint64_t key, uint64_t *r
     return 0;
 }
 
+/* End a transaction and discard its changes. kv_commit() also calls this, after taking the version away. */
 static void kv_abort(struct kv_txn *txn)
 {
     if (txn == NULL) return;

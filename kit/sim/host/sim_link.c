@@ -1,5 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* sim_link.c - see sim_link.h. */
+/* sim_link.c - see sim_link.h.
+ *
+ * This stands in for the Unix sockets over which the processes of one host set up shared memory. An *end* is one
+ * process, a *wire* is a connection, and a *side* is one process's half of a wire. *News* is an event in flight to a
+ * side. A dial sends a handshake, and the listener answers with a *grant*, which has the descriptors of the shared
+ * memory. The two sides learn of a hang-up at different times, so a wire lives until both have let go. */
 #include "kit/sim/host/sim_link.h"
 
 #include <fcntl.h>
@@ -166,7 +171,7 @@ static void side_drop_events(struct side *side, struct sim_wire *wire)
     }
 }
 
-static void side_gone(struct side *side)
+static void side_release(struct side *side)
 {
     lk_assert(side->there);
     side->there = false;
@@ -185,6 +190,7 @@ static void side_end(struct sim_wire *wire, unsigned which, const char *why)
     news_send(news);
 }
 
+/* Give the side its process's lowest free connection number. Returns false if all are in use. */
 static bool side_open(struct side *side)
 {
     unsigned number = 0;
@@ -198,7 +204,7 @@ static bool side_open(struct side *side)
 }
 
 /* Drop the unread handshakes of a listener that is gone, and tell each dialler. */
-static void handshakes_lost(struct end *end)
+static void end_drop_handshakes(struct end *end)
 {
     for (struct news **at = &end->inbox; *at != NULL;) {
         struct news *news = *at;
@@ -226,7 +232,7 @@ static struct sim_wire *wire_of_side(struct side *side, unsigned *ret_which)
 /* --- callbacks ---------------------------------------------------------------------------------------------------- */
 
 /* A handshake has reached the listener, which accepts or rejects the connection. */
-static void handshake_came(struct news *news)
+static void link_handle_handshake(struct news *news)
 {
     struct sim_wire *wire = news->wire;
     struct side *side = &wire->sides[LISTENED];
@@ -244,7 +250,7 @@ static void handshake_came(struct news *news)
     reply.error = rc;
     const struct side *dialler = &wire->sides[DIALLED];
     if (rc != 0) {
-        side_gone(side);
+        side_release(side);
         if (!dialler->there || dialler->end_announced) return;
         struct news *refusal = news_new(wire, DIALLED, NEWS_REFUSED, NULL, 0);
         refusal->reply = reply;
@@ -274,7 +280,8 @@ static void handshake_came(struct news *news)
     end->owner.wake(end->owner.context);
 }
 
-static void grant_came(struct news *news)
+/* The listener's acceptance has reached the dialler, which may still reject the shared memory. */
+static void link_handle_grant(struct news *news)
 {
     struct sim_wire *wire = news->wire;
     struct side *side = &wire->sides[DIALLED];
@@ -286,7 +293,7 @@ static void grant_came(struct news *news)
     side->granted = true;
     if (end->owner.granted(end->owner.context, side->number, &news->reply, &grant) != 0) {
         end->refused++;
-        side_gone(side);
+        side_release(side);
         side_end(wire, LISTENED, "it closed the connection");
     } else if (random_chance(links->random, links->faults.hang_up_per_1000, 1000)) {
         side_end(wire, DIALLED, "its connection failed");
@@ -296,33 +303,33 @@ static void grant_came(struct news *news)
     end->owner.wake(end->owner.context);
 }
 
-static void ended(struct side *side, const char *why)
+static void side_notify_ended(struct side *side, const char *why)
 {
     struct end *end = side->end;
-    side_gone(side);
+    side_release(side);
     end->owner.ended(end->owner.context, side->number, why);
     end->owner.wake(end->owner.context);
 }
 
-static void news_came(struct news *news)
+static void link_handle_news(struct news *news)
 {
     struct sim_wire *wire = news->wire;
     struct side *side = &wire->sides[news->to];
     struct end *end = side->end;
 
     if (news->kind == NEWS_HANDSHAKE) {
-        handshake_came(news);
+        link_handle_handshake(news);
         return;
     }
     if (!side->there) return;
 
     switch (news->kind) {
-    case NEWS_GRANTED: grant_came(news); break;
-    case NEWS_REFUSED: ended(side, news->reply.why); break;
+    case NEWS_GRANTED: link_handle_grant(news); break;
+    case NEWS_REFUSED: side_notify_ended(side, news->reply.why); break;
     case NEWS_NO_ANSWER:
         if (side->granted) break;
         side_end(wire, LISTENED, "it closed the connection");
-        ended(side, "it does not answer");
+        side_notify_ended(side, "it does not answer");
         break;
     case NEWS_DOORBELL:
         side->doorbell = false;
@@ -333,12 +340,12 @@ static void news_came(struct news *news)
         if (end->owner.packet(end->owner.context, side->number, news->packet, news->bytes) != 0) {
             end->refused++;
             side_end(wire, 1u - news->to, "it closed the connection");
-            ended(side, "it sent an unknown packet");
+            side_notify_ended(side, "it sent an unknown packet");
         } else {
             end->owner.wake(end->owner.context);
         }
         break;
-    case NEWS_ENDED: ended(side, news->why); break;
+    case NEWS_ENDED: side_notify_ended(side, news->why); break;
     default: lk_unreachable();
     }
 }
@@ -351,7 +358,7 @@ void sim_link_work(struct sim_links *links, unsigned number)
     while (end->inbox != NULL && end->inbox->due_ns <= *links->now_ns) {
         struct news *news = end->inbox;
         end->inbox = news->next;
-        news_came(news);
+        link_handle_news(news);
         if (!news->wire->sides[news->to].there) side_drop_events(&news->wire->sides[news->to], news->wire);
         news_free(news);
     }
@@ -401,7 +408,7 @@ static int op_listen(struct local_link *link, uint64_t cluster_id, raft_member m
 {
     struct end *end = end_of(link);
     struct sim_links *links = end->links;
-    handshakes_lost(end);
+    end_drop_handshakes(end);
     end->cluster_id = 0;
     if (cluster_id == 0) return 0;
 
@@ -475,7 +482,7 @@ static void side_close(struct side *side)
 {
     unsigned which;
     struct sim_wire *wire = wire_of_side(side, &which);
-    side_gone(side);
+    side_release(side);
     side_drop_events(side, wire);
     side_end(wire, 1 - which, "it closed the connection");
 }
@@ -501,7 +508,7 @@ static uint64_t op_refused(const struct local_link *link)
 static void op_close(struct local_link *link)
 {
     struct end *end = end_of(link);
-    handshakes_lost(end);
+    end_drop_handshakes(end);
     for (unsigned i = 0; i < LOCAL_CONNECTIONS_MAX; i++)
         if (end->numbers[i] != NULL) side_close(end->numbers[i]);
 

@@ -1,5 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* sim_net.c - see sim_net.h. */
+/* sim_net.c - see sim_net.h.
+ *
+ * An *end* is one host's attachment to the network, with an inbox sorted by arrival time. Ends have fixed numbers. A
+ * *peer number* is private to one node, and may be reassigned when the membership changes; end_of[] translates.
+ * Handshakes are not messages here: both nodes' callbacks are called directly, and take no simulated time. */
 #include "kit/sim/host/sim_net.h"
 
 #include <stdio.h>
@@ -41,8 +45,8 @@ struct end {
     bool attached, mute;
     struct transport_owner owner;
     struct transport_handshake handshake;
-    struct packet *inbox; /* ordered */
-    struct packet *handed;
+    struct packet *inbox;              /* ordered */
+    struct packet *handed;             /* returned by next(), and not consumed yet */
     unsigned end_of[RAFT_MEMBERS_MAX]; /* by peer number; RAFT_MEMBERS_MAX = nobody, or not dialled */
     uint32_t generation[RAFT_MEMBERS_MAX];
     char peers[RAFT_MEMBERS_MAX][TRANSPORT_NAME_BYTES_MAX + TRANSPORT_ADDRESS_BYTES_MAX];
@@ -61,7 +65,7 @@ struct sim_net {
     struct sim_net_watch watch;
     void (*edit_report[RAFT_MEMBERS_MAX])(uint8_t *body, size_t *bytes);
     struct end ends[RAFT_MEMBERS_MAX];
-    bool judging; /* a handshake is being checked; the callback may ask for a peer's status */
+    bool is_in_handshake; /* a handshake is being checked; the callback may ask for a peer's status */
     bool partitioned[RAFT_MEMBERS_MAX][RAFT_MEMBERS_MAX];
     struct shaped_link links[RAFT_MEMBERS_MAX][RAFT_MEMBERS_MAX];
 };
@@ -152,6 +156,7 @@ static void deliver(struct sim_net *net, struct end *to, struct packet *packet)
         return;
     }
 
+    /* A link with a limited bandwidth sends one message at a time, so this message waits for the earlier ones. */
     uint64_t wire_bytes = MESSAGE_OVERHEAD_BYTES + packet->bytes;
     uint64_t sending_ns = shape.bytes_per_second != 0 ? wire_bytes * SECOND_NS / shape.bytes_per_second : 0;
     uint64_t begin_ns = MAX(*net->now_ns, link->busy_until_ns);
@@ -244,7 +249,7 @@ static bool listens(const struct end *end, unsigned peer)
 
 /* Exchange handshakes, and return whether both ends accept. *ret_peer is the dialler's number at the dialled end. Ends
  * that exchanged handshakes before their link was partitioned stay connected. */
-static bool handshake_accepted(struct end *end, unsigned peer, unsigned *ret_peer)
+static bool net_exchange_handshakes(struct end *end, unsigned peer, unsigned *ret_peer)
 {
     if (end->end_of[peer] == RAFT_MEMBERS_MAX) return false;
 
@@ -264,8 +269,8 @@ static bool handshake_accepted(struct end *end, unsigned peer, unsigned *ret_pee
     }
 
     struct transport_known known = {0};
-    lk_assert(!end->net->judging);
-    end->net->judging = true;
+    lk_assert(!end->net->is_in_handshake);
+    end->net->is_in_handshake = true;
     struct transport_handshake answer = to->handshake;
     if (end->handshake.cluster_id == 0) answer.cluster_id = 0; /* as transport/tcp/accept.c answers */
     end->refused[peer] = to->owner.handshake_check(to->owner.context, ret_peer, &end->handshake, reason);
@@ -275,7 +280,7 @@ static bool handshake_accepted(struct end *end, unsigned peer, unsigned *ret_pee
         end->refuses[peer] = end->owner.self_known(end->owner.context, peer, &known, reason);
     if (end->refused[peer] == 0 && end->refuses[peer] == 0)
         end->refuses[peer] = end->owner.handshake_check(end->owner.context, &dialled, &answer, reason);
-    end->net->judging = false;
+    end->net->is_in_handshake = false;
 
     bool accepted = end->refused[peer] == 0 && end->refuses[peer] == 0;
     if (accepted && end->accepted[peer] == 0) {
@@ -326,8 +331,10 @@ static int net_send(struct transport *t, const struct transport_send *send)
     if (net->watch.sent != NULL && to != RAFT_MEMBERS_MAX) net->watch.sent(net->watch.context, end->peer, to, send);
 
     /* There are no lasting connections, so every send repeats the handshake. */
-    if (!handshake_accepted(end, send->peer, &peer)) return LOCKSTEP_EUNREACHABLE;
+    if (!net_exchange_handshakes(end, send->peer, &peer)) return LOCKSTEP_EUNREACHABLE;
 
+    /* A lost message still counts as sent. Only Raft messages are duplicated, because a node relies on a forwarded
+     * command arriving at most once. */
     struct end *other = &net->ends[to];
     bool lost = net->partitioned[end->peer][to] || random_chance(net->random, net->faults.loss_per_1000, 1000);
     struct packet *packet = lost ? NULL : packet_of(end, send, peer, other->generation[peer]);
@@ -418,7 +425,8 @@ static void net_peer_status(struct transport *t, unsigned peer, struct transport
     *ret = (struct transport_peer_status){0};
 
     /* While a handshake is being checked, report the earlier state and start no further handshake. */
-    ret->connected_out = end->net->judging ? end->accepted[peer] != 0 : handshake_accepted(end, peer, &there);
+    ret->connected_out =
+        end->net->is_in_handshake ? end->accepted[peer] != 0 : net_exchange_handshakes(end, peer, &there);
     ret->connected_in = ret->connected_out;
     if (ret->connected_out) ret->member_id = end->accepted[peer];
     if (ret->connected_out) ret->boot = end->net->ends[end->end_of[peer]].handshake.boot;

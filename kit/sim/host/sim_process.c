@@ -1,5 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* sim_process.c - see sim_process.h. */
+/* sim_process.c - see sim_process.h.
+ *
+ * A real node runs each state machine in a child process. Here a process is a struct with a runner and its channel.
+ * To crash or hang, the state machine jumps out of its call with longjmp(). The channel is left as a real failure
+ * would leave it, so the node's own code has to diagnose the failure. A hung thread is simply never scheduled again. */
 #include "kit/sim/host/sim_process.h"
 
 #include <setjmp.h>
@@ -21,7 +25,7 @@ struct sim_process {
     bool hangs[RUNNER_THREADS];
     enum runner_thread thread; /* the thread that works */
     uint64_t spent_ns;         /* in calls of the state machine's thread */
-    jmp_buf way_out;           /* a simulated crash or hang jumps out of the state machine's call */
+    jmp_buf failure_jump;      /* a simulated crash or hang jumps out of the state machine's call */
 };
 
 static _Thread_local struct sim_process *working;
@@ -57,13 +61,13 @@ _Noreturn void sim_process_crash(void)
 {
     ((struct channel_board *)working->face.memory)->writer_failed = working->thread == RUNNER_WRITER;
     process_end(working, SIGSEGV);
-    longjmp(working->way_out, 1);
+    longjmp(working->failure_jump, 1);
 }
 
 _Noreturn void sim_process_hang(void)
 {
     working->hangs[working->thread] = true;
-    longjmp(working->way_out, 1);
+    longjmp(working->failure_jump, 1);
 }
 
 void sim_process_spend(uint64_t ns)
@@ -130,9 +134,10 @@ static void process_load(struct sim_process *process)
     process_end(process, SIGKILL);
 }
 
+/* Run one thread of a process once. Returns whether that thread has more work immediately. */
 static bool process_work(struct sim_process *process)
 {
-    if (setjmp(process->way_out) != 0) return false;
+    if (setjmp(process->failure_jump) != 0) return false;
 
     if (process->runner == NULL && process->thread == RUNNER_MACHINE) process_load(process);
     if (process->runner == NULL) return false;
