@@ -26,6 +26,7 @@ enum { SOURCES_MAX = 256, PATH_BYTES = PATH_MAX + 64, SCRIPT_ARGUMENTS = 5 };
 
 #define BUILD_FAIL(cli, code, ...) cli_fail(cli, code, "machine build", "", __VA_ARGS__)
 
+/* Create a file with these bytes. Fails if the file exists. */
 static bool build_write(const char *path, const void *bytes, size_t count)
 {
     FILE *file = fopen(path, "wxe");
@@ -34,6 +35,7 @@ static bool build_write(const char *path, const void *bytes, size_t count)
     return fclose(file) == 0 && is_written;
 }
 
+/* Write the embedded headers, runtimes and build script into the temporary directory. */
 static int build_unpack(const struct cli *cli, const char *folder)
 {
     char path[PATH_BYTES];
@@ -68,6 +70,7 @@ static int build_explain(const struct cli *cli, const char *folder, int status)
     return BUILD_FAIL(cli, EXIT_FAILED, "the compiler has failed; see its messages above");
 }
 
+/* Run build.sh, which leaves the plugin in the temporary directory as machine.so. */
 static int build_compile(const struct cli *cli, const char *folder)
 {
     char script[PATH_BYTES];
@@ -127,7 +130,7 @@ static bool build_describe(const char *path, struct plugin_file *ret, char *why,
 }
 
 /* Check the result as a node would, and put the result into its place. */
-static int build_deliver(const struct cli *cli, const char *folder, const char *out)
+static int build_install(const struct cli *cli, const char *folder, const char *out)
 {
     char path[PATH_BYTES], why[PATH_BYTES + 1024];
     struct plugin_file plugin;
@@ -138,6 +141,8 @@ static int build_deliver(const struct cli *cli, const char *folder, const char *
                           named != NULL ? named + strlen(path) : why);
     }
 
+    /* Reject a plugin that loads only because this binary's libraries happen to define its missing symbols. Another
+     * build of the server might not have them. */
     const char *borrowed = plugin.linkage.symbols[LINKAGE_BORROWED];
     if (borrowed[0] != 0) {
         free(plugin.file.bytes);
@@ -180,7 +185,7 @@ static int machine_build_run(struct cli *cli)
 
     int code = build_unpack(cli, folder);
     if (code == EXIT_OK) code = build_compile(cli, folder);
-    if (code == EXIT_OK) code = build_deliver(cli, folder, out);
+    if (code == EXIT_OK) code = build_install(cli, folder, out);
 
     cluster_remove(folder);
     return code;

@@ -1,5 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* expectations.c - see expectations.h. */
+/* expectations.c - see expectations.h.
+ *
+ * An expectation is first compared as text, where "..." matches anything and repeated spaces do not count. The
+ * response of a service gets a second chance: both sides are converted to protobuf and back, so that field order and
+ * alternative JSON spellings do not matter. */
 #include "cli/kit/expectations.h"
 
 #include <fnmatch.h>

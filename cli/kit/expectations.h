@@ -11,7 +11,8 @@
 /* Begins zeroed. */
 struct expectations {
     char *output; /* of the last line, as for display; NULL = no line was run */
-    size_t output_bytes, passed_bytes;
+    size_t output_bytes;
+    size_t passed_bytes;                 /* the prefix of the output that earlier expectations have consumed */
     const struct service_method *method; /* that the last line has called, or NULL */
     uint64_t count, held;
 };

@@ -2,7 +2,11 @@
 /* run.c - `lockstep machine run`: an interactive prompt for a state machine, without a cluster.
  * Users match this output with `= TEXT` lines in their scripts, so changing the wording of a result breaks their
  * tests.
- * Thread: main. */
+ * Thread: main.
+ *
+ * kit/testing/script_runner.h executes each line, and appends the resulting commands, ticks and queries to its
+ * history as *interactions*. Most of this file formats those interactions. prompt_run_line() ties the two together,
+ * and restarts the state machine after a crash. */
 #include "cli/kit/run.h"
 
 #include <errno.h>
@@ -124,7 +128,8 @@ static void prompt_print_event(FILE *to, struct kit_message event, bool has_enti
     fputc('\n', to);
 }
 
-/* shown  the result, from interaction_show() */
+/* Print the reply and the events of an interaction that is not a service call. `shown` is the result as
+ * interaction_show() formats it, and is used for replies without a format of their own. */
 static void prompt_print_interaction(FILE *to, const struct script_runner *runner,
                                      const struct interaction *interaction, struct kit_message shown)
 {
@@ -169,6 +174,7 @@ static void prompt_print_deferring(FILE *to, const struct interaction *command)
     fputs(": ", to);
 }
 
+/* Print the responses of a service call as JSON, followed by the events of a command. */
 static void prompt_print_call(FILE *to, const struct machine_under_test *machine, const struct service_method *method,
                               const struct interaction *interaction)
 {
@@ -240,6 +246,9 @@ const char *prompt_print(FILE *to, const struct cli *cli, const struct script_ru
 static bool prompt_breaks_invariant(const struct script_runner *runner, size_t first, char why[WHY_BYTES])
 {
     const struct interaction *history = HISTORY(*runner);
+
+    /* The invariant is not checked after a query, so the last command or tick says whether the invariant held
+     * before. */
     size_t at = first;
     while (at > 0 && history[at - 1].kind == INTERACTION_QUERY) at--;
     bool has_held = at == 0 || history[at - 1].state.broken.position == 0;

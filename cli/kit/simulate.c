@@ -1,5 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* simulate.c - see simulate.h. */
+/* simulate.c - see simulate.h.
+ *
+ * The simulator is a separate binary. The commands and queries of a recording are written to two temporary files,
+ * one per line, from which the simulated clients choose their requests. */
 #include "cli/kit/simulate.h"
 
 #include <errno.h>

@@ -1,6 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test.c - `lockstep machine test`: builds a script for each round, runs all probes on that script, and reports the
- * first failure. The seed determines every random choice. Thread: main. */
+ * first failure. The seed determines every random choice. Thread: main.
+ *
+ * A *round* starts from an empty state, and records one script. A *probe* repeats that recording under a condition
+ * in which real replicas differ (kit/testing/probes.h). With --from, a second series of rounds records the old
+ * version, and tests the upgrade. A failing script is shrunk before being printed. After a pass, the report warns
+ * about parts of the state machine that no script reached. */
 #include <errno.h>
 #include <inttypes.h>
 #include <sys/random.h>
@@ -50,6 +55,7 @@ struct machine_test {
 
 /* --- arguments --- */
 
+/* Select the probes that apply to the state machine and are not named in --skip. */
 static int test_choose_probes(struct machine_test *test)
 {
     const struct cli *cli = test->cli;
@@ -80,6 +86,7 @@ static int test_choose_probes(struct machine_test *test)
     return EXIT_OK;
 }
 
+/* Load the plugin of --from, and check that an upgrade from that plugin to the one under test is possible. */
 static int test_open_old(struct machine_test *test, const char *name)
 {
     const struct machine_info *old = &test->old.info, *new = &test->machine.info;
@@ -156,6 +163,8 @@ static void test_close(struct machine_test *test)
 
 /* --- rounds --- */
 
+/* Replace test->script with a new script, and record a run. Without a file of lines, the script is generated from
+ * the rules of the entities. */
 static void test_record(struct machine_test *test, const struct machine_under_test *recorded, bool keeps_order,
                         struct recording *ret)
 {
@@ -169,7 +178,8 @@ static void test_record(struct machine_test *test, const struct machine_under_te
     recording_open(ret, recorded, &test->script);
 }
 
-/* A generated answer often does not fit its job. That says nothing about the state machine. */
+/* Whether an event is a dead letter worth a warning. A generated worker's answer often does not fit its job, which
+ * is the generator's fault and not the state machine's. */
 static bool test_counts_dead_letter(const struct machine_test *test, struct kit_message event)
 {
     struct pb_dead_letter dead_letter;
@@ -177,7 +187,7 @@ static bool test_counts_dead_letter(const struct machine_test *test, struct kit_
            (SCRIPT_COUNT(test->patterns) > 0 || !word_is(dead_letter.message.kind, "answer"));
 }
 
-/* These numbers tell the user how much a passed test is worth. */
+/* Add an interaction to the coverage statistics, from which the report derives its warnings. */
 static void test_count(struct machine_test *test, const struct interaction *interaction)
 {
     struct kit_message result = interaction_result(interaction);
@@ -210,6 +220,7 @@ static void test_count(struct machine_test *test, const struct interaction *inte
     }
 }
 
+/* Run rounds with the probes in the bit set `wanted`, until one fails or the requested number is reached. */
 static void test_rounds(struct machine_test *test, struct machine_under_test *recorded, uint32_t wanted)
 {
     struct failure *failure = &test->failure;
@@ -251,6 +262,7 @@ static void test_simulate(struct machine_test *test)
 
 /* --- the report --- */
 
+/* Warn about each phase that no entity entered, or add those phases to `output` if that is not NULL. */
 static void test_print_unreached(const struct machine_test *test, Output__Tested *output)
 {
     for (uint32_t t = 0; t < test->machine.info.type_count; t++) {
@@ -440,7 +452,8 @@ static void test_repeat_failure(const struct machine_test *test)
     recording_close(&recording);
 }
 
-/* A failure shows in the last process that its probe starts. The first repetition counts the processes. */
+/* Repeat the failure under gdb. A probe may start several processes, and the failure is in the last one. So run the
+ * probe once to count the processes, and a second time with gdb waiting for the last. */
 static void test_debug_failure(const struct machine_test *test)
 {
     const unsigned before = debugger_child_count();

@@ -1,6 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* child_main.c - the child's side of child_process.h: loads the plugin, and calls the runner at the kit's request.
- * Thread: one, which also does the work of the runner's snapshot writer. The kit kills the process when done. */
+ * Thread: one, which also does the work of the runner's snapshot writer. The kit kills the process when done.
+ *
+ * The *runner* is the same code that drives a state machine in a node. This file gives the runner a copy of the
+ * plugin's function table, with wrappers that check the invariant and *poison* memory. Poisoning fills unused stack
+ * and heap with bytes that differ from those of an ordinary child. A state machine that reads uninitialised memory
+ * then produces different results in the two, instead of passing by luck.
+ *
+ * The child has two modes. For a script, the kit generates the commands, and all wrappers are active. For a *real
+ * log*, which comes from a backup (setup.is_unwrapped), only the invariant check remains, and struct child_orders
+ * says where to pause and which value to watch.
+ *
+ * Two structs in shared memory connect the processes: the *board* has the runner's status, as in a node, and the
+ * *page* has everything that is specific to the kit. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -30,12 +42,12 @@ static struct {
     struct plugin plugin;
     struct lockstep_machine wrapped; /* the plugin's table, with the functions below in between */
     struct runner *runner;
-    struct lockstep_batch *batch; /* the runner's, during a call */
-    struct lockstep_reader *reader;
-    void *machine;
-    uint64_t position;           /* of the command that the state machine has taken; 0 = none */
-    log_position check_position; /* in a real log: where the next check of the invariant is due; 0 = none was made */
-    struct buffer watched;       /* in a real log: the code and the reply that were sent last */
+    struct lockstep_batch *batch;   /* the runner's, during a call */
+    struct lockstep_reader *reader; /* the runner's, during restore() */
+    void *machine;                  /* the instance that the plugin's open() created */
+    uint64_t position;              /* of the command that the state machine has taken; 0 = none */
+    log_position check_position;    /* in a real log: where the next check of the invariant is due; 0 = none was made */
+    struct buffer watched;          /* in a real log: the code and the reply that were sent last */
 } self;
 
 static const struct lockstep_machine *const table = &self.plugin.machine;
@@ -99,7 +111,7 @@ static void wrap_check_invariant(log_position position)
 }
 
 /* Check the invariant after a command of a real log, and choose the place of the next check. */
-static void wrap_check_sparingly(log_position position)
+static void wrap_check_and_schedule(log_position position)
 {
     struct child_checks *checks = &self.page->checks;
     if (table->invariant == NULL || !self.page->setup.checks_invariant || self.page->broken.position != 0) return;
@@ -116,12 +128,14 @@ static void wrap_check_sparingly(log_position position)
         position + (self.page->orders.check_distance != 0 ? self.page->orders.check_distance : affordable);
 }
 
+/* Run the invariant check for the command that has just completed. If the check is not due yet in a real log, record
+ * the omission, so that seek.c knows that the interval has to be narrowed down. */
 static void wrap_end_command(void)
 {
     if (!self.page->setup.is_unwrapped)
         wrap_check_invariant(self.position);
     else if (self.position >= self.check_position)
-        wrap_check_sparingly(self.position);
+        wrap_check_and_schedule(self.position);
     else if (self.page->broken.position == 0)
         self.page->checks.left_out = self.position;
 }
@@ -153,6 +167,7 @@ static size_t wrap_peek(struct lockstep_batch *batch, struct lockstep_payload *r
     return self.batch->peek(self.batch, ret, capacity);
 }
 
+/* Call the plugin's apply() with a batch that goes through wrap_next(), which sees the boundaries between commands. */
 static int wrap_apply(void *machine, struct lockstep_batch *batch, struct lockstep_replies *replies)
 {
     self.batch = batch;
@@ -208,6 +223,7 @@ static enum child_request child_main_yield(bool has_more)
     return byte;
 }
 
+/* The runner is blocked on a mailbox. Only the kit can fill or drain a mailbox, so hand control back. */
 static void child_main_on_wait(void *context, enum runner_thread thread)
 {
     (void)context, (void)thread;
@@ -225,7 +241,7 @@ static void child_main_on_wake_node(void *context)
     (void)context;
 }
 
-_Noreturn static void child_main_give_up(enum fault_cause cause, int error, const char *why)
+_Noreturn static void child_main_fail(enum fault_cause cause, int error, const char *why)
 {
     channel_fail(self.board, cause, error, why);
     _exit(1);
@@ -264,6 +280,8 @@ static void child_main_note_handlers(void)
         child_main_note_handler((uintptr_t)table->service->methods[i].handler);
 }
 
+/* Handle CHILD_LOAD: load the plugin from shared memory, and build the table of wrappers. A failure exits the
+ * process. */
 static void child_main_do_load(uint8_t *memory)
 {
     char why[CHANNEL_TEXT_BYTES_MAX];
@@ -272,10 +290,10 @@ static void child_main_do_load(uint8_t *memory)
     /* Confine the process before loading, because a plugin's constructors already run user code. */
     channel_protect(self.board);
     if (confinement_is_wanted() && confinement_enter(why, sizeof why) != 0)
-        child_main_give_up(CAUSE_FILE, LOCKSTEP_EIO, why);
+        child_main_fail(CAUSE_FILE, LOCKSTEP_EIO, why);
     crash_watch(self.board, &self.plugin, self.page->path);
     int rc = plugin_load(&file, self.page->path, NULL, &self.plugin, why, sizeof why);
-    if (rc != 0) child_main_give_up(CAUSE_FILE, rc, why);
+    if (rc != 0) child_main_fail(CAUSE_FILE, rc, why);
 
     self.wrapped = *table;
     if (table->invariant != NULL) self.wrapped.apply = wrap_apply;
@@ -338,12 +356,12 @@ static void child_main_watch(void)
 }
 
 /* Apply a real log up to the pause position. */
-static void child_main_follow_orders(void)
+static void child_main_replay(void)
 {
     const struct child_orders *orders = &self.page->orders;
     const struct channel_board *board = self.board;
     self.machine = runner_machine(self.runner);
-    if (self.check_position == 0) wrap_check_sparingly(board->applied_position);
+    if (self.check_position == 0) wrap_check_and_schedule(board->applied_position);
 
     /* A query cannot run inside a batch, so a watch advances one command at a time. */
     log_position watched = UINT64_MAX;
@@ -353,6 +371,8 @@ static void child_main_follow_orders(void)
 
         watched = board->applied_position;
         child_main_watch();
+
+        /* The runner pauses before the given position, so this applies exactly command watched + 1. */
         runner_pause_at(self.runner, MIN(watched + 2, orders->pause_position), false);
         while (runner_work(self.runner)) continue;
     }
@@ -364,21 +384,22 @@ static void child_main_follow_orders(void)
     const bool has_arrived =
         board->applied_position + 1 == orders->pause_position || (board->flags & RUNNER_AT_END) != 0;
     if (has_arrived && self.page->checks.left_out > self.page->checks.held)
-        wrap_check_sparingly(self.page->checks.left_out);
+        wrap_check_and_schedule(self.page->checks.left_out);
 }
 
+/* Handle CHILD_WORK: open the runner if necessary, and run until no work remains. */
 static void child_main_do_work(void)
 {
     static const struct runner_env env = {
         .wake_node = child_main_on_wake_node, .wake = child_main_on_wake, .wait = child_main_on_wait};
     if (self.runner == NULL) {
         int rc = runner_open(self.board, &self.wrapped, &env, &self.runner);
-        if (rc != 0) child_main_give_up(CAUSE_PROCESS, rc, "");
+        if (rc != 0) child_main_fail(CAUSE_PROCESS, rc, "");
         if (self.page->setup.poison_seed != 0) poison_scatter_heap();
     }
 
     if (self.page->setup.is_unwrapped && (self.board->flags & (RUNNER_STARTED | RUNNER_FAILED)) == RUNNER_STARTED) {
-        child_main_follow_orders();
+        child_main_replay();
         return;
     }
 
@@ -397,6 +418,7 @@ static struct lockstep_layout child_main_describe_layout(const struct lockstep_l
     return copy;
 }
 
+/* Add an entity type to `info`, and append its rules and nested layouts to the buffers. */
 static void child_main_describe_type(const struct lockstep_behaviour *behaviour, struct machine_info *info,
                                      struct buffer *rules, struct buffer *layouts)
 {
@@ -416,6 +438,8 @@ static void child_main_describe_type(const struct lockstep_behaviour *behaviour,
     info->type_count++;
 }
 
+/* Handle CHILD_DESCRIBE. The kit never loads a plugin itself, so everything that the kit needs to parse or generate
+ * lines is copied out here. machine_under_test_parse() reads the result. */
 static void child_main_do_describe(void)
 {
     static uint8_t service[SERVICE_TABLE_BYTES_MAX];

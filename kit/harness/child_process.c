@@ -1,5 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* child_process.c - see child_process.h. */
+/* child_process.c - see child_process.h.
+ *
+ * Data travels through the *mailboxes* of the runner's channel, which are queues in shared memory. A socket only
+ * passes control: the kit writes a request byte, and the child answers with a byte when finished or blocked. The kit
+ * then drains the mailboxes, and repeats the request if the child was blocked. Results accumulate in child->output,
+ * and become child->answer when the request is complete.
+ *
+ * Every failure kills the child and sets child->pid to 0. Later calls then do nothing, so a caller can make several
+ * calls and check once at the end. */
 #include "kit/harness/child_process.h"
 
 #include <errno.h>
@@ -63,7 +71,7 @@ static bool child_process_fail(struct child_process *child, const char *text)
 
 /* The runner knows only the runtime's entry points, such as apply(). For a managed state machine, rewrite the
  * failure to name the user's handler. */
-static void child_process_name_function(struct child_process *child, struct machine_fault fault, const char *why)
+static void child_process_blame_handler(struct child_process *child, struct machine_fault fault, const char *why)
 {
     char function[sizeof child->page->report.function], text[sizeof child->failure - sizeof function];
     const char *call = machine_call_text(fault.call), *name = child->page->report.function;
@@ -91,11 +99,12 @@ static void child_process_ask_backtrace(const struct child_process *child)
     }
 }
 
-/* Describe a fault in the same words as a node. */
-static bool child_process_report_fault(struct child_process *child, enum child_request request, bool is_late)
+/* Kill a child that has crashed, hung or reported a fault, and describe the fault in child->failure in the same
+ * words as a node would. Always returns false. */
+static bool child_process_report_fault(struct child_process *child, enum child_request request, bool has_timed_out)
 {
     const struct channel_board *board = child->channel.board;
-    if (is_late) child_process_ask_backtrace(child);
+    if (has_timed_out) child_process_ask_backtrace(child);
     int status = child_process_kill(child);
 
     /* Start from the exit status. A fault that the child recorded is more precise, and replaces that guess. */
@@ -105,11 +114,12 @@ static bool child_process_report_fault(struct child_process *child, enum child_r
     if (WIFEXITED(status)) fault = (struct machine_fault){fault.call, CAUSE_EXIT, WEXITSTATUS(status)};
     if (child->status.failed) fault = board->fault;
 
-    child->backtrace = channel_backtrace(board, &child->machine->file.id, is_late ? CAUSE_CALL_TIMEOUT : fault.cause);
+    child->backtrace =
+        channel_backtrace(board, &child->machine->file.id, has_timed_out ? CAUSE_CALL_TIMEOUT : fault.cause);
     text_printable(why, sizeof why, board->why, strnlen(board->why, sizeof why));
 
-    child->has_hung = is_late;
-    if (is_late)
+    child->has_hung = has_timed_out;
+    if (has_timed_out)
         snprintf(child->failure, sizeof child->failure, "%s hangs", machine_call_text(fault.call));
     else if (fault.cause == CAUSE_FILE)
         snprintf(child->failure, sizeof child->failure, "%s", why);
@@ -118,7 +128,7 @@ static bool child_process_report_fault(struct child_process *child, enum child_r
     else
         snprintf(child->failure, sizeof child->failure, "%s%s%s", fault_text(fault).text, why[0] != 0 ? ": " : "", why);
 
-    child_process_name_function(child, fault, why);
+    child_process_blame_handler(child, fault, why);
     return false;
 }
 
@@ -140,7 +150,7 @@ const char *child_process_explain(const struct child_process *child)
 
 /* --- running the process --- */
 
-/* Wait for the process. false = a call has made no progress within the call timeout. */
+/* Wait until the child answers or dies. Returns false if the child made no progress within the call timeout. */
 static bool child_process_wait(struct child_process *child)
 {
     const struct channel_board *board = child->channel.board;
@@ -158,6 +168,8 @@ static bool child_process_wait(struct child_process *child)
     return true;
 }
 
+/* Store an event, tagged with its command's position, until the answer to that command arrives. A malformed record
+ * is ignored. */
 static void child_process_take_event(struct child_process *child, struct mailbox_record record)
 {
     struct event_record head;
@@ -230,6 +242,8 @@ static void child_process_take_answer(struct child_process *child, const struct 
     if (events.bytes > 0) buffer_consume(&child->events, events.bytes);
 }
 
+/* Handle a record of the snapshot mailbox. During an upgrade the bytes go straight to the next version's process, so
+ * the kit never holds a whole production snapshot in memory. */
 static void child_process_take_state(struct child_process *child, struct mailbox_record record)
 {
     if (record.type == RECORD_STATE_ABORT) {
@@ -243,7 +257,7 @@ static void child_process_take_state(struct child_process *child, struct mailbox
     }
 }
 
-static void child_process_empty_mailboxes(struct child_process *child)
+static void child_process_drain_mailboxes(struct child_process *child)
 {
     struct channel *c = &child->channel;
     struct mailbox *boxes[] = {&c->lines, &c->events, &c->answers, &c->state};
@@ -280,19 +294,21 @@ static bool child_process_step(struct child_process *child, enum child_request r
     if (child->pid == 0) return false;
 
     (void)send(child->socket, &byte, 1, MSG_NOSIGNAL);
-    const bool is_late = !child_process_wait(child);
-    const bool is_alive = !is_late && recv(child->socket, &byte, 1, 0) == 1;
+    const bool has_timed_out = !child_process_wait(child);
+    const bool is_alive = !has_timed_out && recv(child->socket, &byte, 1, 0) == 1;
 
+    /* Drain the mailboxes even after a crash. A replay needs the results of the commands before the failing one. */
     child->has_more = byte != 0;
     channel_status_read(&child->channel, &child->status);
-    child_process_empty_mailboxes(child);
+    child_process_drain_mailboxes(child);
 
     if (child->pid != 0 && (!is_alive || child->status.failed))
-        return child_process_report_fault(child, request, is_late);
+        return child_process_report_fault(child, request, has_timed_out);
     if (child->status.parked) return child_process_fail(child, "a log entry has a type that this build does not know");
     return child->pid != 0;
 }
 
+/* Repeat a request until the child is no longer blocked. Returns false if the child has failed. */
 static bool child_process_run(struct child_process *child, enum child_request request)
 {
     while (child_process_step(child, request) && child->has_more) continue;
@@ -325,6 +341,7 @@ static bool child_process_finish(struct child_process *child, enum child_request
     child->state.report.puts_bytes = MIN(child->state.report.puts_bytes, sizeof child->state.report.puts);
     child->page->report = (struct guard_report){0};
 
+    /* A fault in an entity's handler does not stop the runner, so look for one in the runtime's statistics. */
     if (child->channel.board->application_step != APPLICATION_READY) return true;
     channel_application_take(&child->channel, &figures);
     for (size_t i = figures.totals.type_count; i-- > 0;)
@@ -337,6 +354,7 @@ bool child_process_work(struct child_process *child)
     return child_process_finish(child, CHILD_WORK);
 }
 
+/* Put a record into the child's inbox. While the inbox is full, let the child run to make space. */
 static bool child_process_put_record(struct child_process *child, enum record_type type, const void *bytes,
                                      size_t count)
 {
@@ -381,6 +399,8 @@ bool child_process_write(struct child_process *child, struct child_process *succ
 
 /* --- starting --- */
 
+/* Reset the channel for a new runner. A script needs the reply to every command; a replay asks for replies only
+ * through its orders. */
 static void child_process_prepare(struct child_process *child, struct runner_setup setup)
 {
     setup.replies_bytes = setup.queries_bytes = CHILD_QUEUE_BYTES;
@@ -410,6 +430,8 @@ static void child_process_preload_sanitizer(const struct version_file *file)
     (void)setenv("TSAN_OPTIONS", "halt_on_error=1", 0);
 }
 
+/* Runs in the forked child: set up the descriptors and the environment, and execute this binary again. A fork alone
+ * would give every child the same addresses, and so hide a state machine that depends on them. */
 _Noreturn static void child_process_execute(int socket, int memory, const struct machine_under_test *machine,
                                             bool is_poisoned)
 {
@@ -485,7 +507,8 @@ static void child_process_mark_end(const struct child_process *child, uint8_t *a
     memcpy(at, child->page->setup.poison_seed != 0 ? "7" : "\0", CHILD_TAIL_BYTES);
 }
 
-/* Put the open entry into the inbox, even without a command. The runner does not check the padding. */
+/* Complete the log entry that child_process_add_command() has been filling, and put the entry into the inbox. The
+ * entry may be empty. The end marker may overwrite the padding, which the runner does not check. */
 static bool child_process_seal_entry(struct child_process *child)
 {
     struct entry_header *header = &child->header;
@@ -561,6 +584,7 @@ bool child_process_apply(struct child_process *child)
     return child_process_seal_entry(child) && child_process_work(child);
 }
 
+/* Send a query and wait for the answer, which may be only the first part of a large response. */
 static bool child_process_query_once(struct child_process *child, enum pb_kind kind, const char *client,
                                      struct word query)
 {
@@ -568,6 +592,7 @@ static bool child_process_query_once(struct child_process *child, enum pb_kind k
     if (bytes > ENTRY_BYTES_MAX) return child_process_fail(child, "the query is too long");
     if (child->pid == 0) return false;
 
+    /* Only one query is ever outstanding, so a full mailbox means that the plugin has corrupted the channel. */
     uint8_t *place = mailbox_claim(&child->channel.queries, bytes + CHILD_TAIL_BYTES);
     if (place == NULL)
         return child_process_fail(child, fault_text((struct machine_fault){.cause = CAUSE_GARBAGE}).text);
@@ -644,6 +669,7 @@ bool child_process_restore(struct child_process *child, const struct machine_und
     setup.converts = writer != child->machine;
     memcpy(setup.written_by, writer->info.version, sizeof setup.written_by);
 
+    /* Take the log position from the snapshot, so that the next generated entry directly follows the restored state. */
     (void)runner_snapshot_peek((const uint8_t *)snapshot.text, snapshot.bytes, writer->info.name, &child->base, &none);
     return child_process_open(child, setup) && child_process_put_state(child, snapshot.text, snapshot.bytes) &&
            child_process_end_state(child);
@@ -678,7 +704,7 @@ static void machine_under_test_attach_layouts(struct machine_under_test *machine
 }
 
 /* Parse the answer to CHILD_DESCRIBE. Plugin code has run in the child, so every size is clamped. */
-static bool machine_under_test_learn(struct machine_under_test *machine, struct word description, char *why,
+static bool machine_under_test_parse(struct machine_under_test *machine, struct word description, char *why,
                                      size_t why_capacity)
 {
     if (description.bytes < sizeof machine->info) return false;
@@ -712,7 +738,7 @@ bool machine_under_test_describe(struct machine_under_test *machine, char *why, 
     struct child_process child = {0};
     const bool is_known = child_process_load(&child, machine, (struct child_setup){.only_describes = true}) &&
                           child_process_finish(&child, CHILD_DESCRIBE) &&
-                          machine_under_test_learn(machine, child.answer, child.failure, sizeof child.failure);
+                          machine_under_test_parse(machine, child.answer, child.failure, sizeof child.failure);
     if (!is_known) snprintf(why, why_capacity, "%s", child.failure);
     child_process_stop(&child);
     return is_known;
@@ -734,6 +760,8 @@ void machine_under_test_resolve(const struct machine_under_test *machine, const 
     ret->count = 0;
     if (backtrace->offsets[0] == 0) return;
 
+    /* Resolve against the bytes that actually ran. The file on disk may have been rebuilt since, and a plugin from a
+     * backup has no file at all. */
     const int file = memfd_create("lockstep-machine", 0), output = memfd_create("lockstep-backtrace", 0);
     const pid_t pid = write(file, machine->file.bytes, machine->file.count) > 0 ? fork() : -1;
     if (pid == 0) backtrace_resolve(backtrace, file, output);

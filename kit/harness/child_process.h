@@ -94,6 +94,7 @@ struct child_setup {
     bool checks_invariant;   /* after each command and tick; may be changed in the page between calls */
 };
 
+/* Where and when a generated command is applied. resumed_ns is the log time at which the last outage ended, or 0. */
 struct child_stamp {
     uint64_t position, time_ns, resumed_ns;
 };
@@ -107,7 +108,7 @@ struct broken_invariant {
 /* The condition of the state machine after a call. */
 struct child_state {
     struct lockstep_hash hash;
-    uint64_t due_ns;
+    uint64_t due_ns;                       /* the log time at which the state machine wants its next tick */
     char faulty_type[LOCKSTEP_WORD_BYTES]; /* a handler of this type has had a fault; "" = none had */
     struct guard_report report;            /* about a managed state machine's calls since the previous state */
     struct broken_invariant broken;        /* since the previous state */
@@ -121,7 +122,7 @@ enum { CHILD_WATCHED_BYTES_MAX = 32 << 10, CHILD_HANDLERS_MAX = 2048 };
 /* Instructions for replaying a real log. The kit changes them in the shared page between calls. */
 struct child_orders {
     log_position pause_position; /* see runner_pause_at(); 0 = the commands are the kit's own */
-    bool answers;
+    bool answers;                /* send the result of each command to the kit */
 
     /* With setup.checks_invariant: check at the start, at the pause, and every check_distance commands. With 0, the
      * child derives the distance from the duration of a check. */
@@ -177,10 +178,12 @@ struct child_process {
     bool has_more;                   /* the process has stopped in the middle of its work, and waits for the kit */
     struct child_process *successor; /* gets the snapshot being written; NULL = the snapshot becomes the answer */
 
-    struct entry_base base;
+    struct entry_base base;     /* the end of the log so far */
     struct entry_header header; /* of `entry` */
     struct buffer entry;        /* the open log entry */
-    struct buffer events, output, finished;
+    struct buffer events;       /* whose command has not been answered yet */
+    struct buffer output;       /* results of the request in progress */
+    struct buffer finished;     /* results of the last completed request; `answer` points here */
 
     bool awaits_step;        /* the next answer to a query is a chunk of a step */
     struct buffer responses; /* of that step */

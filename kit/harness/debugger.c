@@ -1,5 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* debugger.c - see debugger.h. gdb reads the plugin from the child's private copy in memory (M7). */
+/* debugger.c - see debugger.h. gdb reads the plugin from the child's private copy in memory (M7).
+ *
+ * The state machine runs in a child process, so starting the kit itself under gdb shows nothing useful. Instead, the
+ * kit starts gdb and attaches it to the right child. A test starts many children, and the caller selects one by its
+ * number in the order of loading. */
 #include "kit/harness/debugger.h"
 
 #include <inttypes.h>
@@ -70,6 +74,7 @@ void debugger_attach(struct child_process *child, const char *const *commands)
     child->debugger = debugger_spawn(child, commands);
     (void)signal(SIGINT, SIG_IGN); /* Ctrl-C is for gdb */
 
+    /* Wait until gdb has attached. Otherwise the child could run past the breakpoints before they are set. */
     while (!debugger_holds(child->pid)) {
         if (waitpid(child->debugger, NULL, WNOHANG) != 0)
             debugger_give_up("ended before the state machine ran",

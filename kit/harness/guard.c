@@ -1,5 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* guard.c - see guard.h. During a call, state->calls points to the guard's functions, which call lockstep's. */
+/* guard.c - see guard.h. During a call, state->calls points to the guard's functions, which call lockstep's.
+ *
+ * In a node, lockstep_get() returns a pointer directly into the map. A handler that writes through that pointer,
+ * reads past the value, or keeps the pointer for a later call often appears to work. The guard returns a *loan*
+ * instead: a copy in scratch memory, followed by filler bytes. When the handler returns, a changed loan reveals the
+ * write, and all loans are overwritten. The filler differs between an ordinary and a poisoned process, so the other
+ * two mistakes make the results of those processes differ. */
 #include "kit/harness/guard.h"
 
 #include <stdio.h>
@@ -26,27 +32,28 @@ struct loan {
 };
 
 static struct {
-    const struct lockstep_managed *author;
-    struct lockstep_managed table;
+    const struct lockstep_managed *definition; /* the user's handlers */
+    struct lockstep_managed table;             /* the wrappers that the runtime calls instead */
     struct lockstep_service service;
     struct lockstep_method methods[LOCKSTEP_METHODS_MAX];
     struct guard_report *report;
     bool is_poisoned;
 
     /* The call. */
-    const struct lockstep_state_calls *real;
+    const struct lockstep_state_calls *real; /* the runtime's implementation of state.h */
     struct lockstep_state_calls calls;
-    bool may_change;
-    struct loan *loans;
+    bool may_change;    /* false in a query or the invariant */
+    struct loan *loans; /* newest first */
     size_t loans_bytes;
 
     /* The timers. */
-    uint64_t hurried_ns; /* the time of the last call that set a timer to fire immediately */
+    uint64_t immediate_at_ns; /* the time of the last call that set a timer to fire immediately */
     unsigned stuck_ticks;
 } guard;
 
 /* Record a mistake. Only the first one is kept. */
-__attribute__((format(printf, 2, 3))) static void guard_complain(enum guard_mistake mistake, const char *format, ...)
+__attribute__((format(printf, 2, 3))) static void guard_report_mistake(enum guard_mistake mistake, const char *format,
+                                                                       ...)
 {
     va_list arguments;
     if (guard.report->mistake != MISTAKE_NONE) return;
@@ -152,9 +159,10 @@ __attribute__((format(printf, 2, 0))) static struct lockstep_bytes guard_format(
     return text;
 }
 
+/* Report a mistake if a query or the invariant calls the named function, which changes the state. */
 static void guard_expect_command(const char *name)
 {
-    if (!guard.may_change) guard_complain(MISTAKE_QUERY, "%s calls %s()", guard.report->function, name);
+    if (!guard.may_change) guard_report_mistake(MISTAKE_QUERY, "%s calls %s()", guard.report->function, name);
 }
 
 static void guard_put(struct lockstep_state *state, struct lockstep_bytes key, struct lockstep_bytes value)
@@ -191,20 +199,21 @@ static void guard_timer_set(struct lockstep_state *state, struct lockstep_bytes 
 {
     const uint64_t now_ns = state->command->time_ns;
     guard_expect_command("lockstep_timer_set");
-    if (guard.author->on_timer == NULL)
-        guard_complain(MISTAKE_TICK, "%s sets a timer, but LOCKSTEP_MANAGED has no .on_timer", guard.report->function);
+    if (guard.definition->on_timer == NULL)
+        guard_report_mistake(MISTAKE_TICK, "%s sets a timer, but LOCKSTEP_MANAGED has no .on_timer",
+                             guard.report->function);
 
     guard.real->timer_set(state, name, time_ns, bytes);
     guard_fill_stack();
 
     /* A timer may reschedule immediately to continue long work, but that work must end. Count the consecutive ticks,
      * which are 1 ns apart, that do so. */
-    if (time_ns > now_ns + 1 || now_ns == guard.hurried_ns) return;
-    guard.stuck_ticks = now_ns == guard.hurried_ns + 1 ? guard.stuck_ticks + 1 : 0;
-    guard.hurried_ns = now_ns;
+    if (time_ns > now_ns + 1 || now_ns == guard.immediate_at_ns) return;
+    guard.stuck_ticks = now_ns == guard.immediate_at_ns + 1 ? guard.stuck_ticks + 1 : 0;
+    guard.immediate_at_ns = now_ns;
     if (guard.stuck_ticks >= STUCK_TICKS_MAX)
-        guard_complain(MISTAKE_TICK, "%s still sets a timer that fires immediately, after %d ticks",
-                       guard.report->function, STUCK_TICKS_MAX);
+        guard_report_mistake(MISTAKE_TICK, "%s still sets a timer that fires immediately, after %d ticks",
+                             guard.report->function, STUCK_TICKS_MAX);
 }
 
 static bool guard_timer_cancel(struct lockstep_state *state, struct lockstep_bytes name)
@@ -223,6 +232,8 @@ static const char *guard_job(struct lockstep_state *state, const char *queue, st
 
 /* --- wrappers around the user's handlers --- */
 
+/* Prepare for one of the user's handlers: record the handler's name for error reports, and route the functions of
+ * state.h through the guard until guard_end(). */
 static void guard_begin(struct lockstep_state *state, const char *function, bool may_change)
 {
     snprintf(guard.report->function, sizeof guard.report->function, "%.60s()", function);
@@ -253,8 +264,9 @@ static int guard_end(struct lockstep_state *state, int returned)
         if (loan->original != NULL && memcmp(loan->bytes, loan->original, loan->count) != 0) {
             char key[64];
             text_printable(key, sizeof key, loan->key.at, loan->key.count);
-            guard_complain(MISTAKE_POINTER, "%s writes into the bytes that it has read from the map, at the key %s",
-                           guard.report->function, key);
+            guard_report_mistake(MISTAKE_POINTER,
+                                 "%s writes into the bytes that it has read from the map, at the key %s",
+                                 guard.report->function, key);
         }
         guard_fill(loan);
     }
@@ -265,6 +277,8 @@ static int guard_end(struct lockstep_state *state, int returned)
     return returned;
 }
 
+/* Run a command or query handler under the guard. An invalid result of a query is no fault of the runner, and would
+ * otherwise go unreported. */
 static int guard_request(struct lockstep_state *state, const char *function, bool is_command,
                          int (*handler)(struct lockstep_state *, struct lockstep_bytes), struct lockstep_bytes request)
 {
@@ -272,60 +286,64 @@ static int guard_request(struct lockstep_state *state, const char *function, boo
     int returned = guard_end(state, handler(state, request));
 
     if (!is_command && !managed_is_result(returned))
-        guard_complain(MISTAKE_QUERY, "%s() returns %d, which is neither 0 nor a code of 1 to 999", function, returned);
+        guard_report_mistake(MISTAKE_QUERY, "%s() returns %d, which is neither 0 nor a code of 1 to 999", function,
+                             returned);
     return returned;
 }
 
 static int guard_apply(struct lockstep_state *state, struct lockstep_bytes command)
 {
-    return guard_request(state, "apply", true, guard.author->apply, command);
+    return guard_request(state, "apply", true, guard.definition->apply, command);
 }
 
 static int guard_query(struct lockstep_state *state, struct lockstep_bytes query)
 {
-    return guard_request(state, "query", false, guard.author->query, query);
+    return guard_request(state, "query", false, guard.definition->query, query);
 }
 
 static int guard_method(struct lockstep_state *state, struct lockstep_bytes request)
 {
-    const struct lockstep_method *method = &guard.author->service->methods[state->command->method];
+    const struct lockstep_method *method = &guard.definition->service->methods[state->command->method];
     return guard_request(state, strrchr(method->path, '/') + 1, state->call == NULL, method->handler, request);
 }
 
 static int guard_convert(struct lockstep_state *state, const char *from_version)
 {
     guard_begin(state, "convert", true);
-    return guard_end(state, guard.author->convert(state, from_version));
+    return guard_end(state, guard.definition->convert(state, from_version));
 }
 
 static int guard_invariant(struct lockstep_state *state)
 {
     guard_begin(state, "invariant", false);
-    return guard_end(state, guard.author->invariant(state));
+    return guard_end(state, guard.definition->invariant(state));
 }
 
 static int guard_init(struct lockstep_state *state)
 {
     guard_begin(state, "init", true);
-    return guard_end(state, guard.author->init(state));
+    return guard_end(state, guard.definition->init(state));
 }
 
 static int guard_on_timer(struct lockstep_state *state, struct lockstep_bytes name, struct lockstep_bytes bytes)
 {
     guard_begin(state, "on_timer", true);
-    return guard_end(state, guard.author->on_timer(state, guard_lend_copy(state, name), guard_lend_copy(state, bytes)));
+    return guard_end(state,
+                     guard.definition->on_timer(state, guard_lend_copy(state, name), guard_lend_copy(state, bytes)));
 }
 
 static int guard_on_answer(struct lockstep_state *state, const struct lockstep_job *job, struct lockstep_bytes answer)
 {
     guard_begin(state, "on_answer", true);
-    return guard_end(state, guard.author->on_answer(state, guard_lend_job(state, job), guard_lend_copy(state, answer)));
+    return guard_end(state,
+                     guard.definition->on_answer(state, guard_lend_job(state, job), guard_lend_copy(state, answer)));
 }
 
 static int guard_on_failure(struct lockstep_state *state, const struct lockstep_job *job, struct lockstep_bytes why)
 {
     guard_begin(state, "on_failure", true);
-    return guard_end(state, guard.author->on_failure(state, guard_lend_job(state, job), guard_lend_copy(state, why)));
+    return guard_end(state,
+                     guard.definition->on_failure(state, guard_lend_job(state, job), guard_lend_copy(state, why)));
 }
 
 /* plugin_load() has checked the service. */
@@ -343,10 +361,11 @@ static const struct lockstep_service *guard_wrap_service(const struct lockstep_s
 const struct lockstep_managed *guard_open(const struct lockstep_managed *definition, struct guard_report *report,
                                           bool is_poisoned)
 {
-    guard.author = definition;
+    guard.definition = definition;
     guard.report = report;
     guard.is_poisoned = is_poisoned;
 
+    /* Absent handlers stay NULL, so that the runtime sees the same capabilities as without the guard. */
     guard.table = (struct lockstep_managed){
         .size = sizeof(struct lockstep_managed),
         .name = definition->name,

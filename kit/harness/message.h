@@ -27,6 +27,8 @@ _Noreturn void kit_out_of_memory(void);
 #define ITEMS(type, buffer)      ((type *)(void *)(buffer).memory)
 #define ITEM_COUNT(type, buffer) (buffer_count(&(buffer)) / sizeof(type))
 
+/* In a result, these are the code, the reply, and the events. The events are again a sequence of messages, each with
+ * a position, a name and the content. */
 struct kit_message {
     int32_t number;
     struct word head, body;

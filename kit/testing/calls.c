@@ -1,5 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* calls.c - see calls.h. */
+/* calls.c - see calls.h.
+ *
+ * Users write and read JSON, while the state machine sees only protobuf. The *transcoder* converts between the two,
+ * using the descriptors in the plugin. A command method has exactly one response. A query method runs in *steps*:
+ * each step is one invocation of the handler, and may send several responses. The kit runs the first step, and
+ * reports whether the stream would continue. */
 #include "kit/testing/calls.h"
 
 #include "proto/grpc/grpc.h"
@@ -66,8 +71,9 @@ const struct service_method *call_line_take_method(const struct machine_under_te
     return found;
 }
 
-static bool call_message_from_json(const struct machine_under_test *machine, struct lockstep_bytes type,
-                                   struct word json, struct buffer *to, char why[WHY_BYTES])
+/* Encode JSON as the protobuf message type with this name, and append the bytes. Returns false after writing `why`. */
+static bool call_encode_json(const struct machine_under_test *machine, struct lockstep_bytes type, struct word json,
+                             struct buffer *to, char why[WHY_BYTES])
 {
     char cause[TRANSCODE_WHY_BYTES];
     struct transcode_bytes message;
@@ -85,7 +91,7 @@ static bool call_message_from_json(const struct machine_under_test *machine, str
 bool call_request_from_json(const struct machine_under_test *machine, const struct service_method *method,
                             const char *json, struct buffer *to, char why[WHY_BYTES])
 {
-    return call_message_from_json(machine, method->request_type, word_of(json), to, why);
+    return call_encode_json(machine, method->request_type, word_of(json), to, why);
 }
 
 struct word call_request_to_json(const struct machine_under_test *machine, const struct service_method *method,
@@ -138,7 +144,8 @@ bool interaction_is_well_formed(const struct service_method *method, const struc
                              &(struct validator_mistake){0});
 }
 
-/* A response that has no JSON becomes a string of hexadecimal digits. */
+/* Append a response as a line of JSON, or as hexadecimal digits if the conversion fails. Returns false after writing
+ * `why` if the response is not a valid message. */
 static bool call_response_write(const struct machine_under_test *machine, const struct service_method *method,
                                 struct word response, struct buffer *to, char why[WHY_BYTES])
 {
@@ -169,7 +176,7 @@ bool call_response_respell(const struct machine_under_test *machine, const struc
                            struct word json, struct buffer *to, char why[WHY_BYTES])
 {
     struct buffer response = {0};
-    const bool is_valid = call_message_from_json(machine, method->response_type, json, &response, why) &&
+    const bool is_valid = call_encode_json(machine, method->response_type, json, &response, why) &&
                           call_response_write(machine, method, word_of_buffer(&response), to, why);
     buffer_close(&response);
     return is_valid;

@@ -78,6 +78,7 @@ static void delays_deliver(struct delays_run *run, unsigned count)
     }
 }
 
+/* Begin the violation's text with the message that was being delivered, or that was still delayed. */
 static void delays_name_message(const struct delays_run *run, struct violation *ret)
 {
     struct pb_batch batch;
@@ -92,6 +93,7 @@ static void delays_name_message(const struct delays_run *run, struct violation *
                     run->is_delivering ? "arrives after a delay" : "is still delayed");
 }
 
+/* Write the violation's text: the delayed message, followed by the crash, broken invariant or handler fault. */
 static void delays_explain(struct delays_run *run, struct violation *ret)
 {
     const struct child_process *child = &run->runner.child;
@@ -118,6 +120,7 @@ static void delays_collect_dead_letters(const struct script_runner *runner, stru
     }
 }
 
+/* Make the state machine the only shard of an application, with all buckets. */
 static bool delays_make_shard(struct script_runner *runner)
 {
     const struct pb_shard_record shard = {
@@ -141,6 +144,8 @@ bool delays_are_tolerated(const struct recording *recording, struct violation *r
     if (script_runner_open_test(&run.runner, recording->runner.machine, true) && delays_make_shard(&run.runner))
         run.runner.child.page->setup.delays_messages = true;
 
+    /* Deliver a random number of messages after each line. Often none is delivered, so that later commands overtake
+     * messages; sometimes many are, so that conversations between entities finish. */
     while (delays_are_passing(&run) && line_count < recording->line_count) {
         const struct script_line *line = &SCRIPT_LINES(*recording->script)[line_count++];
         random_seed(&run.random, line->seed); /* a line keeps its choices when other lines are removed */

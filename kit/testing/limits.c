@@ -17,8 +17,8 @@ struct limits_run {
     struct violation failure;
 };
 
-/* Run a line of the kit's own. */
-__attribute__((format(printf, 2, 3))) static bool limits_send(struct limits_run *run, const char *format, ...)
+/* Format and run a line that is not part of the user's script. Returns false if the state machine has failed. */
+__attribute__((format(printf, 2, 3))) static bool limits_run_format(struct limits_run *run, const char *format, ...)
 {
     char line[256];
     va_list arguments;
@@ -92,14 +92,15 @@ static void limits_count_jobs(struct limits_run *run, struct word queue)
     run->listed.failed_jobs += limits_count_queue(&run->runner.child, queue, true);
 }
 
-/* A worker takes a job and dies. */
+/* Make one job fail permanently: allow a single attempt, take the job as a worker, and let the lease expire. */
 static void limits_lose_job(struct limits_run *run, struct word queue)
 {
-    if (!limits_send(run, "! .configure %.*s attempts=1", WORD_WHOLE(queue))) return;
-    if (!limits_send(run, ".take %.*s lease_ms=1", WORD_WHOLE(queue))) return;
-    (void)limits_send(run, "+ 1ms");
+    if (!limits_run_format(run, "! .configure %.*s attempts=1", WORD_WHOLE(queue))) return;
+    if (!limits_run_format(run, ".take %.*s lease_ms=1", WORD_WHOLE(queue))) return;
+    (void)limits_run_format(run, "+ 1ms");
 }
 
+/* Count the items on the runtime's lists, and check that they account for all work that was ever created. */
 static bool limits_check_lists(struct limits_run *run)
 {
     struct child_process *child = &run->runner.child;
@@ -129,24 +130,26 @@ static bool limits_change_quota(struct limits_run *run, uint64_t draw)
 {
     uint64_t bytes = child_process_usage(&run->runner.child).bytes;
     const uint64_t quotas[] = {QUOTA_AMPLE, QUOTA_AMPLE, bytes + 1, bytes / 3 + 1};
-    return limits_send(run, "! .limits quota=%" PRIu64, quotas[draw % (sizeof quotas / sizeof quotas[0])]);
+    return limits_run_format(run, "! .limits quota=%" PRIu64, quotas[draw % (sizeof quotas / sizeof quotas[0])]);
 }
 
-/* Let all waiting messages arrive. */
+/* Raise the limits and let all waiting messages be delivered. Fails if any message remains. */
 static bool limits_lift(struct limits_run *run)
 {
     run->runner.leaves_waiting = false;
-    if (!limits_send(run, "! .limits quota=%" PRIu64 " turns=10000", QUOTA_AMPLE)) return false;
+    if (!limits_run_format(run, "! .limits quota=%" PRIu64 " turns=10000", QUOTA_AMPLE)) return false;
     return child_process_usage(&run->runner.child).waiting_messages == 0 ||
            limits_fail(run, "lockstep leaves messages waiting, though the limits were lifted");
 }
 
+/* Allow one turn per command or tick, and stop the script runner from delivering the rest between lines. */
 static bool limits_impose(struct limits_run *run)
 {
     run->runner.leaves_waiting = true;
-    return limits_send(run, "! .limits turns=1");
+    return limits_run_format(run, "! .limits turns=1");
 }
 
+/* Run one line of the script. The line's seed decides which disturbance follows, so the choice survives shrinking. */
 static bool limits_run_line(struct limits_run *run, const struct script_line *line, struct limits_counts *counts)
 {
     struct script_runner *runner = &run->runner;

@@ -1,5 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* lint.c - see lint.h. */
+/* lint.c - see lint.h.
+ *
+ * Replicas stay identical only if the state machine depends on nothing but its commands. A plugin that imports
+ * time() or getenv() probably breaks that rule, even on a path that no test reaches. A *hazard* is a class of such
+ * symbols, with one message. The lint matches the plugin's ELF symbols against hazards[], and reports one diagnostic
+ * per hazard. Direct system calls have no symbol, so a clean result is not a proof. */
 #include "kit/testing/lint.h"
 
 #include <assert.h>
@@ -174,6 +179,7 @@ static Elf64_Ehdr elf_head(const struct version_file *file)
     return head;
 }
 
+/* Return a section header, or zeros for an index outside the table, such as SHN_ABS. */
 static Elf64_Shdr elf_section(const struct version_file *file, uint32_t index)
 {
     Elf64_Ehdr head = elf_head(file);
@@ -187,12 +193,14 @@ static struct elf_name elf_name_at(const struct version_file *file, uint32_t sec
     return elf_string(file, elf_section(file, section).sh_offset + at);
 }
 
+/* Whether a symbol is a writable global, static or thread-local variable. */
 static bool elf_is_variable(const struct version_file *file, const Elf64_Sym *symbol)
 {
     struct elf_name section = elf_name_at(file, elf_head(file).e_shstrndx, elf_section(file, symbol->st_shndx).sh_name);
     return symbol->st_size > 0 && symbol_is_among(section.text, ".data .bss .tdata .tbss");
 }
 
+/* Classify the symbols of one table. The loop is also bounded by the file size, because sh_size may be corrupt. */
 static void lint_read_symbols(struct lint *lint, const struct version_file *file, Elf64_Shdr table)
 {
     Elf64_Sym symbol;

@@ -1,5 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* probes.c - see probes.h. The table is at the end. A function that returns false has filled the violation. */
+/* probes.c - see probes.h. The table is at the end. A function that returns false has filled the violation.
+ *
+ * An *interaction* is one recorded command, tick or query, with its result and the state hash afterwards. A *rerun*
+ * sends the interactions to a new child process under the probe's condition, such as larger batches or a restore
+ * from a snapshot. Real replicas differ in exactly these conditions, so a different result means that replicas could
+ * diverge. The *violation* describes the first such difference. Throughout the file, `at` is the index of an
+ * interaction.
+ *
+ * Random choices come from an interaction's *draw*, which depends only on the seed of its script line. With a single
+ * generator, removing a line would shift all later choices, and the failure would vanish during shrinking. */
 #include "kit/testing/probes.h"
 
 #include <inttypes.h>
@@ -24,7 +33,8 @@ struct rerun {
     const struct interaction *interactions;
     const struct interaction_origin *origins;
     size_t count;
-    const struct machine_under_test *recorded, *machine;
+    const struct machine_under_test *recorded; /* the old version in an upgrade test; otherwise `machine` */
+    const struct machine_under_test *machine;  /* the version under test */
     struct child_process child;
     struct child_setup setup;
     struct buffer snapshot;
@@ -34,8 +44,8 @@ struct rerun {
     bool has_other_timer_order; /* from then on the versions may differ with good reason */
 };
 
-/* Give the newest interactions their origin. */
-static void recording_mark(struct recording *recording, uint64_t seed)
+/* Attribute the interactions that were added since the last call to the current line, and give each a draw. */
+static void recording_add_origins(struct recording *recording, uint64_t seed)
 {
     struct random random;
     random_seed(&random, seed);
@@ -49,12 +59,12 @@ void recording_open(struct recording *recording, const struct machine_under_test
 {
     *recording = (struct recording){.script = script};
     bool is_alive = script_runner_open_test(&recording->runner, machine, false);
-    recording_mark(recording, 0);
+    recording_add_origins(recording, 0);
 
     while (is_alive && !recording->runner.has_cycle && recording->line_count < SCRIPT_COUNT(*script)) {
         const struct script_line *line = &SCRIPT_LINES(*script)[recording->line_count++];
         is_alive = script_runner_run_line(&recording->runner, line->text);
-        recording_mark(recording, line->seed);
+        recording_add_origins(recording, line->seed);
     }
 }
 
@@ -111,6 +121,7 @@ static void excerpt_write(char *to, size_t capacity, struct word bytes, size_t d
     }
 }
 
+/* Compare two byte strings. If they differ, report `text` with an excerpt of each around the first difference. */
 static bool rerun_expect(struct rerun *r, size_t at, const char *text, struct word expected, struct word found)
 {
     size_t same = 0;
@@ -204,6 +215,8 @@ static bool rerun_compare_responses(struct rerun *r, size_t at, struct kit_messa
     return is_same;
 }
 
+/* Compare a result with the recorded one. Between two versions of entities, differences that follow from a
+ * compatible schema change are ignored. */
 static bool rerun_compare_result(struct rerun *r, size_t at, struct kit_message found)
 {
     struct kit_message expected = interaction_result(&r->interactions[at]);
@@ -246,6 +259,7 @@ static struct word child_state_format(char to[128], const struct child_state *st
     return word_of(to);
 }
 
+/* Compare the child's state hash and next due time with the expected ones. */
 static bool rerun_expect_state(struct rerun *r, size_t at, const struct child_state *expected)
 {
     const struct child_state *found = &r->child.state;
@@ -271,6 +285,7 @@ static bool rerun_compare_state(struct rerun *r, size_t at)
 
 /* --- the steps of probes; `at` is the interaction that a violation names --- */
 
+/* Check the outcome of a call to the child: report a failed call or a broken invariant as a violation. */
 static bool rerun_check(struct rerun *r, size_t at, bool has_worked)
 {
     char text[sizeof r->violation->text] = "";
@@ -283,13 +298,14 @@ static bool rerun_start(struct rerun *r, size_t at, const struct machine_under_t
     return rerun_check(r, at, child_process_start(&r->child, machine, r->setup));
 }
 
+/* Send the interactions in [first, end) as one batch, without comparing the results. */
 static bool rerun_send(struct rerun *r, size_t first, size_t end)
 {
     return rerun_check(r, end - 1, interactions_send(&r->child, &r->interactions[first], end - first));
 }
 
-/* Make a single call for these interactions, and compare. */
-static bool rerun_together(struct rerun *r, size_t first, size_t end)
+/* Send the interactions in [first, end) as one batch, and compare each result and the final state. */
+static bool rerun_batch(struct rerun *r, size_t first, size_t end)
 {
     if (!rerun_send(r, first, end)) return false;
 
@@ -305,12 +321,14 @@ static bool rerun_together(struct rerun *r, size_t first, size_t end)
     return rerun_compare_state(r, end - 1);
 }
 
+/* Send and compare the interactions in [first, end) one at a time, as the recording did. */
 static bool rerun_singly(struct rerun *r, size_t first, size_t end)
 {
-    while (first < end && rerun_together(r, first, first + 1)) first++;
+    while (first < end && rerun_batch(r, first, first + 1)) first++;
     return first == end;
 }
 
+/* Return the likely reason why an upgrade left the map of a managed state machine unchanged. */
 static const char *upgrade_explain(const struct machine_info *old, const struct machine_info *new)
 {
     if (strcmp(old->version, new->version) == 0)
@@ -319,7 +337,7 @@ static const char *upgrade_explain(const struct machine_info *old, const struct 
 }
 
 /* Write the frozen state as a snapshot, and restore that into a new instance of the version under test. */
-static bool rerun_move(struct rerun *r, size_t at, bool changes_process)
+static bool rerun_restore_snapshot(struct rerun *r, size_t at, bool changes_process)
 {
     const struct machine_under_test *writer = r->child.machine;
     if (!rerun_check(r, at, child_process_write(&r->child, NULL))) return false;
@@ -340,8 +358,9 @@ static bool rerun_move(struct rerun *r, size_t at, bool changes_process)
     return rerun_check(r, at, has_worked);
 }
 
-/* Snapshots follow the interactions with the lowest draws. Such an interaction is still among the lowest in a shorter
- * script. */
+/* Whether to take one of `snapshots` snapshots after this interaction. The interactions with the lowest draws are
+ * chosen. Removing other lines cannot lower an interaction's rank, so the snapshot that exposed a failure stays in
+ * place during shrinking. */
 static bool rerun_has_snapshot(const struct rerun *r, size_t at, unsigned snapshots)
 {
     unsigned lower = 0;
@@ -349,8 +368,9 @@ static bool rerun_has_snapshot(const struct rerun *r, size_t at, unsigned snapsh
     return lower < snapshots;
 }
 
-/* Some queries stay, because only they show the state of a state machine without hash(). */
-static bool rerun_omits(const struct rerun *r, size_t at)
+/* Whether this interaction is a query that the rerun leaves out. Omitting queries exposes one that changes the
+ * state. Some are kept, because without hash() only a query's answer can show that change. */
+static bool rerun_omits_query(const struct rerun *r, size_t at)
 {
     return r->interactions[at].kind == INTERACTION_QUERY && at + 1 < r->count &&
            r->origins[at].draw % QUERY_KEPT_ONE_IN != 0;
@@ -372,6 +392,7 @@ static bool probe_crashes(struct rerun *r)
     return child->pid != 0 || rerun_report(r, r->count, child->failure);
 }
 
+/* Fail if the guard recorded the kind of mistake that this probe looks for. */
 static bool probe_guard(struct rerun *r)
 {
     for (size_t at = 0; at < r->count; at++)
@@ -380,6 +401,7 @@ static bool probe_guard(struct rerun *r)
     return true;
 }
 
+/* Fail if a service method returned an invalid message or status. */
 static bool probe_responses(struct rerun *r)
 {
     for (size_t at = 0; at < r->count; at++) {
@@ -398,6 +420,7 @@ static bool probe_responses(struct rerun *r)
     return true;
 }
 
+/* Fail if a handler of an entity had a fault. The runtime contains such a fault, so no crash shows it. */
 static bool probe_faults(struct rerun *r)
 {
     for (size_t at = 0; at < r->count; at++) {
@@ -410,6 +433,8 @@ static bool probe_faults(struct rerun *r)
     return true;
 }
 
+/* Fail if a handler of a managed state machine failed with an exception. A client sees that in its reply; for a
+ * timer or a job, the only trace is a dead letter. */
 static bool probe_exceptions(struct rerun *r)
 {
     for (size_t at = 0; at < r->count; at++) {
@@ -429,6 +454,7 @@ static bool probe_exceptions(struct rerun *r)
     return true;
 }
 
+/* Fail if an entity sent a message that is malformed or uses an unknown name. No retry could deliver such a message. */
 static bool probe_addresses(struct rerun *r)
 {
     for (size_t at = 0; at < r->count; at++) {
@@ -448,6 +474,7 @@ static bool probe_addresses(struct rerun *r)
     return true;
 }
 
+/* Fail if the runtime had to cut off an endless exchange of messages. */
 static bool probe_cycles(struct rerun *r)
 {
     for (size_t at = 0; r->recording->runner.has_cycle && at < r->count; at++) {
@@ -462,17 +489,20 @@ static bool probe_cycles(struct rerun *r)
     return true;
 }
 
-static bool probe_again(struct rerun *r)
+/* Repeat the recording unchanged. The changed condition is the new process, or comes from the probe's `setup`. */
+static bool probe_repeat(struct rerun *r)
 {
     return rerun_start(r, 0, r->machine) && rerun_singly(r, 0, r->count);
 }
 
 static bool probe_poison(struct rerun *r)
 {
+    /* Set the lowest bit, because a seed of 0 would turn poisoning off. */
     r->setup.poison_seed = r->count > 0 ? r->origins[r->count - 1].draw | 1 : 1;
-    return probe_again(r);
+    return probe_repeat(r);
 }
 
+/* Repeat the recording with most queries omitted. In a cluster, each query runs on only one replica. */
 static bool probe_queries(struct rerun *r)
 {
     bool passes = rerun_start(r, 0, r->machine);
@@ -480,7 +510,7 @@ static bool probe_queries(struct rerun *r)
     for (size_t at = 0; passes && at < r->count; at++) {
         /* The state before the query must equal the recorded state after the query. */
         if (r->interactions[at].kind == INTERACTION_QUERY && !rerun_compare_state(r, at)) return false;
-        if (!rerun_omits(r, at)) passes = rerun_singly(r, at, at + 1);
+        if (!rerun_omits_query(r, at)) passes = rerun_singly(r, at, at + 1);
     }
     return passes;
 }
@@ -492,22 +522,25 @@ static size_t rerun_batch_end(const struct rerun *r, size_t first)
 
     for (size_t end = first + 1; end < r->count; end++) {
         const bool is_query = r->interactions[end].kind == INTERACTION_QUERY;
-        if (is_query && !rerun_omits(r, end)) return end;
+        if (is_query && !rerun_omits_query(r, end)) return end;
         if (!is_query && r->origins[end].draw % BATCH_ENDS_ONE_IN == 0) return end;
     }
     return r->count;
 }
 
+/* Repeat the recording in batches of random size. A replica that catches up gets larger batches than the leader did. */
 static bool probe_batches(struct rerun *r)
 {
     bool passes = rerun_start(r, 0, r->machine);
     for (size_t first = 0, end; passes && first < r->count; first = end) {
         end = rerun_batch_end(r, first);
-        passes = rerun_together(r, first, end);
+        passes = rerun_batch(r, first, end);
     }
     return passes;
 }
 
+/* Repeat the recording, and replace the state machine with a restored snapshot at a few places. State that the
+ * snapshot lacks shows up in the hash, or in a later result. */
 static bool probe_snapshots(struct rerun *r)
 {
     const struct probe *probe = r->probe;
@@ -521,7 +554,7 @@ static bool probe_snapshots(struct rerun *r)
         size_t end = at + probe->frozen_interactions < r->count ? at + probe->frozen_interactions + 1 : r->count;
         if (!rerun_check(r, at, child_process_freeze(&r->child))) return false;
         if (!rerun_singly(r, at + 1, end)) return false;
-        passes = rerun_move(r, at, probe->changes_process) && rerun_compare_state(r, at);
+        passes = rerun_restore_snapshot(r, at, probe->changes_process) && rerun_compare_state(r, at);
     }
     return passes;
 }
@@ -643,9 +676,11 @@ static bool quota_repeat_span(struct rerun *r, struct quota_span span, unsigned 
     if (!needs_restart || *restarts_left == 0) return true;
 
     --*restarts_left;
-    return rerun_check(r, span.restored_at, child_process_freeze(&r->child)) && rerun_move(r, span.restored_at, true);
+    return rerun_check(r, span.restored_at, child_process_freeze(&r->child)) &&
+           rerun_restore_snapshot(r, span.restored_at, true);
 }
 
+/* Repeat the recording of probe_quota() in the process that must not see the rollbacks. */
 static bool quota_repeat(struct rerun *r, const struct buffer *spans)
 {
     unsigned restarts_left = QUOTA_RESTARTS_MAX;
@@ -675,6 +710,7 @@ static void quota_explain(const struct rerun *r, const struct buffer *spans)
     }
 }
 
+/* Make a second recording in which some lines run with an exhausted quota, and compare a rerun with that recording. */
 static bool probe_quota(struct rerun *r)
 {
     const struct recording *original = r->recording;
@@ -685,7 +721,7 @@ static bool probe_quota(struct rerun *r)
     while (is_alive && recording.line_count < original->line_count) {
         const struct script_line *line = &SCRIPT_LINES(*recording.script)[recording.line_count++];
         is_alive = quota_run_line(&recording.runner, line, &spans);
-        recording_mark(&recording, line->seed);
+        recording_add_origins(&recording, line->seed);
     }
 
     rerun_use_recording(r, &recording);
@@ -710,19 +746,20 @@ static bool probe_delays(struct rerun *r)
     return delays_are_tolerated(r->recording, r->violation);
 }
 
-/* The new version takes over, and must only survive. */
+/* Upgrade at a random place, and check that the new version neither fails nor breaks its invariant. The answers may
+ * change on purpose, so separate probes compare them. */
 static bool probe_upgrade(struct rerun *r)
 {
     bool passes = rerun_start(r, 0, r->recorded);
     for (size_t at = 0; passes && at < r->count; at++) {
         passes = rerun_send(r, at, at + 1);
         if (passes && rerun_has_snapshot(r, at, 1))
-            passes = rerun_check(r, at, child_process_freeze(&r->child)) && rerun_move(r, at, true);
+            passes = rerun_check(r, at, child_process_freeze(&r->child)) && rerun_restore_snapshot(r, at, true);
     }
     return passes;
 }
 
-/* Two processes convert the last state of the old version. */
+/* Check that convert() is deterministic, by converting the old version's final state in two processes. */
 static bool probe_convert_twice(struct rerun *r)
 {
     if (r->count == 0) return true;
@@ -730,7 +767,8 @@ static bool probe_convert_twice(struct rerun *r)
 
     bool passes = rerun_start(r, 0, r->recorded);
     for (size_t i = 0; passes && i < r->count; i++) passes = rerun_send(r, i, i + 1);
-    if (!passes || !rerun_check(r, at, child_process_freeze(&r->child)) || !rerun_move(r, at, true)) return false;
+    if (!passes || !rerun_check(r, at, child_process_freeze(&r->child)) || !rerun_restore_snapshot(r, at, true))
+        return false;
 
     const struct child_state first = r->child.state;
     if (first.report.mistake == MISTAKE_POINTER) return rerun_report(r, at, first.report.text);
@@ -781,7 +819,7 @@ const struct probe probes[] = {
      "The state machine is not deterministic. It probably uses an address, a clock, random numbers, or bytes that it\n"
      "has not written, such as a struct's padding.\n"
      "Take the time from time_ns, seed random numbers with the position, and clear structs with memset().",
-     0, .passes = probe_again, .setup.has_wrong_clock = true},
+     0, .passes = probe_repeat, .setup.has_wrong_clock = true},
     {"processes", "with other bytes in unused memory",
      "The state machine probably reads memory that it has not written: an uninitialised variable, padding, a freed "
      "block,\n"
@@ -795,7 +833,7 @@ const struct probe probes[] = {
     {"invariant", "the invariant holds after every command and tick",
      "The commands lead to a state that the invariant forbids, or the invariant itself has a mistake. The invariant\n"
      "must only read.",
-     NEEDS_INVARIANT, .passes = probe_again, .setup.checks_invariant = true},
+     NEEDS_INVARIANT, .passes = probe_repeat, .setup.checks_invariant = true},
     {"queries", "with fewer queries",
      "A query changes the state. Each replica gets other queries, so query() must only read.",
      NEEDS_PLAIN | NEEDS_QUERY, .passes = probe_queries},
@@ -852,7 +890,7 @@ const struct probe probes[] = {
      "lockstep_delete(), use no clock or random numbers, and clear structs with memset().",
      NEEDS_OLD | NEEDS_MANAGED, .passes = probe_convert_twice},
     {"answers", "in the new version instead of the old version",
-     "The versions behave differently. If that is intended, add --skip answers.", NEEDS_OLD, .passes = probe_again},
+     "The versions behave differently. If that is intended, add --skip answers.", NEEDS_OLD, .passes = probe_repeat},
     {"answers", "before and after an upgrade",
      "The upgrade loses or changes a part of the state. Look for a dropped field, or at how restore() reads the old "
      "version.",

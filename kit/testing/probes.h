@@ -36,8 +36,8 @@ struct violation {
     struct upgrade_note {
         bool has_happened;
         size_t line_count; /* the lines that the old version has run */
-        const char
-            *cause; /* why a managed state machine has kept the old version's map; NULL = that is not the cause */
+        /* Why a managed state machine has kept the old version's map; NULL if that is not the cause. */
+        const char *cause;
     } upgrade;
 };
 

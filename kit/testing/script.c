@@ -1,5 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* script.c - see script.h. */
+/* script.c - see script.h.
+ *
+ * The kit cannot guess the commands of a plain or managed state machine, so the user supplies *patterns*: lines with
+ * placeholders for numbers. Entities declare their messages in rules, so their scripts can be generated. Purely
+ * random messages would mostly be rejected. The generator therefore runs each line as it goes, and asks for an
+ * entity's phase before choosing the next message. */
 #include "kit/testing/script.h"
 
 #include <errno.h>
@@ -47,6 +52,8 @@ static struct buffer pattern_fill(const char *pattern, struct random *random, si
     return text;
 }
 
+/* Check a pattern by parsing one sample. A private generator keeps the check from consuming the test's random
+ * numbers. */
 static bool pattern_check(const struct machine_under_test *machine, const char *pattern, char *why)
 {
     struct buffer sample = {0};
@@ -200,6 +207,7 @@ static void generate_item(struct generator *g, const struct lockstep_field *fiel
     }
 }
 
+/* Generate a list that usually has one to three items, and occasionally is long enough to test the limit. */
 static void generate_list(struct generator *g, const struct lockstep_field *field, bool is_json)
 {
     uint64_t count = random_chance(g->random, 1, 10) ? GENERATED_ITEMS_MAX : random_between(g->random, 1, 3);
@@ -233,7 +241,7 @@ static void generate_fields(struct generator *g, const struct lockstep_layout *l
 }
 
 /* A rule of this kind that the type has in this phase, or in any phase for LOCKSTEP_ANY. NULL = there is none. */
-static const struct rule_info *generate_choice(struct generator *g, uint32_t type, uint32_t kind, uint32_t phase)
+static const struct rule_info *generate_choose_rule(struct generator *g, uint32_t type, uint32_t kind, uint32_t phase)
 {
     const struct rule_info *chosen = NULL;
     for (size_t i = 0, fitting = 0; i < ITEM_COUNT(struct rule_info, g->machine->rules); i++) {
@@ -260,7 +268,7 @@ static void generate_message(struct generator *g)
 
     /* Prefer a message that the entity accepts in its current phase. */
     const struct rule_info *rule =
-        generate_choice(g, type, LOCKSTEP_MESSAGE, random_chance(g->random, 1, 10) ? LOCKSTEP_ANY : phase);
+        generate_choose_rule(g, type, LOCKSTEP_MESSAGE, random_chance(g->random, 1, 10) ? LOCKSTEP_ANY : phase);
     bool may_work = exists && g->queue_count > 0;
 
     if (exists && shown.entity.stopped) {
@@ -271,7 +279,7 @@ static void generate_message(struct generator *g)
     const uint32_t access_max = may_work ? LOCKSTEP_WORKERS : LOCKSTEP_PUBLIC;
     if (rule == NULL || rule->access > access_max || random_chance(g->random, 1, 20)) {
         kit_print(&g->line, "? %s", address);
-        rule = generate_choice(g, type, LOCKSTEP_QUERY, phase);
+        rule = generate_choose_rule(g, type, LOCKSTEP_QUERY, phase);
     } else if (may_work && (rule->access == LOCKSTEP_WORKERS || random_chance(g->random, 1, 5))) {
         kit_print(&g->line, ".work %s", g->queues[random_below(g->random, g->queue_count)]);
     } else {
@@ -283,7 +291,8 @@ static void generate_message(struct generator *g)
     generate_fields(g, &rule->message, false);
 }
 
-/* Go half of the way to the next timer, all of the way, or far beyond. */
+/* Generate a line that lets time pass: half of the way to the next timer, all of the way, or three times as far. The
+ * last is a jump, so the timer fires late, as after an outage. */
 static void generate_pause(struct generator *g)
 {
     uint64_t left_ms = (g->runner.child.state.due_ns - g->runner.now.time_ns - 1) / LOCKSTEP_MILLISECONDS(1) + 1;

@@ -1,5 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* script_runner.c - see script_runner.h. */
+/* script_runner.c - see script_runner.h.
+ *
+ * A line is parsed into a struct line, and then sent as one or more interactions. For example, `.work` takes a job
+ * and then answers that job. After each line, the runner does what an idle cluster would: send *ticks*, the commands
+ * that let a state machine act on time, until no timer is due and no message is waiting. The clock moves only when a
+ * line says so, which makes every run repeatable.
+ *
+ * The *notation* is the text form of requests to the runtime, such as `order/42 place {"items":1}`
+ * (statemachine/records/notation.h). */
 #include "kit/testing/script_runner.h"
 
 #include <ctype.h>
@@ -25,7 +33,8 @@ struct line {
     uint64_t duration_ns;
     enum pb_kind request;
     const struct service_method *method; /* not NULL: the line is a call, and the payload is its request */
-    struct buffer notation, payload;
+    struct buffer notation;              /* the request as text; empty if the line does not use the notation */
+    struct buffer payload;               /* the bytes for the state machine */
 };
 
 static void line_close(struct line *line)
@@ -114,7 +123,8 @@ static bool line_parse_call(const struct machine_under_test *machine, const char
     return call_request_from_json(machine, ret->method, text, &ret->payload, why);
 }
 
-/* Translate ret->notation. */
+/* Encode ret->notation into ret->payload. Returns false after writing `why` if the text is invalid, or if an
+ * ordinary client sends an operator's command. */
 static bool line_translate(struct line *ret, char *why)
 {
     enum notation_use use = NOTATION_COMMAND;
@@ -123,12 +133,15 @@ static bool line_translate(struct line *ret, char *why)
 
     kit_append(&ret->payload, NO_BYTES);
     ret->request = notation_read(word_of_buffer(&ret->notation), use, &ret->payload, why);
+
+    /* notation_read() reports an error as KIND_PLAIN. */
     if (ret->request == KIND_PLAIN) return false;
     return use != NOTATION_COMMAND || pb_method_of(ret->request)->permission == 0 ||
            why_say(why, "only an operator may send this command; begin the line with !");
 }
 
-/* The caller closes the line, also after a failure. */
+/* Parse a line: an optional @CLIENT, a prefix that selects the kind, and a request in the syntax of the state
+ * machine's programming model. Returns false after writing `why`. The caller closes the line in either case. */
 static bool line_parse(const struct machine_under_test *machine, const char *text, struct line *ret, char *why)
 {
     *ret = (struct line){0};
@@ -406,6 +419,7 @@ static bool script_runner_fetch_replies(struct script_runner *runner, struct wor
     return true;
 }
 
+/* Send a command, tick or query at the current time, and fetch any deferred replies that the call has completed. */
 static bool script_runner_submit(struct script_runner *runner, int32_t kind, const struct line *line)
 {
     if (kind != INTERACTION_QUERY) runner->now.position++;
@@ -422,6 +436,7 @@ static bool script_runner_submit(struct script_runner *runner, int32_t kind, con
     return script_runner_fetch_replies(runner, interaction_result(&interaction).body);
 }
 
+/* Send a tick. If the previous tick crashed, mark this one, as a cluster does after skipping a tick. */
 static bool script_runner_tick(struct script_runner *runner)
 {
     runner->tick_ns = runner->now.time_ns;
@@ -440,6 +455,7 @@ bool script_runner_has_waiting(struct script_runner *runner)
 /* Tick until the waiting messages are delivered. The clock does not move, so no new timer becomes due. */
 static bool script_runner_deliver(struct script_runner *runner)
 {
+    /* Stop when a tick changes nothing. Messages that an exhausted quota holds back would otherwise loop forever. */
     for (bool has_changed = true; has_changed && !runner->leaves_waiting && script_runner_has_waiting(runner);) {
         struct lockstep_hash before = runner->child.state.hash;
         if (!script_runner_tick(runner)) return false;
@@ -486,8 +502,8 @@ static bool script_runner_submit_verb(struct script_runner *runner, const char *
     return is_alive;
 }
 
-/* A job's id depends on the jobs before it. `.work` names no id, so the line stays right when lines before it are
- * removed. */
+/* Act as a worker: take the next job of a queue, and answer or fail that job. An empty queue is not an error. The
+ * line names no job id, because ids depend on earlier jobs, and would change when shrinking removes lines. */
 static bool script_runner_work(struct script_runner *runner, const struct line *line)
 {
     const size_t at = HISTORY_COUNT(*runner);

@@ -39,7 +39,8 @@ static bool draft_add_address(struct draft *draft, const char *word, bool is_quo
     return true;
 }
 
-/* is_quoted: a value that begins with a quote is a JSON string already. */
+/* Append one word to the command. The first NAME=VALUE opens a JSON object, and only further fields may follow. If
+ * is_quoted is set, no shell has removed the quotes, so a value that begins with one is already a JSON string. */
 static bool draft_add(struct draft *draft, const char *word, bool is_quoted, char *why)
 {
     size_t name_bytes = strcspn(word, "={\"" BLANKS);
@@ -59,6 +60,7 @@ static bool draft_add(struct draft *draft, const char *word, bool is_quoted, cha
     return true;
 }
 
+/* Close the JSON object and return the text, or free the text and return NULL if the input was invalid. */
 static char *draft_finish(struct draft *draft, bool is_valid)
 {
     if (!is_valid) {

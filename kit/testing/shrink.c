@@ -1,5 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* shrink.c - see shrink.h. Source: Zeller and Hildebrandt, "Simplifying and isolating failure-inducing input". */
+/* shrink.c - see shrink.h. Source: Zeller and Hildebrandt, "Simplifying and isolating failure-inducing input".
+ *
+ * A random script has hundreds of lines, of which only a few matter. Each attempt removes a range of lines, makes a
+ * new recording, and runs the failing probe again. Any failure of that probe counts, even at another line. An
+ * attempt with the empty range [0, 0) simply repeats the script. */
 #include "kit/testing/shrink.h"
 
 #define SHRINK_NS_MAX LOCKSTEP_SECONDS(30)
@@ -46,7 +50,8 @@ static void shrink_search(struct shrinker *s)
     }
 }
 
-/* A state machine that is not deterministic can pass a probe by chance, and fail a later probe. */
+/* Run the earlier probes on the short script, and blame the first that fails. A nondeterministic state machine can
+ * pass the right probe by chance and fail a later one, whose advice would then mislead the user. */
 static void shrink_find_cause(struct shrinker *s, uint32_t wanted)
 {
     for (unsigned attempt = 0; attempt < CAUSE_ATTEMPTS; attempt++)
