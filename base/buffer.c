@@ -1,5 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* buffer.c - see buffer.h. */
+/* buffer.c - a growable byte queue in one contiguous block of memory.
+ *
+ * Consuming bytes only advances an offset. The space at the front is reclaimed later, when an append no longer fits
+ * at the end. */
 #include "base/buffer.h"
 
 #include "base/assert.h"
@@ -29,8 +32,9 @@ uint8_t *buffer_make_space(struct buffer *buffer, size_t count)
     size_t held = buffer_count(buffer);
     if (buffer->memory != NULL && count <= buffer->capacity_bytes - buffer->end) return buffer->memory + buffer->end;
 
-    /* Reuse the memory without growing only if the bytes fill at most half of it. Each byte is then moved at most
-     * once on average. */
+    /* Double the capacity until the new bytes fit. Also double it if more than half is in use, even though moving
+     * the bytes to the front would be enough. Otherwise a nearly full buffer would move all its bytes for each small
+     * append. */
     size_t capacity = buffer->capacity_bytes > 0 ? buffer->capacity_bytes : FIRST_BYTES;
     while (capacity - held < count || (capacity == buffer->capacity_bytes && held > capacity / 2)) capacity *= 2;
 
@@ -47,6 +51,7 @@ uint8_t *buffer_make_space(struct buffer *buffer, size_t count)
     return buffer->memory + held;
 }
 
+/* Record a failed append and return false. The flag lets a caller make many appends and check only once at the end. */
 static bool buffer_refuse(struct buffer *buffer)
 {
     buffer->incomplete = true;
@@ -76,7 +81,7 @@ bool buffer_print(struct buffer *buffer, const char *format, ...)
     size_t count = (size_t)length;
     if (count > buffer->limit_bytes - buffer_count(buffer)) return buffer_refuse(buffer);
 
-    /* one byte more for the NUL that vsnprintf writes; the NUL is not committed */
+    /* vsnprintf() needs one more byte for its NUL. That byte is not committed, and does not count against the limit. */
     uint8_t *at = buffer_make_space(buffer, count + 1);
     if (at == NULL) return buffer_refuse(buffer);
 

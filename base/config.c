@@ -1,8 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* config.c - see config.h. The parser makes a single pass, looks ahead by one character, and recurses at most
- * CONFIG_DEPTH_MAX deep.
- * First the text is copied. The copy has \n in place of \r\n, and is checked to be UTF-8 without control characters.
- * The arena for strings and values is sized from the text: no string is longer than its source text. */
+/* config.c - a recursive-descent parser for the subset of TOML that config.h describes.
+ *
+ * A first pass copies the text, normalizes the line endings, and rejects invalid UTF-8 and control characters. The
+ * second pass builds the tree. Each parse_ function consumes one construct at the parser's position, and returns 0,
+ * or EINVAL after writing a message. Parsing stops at the first error.
+ *
+ * All memory comes from one arena, which is sized for the worst case from the length of the text. So no allocation
+ * can fail during parsing, and an error leaves nothing to free but the arena. */
 #include "base/config.h"
 
 #include "base/arena.h"
@@ -41,8 +45,8 @@ struct name {
     struct config_place place;
 };
 
-/* `at` must be in the current line. Counting continues from the previous call, so that no
- * character is counted twice. */
+/* Return the line and column of `at`, which must be in the current line. Columns count characters, so they require a
+ * scan. The scan resumes from the previous call; otherwise a long line of values would take quadratic time. */
 static struct config_place place_of(struct parser *p, const char *at)
 {
     if (p->counted < p->line_start || p->counted > at) {
@@ -229,6 +233,7 @@ static int parse_unicode_escape(struct parser *p, char *to, size_t *ret_bytes)
     return 0;
 }
 
+/* Decode the escape sequence at the parser's position into `to`, and set *ret_bytes to the size of the result. */
 static int parse_escape(struct parser *p, char *to, size_t *ret_bytes)
 {
     lk_assert(peek(p) == '\\');
@@ -314,6 +319,7 @@ static int parse_name(struct parser *p, struct name *ret)
     return 0;
 }
 
+/* Add a value to a table under `name`. The name is copied, because a bare name in the text has no terminating NUL. */
 static void add_named(struct parser *p, struct config_value *table, const struct name *name, struct config_value *value)
 {
     value->key_place = name->place;
@@ -378,6 +384,7 @@ static int parse_integer(struct parser *p, struct config_value **ret)
     return 0;
 }
 
+/* Parse an array, which may span lines and end with a comma. The depth limit keeps input from overflowing the stack. */
 static int parse_array(struct parser *p, uint32_t depth, struct config_value **ret)
 {
     if (depth == CONFIG_DEPTH_MAX)
@@ -442,7 +449,7 @@ static int parse_value(struct parser *p, uint32_t depth, struct config_value **r
 
 /* ---- lines ---- */
 
-/* key = value */
+/* Parse a line of the form `key = value` into the current table. */
 static int parse_pair(struct parser *p)
 {
     struct name name;
@@ -488,7 +495,7 @@ static int enter_table(struct parser *p, struct config_value *table, const struc
     return 0;
 }
 
-/* [name.name] */
+/* Parse a header such as [a.b], create the tables that it names, and make the last one the current table. */
 static int parse_header(struct parser *p)
 {
     struct config_place opened = place_of(p, p->at);

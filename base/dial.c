@@ -1,7 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* dial.c - see dial.h. While a server is down, the kernel may give its port to an outgoing connection.
- * 1  If that connection is meant for the server, TCP connects the socket to itself (RFC 9293, 3.5: simultaneous open).
- * 2  A connection to any other address holds the port too. The server can bind it only if both have SO_REUSEADDR. */
+/* dial.c - outgoing TCP connections that cannot keep a local server from restarting.
+ *
+ * While a server is down, the kernel may pick its port as the source port of an outgoing connection. The server can
+ * then bind the port again only if both sockets have SO_REUSEADDR, so dial_begin() sets that option.
+ *
+ * If the connection is meant for that very server, source and destination are equal, and TCP connects the socket to
+ * itself (RFC 9293, 3.5: simultaneous open). dial_begin() detects this and reports a refused connection. */
 #include "base/dial.h"
 
 #include <errno.h>
@@ -17,7 +21,8 @@ int dial_begin(int fd, const struct sockaddr *address, socklen_t bytes)
     if (connect(fd, address, bytes) != 0 && errno != EINPROGRESS) return -1;
 
     if (getsockname(fd, (struct sockaddr *)&own, &own_bytes) != 0) return -1;
-    /* The kernel's form of the address is better: it has replaced 0.0.0.0. But it is known only once connected. */
+    /* Prefer the kernel's view of the destination, in which 0.0.0.0 has been replaced by a real address. It is
+     * available only if the connection is already established. */
     if (getpeername(fd, (struct sockaddr *)&other, &other_bytes) == 0) address = (struct sockaddr *)&other;
     if (own_bytes != bytes || memcmp(&own, address, bytes) != 0) return 0;
 

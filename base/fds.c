@@ -1,5 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* fds.c - see fds.h. */
+/* fds.c - passes file descriptors over Unix sockets (SCM_RIGHTS), and identifies the user at the other end.
+ *
+ * The kernel installs received descriptors in this process before the packet can be examined. Every path that
+ * rejects a packet must therefore close them. */
 #include "base/fds.h"
 
 #include <errno.h>
@@ -100,7 +103,7 @@ ssize_t fds_receive(int socket, void *to, size_t capacity, int *ret_fds, unsigne
     if (got < 0) return errno == EAGAIN ? LOCKSTEP_EUNAVAILABLE : error_of(errno);
 
     unsigned count = received_fds(&message, fds);
-    /* the kernel has closed the descriptors that did not fit */
+    /* The packet is unusable if either its bytes or its descriptors were cut off. */
     bool truncated = (message.msg_flags & (MSG_TRUNC | MSG_CTRUNC)) != 0;
     /* The kernel dropped descriptors although the buffer had space: this process may not open more. */
     bool no_descriptor = fd_count > 0 && (message.msg_flags & MSG_CTRUNC) != 0 && count < RECEIVED_MAX;
@@ -133,7 +136,8 @@ bool fds_user_is_known(uid_t user)
     enum { OVERFLOW_UID_DEFAULT = 65534 };
     if (user != file_number_read("/proc/sys/kernel/overflowuid", 0, OVERFLOW_UID_DEFAULT)) return true;
 
-    /* The overflow id is a real user only if no user is unmapped, that is, if the first range covers all ids. */
+    /* In a user namespace, all unmapped users appear with the overflow id. That id identifies one user only if
+     * nobody is unmapped: the third number in uid_map, the length of the first range, must then cover all ids. */
     return file_number_read("/proc/self/uid_map", 2, 0) == UINT32_MAX;
 }
 

@@ -1,5 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* histogram.c - see histogram.h. All accesses are relaxed: each word has one writer and announces no other memory. */
+/* histogram.c - a latency histogram with decimal buckets.
+ *
+ * Buckets 0 to 100 end at multiples of 100 ns, up to 10 us. Each further power of ten has 90 buckets: 11 us, 12 us
+ * and so on up to 100 us, then 110 us, 120 us and so on.
+ *
+ * All atomic accesses are relaxed, because each word has a single writer and guards no other memory. */
 #include "base/histogram.h"
 
 enum { UNIT_NS = 100, DIGITS_MAX = 100, DECADE_BUCKETS = 90 };
@@ -18,6 +23,7 @@ static unsigned histogram_bucket_of(uint64_t ns)
     return below + (unsigned)digits;
 }
 
+/* The longest duration that falls into this bucket. */
 static uint64_t histogram_bucket_end_ns(unsigned bucket)
 {
     uint64_t unit_ns = UNIT_NS;

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* json.c - see json.h. */
+/* json.c - a streaming JSON writer. It builds no tree, and remembers only the open brackets and whether a comma is
+ * due. */
 #include "base/json.h"
 
 #include <float.h>
@@ -29,6 +30,7 @@ static void json_put(struct json *json, const void *bytes, size_t count)
         (void)buffer_append(json->buffer, bytes, count);
 }
 
+/* Write a quoted, escaped string. Invalid UTF-8 is replaced, so the output is valid JSON for any bytes. */
 static void json_put_string(struct json *json, const uint8_t *bytes, size_t count)
 {
     json_put(json, "\"", 1);
@@ -54,6 +56,7 @@ static void json_put_string(struct json *json, const uint8_t *bytes, size_t coun
     json_put(json, "\"", 1);
 }
 
+/* Write what precedes a value: a comma unless the value is the first in its container, and the key if there is one. */
 static void json_value_begin(struct json *json, const char *key)
 {
     size_t separator_bytes = json->file != NULL ? 2 : 1; /* a buffer gets the separators without the space */
@@ -103,7 +106,7 @@ void json_text(struct json *json, const char *key, const char *text)
     json_put_string(json, (const uint8_t *)text, strlen(text));
 }
 
-/* Without printf, because the server's loop writes thousands of numbers for a full history. */
+/* Formats the digits by hand, because the server's loop writes thousands of numbers at a time and printf is slower. */
 void json_number(struct json *json, const char *key, uint64_t value)
 {
     char digits[20];

@@ -1,5 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* park.c - see park.h. */
+/* park.c - sleeping and waking on a futex.
+ *
+ * A wake-up can arrive after a thread has found no work but before it sleeps. The state WOKEN remembers such a
+ * wake-up, and makes the next park_sleep() return immediately. The futex is not private, so it also works in memory
+ * that processes share. */
 #include "base/park.h"
 
 #include <linux/futex.h>

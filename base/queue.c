@@ -1,5 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* queue.c - see queue.h. */
+/* queue.c - a bounded queue for many producers and one consumer, without locks.
+ *
+ * Pushes are numbered consecutively, and push n uses slot n % capacity. A producer first claims a number with a
+ * compare-and-swap, and then copies its record. Producers can finish out of order, so a shared counter cannot tell
+ * the consumer which records are complete. Each slot has its own sequence word for that. */
 #include "base/queue.h"
 
 #include "base/assert.h"
@@ -12,8 +16,9 @@ static_assert(ATOMIC_LLONG_LOCK_FREE == 2, "64-bit atomics without a lock");
 
 enum { RECORD_BYTES_MAX = 65536 };
 
-/* The sequence of an mpsc slot tells its state. sequence == number: free for push `number`. sequence == number + 1:
- * holds that record. After the pop, sequence becomes number + capacity: free for the push of the next lap. */
+/* Return the sequence word of the slot for push `number`. The word equals `number` while the slot is free for that
+ * push, and number + 1 once the record is complete. The pop sets it to number + capacity, which frees the slot for
+ * its next use. */
 static _Atomic uint64_t *mpsc_sequence(const struct mpsc *queue, uint64_t number)
 {
     return (_Atomic uint64_t *)(void *)(queue->slots + (number & (queue->capacity - 1)) * queue->slot_bytes);
@@ -33,7 +38,7 @@ bool mpsc_open(struct mpsc *queue, uint64_t capacity, size_t record_bytes)
 
     memset(queue, 0, sizeof *queue);
 
-    /* with a single slot, "holds record n" and "free for push n + 1" would be the same sequence */
+    /* Use at least two slots. With one, "holds record n" and "free for push n + 1" would have the same sequence. */
     uint64_t rounded = 2;
     while (rounded < capacity) rounded *= 2;
 
@@ -58,7 +63,7 @@ void mpsc_close(struct mpsc *queue)
 
 bool mpsc_try_push(struct mpsc *queue, const void *record)
 {
-    /* may be out of date; the exchange below checks it */
+    /* Another producer may claim this number first. The compare-and-swap below detects that. */
     uint64_t number = atomic_load_explicit(&queue->claimed, memory_order_relaxed);
     for (;;) {
         /* acquire: pairs with the release in mpsc_try_pop(). The consumer has copied the old record out. */

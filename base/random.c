@@ -16,7 +16,8 @@ static uint64_t splitmix64(uint64_t *state)
 
 void random_seed(struct random *r, uint64_t seed)
 {
-    /* never all zero: the generator would then return only zeros */
+    /* Expand the seed with splitmix64, which never yields four zeros. From an all-zero state, the generator would
+     * return only zeros. */
     for (int i = 0; i < 4; i++) r->state[i] = splitmix64(&seed);
 }
 

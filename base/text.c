@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* text.c - see text.h. */
+/* text.c - parsing and formatting of sizes, durations and times; UTF-8, hex and base64; helpers for error messages. */
 #include "base/text.h"
 
 #include <ctype.h>
@@ -33,6 +33,8 @@ static const struct unit durations[] = {
     {"d", UINT64_C(86400) * 1000000000},
 };
 
+/* Parse a decimal number that is directly followed by one of the units, and return their product in *ret. The digits
+ * are read by hand, because strtoull() would also accept leading spaces and a minus sign. */
 static bool parse_with_unit(const char *text, const struct unit *units, size_t unit_count, uint64_t *ret)
 {
     uint64_t number = 0;
