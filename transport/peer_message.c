@@ -1,6 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* peer_message.c - encodes and decodes the fields of peer messages. Any thread; owns nothing.
- * The message's checksum was checked before, so corruption is excluded here. A faulty or hostile peer is not. */
+/* peer_message.c - encodes and decodes Raft messages and handshakes; peer_message.h has the layouts. Any thread.
+ *
+ * One table, layouts[], lists the fields of each Raft message, so the encoder and the decoder cannot disagree. The
+ * caller has verified the checksum, but the sender may still be faulty or hostile. The decoders therefore reject
+ * wrong lengths, unknown flags and unprintable strings. */
 #include "transport/peer_message.h"
 
 #include <string.h>
@@ -30,7 +33,7 @@ enum {
 _Static_assert(offsetof(struct transport_handshake, cluster) == HANDSHAKE_TEXTS_AT, "the format in peer_message.h");
 _Static_assert(sizeof(struct transport_handshake) == PEER_HANDSHAKE_BYTES, "a handshake must have no padding");
 
-/* A member of struct raft_message. */
+/* The offset and size of a member of struct raft_message. */
 struct field {
     uint8_t offset, bytes;
 };
@@ -165,7 +168,8 @@ void peer_handshake_write(const struct transport_handshake *handshake, uint8_t t
 /* Read the handshake at the beginning of a message that must be whole_bytes long. */
 static int handshake_read_first(const uint8_t *at, size_t bytes, size_t whole_bytes, struct transport_handshake *ret)
 {
-    /* Check the level before the length, which may differ at other levels (U9). */
+    /* The first 16 bytes are the same in every release, and hold the format levels. Check those before the length,
+     * so that an incompatible release is reported as such and not as a protocol error (U9). */
     struct transport_handshake h = {0};
     if (bytes < PEER_HANDSHAKE_FIXED_BYTES) return LOCKSTEP_EPROTO;
     memcpy(&h, at, PEER_HANDSHAKE_FIXED_BYTES);

@@ -1,7 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* local.c - lets followers on the same host read the leader's ring. Thread: loop.
- * Owns: the inner transport and the link; for each peer that we may follow, its ring (read-only) and our page there;
- * for each reader of our ring, the reader's page (read-only).
+ *
+ * This transport wraps another one, the inner transport (TCP), and takes over replication between local peers. Any node
+ * can become the leader, so every node keeps both of the first two roles for each local peer:
+ *
+ *   source    a peer's ring that we can read, and the shared page in which we acknowledge (local_source.c).
+ *   reader    a process that can read our ring, and its page. It is a member, or an observer that only tails the log.
+ *   link      the Unix sockets over which the memory is handed out (local_link.h).
+ *   doorbell  a one-byte packet on the link, which wakes a sleeping process to look at the shared memory.
+ *   epoch     a counter in a ring that changes with its node's term or role, and at each truncation.
  *
  *   leader:   send(AppendEntries, heartbeat) is left out, because the ring has the same content
  *             ring ----------------- entries are copied and checked ---------------> next()  :follower
@@ -11,19 +18,13 @@
  * ring's epoch. While it does, the leader sends this follower neither entries nor heartbeats. If the follower stops
  * reading too early, the rest is lost as on a network, and Raft repeats it over TCP.
  *
- * Rules S1 to S9: proto/README.md and transport/README.md. In this file:
- * S2  An ack counts only under the ring's present epoch.
- * S4  There are no locks. When a process dies, the link reports the lost connection; when a process is stopped,
- *     Raft's timers notice.
- * S5  The content of a reader's page is treated like an ack from the network: the core rejects impossible values.
- * S6  To leave a message out, the leader loads a single word of the follower. The leader never copies data for a
- *     follower and never waits.
- * S7  The ring changes first, then sleepers are rung (doorbells_ring_all). A node that goes to sleep says so first and
- *     then checks for news (sleep_begin).
- * S9  Only as many followers as a majority needs are woken for each entry (reader_delay_ns).
+ * There are no locks, and the leader never waits for a reader, so a stopped or dead process cannot block another one
+ * (S4, S6). A reader's page is as untrusted as an ack from the network: the Raft core rejects impossible values (S5).
  *
- * Why a filter: bootstrap messages, votes, forwards, snapshots and old entries need a network transport in any case,
- * which can take over at any moment without negotiation. */
+ * Votes, forwarded commands, snapshots and old entries always use the inner transport. So it stays connected,
+ * and can take over replication at any moment without negotiation.
+ *
+ * The rules S1 to S7 are in proto/README.md, and S8 and S9 in transport/README.md. */
 #include "transport/shm/local.h"
 
 #include <inttypes.h>
@@ -41,7 +42,7 @@
 enum {
     NO_CONNECTION = LOCAL_CONNECTIONS_MAX,
     PULLS_PER_ITERATION_MAX = 8, /* messages from all rings, so that the inner transport gets its turn */
-    ACK_LOOKS_MAX = 4,
+    ACK_LOOKS_MAX = 4,           /* attempts to get a consistent ack from a page that is being written */
     READERS_MAX = RAFT_MEMBERS_MAX + LOCAL_OBSERVERS_MAX,
 };
 
@@ -112,7 +113,7 @@ struct local {
     enum given given;
     uint64_t led_epoch; /* our ring's epoch when our node last sent a leader's message */
     raft_term led_term;
-    bool beat_due;
+    bool beat_due; /* this iteration has a heartbeat for flush to write to the ring */
     uint64_t beat_epoch, beat_round;
 
     uint8_t *buffer; /* ENTRY_BYTES_MAX bytes for the entries that next() returns */
@@ -130,7 +131,8 @@ static struct ring *local_ring(struct local *local)
 
 /* --- connections --- */
 
-/* Forget the peer's ring. Its connection has ended already, or the next flush ends it. */
+/* Unmap the peer's ring and our page, and allow a new connection after a delay. This does not close the link
+ * connection; source_end() does both. */
 static void source_drop(struct local *local, struct source *source)
 {
     if (source->reader != NULL) source_stop(source);
@@ -203,8 +205,8 @@ static void link_wake(void *context)
     local->owner.wake(local->owner.context);
 }
 
-/* Find the place for a new reader. A follower gets a place only if the inner transport is connected to the same
- * member id and start. */
+/* Choose the slot in readers[] for a connecting process, or return NULL to reject it. A follower's acks count
+ * towards a quorum, so the inner transport must already have accepted the same member id and start. */
 static struct reader *reader_place(struct local *local, const struct local_handshake *handshake)
 {
     struct transport_peer_status status;
@@ -223,8 +225,10 @@ static struct reader *reader_place(struct local *local, const struct local_hands
     return NULL;
 }
 
-static int link_judge(void *context, unsigned connection, const struct local_handshake *handshake,
-                      struct local_reply *ret_reply, struct local_grant *ret_grant)
+/* Decide whether a local process may read our ring. If so, create its page, and return the descriptors of both in
+ * *ret_grant. Otherwise return an error, with the reason in ret_reply->why. */
+static int link_check_handshake(void *context, unsigned connection, const struct local_handshake *handshake,
+                                struct local_reply *ret_reply, struct local_grant *ret_grant)
 {
     struct local *local = context;
     struct ring *ring = local_ring(local);
@@ -257,7 +261,9 @@ static int link_judge(void *context, unsigned connection, const struct local_han
         return text_fail(LOCKSTEP_ENOMEM, ret_reply->why, sizeof ret_reply->why,
                          "this node has no memory or descriptor left for another reader");
 
-    reader_end(local, reader); /* the newer connection belongs to the running process */
+    /* A member connects again only after giving up its previous connection, for example by restarting. Replace that
+     * one. */
+    reader_end(local, reader);
     raft_member member = handshake->kind == LOCAL_FOLLOWER ? handshake->member_id : 0;
     *reader = (struct reader){.connection = connection, .member = member, .page = page, .page_fd = page_fd};
     const unsigned index = (unsigned)(reader - local->readers);
@@ -287,6 +293,8 @@ static int source_map(struct local *local, struct source *source, const struct l
     return ring_reader_page_map(grant->page_fd, &source->page);
 }
 
+/* A peer that we dialled has sent the descriptors of its ring and our page. Reading begins only later, when our node
+ * acknowledges entries from that peer. */
 static int link_granted(void *context, unsigned connection, const struct local_reply *reply,
                         const struct local_grant *grant)
 {
@@ -309,7 +317,8 @@ static int link_granted(void *context, unsigned connection, const struct local_r
     return rc;
 }
 
-/* An observer's question. An observer may have a single open question; members send only doorbells. */
+/* Record an observer's question, which is a request for entries that have left the ring. An observer may have only
+ * one open question, and members send nothing but doorbells. Anything else is a protocol error. */
 static int link_packet(void *context, unsigned connection, const uint8_t *bytes, size_t count)
 {
     struct local *local = context;
@@ -339,6 +348,8 @@ static void link_ended(void *context, unsigned connection, const char *why)
 
 /* --- connecting: part of flush, so that it runs inside an iteration --- */
 
+/* Ask a peer for its ring. There is no separate test for being on the same host: the peer's abstract socket name
+ * either exists here or does not. */
 static void source_dial(struct local *local, unsigned index, const struct transport_peer_status *status)
 {
     struct source *source = &local->sources[index];
@@ -363,6 +374,7 @@ static void source_dial(struct local *local, unsigned index, const struct transp
     local->peers_used = MAX(local->peers_used, index + 1);
 }
 
+/* Try to listen for local readers. A failure is not fatal, because they can use TCP, and is logged only once. */
 static void listen_again(struct local *local, uint64_t now)
 {
     local->listen_ns = now + LOCAL_RETRY_MS * UINT64_C(1000000);
@@ -386,6 +398,7 @@ static void local_connect(struct local *local, struct ring *ring, uint64_t now)
     local->look_ns = now + LOCAL_LOOK_MS * UINT64_C(1000000);
     if (local->handshake.cluster_id == 0) return; /* the cluster is not bootstrapped yet */
 
+    /* Map our own ring as a reader would. Comparing that view between iterations tells whom to wake. */
     int rc = 0;
     if (local->own == NULL) rc = ring_fd(ring) >= 0 ? ring_reader_open(ring_fd(ring), &local->own) : LOCKSTEP_EINVAL;
     if (rc == LOCKSTEP_ENOMEM) return; /* try again later */
@@ -426,14 +439,15 @@ static bool reader_follows(const struct reader *reader, uint64_t epoch)
     return reader->connection != NO_CONNECTION && reader->member != 0 && ring_word_load(&reader->page->epoch) == epoch;
 }
 
-/* Our ring's epoch if our node leads under it, else 0. */
+/* Return our ring's epoch if our node is the leader in it, or else 0. The transport is not told the node's role, and
+ * infers leadership from the node having sent a leader's message in this epoch. */
 static uint64_t leading_epoch(struct local *local)
 {
     return local->led_epoch != 0 && ring_epoch(local_ring(local)) == local->led_epoch ? local->led_epoch : 0;
 }
 
-/* Whether a message need not be sent, because the peer reads our ring. A heartbeat is noted here and put into the
- * ring by flush. */
+/* Try to let the ring deliver an AppendEntries or a heartbeat. Returns true if the peer is reading our ring, so that
+ * nothing needs to be sent. Entries are already there; a heartbeat is recorded for flush to write. */
 static bool message_leave_to_ring(struct local *local, const struct transport_send *send)
 {
     const struct raft_message *m = send->raft;
@@ -453,15 +467,16 @@ static bool message_leave_to_ring(struct local *local, const struct transport_se
     return true;
 }
 
-/* Load the ack from a reader's page. True: the node does not know it yet. The page is loaded until two loads are
- * equal, ACK_LOOKS_MAX times at most. */
+/* Load the ack from a reader's page into *ret, and return whether it differs from the last one given to the node. */
 static bool reader_has_news(const struct reader *reader, uint64_t epoch, struct ring_ack *ret)
 {
     struct ring_ack again;
     if (reader->connection == NO_CONNECTION || reader->member == 0) return false;
     if (!ring_ack_load(reader->page, epoch, ret)) return false;
 
-    /* The core would mistake a new round with older indexes for a lost AppendEntries. */
+    /* The follower writes the fields one by one, so a load can combine a new round with old indexes. Raft would take
+     * that for a lost AppendEntries. Reload until two loads agree, but only a few times, so that a follower that
+     * keeps writing cannot stall the leader. */
     for (unsigned i = 0; i < ACK_LOOKS_MAX; i++) {
         if (!ring_ack_load(reader->page, epoch, &again)) return false;
         if (ring_acks_equal(&again, ret)) break;
@@ -499,7 +514,7 @@ static bool next_ack(struct local *local, struct transport_message *ret)
 
 /* --- the follower's side --- */
 
-/* Get the next message from a peer's ring. */
+/* Get the next message from a peer's ring. Returns false if there is none, which includes having fallen back to TCP. */
 static bool source_next_message(struct local *local, unsigned index, struct transport_message *ret)
 {
     struct source *source = &local->sources[index];
@@ -520,11 +535,12 @@ static bool source_next_message(struct local *local, unsigned index, struct tran
     return false;
 }
 
+/* Get the next message from any ring that we are reading, taking the rings in turn. */
 static bool next_pull(struct local *local, struct transport_message *ret)
 {
     for (unsigned i = 0; i < local->peers_used && local->pulls < PULLS_PER_ITERATION_MAX; i++) {
         unsigned index = (local->source_next + i) % local->peers_used;
-        if (local->sources[index].epoch == 0 || !source_next_message(local, index, ret)) continue;
+        if (!source_is_active(&local->sources[index]) || !source_next_message(local, index, ret)) continue;
 
         local->source_next = index + 1;
         local->pulls++;
@@ -535,6 +551,7 @@ static bool next_pull(struct local *local, struct transport_message *ret)
 
 /* --- the iteration --- */
 
+/* Tell the other processes that this node is awake, which saves them the system call for a doorbell. */
 static void sleep_end(struct local *local)
 {
     struct ring *ring = local_ring(local);
@@ -546,7 +563,8 @@ static void sleep_end(struct local *local)
         if (local->sources[i].page != NULL) ring_sleeps_store(&local->sources[i].page->sleeps, false);
 }
 
-static bool anything_moved(struct local *local)
+/* Whether shared memory holds a message or an ack that next() has not returned yet. */
+static bool local_has_news(struct local *local)
 {
     struct ring_ack ack;
     uint64_t epoch = leading_epoch(local);
@@ -565,11 +583,13 @@ static void sleep_begin(struct local *local, struct ring *ring)
     local->asleep = true;
     ring_sleeps(ring, true);
     for (unsigned i = 0; i < local->peers_used; i++)
-        if (local->sources[i].epoch != 0) ring_sleeps_store(&local->sources[i].page->sleeps, true);
+        if (source_is_active(&local->sources[i])) ring_sleeps_store(&local->sources[i].page->sleeps, true);
 
-    if (anything_moved(local)) local->owner.wake(local->owner.context);
+    if (local_has_news(local)) local->owner.wake(local->owner.context);
 }
 
+/* Wake the other process if its `sleeps` word says that it is asleep. *rung remembers the sleep for which we last
+ * rang, so that each sleep gets only one doorbell. */
 static void doorbell_ring_if_asleep(struct local *local, unsigned connection, const ring_word *sleeps, uint64_t *rung,
                                     struct counters *counters)
 {
@@ -604,7 +624,12 @@ static bool reader_is_ahead(const struct reader *a, const struct reader *b)
     return a < b;
 }
 
-/* How long a reader's doorbell may be deferred because the followers that are ahead already form a majority (S9).
+/* Return how long to defer a reader's doorbell, or 0 to ring it now.
+ *
+ * Processes on one host compete for CPUs and the disk. If the followers that are ahead of this one already form a
+ * majority, waking it only slows them down. It is woken every LOCAL_SPARE_NS instead, and stores a whole batch with
+ * one flush. If a faster follower stalls, this one overtakes it and is no longer deferred (S9).
+ *
  * Source: the "thrifty" mode of Moraru and others, "There is more consensus in egalitarian parliaments" (2013). */
 static uint64_t reader_delay_ns(const struct local *local, unsigned index, uint64_t epoch, uint64_t now_ns)
 {
@@ -630,8 +655,8 @@ static void doorbells_ring_all(struct local *local, uint64_t now_ns)
     for (unsigned i = 0; i < local->peers_used; i++) {
         struct source *source = &local->sources[i];
         source->settled = source->last;
-        if (!source->spoke) continue;
-        source->spoke = false;
+        if (!source->ack_changed) continue;
+        source->ack_changed = false;
         doorbell_ring_if_asleep(local, source->connection, ring_reader_writer_sleeps(source->reader), &source->rung,
                                 &local->counters[i]);
     }
@@ -670,12 +695,14 @@ static void connections_end_marked(struct local *local)
 
 /* --- transport_ops --- */
 
+/* Send a message through shared memory if possible, and otherwise through the inner transport. */
 static int local_send(struct transport *t, const struct transport_send *send)
 {
     struct local *local = local_of(t);
     if (send->type == MESSAGE_RAFT) {
         uint8_t type = send->raft->type;
-        if (type == RAFT_APPEND_ENTRIES_RESPONSE && source_speak(&local->sources[send->peer], send->raft)) return 0;
+        if (type == RAFT_APPEND_ENTRIES_RESPONSE && source_publish_ack(&local->sources[send->peer], send->raft))
+            return 0;
         if (type == RAFT_HEARTBEAT || type == RAFT_APPEND_ENTRIES) {
             /* Only a leader sends these. Remember the term, because the acks in the pages carry only an epoch. */
             local->led_epoch = ring_epoch(local_ring(local));
@@ -699,6 +726,8 @@ static bool local_entries_idle(struct transport *t, unsigned peer)
     return local_of(t)->inner->ops->entries_idle(local_of(t)->inner, peer);
 }
 
+/* Return the next received message. Shared memory goes first, but yields only a bounded number of messages in each
+ * iteration, so it cannot starve the inner transport. */
 static bool local_next(struct transport *t, struct transport_message *ret)
 {
     struct local *local = local_of(t);
@@ -730,6 +759,8 @@ static void local_consume(struct transport *t)
     local->given = GIVEN_NOTHING;
 }
 
+/* End the loop iteration: publish the heartbeat, wake the processes that have something new to read, and announce
+ * that this node is going to sleep. */
 static void local_flush(struct transport *t)
 {
     struct local *local = local_of(t);
@@ -766,6 +797,8 @@ static int local_peer_set(struct transport *t, unsigned peer, const char *name, 
     int rc = local->inner->ops->peer_set(local->inner, peer, name, address);
     if (rc != 0) return rc;
 
+    /* If the number now belongs to another peer, the inner transport has forgotten the member id. Stop sharing
+     * memory, or the old member's messages would be attributed to the new peer. */
     local->inner->ops->peer_status(local->inner, peer, &status);
     struct source *source = &local->sources[peer];
     struct reader *reader = &local->readers[peer];
@@ -785,6 +818,7 @@ static void local_handshake_set(struct transport *t, const struct transport_hand
     local->inner->ops->handshake_set(local->inner, handshake);
     if (!identity_changed) return;
 
+    /* The socket's name and all existing connections are tied to the old identity, so start over immediately. */
     connections_end_all(local);
     local->listening = local->listen_told = false;
     local->listen_ns = local->look_ns = 0;
@@ -805,7 +839,7 @@ static void local_peer_status(struct transport *t, unsigned peer, struct transpo
 
     /* Measure the lag in the direction in use: we read the peer's ring, or the peer reads ours. */
     ring_pos position = 0;
-    if (source->epoch != 0 && ring_reader_look(source->reader, &view) == 0) {
+    if (source_is_active(source) && ring_reader_look(source->reader, &view) == 0) {
         ret->shared_memory = view.epoch == source->epoch;
         position = source->position;
     } else if (local->own != NULL && ring_reader_look(local->own, &view) == 0 && view.leads &&
@@ -945,7 +979,7 @@ int local_open(const struct local_options *options, struct transport **ret)
 
     const struct local_link_owner owner = {.context = local,
                                            .wake = link_wake,
-                                           .judge = link_judge,
+                                           .judge = link_check_handshake,
                                            .granted = link_granted,
                                            .packet = link_packet,
                                            .ended = link_ended};

@@ -1,5 +1,21 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* local_source.c - see local_source.h. */
+/* local_source.c - the follower's side of replication through shared memory.
+ *
+ * A leader on the same host need not send its entries: the follower reads them from the leader's memory. This file
+ * turns changes in that memory into ordinary AppendEntries and heartbeat messages for the local Raft core, and writes
+ * the core's responses back to shared memory.
+ *
+ *   source  our state for reading one peer's ring, which is the in-memory tail of that peer's log.
+ *   page    a shared page in which we publish our acknowledgement. Only we write it, and the leader reads it.
+ *   epoch   a counter in the ring that changes with the peer's term or role, and at each truncation. While our page
+ *           holds the current epoch, the leader does not send us heartbeats or the ring's entries over TCP.
+ *   beat    a counter in the ring that the leader increments instead of sending a heartbeat.
+ *   round   Raft's own number for a heartbeat, which acknowledgements echo.
+ *
+ * Replication always begins over TCP, and moves to the ring once the two logs are known to match. On any problem we
+ * simply stop reading. To Raft that looks like lost messages, which the leader resends over TCP.
+ *
+ * The rules S1 to S7 are in proto/README.md. */
 #include "transport/shm/local_source.h"
 
 #include "lockstep/errors.h"
@@ -7,7 +23,7 @@
 
 void source_stop(struct source *source)
 {
-    if (source->epoch == 0) return;
+    if (!source_is_active(source)) return;
 
     /* Clearing the epoch in the page makes the leader send over TCP again. */
     source->epoch = 0;
@@ -15,7 +31,8 @@ void source_stop(struct source *source)
     ring_ack_store(source->page, &source->ack);
 }
 
-/* Continue reading after entry `validated`. False: the ring does not hold that entry, and nothing has changed. */
+/* Set the read position to just after the entry `validated`, which our node already has. Returns false, and changes
+ * nothing, if the ring does not hold that entry. */
 static bool source_continue_after(struct source *source, const struct ring_view *view, raft_index validated)
 {
     struct ring_slot at;
@@ -28,8 +45,9 @@ static bool source_continue_after(struct source *source, const struct ring_view 
     return true;
 }
 
-/* Begin to read the ring. An ack without a rejection means that the logs match up to validated_index in its term, so
- * reading continues from there if the ring still holds that entry. */
+/* Try to switch from TCP to the ring, given our node's successful response `m`. Such a response shows that our log
+ * matches the log of that term's leader up to validated_index. Returns false if the ring's owner is not leading in
+ * that term, or if we are so far behind that the ring no longer holds that entry. */
 static bool source_begin(struct source *source, const struct raft_message *m)
 {
     struct ring_view view;
@@ -39,11 +57,12 @@ static bool source_begin(struct source *source, const struct raft_message *m)
     source->epoch = view.epoch;
     source->term = m->term;
     source->commit = 0;
-    source->beat = view.beat; /* the node has this heartbeat already */
+    source->beat = view.beat; /* earlier heartbeats were sent over TCP */
     return true;
 }
 
-/* Skip the entries that have arrived over TCP meanwhile. */
+/* Skip entries that our node has received over TCP. Messages that were in flight when we switched to the ring still
+ * arrive, and can take the node past our read position. */
 static void source_skip_to(struct source *source, raft_index validated)
 {
     struct ring_view view;
@@ -51,43 +70,46 @@ static void source_skip_to(struct source *source, raft_index validated)
     (void)source_continue_after(source, &view, validated);
 }
 
-bool source_speak(struct source *source, const struct raft_message *m)
+bool source_publish_ack(struct source *source, const struct raft_message *m)
 {
     const struct raft_append_entries_response *ack = &m->as.ack;
     if (source->reader == NULL || source->member != m->to) return false;
 
-    /* An entry that was handed out in an earlier iteration and is not validated now was rejected or corrupt. Raft
-     * repeats it. */
-    bool bad = ack->rejected || ack->full || m->term != source->term || ack->validated_index < source->settled;
-    if (source->epoch != 0 && bad) {
+    /* Our node has had a whole loop iteration to validate the entries up to `settled`. If it has not, it has dropped
+     * some, and we never deliver an entry twice. Fall back to TCP, where Raft resends them. A rejection or a full log
+     * needs TCP too, because the page can only express success. */
+    bool is_negative = ack->rejected || ack->full;
+    bool needs_tcp = is_negative || m->term != source->term || ack->validated_index < source->settled;
+    if (source_is_active(source) && needs_tcp) {
         source_stop(source);
         return false;
     }
 
-    if (source->epoch == 0 && (ack->rejected || ack->full || !source_begin(source, m))) return false;
+    if (!source_is_active(source) && (is_negative || !source_begin(source, m))) return false;
     if (ack->validated_index > source->last) source_skip_to(source, ack->validated_index);
 
-    /* An unchanged ack needs no store and no doorbell. */
+    /* Write the page only if the acknowledgement has changed, so that the leader is not woken for nothing. */
     const struct ring_ack news = {
         .epoch = source->epoch, .durable = ack->durable_index, .validated = ack->validated_index, .round = ack->round};
     if (ring_acks_equal(&news, &source->ack)) return true;
     source->ack = news;
     ring_ack_store(source->page, &news);
-    source->spoke = true;
+    source->ack_changed = true;
     return true;
 }
 
 bool source_has_news(const struct source *source)
 {
     struct ring_view view;
-    if (source->epoch == 0) return false;
+    if (!source_is_active(source)) return false;
 
     int rc = ring_reader_look(source->reader, &view);
 
-    /* EUNAVAILABLE: the ring is being changed. Its node rings our doorbell after the change. */
+    /* EUNAVAILABLE means that the leader is in the middle of changing the ring, and will wake us afterwards. Any
+     * other error counts as news, so that source_pull() runs and reports it. */
     if (rc != 0) return rc != LOCKSTEP_EUNAVAILABLE;
 
-    /* A new commit index alone needs no iteration. It is read in the next iteration. */
+    /* A new commit index alone is not worth waking up for. We pick it up with the next entries or heartbeat. */
     return view.epoch != source->epoch || view.last_index > source->last || view.beat != source->beat;
 }
 
@@ -102,11 +124,14 @@ static int source_copy_entries(const struct source *source, const struct ring_vi
 {
     raft_index first = source->last + 1;
 
-    /* The smallest journal cannot take a whole ring at once, and would reject such a batch again and again. */
+    /* Limit a batch to half of the ring's size. The journal may be as small as four rings, and reserves space for
+     * two more copies of every entry. It could reject a batch as large as the ring on every attempt. */
     uint64_t capacity = ring_reader_identity(source->reader).bytes / 2;
     if (capacity > TRANSPORT_APPEND_BYTES_MAX) capacity = TRANSPORT_APPEND_BYTES_MAX;
 
     int rc = ring_reader_copy(source->reader, view, first, view->last_index, buffer, capacity, entries);
+
+    /* ETOOBIG means that the first entry alone exceeds the limit. Deliver that entry by itself. */
     if (rc != LOCKSTEP_ETOOBIG) return rc;
     return ring_reader_copy(source->reader, view, first, first, buffer, ENTRY_BYTES_MAX, entries);
 }
@@ -137,6 +162,8 @@ int source_pull(struct source *source, raft_member self, uint8_t *buffer, struct
     }
     if (!entries_came) return LOCKSTEP_EUNAVAILABLE;
 
+    /* The leader never waits for us, and may have overwritten the entries (we were "lapped"). It can still send them
+     * from its disk over TCP. */
     rc = source_copy_entries(source, &view, buffer, &entries);
     if (rc == LOCKSTEP_ELAPPED || rc == LOCKSTEP_ENOTFOUND) {
         source_stop(source);

@@ -2,8 +2,8 @@
 /* local_source.h - a part of local.c: reads the ring of a peer on this host, and acknowledges its entries in our
  * page. Thread: loop.
  *
- *   IDLE -> PULLS   [source_speak] our node acknowledges entry v, and the ring of that leader and term holds v
- *   PULLS -> IDLE   [source_stop]  entries rejected or not taken, reader too slow, other epoch or term, connection lost
+ *   IDLE -> PULLS   [source_publish_ack] our node acknowledges an entry that the ring of its leader holds
+ *   PULLS -> IDLE   [source_stop] entries rejected or dropped, reader too slow, new epoch or term, connection lost
  *
  * S1  Entries are copied, and ring_reader_copy() checks afterwards that they were not overwritten. The node checks
  *     the copy.
@@ -31,18 +31,24 @@ struct source {
     raft_index last; /* last entry that was handed to our node or that our node had before */
     raft_term last_term;
     ring_pos position;   /* end of entry `last` in the ring */
-    raft_index settled;  /* `last` at the end of the previous iteration; our node has validated it by now */
+    raft_index settled;  /* `last` as of the previous iteration; local.c sets it in each flush */
     raft_index commit;   /* newest commit index handed to our node */
     uint64_t beat;       /* newest heartbeat handed to our node */
     struct ring_ack ack; /* copy of the acknowledgement in our page */
-    bool spoke;          /* our page has changed since the last flush */
+    bool ack_changed;    /* our page has changed since the last flush */
 };
+
+/* Whether we currently read the peer's ring, rather than receive its entries over TCP. */
+static inline bool source_is_active(const struct source *source)
+{
+    return source->epoch != 0;
+}
 
 /* Stop reading the ring, and say so in our page. Does nothing if we do not read. */
 void source_stop(struct source *source);
 
 /* Put our node's ack for this peer into our page. False: the ack must be sent through the inner transport. */
-bool source_speak(struct source *source, const struct raft_message *ack);
+bool source_publish_ack(struct source *source, const struct raft_message *ack);
 
 /* Whether source_pull() would return a message. */
 bool source_has_news(const struct source *source);

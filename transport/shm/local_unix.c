@@ -1,10 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* local_unix.c - links between processes of this host over Unix sockets. Thread: loop. Owns: the listener, all
- * connections.
+/* local_unix.c - the Unix sockets between processes that share a ring. Thread: loop.
+ *
+ * The dialler sends a handshake, and the reply carries the file descriptors of the shared memory. The socket then stays
+ * open for doorbells, the one-byte packets that wake the other process, and so that each side notices when the other
+ * exits. Each connection occupies a place in a fixed table, and goes through these states:
  *
  *   dialled                                              accepted
  *   FREE -> GREETING [unix_dial: connected, handshake]   FREE -> UNIDENTIFIED [unix_listener_event: same user]
- *   GREETING -> OPEN [place_greeted: granted]            UNIDENTIFIED -> OPEN [place_handshake: judged, answered]
+ *   GREETING -> OPEN [place_read_reply: granted]         UNIDENTIFIED -> OPEN [place_handshake: judged, answered]
  *   any -> CLOSING -> FREE  [rejected, slow, invalid, hung up, ended by the owner]
  *
  * A place in the table is free again only after its handle is closed. The owner may reuse a connection's number
@@ -80,6 +83,7 @@ static void place_event(uv_poll_t *poll, int status, int events);
 
 /* --- places --- */
 
+/* Account for a libuv handle that has finished closing. The handles point into the link, so the last one frees it. */
 static void unix_handle_gone(struct unix_link *link)
 {
     lk_assert(link->handles > 0);
@@ -95,7 +99,8 @@ static void place_closed(uv_handle_t *handle)
     unix_handle_gone(place->link);
 }
 
-/* Takes over the descriptor. NULL: no place is free, and the descriptor is closed. */
+/* Start polling a new connection, and give it the lowest free number. Takes ownership of the descriptor: on failure,
+ * closes it and returns NULL. */
 static struct place *place_open(struct unix_link *link, int fd, enum place_state state)
 {
     unsigned number = 0;
@@ -190,7 +195,8 @@ static const char *greeting_text(int rc, const struct local_reply *reply)
     }
 }
 
-static void place_greeted(struct place *place)
+/* Read the reply to our handshake, if it has arrived, and pass the granted descriptors to the owner. */
+static void place_read_reply(struct place *place)
 {
     struct unix_link *link = place->link;
     struct local_reply reply;
@@ -263,6 +269,7 @@ static void unix_listener_event(uv_poll_t *poll, int status, int events)
     }
 }
 
+/* Read the handshake of an accepted connection, if it has arrived. The owner decides, and the reply is sent here. */
 static void place_handshake(struct place *place)
 {
     struct unix_link *link = place->link;
@@ -310,6 +317,7 @@ enum packet_result {
     PACKET_OTHER, /* a packet for the owner, or the connection has ended */
 };
 
+/* Read one packet from an open connection. The connection may be closed when this returns PACKET_OTHER. */
 static enum packet_result place_packet(struct place *place)
 {
     struct unix_link *link = place->link;
@@ -329,6 +337,7 @@ static enum packet_result place_packet(struct place *place)
     return PACKET_OTHER;
 }
 
+/* Handle input on an open connection, and wake the node. */
 static void place_packets(struct place *place)
 {
     struct unix_link *link = place->link;
@@ -359,7 +368,7 @@ static void place_event(uv_poll_t *poll, int status, int events)
     struct place *place = poll->data;
     (void)events;
     switch (place->state) {
-    case PLACE_GREETING: place_greeted(place); break;
+    case PLACE_GREETING: place_read_reply(place); break;
     case PLACE_UNIDENTIFIED: place_handshake(place); break;
     case PLACE_OPEN: place_packets(place); break;
     default: lk_unreachable();
@@ -369,6 +378,7 @@ static void place_event(uv_poll_t *poll, int status, int events)
     if (status != 0 && place->state != PLACE_CLOSING) place_lost(place, "its connection failed");
 }
 
+/* Close the connections that have not completed their handshake in time, and resume listening after a pause. */
 static void unix_tick(uv_timer_t *timer)
 {
     struct unix_link *link = timer->data;
@@ -377,10 +387,13 @@ static void unix_tick(uv_timer_t *timer)
         struct place *place = &link->places[i];
         bool waits = place->state == PLACE_GREETING || place->state == PLACE_UNIDENTIFIED;
         if (!waits || now < place->deadline_ms) continue;
+
+        /* If the timer fires much too late, this process was itself suspended, and the answer may be waiting unread.
+         * Restart the timeout instead of blaming the other side. */
         if (now < place->deadline_ms + LATE_MS)
             place_lost(place, "it does not answer");
         else
-            place->deadline_ms = now + HANDSHAKE_MS; /* this process was stopped: the other side gets its time again */
+            place->deadline_ms = now + HANDSHAKE_MS;
     }
 
     if (link->listen_paused_until_ms != 0 && now >= link->listen_paused_until_ms) {

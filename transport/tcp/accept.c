@@ -1,6 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* accept.c - accepted connections, on which this node receives. Thread: loop.
  *
+ * A new connection is unidentified until its peer handshake has arrived; unidentified.c decides when it is served. The
+ * owner of the transport, the node, then either rejects the handshake or names the peer. From there on, this file only
+ * copies bytes into that peer's receive buffer.
+ *
+ * After certificates are replaced, the peer opens a second connection, the successor, which continues the same byte
+ * stream. That is called a renewal, and internal.h shows the exchange. The rules P1 to P8 are in transport/README.md.
+ *
  *   UNIDENTIFIED -> IN                [unidentified_greet: the owner accepts the handshake; replaces the peer's IN]
  *   UNIDENTIFIED -> SUCCESSOR -> IN   [unidentified_renew, then in_hand_over: continues the stream of the peer's IN]
  *   any -> CLOSING                    [rejected, slow, displaced; end, error, bad message, invalid certificate] */
@@ -29,14 +36,16 @@ void tcp_in_lost(struct peer *peer)
     tcp_wake(peer->tcp);
 }
 
-/* The peer has closed the accepted connection, or the connection has failed. */
+/* Close an accepted connection, and have next() report MESSAGE_HANGUP. That tells the node that the peer may be
+ * gone, without waiting for a timeout. */
 static void in_hung_up(struct peer *peer)
 {
     peer->hung_up = true;
     tcp_in_lost(peer);
 }
 
-/* Switch to the successor once the old connection has delivered every byte (P5). */
+/* Complete a renewal if the old connection has delivered as many bytes as the successor announced. The count and the
+ * last old bytes can arrive in either order, so this is called after reads on both connections (P5). */
 static void in_hand_over(struct peer *peer)
 {
     struct connection *successor = peer->successor;
@@ -67,6 +76,7 @@ void tcp_successor_event(struct peer *peer, bool failed)
     in_hand_over(peer);
 }
 
+/* Read once from a peer's connection into its receive buffer. The node parses the bytes in its next iteration. */
 void tcp_in_event(struct peer *peer, bool failed)
 {
     struct connection *c = peer->in;
@@ -88,7 +98,8 @@ void tcp_in_event(struct peer *peer, bool failed)
         return;
     }
 
-    tcp_connection_poll(c, capacity > 0 ? UV_READABLE : 0); /* a full buffer waits until messages are consumed */
+    /* Stop polling while the buffer is full, so that TCP's flow control slows the sender. tcp_consume() resumes. */
+    tcp_connection_poll(c, capacity > 0 ? UV_READABLE : 0);
     in_hand_over(peer);
 }
 
@@ -103,7 +114,7 @@ void tcp_in_check_certificates(struct peer *peer)
     if (tcp_connection_is_distrusted(c, why))
         in_hung_up(peer);
     else if (!c->renewal_requested && tls_is_old(c->socket.tls, peer->tcp->tls->context))
-        c->renewal_requested = tcp_connection_say(c, &(uint8_t){RENEWAL_REQUEST}, 1);
+        c->renewal_requested = tcp_connection_send(c, &(uint8_t){RENEWAL_REQUEST}, 1);
 }
 
 /* --- the peer handshake --- */
@@ -118,7 +129,8 @@ static void unidentified_report(struct connection *c, const char *why)
     if (tcp->reporter.audit != NULL) tcp->reporter.audit(tcp->reporter.context, host, why);
 }
 
-/* Send the reply. False: the reply is a rejection or cannot be sent, and the connection is closed. */
+/* Send the handshake reply. Returns false, having closed the connection, if the reply is a rejection or cannot be
+ * sent. */
 static bool unidentified_answer(struct connection *c, struct peer_handshake_reply *reply)
 {
     uint8_t message[REPLY_MESSAGE_BYTES];
@@ -131,13 +143,15 @@ static bool unidentified_answer(struct connection *c, struct peer_handshake_repl
     peer_handshake_reply_write(reply, message + PEER_HEADER_BYTES);
     peer_header_seal(message, MESSAGE_HANDSHAKE_REPLY, 0, PEER_HANDSHAKE_REPLY_BYTES, 0, 0);
 
-    if (tcp_connection_say(c, message, sizeof message) && reply->accepted) return true;
+    if (tcp_connection_send(c, message, sizeof message) && reply->accepted) return true;
     tcp_unidentified_refuse(c);
     return false;
 }
 
-/* The host to dial if the peer's name fails; zeros = none. Only a certificate or the cluster id shows that the
- * dialler may be trusted with this (P8). */
+/* Return the IP address at which to dial this peer if its host name stops working, or all zeros for none.
+ *
+ * This lets an incoming connection redirect our outgoing one, so the sender must have shown a certificate or known
+ * the cluster id. It must also claim the same address that we already dial (P8). */
 static struct in6_addr in_host_of(const struct peer *peer, const struct connection *c,
                                   const struct transport_handshake *handshake)
 {
@@ -145,17 +159,20 @@ static struct in6_addr in_host_of(const struct peer *peer, const struct connecti
     const bool is_member = handshake->cluster_id != 0 && handshake->cluster_id == peer->tcp->handshake.cluster_id;
     if ((c->socket.tls == NULL && !is_member) || strcmp(handshake->address, peer->address) != 0) return in6addr_any;
 
+    /* A peer that listens on all addresses is reachable at the one that it connected from. */
     memcpy(&host, handshake->listen_host, sizeof host);
     return IN6_IS_ADDR_UNSPECIFIED(&host) ? c->host : host;
 }
 
+/* Make an accepted connection the one on which this peer's messages arrive. */
 static void in_begin(struct peer *peer, struct connection *c, const struct transport_handshake *handshake)
 {
     struct tcp *tcp = peer->tcp;
     lk_assert(peer->number != tcp->self);
     lk_assert(peer->name[0] != 0); /* the owner accepts only peers with a number */
 
-    tcp_in_lost(peer); /* the newer connection belongs to the running process */
+    /* This is not a renewal, so the peer has given up any previous connection, even if we have not noticed yet. */
+    tcp_in_lost(peer);
     tcp_unidentified_admit(c, peer, CONNECTION_IN);
     peer->in = c;
     peer->in_host = in_host_of(peer, c, handshake);
@@ -168,15 +185,17 @@ static void in_begin(struct peer *peer, struct connection *c, const struct trans
     peer->status.boot = peer->in_boot = handshake->boot;
     peer->status.received_bytes += HANDSHAKE_MESSAGE_BYTES;
 
-    if (peer->out == NULL && peer->attempt == NULL) tcp_dial_soon(peer); /* the peer is alive */
+    /* The peer is evidently running, so dial it now instead of waiting for the back-off to end. */
+    if (peer->out == NULL && peer->attempt == NULL) tcp_dial_soon(peer);
     tcp_wake(tcp);
 }
 
+/* Let the owner check a first handshake, send the reply, and start receiving if the peer is accepted. */
 static void unidentified_greet(struct connection *c, const struct transport_handshake *handshake)
 {
     struct tcp *tcp = c->tcp;
     struct peer_handshake_reply reply = {0}; /* I1: a rejection gives the reason, but not this node's handshake */
-    unsigned number = RAFT_MEMBERS_MAX;
+    unsigned number = RAFT_MEMBERS_MAX;      /* not known yet; the owner sets it */
     reply.code = tcp->owner.handshake_check(tcp->owner.context, &number, handshake, reply.reason);
     if (reply.code == 0) reply.handshake = tcp->handshake;
 
@@ -213,6 +232,8 @@ static void unidentified_renew(struct connection *c, const struct transport_hand
     (void)unidentified_answer(c, &reply);
 }
 
+/* Reject a handshake that names another node than its certificate. Otherwise any node could impersonate another
+ * (P1). */
 static void unidentified_refuse_name(struct connection *c, const struct transport_handshake *handshake)
 {
     struct peer_handshake_reply reply = {.code = LOCKSTEP_EHANDSHAKE};

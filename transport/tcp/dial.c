@@ -3,7 +3,12 @@
  *
  *   (resolving a host name) -> CONNECTING -> TLS_HANDSHAKE (with TLS) -> GREETING -> OUT -> RETIRED (after a renewal)
  *
- * A connection before OUT is an attempt. After a failed attempt or a lost connection, the peer is dialled again. */
+ * Until it reaches OUT, a connection is called an attempt. In GREETING it has sent the peer handshake and waits for the
+ * reply. Both nodes must accept each other's handshake before a message is sent. After a failed attempt or a lost
+ * connection, the peer is dialled again with exponential back-off, and messages for it are rejected meanwhile.
+ *
+ * An attempt that runs while the peer is still connected is a renewal: it replaces a connection that has outdated
+ * certificates, without losing a byte (internal.h). The rules P1 to P8 are in transport/README.md. */
 #include <arpa/inet.h>
 #include <errno.h>
 #include <netdb.h>
@@ -48,6 +53,7 @@ void tcp_dial_soon(struct peer *peer)
     tcp_timer_arm(peer->tcp);
 }
 
+/* Abandon the current attempt, record the reason for `lockstep status`, and schedule the next attempt. */
 __attribute__((format(printf, 2, 3))) static void attempt_fail(struct peer *peer, const char *format, ...)
 {
     /* If `out` exists, the attempt was a renewal, and the old connection keeps working. */
@@ -65,13 +71,15 @@ __attribute__((format(printf, 2, 3))) static void attempt_fail(struct peer *peer
     peer_retry_later(peer);
 }
 
+/* Fail an attempt after a TLS error, and decide whether the next attempt should use plain text. */
 static void attempt_fail_tls(struct peer *peer)
 {
     struct tcp *tcp = peer->tcp;
     const struct tls_socket *socket = &peer->attempt->socket;
     const char *why = tls_socket_error(socket, EPROTO);
 
-    /* Fall back to plain text only if the peer answered in plain text, never because of a bad certificate (P2). */
+    /* While TLS is being rolled out, the peer may not have it yet. Fall back to plain text only if the peer answered
+     * in plain text and the policy allows that. A bad certificate must never cause a downgrade (P2). */
     peer->plain_next =
         peer->out == NULL && socket->tls != NULL && tls_met_plain(socket->tls) && tcp->tls->peers == TLS_PREFER;
     if (peer->plain_next) {
@@ -112,7 +120,8 @@ void tcp_out_lost(struct peer *peer, const char *format, ...)
     tcp_connection_close(&peer->out);
     tcp_connection_close(&peer->retired);
 
-    /* The queue may begin in the middle of a message, and pins the ring. Raft resends the messages that matter. */
+    /* Drop the queued messages. The first may be partly written, so the queue cannot continue on a new connection.
+     * It would also keep the ring pinned while the peer is down. Raft resends the messages that matter. */
     if (!sendq_empty(peer->queue)) sendq_clear(peer->queue, tcp->owner.ring(tcp->owner.context));
 
     if (peer->status.connected_out) tcp_wake(tcp);
@@ -120,7 +129,7 @@ void tcp_out_lost(struct peer *peer, const char *format, ...)
     peer_retry_later(peer);
 }
 
-/* A socket call has failed with errno. */
+/* Give up the established connection after a socket call has failed. errno must still hold the cause. */
 static void out_broke(struct peer *peer)
 {
     tcp_out_lost(peer, "connection to %s lost: %s", peer->address, tls_socket_error(&peer->out->socket, errno));
@@ -128,6 +137,7 @@ static void out_broke(struct peer *peer)
 
 /* --- dialling --- */
 
+/* Start a non-blocking connect() to a resolved address. attempt_connected() continues when the socket is writable. */
 static void peer_connect(struct peer *peer, const struct sockaddr *address, socklen_t bytes)
 {
     int fd = socket(address->sa_family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
@@ -155,6 +165,8 @@ static void peer_connect(struct peer *peer, const struct sockaddr *address, sock
     tcp_timer_arm(peer->tcp);
 }
 
+/* The callback of a host name lookup. The peer's address may have changed since the lookup began, or the transport
+ * may be closing; in both cases the result is discarded. */
 static void peer_resolved(uv_getaddrinfo_t *request, int status, struct addrinfo *found)
 {
     struct peer *peer = request->data;
@@ -181,6 +193,7 @@ static void peer_resolved(uv_getaddrinfo_t *request, int status, struct addrinfo
     tcp_handle_gone(tcp);
 }
 
+/* Begin an attempt. A host name is resolved anew each time, off the loop's thread, because the peer may have moved. */
 static void peer_dial(struct peer *peer)
 {
     struct tcp *tcp = peer->tcp;
@@ -195,7 +208,9 @@ static void peer_dial(struct peer *peer)
     struct sockaddr_in v4 = {.sin_family = AF_INET, .sin_port = htons((uint16_t)atoi(port))};
     struct sockaddr_in6 v6 = {.sin6_family = AF_INET6, .sin6_port = htons((uint16_t)atoi(port))};
 
-    /* DNS may be stale. If the host name has just failed, dial the host from which the peer is connected (P8). */
+    /* DNS may still return the old address of a peer that has moved, for example a restarted pod. If the host name
+     * has just failed but the peer is connected to us, dial the address learnt from that connection. Attempts
+     * alternate between the two until one succeeds (P8). */
     const bool avoids_name = peer->has_dialled_name && peer->in != NULL && !IN6_IS_ADDR_UNSPECIFIED(&peer->in_host);
     if (avoids_name) tcp_host_text(&peer->in_host, host);
     peer->has_dialled_name = false;
@@ -236,6 +251,7 @@ void tcp_dial_tick(struct peer *peer)
 
 /* --- TLS handshake and peer handshake --- */
 
+/* Send our peer handshake. A renewal has its own message type, so that the peer keeps its receive buffer. */
 static void attempt_send_handshake(struct peer *peer)
 {
     uint8_t message[HANDSHAKE_MESSAGE_BYTES];
@@ -243,7 +259,7 @@ static void attempt_send_handshake(struct peer *peer)
     peer_handshake_write(&peer->tcp->handshake, message + PEER_HEADER_BYTES);
     peer_header_seal(message, peer->out != NULL ? RENEWAL_HANDSHAKE : MESSAGE_HANDSHAKE, 0, PEER_HANDSHAKE_BYTES, 0, 0);
 
-    if (!tcp_connection_say(peer->attempt, message, sizeof message)) {
+    if (!tcp_connection_send(peer->attempt, message, sizeof message)) {
         attempt_fail_with(peer, errno == EPROTO ? LOCKSTEP_EHANDSHAKE : LOCKSTEP_EIO);
         return;
     }
@@ -294,6 +310,7 @@ static void attempt_tls_handshake(struct peer *peer)
     }
 }
 
+/* Make the attempt the connection on which messages are sent, and reset the back-off. */
 static void attempt_succeed(struct peer *peer)
 {
     peer->out = peer->attempt;
@@ -326,13 +343,16 @@ static void attempt_check_handshake(struct peer *peer, const struct transport_ha
     peer->status.boot = handshake->boot;
 }
 
-static void attempt_judge_reply(struct peer *peer, const struct peer_handshake_reply *reply)
+/* Handle the reply to a first handshake, as opposed to a renewal: either open the connection or fail the attempt. */
+static void attempt_handle_reply(struct peer *peer, const struct peer_handshake_reply *reply)
 {
     const struct transport_owner *owner = &peer->tcp->owner;
     char reason[TRANSPORT_REASON_BYTES_MAX] = "";
     unsigned number = peer->number;
 
-    /* First check the peer's record of this node, even in a rejection: our data directory may be an old copy (I1). */
+    /* The reply says what the peer remembers about this node. If that is newer than our own state, our data
+     * directory is an old copy and has lost promises. Check this first, because it may be why the peer rejects us
+     * (I1). */
     int rc = owner->self_known != NULL ? owner->self_known(owner->context, number, &reply->known, reason) : 0;
     if (rc != 0) {
         peer->status.refuses = rc;
@@ -359,10 +379,11 @@ static void attempt_take_over(struct peer *peer)
     peer->retired = peer->out;
     peer->retired->state = CONNECTION_RETIRED;
     attempt_succeed(peer);
-    if (!tcp_connection_say(peer->out, count, sizeof count)) out_broke(peer);
+    if (!tcp_connection_send(peer->out, count, sizeof count)) out_broke(peer);
 }
 
-static void attempt_greeted(struct peer *peer)
+/* Read the peer's handshake reply, and act on it once it is complete. */
+static void attempt_read_reply(struct peer *peer)
 {
     struct connection *c = peer->attempt;
     struct peer_handshake_reply reply;
@@ -384,7 +405,7 @@ static void attempt_greeted(struct peer *peer)
     if (rc != 0)
         attempt_fail_with(peer, rc);
     else if (peer->out == NULL)
-        attempt_judge_reply(peer, &reply);
+        attempt_handle_reply(peer, &reply);
     else if (reply.accepted)
         attempt_take_over(peer);
     else
@@ -440,7 +461,8 @@ static void out_read(struct peer *peer)
         out_broke(peer);
 }
 
-/* The peer closes a retired connection first. If we did, a late request would reset it and discard unsent bytes. */
+/* Wait for the peer to close the connection that a renewal has replaced. If we closed it first, a late renewal
+ * request from the peer would make the kernel reset the connection, and discard messages that are still unsent. */
 static void retired_read(struct peer *peer, bool failed)
 {
     uint8_t byte;
@@ -453,7 +475,7 @@ void tcp_dialled_event(struct connection *c, bool readable, bool failed)
     switch (c->state) {
     case CONNECTION_CONNECTING: attempt_connected(peer); break;
     case CONNECTION_TLS_HANDSHAKE: attempt_tls_handshake(peer); break;
-    case CONNECTION_GREETING: attempt_greeted(peer); break;
+    case CONNECTION_GREETING: attempt_read_reply(peer); break;
     case CONNECTION_OUT:
         if (readable) out_read(peer);
         break;

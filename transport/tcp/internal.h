@@ -37,15 +37,15 @@ enum {
 
 enum connection_state {
     CONNECTION_FREE,
-    CONNECTION_CONNECTING, /* dialled: dial.c */
+    CONNECTION_CONNECTING, /* dialled (dial.c): connect() is in progress */
     CONNECTION_TLS_HANDSHAKE,
-    CONNECTION_GREETING,
-    CONNECTION_OUT,
-    CONNECTION_RETIRED,
-    CONNECTION_UNIDENTIFIED, /* accepted: accept.c */
-    CONNECTION_SUCCESSOR,
-    CONNECTION_IN,
-    CONNECTION_CLOSING,
+    CONNECTION_GREETING,     /* waits for the reply to our peer handshake */
+    CONNECTION_OUT,          /* carries our messages */
+    CONNECTION_RETIRED,      /* replaced by a renewal; waits for the peer to close it */
+    CONNECTION_UNIDENTIFIED, /* accepted (accept.c): no peer handshake yet */
+    CONNECTION_SUCCESSOR,    /* will replace IN when a renewal completes */
+    CONNECTION_IN,           /* carries the peer's messages */
+    CONNECTION_CLOSING,      /* the slot is in use until libuv releases the handle */
 };
 
 enum unidentified_stage {
@@ -60,17 +60,18 @@ struct connection {
     struct peer *peer; /* NULL for an UNIDENTIFIED connection */
     enum connection_state state;
     struct tls_socket socket;
-    int events;           /* events that uv_poll waits for */
-    uint64_t deadline_ms; /* for an attempt or an UNIDENTIFIED connection */
-    size_t filled;        /* bytes of `greeting` that have arrived */
-    uint8_t greeting[PEER_HEADER_BYTES + PEER_FIELDS_BYTES_MAX];
+    int events;                                                  /* events that uv_poll waits for */
+    uint64_t deadline_ms;                                        /* for an attempt or an UNIDENTIFIED connection */
+    size_t filled;                                               /* bytes of `greeting` that have arrived */
+    uint8_t greeting[PEER_HEADER_BYTES + PEER_FIELDS_BYTES_MAX]; /* the incoming handshake or its reply */
 
     uint64_t stream_bytes; /* of the node's messages, sent or received here */
     bool renewal_requested;
     uint64_t invalid_since_ms; /* when the other end's certificate was first found invalid (P4); 0 = valid */
 
     struct in6_addr host; /* of an UNIDENTIFIED connection */
-    bool from_peer_host, has_pass;
+    bool from_peer_host;  /* we dial some peer at that same host */
+    bool has_pass;        /* its first packet had the digest of the cluster secret */
     enum unidentified_stage stage;
 };
 
@@ -89,9 +90,9 @@ struct peer {
     uv_getaddrinfo_t resolving;
     /* resolving_stale: the request is for a previous address of this peer */
     bool is_resolving, resolving_stale;
-    bool has_dialled_name; /* the last attempt used the host name rather than an IP address (P8) */
-    uint32_t attempts;     /* selects among the addresses of a host name */
-    uint64_t dialled_ms, retry_ms;
+    bool has_dialled_name;         /* the last attempt used the host name rather than an IP address (P8) */
+    uint32_t attempts;             /* selects among the addresses of a host name */
+    uint64_t dialled_ms, retry_ms; /* when the last attempt began, and when the next is due */
     uint32_t backoff_ms;
     struct sendq *queue; /* NULL = the number was never used, so nothing is allocated */
 
@@ -167,7 +168,7 @@ void tcp_connection_close(struct connection **connection);
 /* Wait for these events, and for the events that TLS needs. 0 = for nothing. */
 void tcp_connection_poll(struct connection *c, int events);
 /* Send a few bytes on an idle socket, which always has space. False: the connection is broken, see errno. */
-bool tcp_connection_say(struct connection *c, const void *bytes, size_t count);
+bool tcp_connection_send(struct connection *c, const void *bytes, size_t count);
 
 /* Returns the bytes that were read, which may be 0, or an error after which the connection must be closed.
  * EHANDSHAKE: TLS failed, see tls_socket_error(). ECLOSED: the other end has closed. EIO: see errno. */

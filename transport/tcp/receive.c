@@ -37,6 +37,8 @@ void receive_reset(struct receive *receive)
 
 uint8_t *receive_space(struct receive *receive, size_t *ret_capacity)
 {
+    /* Messages are handed out in place and must be contiguous, so the buffer cannot wrap. Moving the unread bytes to
+     * the front is put off until space is short, because usually the buffer empties first. */
     if (receive->head == receive->tail) {
         receive->head = receive->tail = 0;
     } else if (receive->head > 0 && RECEIVE_BYTES - receive->tail < RECEIVE_READ_BYTES_MIN) {
@@ -61,8 +63,8 @@ bool receive_has_space(const struct receive *receive)
     return receive->tail - receive->head < RECEIVE_BYTES / 2;
 }
 
-/* Check header and fields of the message at the head. 0, EINVAL (not complete yet), or an error that ends the
- * connection. */
+/* Verify and decode the header and the fields of the first message. Returns EINVAL if they have not fully arrived.
+ * Any other error means that the connection must be closed. */
 static int receive_check_fields(struct receive *receive)
 {
     const uint8_t *at = receive->bytes + receive->head;
@@ -94,8 +96,8 @@ int receive_next(struct receive *receive, struct transport_message *ret)
         receive->partial_given = false;
     }
 
-    /* An incomplete Raft message is handed out too, as a sign of life. Otherwise a large entry on a slow network
-     * would cause an election timeout. */
+    /* An incomplete message is handed out too, once after each read, as a sign that the peer is alive. A large
+     * message on a slow network holds up the heartbeats after it, and could otherwise cause an election timeout. */
     const struct peer_header *h = &receive->header;
     bool whole = receive->tail - receive->head >= h->bytes;
     if (!whole && receive->partial_given) return 0;
@@ -106,6 +108,8 @@ int receive_next(struct receive *receive, struct transport_message *ret)
         if (rc != 0) return rc;
     }
 
+    /* A newer release may send types that this one does not know. They are passed on as MESSAGE_UNKNOWN, for the
+     * node to ignore, so that the connection survives a rolling upgrade. */
     *ret = (struct transport_message){.type = h->type < MESSAGE_TYPES ? (uint8_t)h->type : MESSAGE_UNKNOWN,
                                       .partial = !whole};
     if (h->type == MESSAGE_RAFT) ret->raft = receive->message;

@@ -1,7 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* sendq.c - the messages that wait to be written to a peer. Thread: loop.
- * Why sendq_pin_lowest searches the whole table: a later message may repeat earlier entries, so the oldest segment
- * does not always have the lowest position. The table is short, and the search runs once for each write. */
+/* sendq.c - the queue of messages that wait to be written to one peer. Thread: loop.
+ *
+ * A leader sends the same entries to every follower, so the queue refers to them instead of copying them. It is a
+ * list of segments, each a run of bytes in one of three places: the queue's own buffer (headers and other copied
+ * bytes), the ring (recent entries), or the caller's memory (older entries, from LMDB).
+ *
+ * sendq_peek() turns the segments into iovecs, and sendq_written() removes as many bytes as the socket has taken. A
+ * pin keeps the ring from overwriting the entries until then. */
 #include "transport/tcp/sendq.h"
 
 #include <stdlib.h>
@@ -33,14 +38,14 @@ struct segment {
 };
 
 struct sendq {
-    unsigned pin;
-    uint64_t bytes_max;
-    uint8_t *copied; /* a circular buffer of COPIED_BYTES_MAX */
+    unsigned pin;       /* this peer's pin number in the ring */
+    uint64_t bytes_max; /* the limit on entries_bytes */
+    uint8_t *copied;    /* a circular buffer of COPIED_BYTES_MAX */
     uint64_t copied_head, copied_tail;
     struct segment segments[SEGMENTS_MAX];
-    uint32_t head, tail;
+    uint32_t head, tail;    /* count segments; masked to index the array */
     uint64_t entries_bytes; /* waiting bytes from the ring and from memory */
-    uint64_t memory_bytes;
+    uint64_t memory_bytes;  /* the part of entries_bytes that is in the caller's memory */
     uint32_t ring_segments;
     ring_pos pinned; /* lowest waiting ring position; valid if ring_segments > 0 */
 };
@@ -115,7 +120,8 @@ int sendq_put(struct sendq *queue, struct ring *ring, const struct transport_sen
     if (SEGMENTS_MAX - (queue->tail - queue->head) < SEGMENTS_PER_MESSAGE_MAX) return LOCKSTEP_EFULL;
     if (COPIED_BYTES_MAX - (queue->copied_tail - queue->copied_head) < copied_bytes) return LOCKSTEP_EFULL;
 
-    /* An empty queue takes any entry, even if the entry is larger than bytes_max. */
+    /* The limit applies only if other entries are waiting. Otherwise an entry larger than bytes_max could never be
+     * sent. */
     if (queue->entries_bytes > 0 && queue->entries_bytes + entries_bytes > queue->bytes_max) return LOCKSTEP_EFULL;
 
     /* Pin last among the steps that can fail, so that an error leaves nothing to undo. */
@@ -151,6 +157,7 @@ int sendq_put(struct sendq *queue, struct ring *ring, const struct transport_sen
     return 0;
 }
 
+/* Describe the unwritten bytes of a SEGMENT_MEMORY in at most iov_max iovecs, and return their number. */
 static size_t segment_peek_parts(const struct segment *s, struct iovec *iov, size_t iov_max)
 {
     size_t count = 0;
@@ -193,6 +200,8 @@ size_t sendq_peek(struct sendq *queue, const struct ring *ring, struct iovec *io
     return count;
 }
 
+/* Move the pin up to the lowest ring position that is still queued. All segments are searched, because a later
+ * message can resend earlier entries, so the oldest segment does not always have the lowest position. */
 static void sendq_pin_lowest(struct sendq *queue, struct ring *ring)
 {
     if (queue->ring_segments == 0) {

@@ -1,13 +1,20 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* tcp.c - messages between nodes over TCP. Thread: loop. Owns: the listener, all connections, each peer's queues.
- * This file has the table of connections, the timer and the interface. dial.c and accept.c have the two
- * directions. README.md has the rules P1 to P8.
+/* tcp.c - the transport that carries messages between nodes over TCP. Thread: loop.
  *
- * Why plain sockets with uv_poll instead of uv_tcp: entries go from the ring to the socket with one sendmsg() per
- * iteration, a partial write moves the pin, received bytes are written to their final place, and nothing is allocated.
- * Every wait is limited: connecting and greeting by CONNECT_MS, the handshakes of an unidentified connection by
- * HANDSHAKE_MS, unacknowledged bytes by PROGRESS_MS (TCP_USER_TIMEOUT), a silent dead host by the keepalive.
- * Source: tcp(7); Raft thesis 10.2 (pipelining: several AppendEntries are under way at a time). */
+ * Two nodes have two connections, and each node sends only on the one that it dialled. dial.c manages the outgoing
+ * connections, and accept.c the incoming ones. This file has what they share: the table of connections, one timer
+ * for all deadlines, and the functions of transport.h.
+ *
+ * send() only queues a message, and flush() writes each peer's queue at the end of the loop iteration, so many
+ * messages share a system call. Incoming bytes collect in a buffer for each peer until the node calls next().
+ *
+ * The sockets use uv_poll rather than uv_tcp, which would hide partial writes. Entries are written straight from the
+ * ring, each partial write releases its part of the ring, and nothing is allocated for a message.
+ *
+ * Every wait is limited: an outgoing attempt by CONNECT_MS, an incoming handshake by HANDSHAKE_MS, unacknowledged
+ * bytes by PROGRESS_MS, and an idle connection to a dead host by TCP keepalive.
+ *
+ * The rules P1 to P8 are in transport/README.md. Source: tcp(7); Raft thesis 10.2 (pipelining). */
 #include "transport/tcp/tcp.h"
 
 #include <arpa/inet.h>
@@ -33,15 +40,15 @@
 #include "transport/tcp/internal.h"
 
 enum {
-    PROGRESS_MS = 3000,
+    PROGRESS_MS = 3000, /* close a connection if sent bytes stay unacknowledged this long */
     KEEPALIVE_IDLE_S = 2,
     KEEPALIVE_INTERVAL_S = 1,
     KEEPALIVE_PROBES = 3,
     BACKLOG = 1024,
-    SILENCE_S = 1,   /* TCP_DEFER_ACCEPT */
-    LOOK_MS = 250,   /* between checks of the certificates */
-    GRACE_MS = 5000, /* P4: nodes read new files at slightly different times, and a renewal needs a moment */
-    COMPLAINTS_MS = 60000,
+    SILENCE_S = 1,         /* how long the kernel holds back a connection that sends nothing */
+    LOOK_MS = 250,         /* between checks of the certificates */
+    GRACE_MS = 5000,       /* P4: nodes read new files at slightly different times, and a renewal needs a moment */
+    COMPLAINTS_MS = 60000, /* the period in which a log line is not repeated */
 };
 
 static void tcp_connection_event(uv_poll_t *poll, int status, int events);
@@ -91,6 +98,7 @@ void tcp_host_text(const struct in6_addr *host, char ret[INET6_ADDRSTRLEN])
         (void)inet_ntop(AF_INET6, host, ret, INET6_ADDRSTRLEN);
 }
 
+/* Return the address that the listener is bound to. The wildcards of both IPv4 and IPv6 give all zeros. */
 static struct in6_addr tcp_listen_host(int fd)
 {
     struct sockaddr_storage address = {0};
@@ -219,7 +227,7 @@ void tcp_connection_poll(struct connection *c, int events)
         (void)uv_poll_start(&c->poll, events, tcp_connection_event);
 }
 
-bool tcp_connection_say(struct connection *c, const void *bytes, size_t count)
+bool tcp_connection_send(struct connection *c, const void *bytes, size_t count)
 {
     const struct iovec part = {(void *)(uintptr_t)bytes, count};
     return tls_socket_send(&c->socket, &part, 1) == (ssize_t)count;
@@ -241,7 +249,8 @@ int tcp_greeting_read(struct connection *c, struct peer_header *ret)
         if (rc == 0) return peer_body_bytes(ret) == 0 ? 1 : LOCKSTEP_EPROTO;
         if (rc != LOCKSTEP_EINVAL) return rc;
 
-        /* Incomplete. Read the header first, and then exactly the fields; peer_header_read() has bounded their size. */
+        /* The message is incomplete. Read the header, and then exactly the fields, because any further bytes belong
+         * in the peer's receive buffer. peer_header_read() has already checked that the fields fit. */
         const size_t fields_bytes =
             c->filled >= PEER_HEADER_BYTES ? little_get32(c->greeting + offsetof(struct peer_header, fields_bytes)) : 0;
         ssize_t got = tcp_connection_read(c, c->greeting + c->filled, PEER_HEADER_BYTES + fields_bytes - c->filled);
@@ -258,6 +267,8 @@ bool tcp_connection_is_distrusted(struct connection *c, char why[TLS_WHY_BYTES_M
         return false;
     }
 
+    /* Allow a grace period. When a CA is replaced, the nodes reload at slightly different times, and disconnecting
+     * immediately could cost the quorum before the connections are renewed (P4). */
     if (c->invalid_since_ms == 0) c->invalid_since_ms = uv_now(tcp->loop);
     if (uv_now(tcp->loop) - c->invalid_since_ms < GRACE_MS) return false;
 
@@ -283,6 +294,8 @@ static void tcp_connection_event(uv_poll_t *poll, int status, int events)
     }
 }
 
+/* TLS checks a certificate only during the handshake, but peer connections last indefinitely. So check them
+ * periodically for expired certificates and for reloaded files. */
 static void tcp_certificates_check(struct tcp *tcp)
 {
     tcp->look_ms = uv_now(tcp->loop) + LOOK_MS;
@@ -355,6 +368,7 @@ static bool tcp_entries_idle(struct transport *t, unsigned number)
     return peer->queue == NULL || sendq_memory_idle(peer->queue);
 }
 
+/* Return the next buffered message, taking the peers in turn. The cursor stays on that peer for tcp_consume(). */
 static bool tcp_next(struct transport *t, struct transport_message *ret)
 {
     struct tcp *tcp = tcp_of(t);
@@ -365,7 +379,8 @@ static bool tcp_next(struct transport *t, struct transport_message *ret)
 
         int rc = receive_next(&peer->receive, ret);
         if (rc < 0) {
-            /* After a bad message, the start of the next one is unknown. */
+            /* After a malformed message, the start of the next one cannot be found. Drop the connection and the
+             * buffered bytes; the peer will dial again. */
             tcp->refused++;
             receive_reset(&peer->receive);
             tcp_in_lost(peer);

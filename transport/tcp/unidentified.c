@@ -1,9 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* unidentified.c - rations slots and CPU time among accepted connections that have not sent a peer handshake yet
- * (P3).
- * Thread: loop. A TLS handshake takes two round trips and much CPU time, so a flood could displace the members'
- * connections or delay consensus. A single score, the suspicion, decides which connection is evicted first and which
- * is served first. */
+/* unidentified.c - protects the node from a flood of connections to its peer port. Thread: loop.
+ *
+ * An accepted connection is unidentified until it has sent a valid peer handshake. Anybody can open one, and its TLS
+ * handshake costs CPU time on the thread that also runs Raft. So both the number of such connections and the time
+ * spent on them are limited (P3 in transport/README.md).
+ *
+ * Limits alone would let a flood lock out the real members. Each connection therefore has a suspicion score: the
+ * most suspicious is evicted first, and the least suspicious is served first. The main factor is the pass, a digest
+ * of the cluster secret that members put in their first packet. The pass gives only priority, not authentication. */
 #include <errno.h>
 #include <sys/param.h>
 
@@ -25,6 +29,7 @@ enum {
     SUSPICION_UNKNOWN_HOST = UNIDENTIFIED_MAX / 2,
 };
 
+/* Take a connection off the list, keeping the others in order of age. */
 static void tcp_unidentified_remove(struct connection *c)
 {
     struct tcp *tcp = c->tcp;
@@ -94,6 +99,9 @@ static void unidentified_displace(struct tcp *tcp)
 static void tcp_unidentified_add(struct tcp *tcp, int fd, const struct sockaddr *from)
 {
     tcp_socket_tune(fd);
+
+    /* When the list is full, evict an existing connection rather than reject the new one. Otherwise a few idle
+     * connections could keep all members out. */
     if (tcp->unidentified_count == UNIDENTIFIED_MAX) unidentified_displace(tcp);
 
     struct connection *c = tcp_connection_open(tcp, fd, CONNECTION_UNIDENTIFIED, UV_READABLE);
@@ -135,8 +143,8 @@ void tcp_listener_event(uv_poll_t *poll, int status, int events)
 
 /* --- time --- */
 
-/* The oldest of the least suspicious unidentified connections with input, or NULL. Unidentified connections with input
- * are not polled. */
+/* Choose the connection to serve next: the oldest of the least suspicious ones that have input, or NULL. Polling
+ * stops when input arrives, so events == 0 marks the connections that are waiting for their turn. */
 static struct connection *unidentified_next(const struct tcp *tcp)
 {
     struct connection *best = NULL;
