@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* configuration.c - see configuration.h.
+/* configuration.c - validates, encodes and decodes the cluster's configuration. The layout, by offset:
  *
  * configuration  0 magic u32   4 crc u32 (bytes 8..)   8 version u32   12 bytes u32 (all)
  *               16 uncommitted_bytes_max u64   24 level u32   28 member_count u16   30 removed_count u16
@@ -140,6 +140,7 @@ bool configuration_has_removed(const struct configuration *c, const char *name)
     return false;
 }
 
+/* Add a name to the list of removed members, unless it is still in use, is already listed, or the list is full. */
 static void configuration_removed_add(struct configuration *c, const char name[CONFIGURATION_NAME_BYTES_MAX])
 {
     if (c->removed_count == CONFIGURATION_REMOVED_MAX) return;

@@ -1,5 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* machine_change.c - see machine_change.h. */
+/* machine_change.c - validates the log's record of state machine versions and skipped commands, and describes
+ * faults.
+ *
+ * The fault texts appear in replies to commands, so replicas of different versions must produce the same wording. */
 #include "storage/machine_change.h"
 
 #include <inttypes.h>

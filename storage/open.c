@@ -1,10 +1,16 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* open.c - opens a data directory: checks the files, recovers the log, and prepares the storage for new promises.
- * Thread: the opener's; the storage's threads do not run yet.
- * J3  Data counts as durable only after this process has flushed it. So each file is flushed, its cached pages are
- *     dropped, and then it is read. The start is stored durably. The live tail is written and flushed, in frames of
- *     this boot after the last good frame. Then one transaction stores {boot, checkpoint}. Until then the old tail is
- *     valid, because frames of a boot that data.mdb does not name are ignored and overwritten.
+/* open.c - opens a data directory: checks the files, recovers the log, and prepares the storage for new writes.
+ *
+ * Raft is safe only if a node never forgets a promise, that is, a term, a vote or an acknowledged entry. Opening must
+ * therefore recover all promises after a crash, and reject a directory that may have lost one. open_steps() runs the
+ * whole sequence on the caller's thread, before the storage's threads exist.
+ *
+ * Being readable does not make data durable: a killed process may have left it only in the page cache. So each file is
+ * flushed and dropped from the cache before it is read. The live tail, meaning the entries that are in the journal but
+ * not yet in data.mdb, is then written again in new frames (J3 in storage/README.md).
+ *
+ * Each start (or "boot") of the node has a number, which every frame carries. Recovery uses only the frames of the
+ * start that data.mdb names, so one transaction switches from the old tail to the rewritten one. Three files take part:
  *
  *   boot       this start, and the start that data.mdb named when this start began
  *   data.mdb   the log; names the journal by id and the start whose frames count
@@ -46,14 +52,14 @@ struct opening {
     const char *journal_directory;
     struct format_levels levels;
     struct storage *storage;
-    struct boot boot;   /* as in the file */
-    struct boot next;   /* the same, with this start */
-    uint64_t host_boot; /* 0 = not known */
-    bool power_lost;    /* the host went down, and written frames that were not flushed may be missing */
-    bool has_table;     /* data.mdb holds a state record */
-    bool restarts_log;  /* options->replacement ends after data.mdb, and no transaction has stored that yet */
-    struct kv_txn *txn;
-    struct recovery recovery;
+    struct boot boot;         /* the current content of the file `boot` */
+    struct boot next;         /* the record to write, which includes this start */
+    uint64_t host_boot;       /* changes whenever the host reboots; 0 = not known */
+    bool power_lost;          /* the host went down, and written frames that were not flushed may be missing */
+    bool has_table;           /* data.mdb holds a state record */
+    bool restarts_log;        /* options->replacement ends after data.mdb, and no transaction has stored that yet */
+    struct kv_txn *txn;       /* reads data.mdb during the checks; NULL after boot_commit() */
+    struct recovery recovery; /* the result of replaying the journal */
     struct storage_recovered *result; /* collects the corruption that the checks find */
     char *why;
     size_t why_capacity;
@@ -71,7 +77,7 @@ __attribute__((format(printf, 3, 4))) static int opening_refuse(struct opening *
     return rc;
 }
 
-/* Returns 0 if rc is 0. */
+/* Pass on the result of a disk operation. If rc is an error, write a message that begins with `failure`. */
 static int opening_check_disk(struct opening *o, int rc, const char *failure)
 {
     return rc == 0 ? 0 : opening_refuse(o, rc, "%s: %s; %s", failure, lockstep_error_text(rc), ADVICE_DISK);
@@ -123,8 +129,9 @@ int storage_journal_absent(const struct disk *disk, const char *directory, const
     return rc;
 }
 
-/* Until the first start has finished, every start creates the journal again. So only this directory's own journal may
- * be there. Its id is stored in `boot` before the journal is created. */
+/* Until a first start has completed, every start creates the journal anew, replacing any existing one. Make sure
+ * that this cannot destroy the journal of another node, for example one with the same journal_dir. A journal from
+ * this directory's own interrupted start is recognized by its id, which is stored in `boot` beforehand. */
 static int journal_absent_or_own(struct opening *o)
 {
     struct journal journal;
@@ -194,13 +201,15 @@ static int boot_prepare(struct opening *o)
     o->next = boot;
     boot_advance(&o->next, options->start_random);
 
-    /* A wiped directory keeps its old host_boot, and so counts as wiped, until the new incarnation has begun: the old
-     * incarnation must not vote. */
+    /* After a power loss, keep the old host_boot until the new incarnation is stored. Otherwise a crash in the
+     * middle of `recover` would leave a directory that looks intact, and the node could vote in the old cluster
+     * despite its lost promises. */
     if (!o->power_lost) o->next.host_boot = o->host_boot;
     o->next.clean = false;
     o->next.format_level = MAX(boot.format_level, options->format_level);
 
-    /* A shorter setting does not shorten earlier lease promises; these have to expire first. */
+    /* A leader may still rely on a lease that the previous process granted. If the lease setting was lowered since,
+     * keep the longer duration until storage_promise_over() reports that it has passed. */
     o->next.promise_ns = MAX(options->promise_ns, boot.promise_ns);
     return 0;
 }
@@ -232,6 +241,8 @@ static int table_open(struct opening *o)
     rc = options->kv->begin_read(s->map, &o->txn);
     if (rc != 0) return opening_check_disk(o, rc, "data.mdb cannot be read");
     rc = table_state_read(options->kv, o->txn, &s->table);
+
+    /* An empty data.mdb is expected as long as no start has completed. has_table stays false in that case. */
     if (rc == LOCKSTEP_ENOTFOUND && o->boot.stored == 0) return 0;
     switch (rc) {
     case 0: break;
@@ -255,6 +266,7 @@ static int table_open(struct opening *o)
                               ": " ADVICE_TIMES,
                               boot_counter(s->table.boot), boot_counter(o->boot.boot));
 
+    /* The state machine restores the snapshot and then applies the log, so there must be no gap between the two. */
     const struct table_state *table = &s->table;
     raft_index snapshot = table->snapshot.base.index;
     if (table->base.index > snapshot || snapshot > table->last_index)
@@ -293,7 +305,7 @@ static int snapshots_recover(struct opening *o)
                               "leftover snapshot files cannot be read or removed");
 }
 
-/* The state of an empty log, for a first start. */
+/* Initialize the state record of an empty log for a first start. boot_commit() writes the record later. */
 static void table_bootstrap(struct opening *o)
 {
     const struct storage_options *options = o->options;
@@ -306,13 +318,16 @@ static void table_bootstrap(struct opening *o)
                                              .checkpoint = journal_bootstrap()};
 }
 
+/* Report a range of entries that the caller should fetch from other members. Ranges that do not fit the result are
+ * found again by the next attempt to open. */
 static void missing_add(struct opening *o, const struct storage_missing *missing)
 {
     if (o->result->missing_count < STORAGE_MISSING_MAX) o->result->missing[o->result->missing_count++] = *missing;
 }
 
-/* Store patches for entries that are corrupt or missing in data.mdb. The state record, or the next entry, has named the
- * checksum of each such entry. */
+/* Repair data.mdb with the caller's patches. A patch is an intact copy of an entry that an earlier storage_open()
+ * reported as missing. The report included the entry's checksum, taken from the next entry or the state record, so
+ * the caller could fetch the right version from any member. */
 static int log_patch(struct opening *o)
 {
     struct storage *s = o->storage;
@@ -371,6 +386,8 @@ static int log_check(struct opening *o)
             continue;
         }
 
+        /* The snapshot already contains the effect of this entry, so no repair is needed. Treat the log as compacted
+         * up to the snapshot, which only costs the older entries that were kept for lagging followers. */
         if (i <= table->snapshot.base.index) {
             o->result->dropped_entry = i;
             table->base = table->snapshot.base;
@@ -393,7 +410,8 @@ static int log_check(struct opening *o)
                           ADVICE_LOST);
 }
 
-/* Check that the log's last entry is the entry in the state record. This notices a lost tail. */
+/* Set stored_base from the last entry in data.mdb, after checking that the state record names that same entry. The
+ * checksum chain alone would not reveal entries that are missing from the end. */
 static int table_last(struct opening *o)
 {
     struct storage *s = o->storage;
@@ -460,7 +478,8 @@ static int journal_find(struct opening *o)
     return 0;
 }
 
-/* J8: allocate the journal's space now, so that a disk that fills up later cannot stop promises. */
+/* Allocate all of the journal's space now, so that the node can still vote and acknowledge entries if the disk fills
+ * up later (J8). */
 static int journal_reserve(struct opening *o)
 {
     struct storage *s = o->storage;
@@ -490,7 +509,7 @@ static int opening_replay(struct opening *o)
 
 /* --- configurations ----------------------------------------------------------------------------------------------- */
 
-/* Add an element for another configuration. NULL: no memory. */
+/* Append an element to s->configurations for the caller to fill. Returns NULL if out of memory. */
 static struct storage_configuration *configuration_add(struct storage *s, raft_index index)
 {
     struct storage_configuration *more =
@@ -522,7 +541,8 @@ static int configuration_stored(struct opening *o)
                           stored->index, ADVICE_LOST);
 }
 
-/* A format level counts as soon as the entry is in the log, because that entry may be committed (U9). */
+/* Return the format level that this build must support to use the directory. The newest configuration counts even if
+ * this node does not know it to be committed, because the other members may have committed it (U9). */
 static uint32_t opening_newest_level(const struct opening *o)
 {
     const struct storage *s = o->storage;
@@ -532,7 +552,8 @@ static uint32_t opening_newest_level(const struct opening *o)
 
 /* --- the ring ----------------------------------------------------------------------------------------------------- */
 
-/* R10: a node with a smaller ring could not take the largest entries, and would fall behind unnoticed. */
+/* Reject a ring that is smaller than the cluster agreed on. The leader may append entries that such a ring cannot
+ * hold, and this node would then fall behind unnoticed (R10). */
 static int ring_check(struct opening *o, uint64_t uncommitted_bytes_max)
 {
     uint64_t ring_bytes = o->options->ring_bytes, needed = RING_PER_UNCOMMITTED * uncommitted_bytes_max;
@@ -544,7 +565,8 @@ static int ring_check(struct opening *o, uint64_t uncommitted_bytes_max)
                           text_write_bytes(needed).text);
 }
 
-/* Read the live entries from the journal into the ring, and check them again. */
+/* Load the live entries into the ring, and collect the configurations among them. The replay kept only the location
+ * of each entry, so the bytes are read a second time here and must be verified again. */
 static int ring_fill(struct opening *o, uint32_t entry_bytes_max)
 {
     struct storage *s = o->storage;
@@ -595,9 +617,10 @@ static int ring_fill(struct opening *o, uint32_t entry_bytes_max)
 
 /* --- repair from another member's snapshot (J7) ------------------------------------------------------------------- */
 
-/* Treat the log as compacted up to the snapshot, as far as data.mdb reaches. The disk changes only in boot_commit(), so
- * after an error or a crash the directory is as corrupt as before, and has forgotten nothing. */
-static int replacement_assume(struct opening *o)
+/* The replacement is a snapshot that was fetched from another member to repair this directory. Adopt it in the
+ * in-memory state record, so that the following checks skip the entries that it covers. The record on disk changes
+ * only in boot_commit(), so an interrupted repair loses no vote and no entry. */
+static int replacement_adopt(struct opening *o)
 {
     struct table_state *table = &o->storage->table;
     if (o->options->replacement == NULL) return 0;
@@ -607,6 +630,9 @@ static int replacement_assume(struct opening *o)
         return opening_refuse(o, LOCKSTEP_ECORRUPT, "the snapshot of entry %" PRIu64 " is older than its log; %s",
                               snapshot->base.index, ADVICE_LOST);
 
+    /* If the snapshot ends after data.mdb, move the base only to the last stored entry for now, because the
+     * journal's entries continue from there. replacement_restart_log() moves the base the rest of the way after the
+     * replay. */
     const struct entry_base last = {.index = table->last_index, .crc = table->last_crc};
     o->restarts_log = snapshot->base.index > last.index;
     table->snapshot = *snapshot;
@@ -635,6 +661,8 @@ static int replacement_restart_log(struct opening *o)
     return ring_check(o, added->configuration.uncommitted_bytes_max);
 }
 
+/* Give the received snapshot its final file name. This must precede boot_commit(), so that the state record never
+ * refers to a file that does not exist. */
 static int replacement_publish(struct opening *o)
 {
     const struct storage *s = o->storage;
@@ -763,7 +791,8 @@ static int opening_relocate(struct opening *o)
     return 0;
 }
 
-/* Make this boot count: from now on, recovery reads the frames that opening_relocate() wrote. */
+/* Commit the transaction that makes this start take effect. The checkpoint moves past all frames of the previous
+ * start, so the next recovery reads only the frames that opening_relocate() wrote, and their successors. */
 static int boot_commit(struct opening *o)
 {
     struct storage *s = o->storage;
@@ -805,8 +834,8 @@ static int check_options(struct opening *o)
     return ring_check(o, options->uncommitted_bytes_max);
 }
 
-/* The ring's size: as configured, but at least large enough for the live entries. They may come from a larger ring, or
- * from a full ring after which a new incarnation begins. */
+/* Return the size for the ring: the configured size, doubled until all live entries fit. They may not fit at first
+ * if the previous process had a larger ring, or if a new incarnation adds entries to a ring that was full. */
 static uint64_t ring_bytes_needed(const struct opening *o)
 {
     uint64_t ring_bytes = o->options->ring_bytes;
@@ -823,6 +852,7 @@ static uint64_t ring_bytes_needed(const struct opening *o)
     return ring_bytes;
 }
 
+/* Allocate the ring and the buffers that the threads share. After a failure, storage_close() frees whatever exists. */
 static int memory_open(struct opening *o, uint32_t entry_bytes_max)
 {
     struct storage *s = o->storage;
@@ -850,7 +880,8 @@ static int memory_open(struct opening *o, uint32_t entry_bytes_max)
     return 0;
 }
 
-/* Set the initial values for the loop and the other threads. */
+/* Initialize the progress counters of all three threads. At this point the whole recovered log is durable, and no
+ * request is outstanding. */
 static void counters_start(struct opening *o)
 {
     struct storage *s = o->storage;
@@ -865,7 +896,7 @@ static void counters_start(struct opening *o)
     s->hard_state_durable = o->recovery.hard_state;
 
     s->frames_seen = s->table.checkpoint.seq;
-    storage_frames_look(s);
+    storage_frames_poll(s);
 
     atomic_store(&s->durable_pos, ring.tail);
     atomic_store(&s->taken_space_bytes, 0);
@@ -880,7 +911,9 @@ static void counters_start(struct opening *o)
     atomic_store(&s->reclaimed, journal_lsn(&s->shape, s->table.checkpoint.lap, s->table.checkpoint.offset));
 }
 
-/* Build the term runs of the whole log: those in data.mdb, followed by those of the replayed entries. */
+/* Build the term runs of the whole log in s->runs. A run is a sequence of consecutive entries with the same term;
+ * the runs give Raft the term of any entry without a disk read. The runs from data.mdb come first, followed by those
+ * of the replayed entries. */
 static int recovered_runs(struct opening *o, uint32_t *ret_count)
 {
     struct storage *s = o->storage;
@@ -896,7 +929,8 @@ static int recovered_runs(struct opening *o, uint32_t *ret_count)
     if (rc != 0 || term != s->stored_base.term)
         return opening_refuse(o, LOCKSTEP_ECORRUPT, "the terms of the log in data.mdb are corrupt; %s", ADVICE_LOST);
 
-    /* data.mdb keeps whole runs. Drop those that end at or below the base. */
+    /* A stored run may lie partly or wholly in the compacted part of the log. Drop the runs that end at or below the
+     * base, and make the first remaining run begin directly after the base. */
     uint32_t gone = 0;
     while (gone < count) {
         raft_index run_last = gone + 1 < count ? s->runs[gone + 1].first_index - 1 : s->stored_base.index;
@@ -917,6 +951,8 @@ static int recovered_runs(struct opening *o, uint32_t *ret_count)
     return 0;
 }
 
+/* Run all steps of a start, and fill o->result. The order of the writes is the one in the table at the top of the
+ * file. */
 static int open_steps(struct opening *o)
 {
     const struct storage_options *options = o->options;
@@ -942,7 +978,7 @@ static int open_steps(struct opening *o)
     s->shape.frame_bytes_max = MAX(s->shape.frame_bytes_max, s->table.shape.frame_bytes_max);
 
     /* Verify the log in data.mdb, and find the live tail in the journal. */
-    rc = replacement_assume(o);
+    rc = replacement_adopt(o);
     if (rc == 0) rc = log_patch(o);
     if (rc == 0) rc = log_check(o);
     if (rc == 0) rc = table_last(o);
@@ -970,8 +1006,11 @@ static int open_steps(struct opening *o)
     rc = opening_relocate(o); /* flushed at every durability level, because data.mdb will rely on these frames */
     s->journal.unflushed = options->level != DURABILITY_LEVEL_FSYNC;
     if (rc == 0) rc = replacement_publish(o);
+
+    /* Commit twice, so that both of LMDB's meta pages name this start. A flipped bit can make LMDB choose the older
+     * meta page. If that page named the previous start, the directory would be rejected (J3). */
     if (rc == 0) rc = boot_commit(o);
-    if (rc == 0) rc = boot_commit(o); /* now both of LMDB's meta pages name this boot (J3) */
+    if (rc == 0) rc = boot_commit(o);
 
     /* Old snapshot files may be removed only now that the state record is final. */
     if (rc == 0) rc = snapshots_recover(o);
@@ -999,7 +1038,7 @@ static int open_steps(struct opening *o)
     return 0;
 }
 
-/* NULL: no memory. */
+/* Allocate a storage and copy the options into it, without opening any file. Returns NULL if out of memory. */
 static struct storage *storage_allocate(const struct storage_options *options)
 {
     struct storage *s = calloc(1, sizeof *s);
@@ -1117,8 +1156,9 @@ void storage_disown(struct storage *s, bool for_good)
     storage_fail(s, LOCKSTEP_ECORRUPT, ADVICE_OUTDATED);
 }
 
-/* At levels without flushes, flush everything at a clean stop, so that a restart of the host loses nothing. If this
- * flush fails, promises may be lost: then host_boot is cleared, so that the directory counts as wiped. */
+/* With durability "os", flush the journal at shutdown and record a clean stop in `boot`, so that the directory
+ * remains usable after the host reboots. If the flush fails, promises may be lost even without a reboot. Clearing
+ * host_boot makes the next start treat that like a power loss. */
 static void clean_stop_record(struct storage *s)
 {
     struct boot boot = s->boot;

@@ -46,15 +46,17 @@ enum {
 /* Loop to journal thread. A part of a persist or of a relocation: a contiguous range of the ring, small enough for a
  * frame. */
 struct request {
-    uint64_t ticket;
-    bool has_hard_state, relocation, relocation_last;
-    bool install; /* the record of an install, in a frame of its own: the log is empty after entry `last` */
+    uint64_t ticket; /* numbers the requests consecutively, from 1 */
+    bool has_hard_state;
+    bool relocation;      /* the entries are copies of entries that the journal already has */
+    bool relocation_last; /* this request completes the relocation */
+    bool install;         /* the record of an install, in a frame of its own: the log is empty after entry `last` */
     struct storage_hard_state hard_state;
     raft_index first, last; /* 0, 0 = no entries */
-    uint32_t last_crc;
-    ring_pos pos;
+    uint32_t last_crc;      /* header checksum of entry `last` */
+    ring_pos pos;           /* where entry `first` begins in the ring */
     uint32_t bytes, count;
-    raft_index commit;
+    raft_index commit;      /* the commit index when the request was made */
     uint64_t space_bytes;   /* most bytes that this request can take in the journal */
     uint64_t reserve_bytes; /* J5: bytes that must stay free after this request, to copy the live entries */
 };
@@ -66,13 +68,19 @@ struct frame_summary {
     raft_index truncated_from;            /* lowest index that the frame's entries truncate; UINT64_MAX = none */
     raft_index last;                      /* highest entry in the frame, 0 = none */
     uint64_t relocation_from_seq; /* in the last frame of a relocation: seq of the relocation's first frame; else 0 */
-    raft_index relocation_first;
-    raft_index install_index; /* the frame is the record of this install; 0 = it is not */
-    raft_index live_last;     /* highest live entry in this frame and all earlier frames */
+    raft_index relocation_first;  /* the first entry that this relocation copied */
+    raft_index install_index;     /* the frame is the record of this install; 0 = it is not */
+    raft_index live_last;         /* highest live entry in this frame and all earlier frames */
 };
 
 /* Loop to log thread; only one command at a time. */
-enum install_command { INSTALL_NONE, INSTALL_CHUNK, INSTALL_DROP, INSTALL_ALL, INSTALL_BESIDE };
+enum install_command {
+    INSTALL_NONE,   /* no command is pending */
+    INSTALL_CHUNK,  /* append chunks to the incoming snapshot */
+    INSTALL_DROP,   /* discard the incoming snapshot */
+    INSTALL_ALL,    /* replace the newest snapshot and the whole log with the incoming snapshot */
+    INSTALL_BESIDE, /* replace only the newest snapshot, and keep the log */
+};
 
 /* A snapshot that this node takes. The snapshot's thread owns it while WRITING, the log thread once COMPLETE. */
 enum taken { TAKEN_NONE, TAKEN_WRITING, TAKEN_COMPLETE };
@@ -81,7 +89,7 @@ enum taken { TAKEN_NONE, TAKEN_WRITING, TAKEN_COMPLETE };
 struct incoming {
     struct snapshot_file *file; /* NULL = none */
     struct snapshot_file_header header;
-    uint64_t offset;
+    uint64_t offset;   /* bytes that are written and flushed */
     uint32_t checksum; /* of the bytes up to offset */
     bool published;    /* the file has its final name, but no transaction has named the snapshot yet */
 };
@@ -99,7 +107,7 @@ struct storage {
     struct journal_shape shape;
     struct boot boot;          /* as stored; all zero until the storage is open */
     pthread_mutex_t boot_lock; /* protects `boot` and its file, which the loop and the control thread write */
-    uint64_t promise_ns;       /* of this process */
+    uint64_t promise_ns;       /* how long the leases that this process grants last */
     const struct disk *disk;
     char directory[STORAGE_PATH_BYTES_MAX];
     uint64_t ring_bytes;
@@ -118,12 +126,12 @@ struct storage {
     uint32_t configuration_count;
 
     /* --- loop --- */
-    uint64_t ticket; /* of the newest request */
-    uint64_t persist_seq;
-    ring_pos submitted_pos; /* end of the newest submitted range */
-    uint64_t submitted_space_bytes;
-    uint64_t relocation_ticket; /* 0 = no relocation in progress */
-    ring_pos relocation_pos;
+    uint64_t ticket;                      /* of the newest request */
+    uint64_t persist_seq;                 /* the newest persist that is completely queued */
+    ring_pos submitted_pos;               /* end of the newest submitted range */
+    uint64_t submitted_space_bytes;       /* sum of space_bytes over all requests so far */
+    uint64_t relocation_ticket;           /* last request of the relocation in progress; 0 = none */
+    ring_pos relocation_pos;              /* where that relocation's entries begin in the ring */
     struct storage_hard_state hard_state; /* newest submitted */
     raft_index submitted_last;            /* with its crc, this identifies the whole submitted log */
     uint32_t submitted_crc;
@@ -132,7 +140,7 @@ struct storage {
 
     /* --- loop to others --- */
     struct mpsc requests;
-    _Atomic uint64_t commit;
+    _Atomic uint64_t commit;        /* the log thread may store entries up to this index */
     _Atomic bool relocation_queued; /* hard states queued before the relocation may use up their reserve */
     _Atomic bool space_wanted;      /* entries were rejected because the journal is full */
 
@@ -156,11 +164,11 @@ struct storage {
         struct snapshot_file *file;
         struct compress *stream;
         uint8_t *chunk;
-        uint32_t number, count;
+        uint32_t number, count; /* the number of the buffered chunk, and its bytes so far */
         int error;
         struct storage_snapshot is;
     } taking;
-    _Atomic int taken;
+    _Atomic int taken; /* enum taken */
 
     /* --- journal thread --- */
     struct journal journal;
@@ -170,48 +178,48 @@ struct storage {
     bool has_next; /* `next` is taken from the queue, too, but belongs to the frame after the next */
     struct request next;
     struct frame_group group_now; /* state after the last frame */
-    uint64_t relocation_from_seq;
+    uint64_t relocation_from_seq; /* first frame of the relocation being written; 0 = none */
     raft_index relocation_first;
     uint64_t last_frame_ns;
-    uint64_t full_until_ns; /* after ENOSPC: when to try again */
-    bool marker_due;
+    uint64_t full_until_ns;      /* after ENOSPC: when to try again */
+    bool marker_due;             /* no frame records yet that the last frame was flushed */
     uint64_t last_reserve_bytes; /* a marker must leave these bytes free, too */
 
     /* --- journal thread to others --- */
-    _Atomic uint64_t durable_ticket;
+    _Atomic uint64_t durable_ticket;    /* all requests up to this ticket are flushed */
     _Atomic uint64_t durable_pos;       /* all ring bytes below are in flushed frames, or dead */
     _Atomic uint64_t frames_flushed;    /* seq of the newest summary in frames[] */
-    _Atomic uint64_t journal_end;       /* an LSN */
+    _Atomic uint64_t journal_end;       /* the LSN of the end of the newest frame */
     _Atomic uint64_t taken_space_bytes; /* part of submitted_space_bytes that journal_end already includes */
     _Atomic uint64_t frame_mean_ns;     /* how long the newest frames took to write and flush */
-    _Atomic bool journal_waits;         /* until `reclaimed` grows */
+    _Atomic bool journal_waits;         /* the journal thread is blocked until `reclaimed` grows */
     _Atomic bool journal_full;          /* the disk had no space for the last frame */
     struct frame_summary *frames;       /* the summary of frame seq is at seq % frame_capacity */
     uint64_t frame_capacity;
 
     /* --- log thread --- */
-    struct table_state table; /* as last committed */
-    struct entry_base stored_base;
-    uint64_t frames_seen; /* seq of the newest summary that this thread has read */
+    struct table_state table;      /* as last committed */
+    struct entry_base stored_base; /* the last entry in data.mdb, which the next one must follow */
+    uint64_t frames_seen;          /* seq of the newest summary that this thread has read */
     struct storage_hard_state hard_state_durable;
     uint64_t pending_since_ns;
-    bool pending; /* entries are waiting for a transaction since pending_since_ns */
-    uint64_t stalled_until_ns;
-    bool transactions_small; /* no space for large transactions; until no entries wait */
+    bool pending;              /* entries are waiting for a transaction since pending_since_ns */
+    uint64_t stalled_until_ns; /* after ENOSPC: when to try again */
+    bool transactions_small;   /* no space for large transactions; until no entries wait */
     struct incoming incoming;
     uint64_t install_seq; /* of the newest install's frame, 0 = not flushed yet */
     bool compact_due;
     uint64_t compact_bytes_due; /* of entries at or below the snapshot */
-    bool dead_entries_due;
-    bool snapshot_stalled; /* after ENOSPC: try again later */
+    bool dead_entries_due;      /* data.mdb still has entries at or below the base to erase */
+    bool snapshot_stalled;      /* after ENOSPC: try again later */
 
     /* --- log thread to others --- */
-    _Atomic uint64_t stored;
-    _Atomic uint64_t reclaimed; /* the LSN of the checkpoint */
-    _Atomic bool log_idle;      /* the log thread sleeps until woken */
-    _Atomic bool relocation_wanted;
-    _Atomic bool log_stalled;
-    _Atomic uint64_t base_index; /* entries at or below are removed, or are being removed */
+    _Atomic uint64_t stored;        /* the index of the last entry in data.mdb */
+    _Atomic uint64_t reclaimed;     /* the LSN of the checkpoint */
+    _Atomic bool log_idle;          /* the log thread sleeps until woken */
+    _Atomic bool relocation_wanted; /* asks the loop to submit a relocation */
+    _Atomic bool log_stalled;       /* data.mdb has no space for more entries */
+    _Atomic uint64_t base_index;    /* entries at or below are removed, or are being removed */
     _Atomic uint64_t snapshot_index, snapshot_bytes, snapshot_ns, entries_bytes;
     pthread_mutex_t newest_lock;
     struct storage_snapshot newest; /* as in the state record, so that readers do not depend on data.mdb */
@@ -272,7 +280,7 @@ int storage_frame_write(struct storage *storage);
 bool storage_batch_add(struct storage *storage, const struct request *request);
 
 /* Read the summaries of newly flushed frames. Log thread, and the opener. */
-void storage_frames_look(struct storage *storage);
+void storage_frames_poll(struct storage *storage);
 
 /* Provide space for a transaction that stores this many bytes of values. 0: a transaction that only moves the
  * checkpoint, or frees space; only such a transaction may use the reserved space. Log thread. ENOSPC: not now. */

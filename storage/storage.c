@@ -1,7 +1,20 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* storage.c - the loop's side of storage: persist, commit, reclaim, and the reader.
- * Thread: loop, unless the headers name another thread. Owns: the ring's write side, the journal's pin, tickets.
- * J5  The journal always has space to copy all accepted entries; storage_persist_fits() keeps that space free. */
+/* storage.c - the part of the storage that runs on the event loop, and the readers of stored entries and snapshots.
+ *
+ * The loop publishes new entries in the ring, and then calls storage_persist(). A persist is one write that Raft
+ * asks for: a hard state (term and vote), a range of entries, or both. This file splits the persist into requests
+ * that each fit a journal frame, numbers the requests with tickets, and queues them for the journal thread. That
+ * thread publishes the newest ticket that it has flushed, and storage_persisted() translates the ticket back to a
+ * persist.
+ *
+ * Requests carry ring positions rather than copies of the entries. The loop therefore holds a pin, which keeps the
+ * ring from reusing those bytes, until the requests are durable.
+ *
+ * An entry is live until the log thread has stored it in data.mdb. A live entry in an old frame keeps the circular
+ * journal from being reused, so the loop sometimes performs a relocation: it submits all live entries again.
+ * storage_persist_fits() rejects new entries early enough that these copies always fit (J5).
+ *
+ * Thread: the loop, unless the header says otherwise. The numbered rules are in storage/README.md. */
 #include "storage/storage.h"
 
 #include <stdlib.h>
@@ -24,8 +37,9 @@ static uint64_t entries_in_frame_max(const struct storage *s)
     return s->shape.frame_bytes_max - FRAME_HEADER_BYTES_MAX;
 }
 
-/* The most journal bytes that these entries can take. Two consecutive frames together hold more than fits a single
- * frame, so frames are at least half full on average. */
+/* Return an upper bound on the journal space that entries of this total size take. A new frame is begun only when
+ * the next entry does not fit, so two consecutive frames together hold more than one full frame. That bounds the
+ * number of frames, and with it the overhead for headers and padding. */
 static uint64_t journal_space_bytes(const struct storage *s, uint64_t entries_bytes)
 {
     uint64_t frames = 2 * (entries_bytes / entries_in_frame_max(s)) + 1;
@@ -47,8 +61,9 @@ bool storage_persist_fits(struct storage *s, uint64_t entry_bytes)
     uint64_t parts = entry_bytes / entries_in_frame_max(s) + 2;
     if (outstanding + parts > STORAGE_REQUESTS_BUSY) return false;
 
-    /* Load `taken` before `end`. Bytes that move from one to the other in between are then counted twice, never
-     * missed. */
+    /* Space is used by frames that are written (up to `end`) and by requests that are still queued (submitted but
+     * not `taken`). Load `taken` first: if the journal thread completes a frame between the two loads, the frame is
+     * counted twice, which is safe. In the other order, the frame would not be counted at all. */
     uint64_t taken = atomic_load_explicit(&s->taken_space_bytes, memory_order_acquire);
     uint64_t end = atomic_load_explicit(&s->journal_end, memory_order_acquire);
     uint64_t span = journal_span(&s->shape);
@@ -60,15 +75,19 @@ bool storage_persist_fits(struct storage *s, uint64_t entry_bytes)
     uint64_t unsubmitted = ring.tail - s->submitted_pos; /* published in this iteration */
     used += journal_space_bytes(s, unsubmitted) + journal_space_bytes(s, entry_bytes);
 
+    /* After these entries, there must still be space for two copies of all live entries, and for hard states.
+     * Otherwise a full journal could prevent a restart or a vote. */
     uint64_t needed = relocation_capacity_bytes(s, ring.live_bytes + entry_bytes);
     if (used + 2 * needed + storage_hard_state_space_bytes(s) <= span) return true;
 
-    /* Wake the log thread. If nothing else is written, nothing else wakes it, and a new leader would wait forever for
-     * its first entry. */
+    /* Ask the log thread to free journal space. Normally new frames and commits wake that thread, but after this
+     * rejection there may be neither. A new leader would then wait forever to append its first entry. */
     if (!atomic_exchange(&s->space_wanted, true)) s->wake(s->wake_context, STORAGE_LOG);
     return false;
 }
 
+/* Give the request the next ticket and queue it for the journal thread. The caller then updates the pin and wakes
+ * that thread. */
 static void request_submit(struct storage *s, struct request *request)
 {
     request->ticket = ++s->ticket;
@@ -93,10 +112,12 @@ static void request_submit(struct storage *s, struct request *request)
     lk_assert(pushed); /* the caller has asked storage_persist_fits() */
 }
 
-/* Submit entries first..last, as a request for each contiguous range. Each request gets the caller's fields from
- * *request; only the last gets last_persist_seq. Returns the number of requests. dry: only count. */
-static uint32_t submit_ranges(struct storage *s, struct request *request, raft_index first, raft_index last, bool dry,
-                              uint64_t last_persist_seq)
+/* Submit the entries first..last, split into requests that are contiguous in the ring and fit one frame. *request is
+ * the template for all of them, and describes the last request on return.
+ *
+ * Returns the number of requests. With count_only, nothing is submitted. */
+static uint32_t submit_ranges(struct storage *s, struct request *request, raft_index first, raft_index last,
+                              bool count_only, uint64_t last_persist_seq)
 {
     uint32_t parts = 0;
     while (first <= last) {
@@ -105,7 +126,7 @@ static uint32_t submit_ranges(struct storage *s, struct request *request, raft_i
         lk_assert(bytes != 0 && bytes <= entries_in_frame_max(s));
         parts++;
 
-        if (!dry) {
+        if (!count_only) {
             const struct ring_slot slot = ring_held(s->ring, first);
             request->first = first;
             request->last = range_last;
@@ -127,7 +148,9 @@ static uint32_t submit_ranges(struct storage *s, struct request *request, raft_i
     return parts;
 }
 
-/* Pin all entries that the journal thread still reads, from the first entry of the oldest outstanding request on. */
+/* Move the journal's pin to the oldest ring position that an unflushed request refers to, or release the pin if
+ * there is no such request. Without the pin, the ring could reuse the bytes of a truncated entry while the journal
+ * thread is still writing them. */
 static void move_pin(struct storage *s)
 {
     uint64_t durable = atomic_load_explicit(&s->durable_ticket, memory_order_acquire);
@@ -175,6 +198,8 @@ void storage_persist(struct storage *s, const struct storage_persist *persist)
         request_submit(s, &request);
     } else {
         lk_assert(persist->first <= persist->last);
+
+        /* The range may overlap earlier persists, which truncates the log, but must not leave a gap. */
         lk_assert(persist->first <= s->submitted_last + 1);
         submit_ranges(s, &request, persist->first, persist->last, false, persist->seq);
         s->submitted_last = persist->last;
@@ -205,7 +230,9 @@ void storage_commit(struct storage *s, raft_index commit)
      * thread sees the other's store, so no wake-up is lost. */
     atomic_store(&s->commit, commit);
 
-    /* A log thread that is lingering has a timeout, and is woken early only for a full transaction. */
+    /* The log thread is either idle, and sleeps until woken, or is waiting with a timeout for more entries to batch.
+     * In the second case, wake the thread early only when a large batch is ready, which saves a wake-up for every
+     * commit. */
     bool enough = slot.pos + slot.bytes - s->log_woken_pos >= storage_enough_bytes(s);
     if (!atomic_exchange(&s->log_idle, false) && !enough) return;
 
@@ -229,8 +256,11 @@ static uint64_t relocation_frees(const struct storage *s)
     return used > needed ? used - needed : 0;
 }
 
-/* J5: the log thread cannot move the checkpoint. Copy all entries that data.mdb lacks to the journal's end, so that the
- * checkpoint can pass the old copies. */
+/* Submit all live entries again, so that the checkpoint can pass the frames with their old copies (J5).
+ *
+ * The log thread asks for this when it cannot free the journal by storing entries. For example, a node without a
+ * quorum may hold one uncommitted entry in an old frame, while hard states slowly fill the rest of the journal. If
+ * the relocation cannot begin yet, relocation_wanted stays set and the next loop iteration tries again. */
 static void storage_relocate(struct storage *s)
 {
     if (s->relocation_ticket != 0 || s->install.begun) return;
@@ -250,6 +280,7 @@ static void storage_relocate(struct storage *s)
         return;
     }
 
+    /* A relocation is queued as a whole, so count its requests first and check that the queue can take them. */
     const struct ring_slot slot = ring_held(s->ring, stored + 1);
     uint64_t outstanding = s->ticket - atomic_load_explicit(&s->durable_ticket, memory_order_acquire);
     uint32_t parts = submit_ranges(s, &request, stored + 1, s->submitted_last, true, s->persist_seq);
@@ -278,7 +309,8 @@ void storage_reclaim(struct storage *s)
         move_pin(s); /* the relocation reads entries that may be older than the pin */
     }
 
-    /* During an install, data.mdb may be ahead of the ring. */
+    /* Let the ring reuse the entries that data.mdb has. Skip this during a snapshot install: the stored index jumps
+     * to the snapshot before the loop restarts the ring, and would name entries that the ring never held. */
     if (!s->install.begun) ring_release(s->ring, storage_stored(s));
 }
 
@@ -322,10 +354,11 @@ void storage_status_read(const struct storage *s, struct storage_status *ret)
 
 /* --- the reader --------------------------------------------------------------------------------------------------- */
 
+/* A reader keeps one LMDB read transaction, which is reset between uses because that is cheaper than a new one. */
 struct storage_reader {
     struct storage *storage;
     struct kv_txn *txn;
-    bool active;
+    bool active;       /* txn is open, and entries that were returned from it are still valid */
     raft_index stored; /* the active transaction sees the entries up to this index */
 };
 
@@ -386,6 +419,7 @@ static int reader_error(struct storage *s, int rc)
     return rc;
 }
 
+/* Whether the entry has been compacted, or a transaction in progress is compacting it. */
 static bool is_gone(const struct storage *s, raft_index index)
 {
     /* acquire: pairs with the release before the transaction that erases it. */
@@ -411,6 +445,8 @@ int storage_read(struct storage_reader *reader, raft_index index, const uint8_t 
         reader->stored = stored;
     }
 
+    /* The log thread may have compacted the entry since the check above. That thread raises base_index before it
+     * commits, so a second check distinguishes compaction from an entry that the disk has lost. */
     int rc = table_entry_read(s->kv, reader->txn, index, ret_entry, ret_header);
     if (rc == LOCKSTEP_ENOTFOUND && is_gone(s, index)) return LOCKSTEP_EGONE; /* compacted in the meantime */
     if (rc == LOCKSTEP_ENOTFOUND) rc = LOCKSTEP_ECORRUPT;                     /* a gap is corruption, not the end */
@@ -459,8 +495,9 @@ int storage_configuration_at(struct storage_reader *reader, raft_index at, struc
     int rc = kv->renew(reader->txn);
     if (rc != 0) return reader_error(reader->storage, rc);
 
-    /* No checksum covers a row's key, and a wrong configuration would be blamed on the state machine's snapshot
-     * (X1). So prefer the row that the state record names to a search by key. */
+    /* If the newest configuration is the one in force at `at`, look it up by the index in the checksummed state
+     * record. A search by key is less safe, because no checksum covers keys: a corrupt key could silently select an
+     * older configuration, and the mismatch would be blamed on the state machine's snapshot (X1). */
     struct table_state state;
     if (table_state_read(kv, reader->txn, &state) != 0 || state.configuration_index > at) {
         rc = table_configuration_at(kv, reader->txn, at, ret);
@@ -473,7 +510,7 @@ int storage_configuration_at(struct storage_reader *reader, raft_index at, struc
     return reader_error(reader->storage, rc == LOCKSTEP_EVERSION ? LOCKSTEP_ECORRUPT : rc);
 }
 
-/* The newest snapshot. ENOTFOUND: none. */
+/* Copy the description of the newest snapshot. Returns ENOTFOUND if there is none. */
 static int snapshot_newest(struct storage_reader *reader, struct storage_snapshot *ret)
 {
     struct storage *s = reader->storage;
@@ -483,7 +520,9 @@ static int snapshot_newest(struct storage_reader *reader, struct storage_snapsho
     return ret->base.index != 0 ? 0 : LOCKSTEP_ENOTFOUND;
 }
 
-/* Open the newest snapshot's file. If the file is missing, a newer snapshot has just replaced it, or it is lost. */
+/* Open the file of the newest snapshot. The log thread can activate a newer snapshot and remove this file between
+ * the lookup and the open, so a missing file causes another lookup. The result is ECORRUPT only if that lookup names
+ * the same snapshot again. */
 static int newest_open(struct storage_reader *reader, struct snapshot_file **ret, struct snapshot_file_header *ret_head)
 {
     const struct storage *s = reader->storage;

@@ -1,5 +1,19 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* archive.c - see archive.h. */
+/* archive.c - catalogues, reads, writes, merges and verifies the files of a continuous backup.
+ *
+ * A backup directory has one subdirectory, called a folder in the code, for each incarnation of the cluster. (A restore
+ * or recovery begins a new incarnation.) An archive is the content of one folder:
+ *
+ *   base      the file base-INDEX, with a snapshot of the state after that log entry. A restore starts from a base.
+ *   log file  the file log-FIRST-LAST-SECONDS, with these entries, compressed. A restore applies them after the base.
+ *   change    an entry that upgrades the state machine or skips a command. It can affect earlier commands, so the name
+ *             of a log file that contains one ends in "-change".
+ *   stray     an unfinished file, or a base with an unreadable header.
+ *
+ * There is no index file. archive_load() builds the catalogue from the file names, the headers of the bases, and the
+ * log files with changes. A struct entry_base, despite its name, is not a base file: it identifies a point in the log.
+ *
+ * archive.h has the file formats, and cli/README.md has the rules BK1 to BK8. */
 #include "storage/backup/archive.h"
 
 #include <inttypes.h>
@@ -13,9 +27,12 @@
 
 enum {
     LOG_MAGIC = 0x4c42534c, /* "LSBL" */
-    STEP_BYTES = 64 << 10,
-    NAMES_BYTES_MAX = 160, /* of all that this file appends to the path of DIR */
+    STEP_BYTES = 64 << 10,  /* compressed bytes per read or write */
+    NAMES_BYTES_MAX = 160,  /* path length reserved for the folder name and the file name */
 };
+
+/* The size limit of the catalogue's lists. Every buffer needs a limit, but these are bounded only by memory. */
+#define LIST_BYTES_MAX (SIZE_MAX / 4)
 
 struct log_head {
     uint32_t magic, version;
@@ -35,7 +52,7 @@ static int archive_fail(int rc, const char *path, char *why, size_t why_capacity
     return text_fail(rc, why, why_capacity, "%s: cannot be read: %s; %s", path, lockstep_error_text(rc), advice);
 }
 
-/* Each struct that is sorted begins with its key. */
+/* Order two items by their first field. This serves folders and bases, which both begin with a 64-bit sort key. */
 static int archive_compare(const void *one, const void *other)
 {
     uint64_t a = *(const uint64_t *)one;
@@ -81,7 +98,7 @@ static bool archive_is_named(const struct archive_path *path, const char *name)
     return strcmp(strrchr(path->text, '/') + 1, name) == 0;
 }
 
-/* The number after the next dash; *at moves past the number. */
+/* Parse the number after the next dash, and move *at past it. Returns 0 if there is no further dash. */
 static uint64_t archive_name_number(const char **at, int radix)
 {
     char *end = strchr(*at, '-');
@@ -97,6 +114,8 @@ struct folder_listing {
     struct buffer *folders;
 };
 
+/* Add a directory entry to the listing if it is named like a folder. A failed append sets the buffer's `incomplete`
+ * flag, which the caller checks. */
 static void archive_on_folder(void *context, const char *name)
 {
     const struct folder_listing *listing = context;
@@ -110,7 +129,7 @@ static void archive_on_folder(void *context, const char *name)
 
 int archive_folders(const struct disk *disk, const char *directory, struct buffer *ret, char *why, size_t why_capacity)
 {
-    buffer_open(ret, SIZE_MAX / 4);
+    buffer_open(ret, LIST_BYTES_MAX);
     if (strlen(directory) >= STORAGE_PATH_BYTES_MAX - NAMES_BYTES_MAX)
         return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "the directory's path is too long; choose a shorter one");
 
@@ -128,11 +147,11 @@ void archive_open(struct archive *a, const struct disk *disk, const char *folder
     *a = (struct archive){.disk = disk};
     text_append(a->folder.text, sizeof a->folder.text, "%s", folder);
 
-    buffer_open(&a->bases, SIZE_MAX / 4);
-    buffer_open(&a->logs, SIZE_MAX / 4);
-    buffer_open(&a->merged, SIZE_MAX / 4);
-    buffer_open(&a->changes, SIZE_MAX / 4);
-    buffer_open(&a->strays, SIZE_MAX / 4);
+    buffer_open(&a->bases, LIST_BYTES_MAX);
+    buffer_open(&a->logs, LIST_BYTES_MAX);
+    buffer_open(&a->merged, LIST_BYTES_MAX);
+    buffer_open(&a->changes, LIST_BYTES_MAX);
+    buffer_open(&a->strays, LIST_BYTES_MAX);
     buffer_open(&a->entries, ARCHIVE_LOG_BYTES_MAX);
 }
 
@@ -166,7 +185,8 @@ int archive_change_add(struct archive *a, const uint8_t *entry, const struct ent
     if (configuration_read(entry + ENTRY_HEADER_BYTES, header->bytes - ENTRY_HEADER_BYTES, &configuration) != 0)
         return LOCKSTEP_ECORRUPT;
 
-    /* A membership change only repeats the previous machine change. */
+    /* Every configuration carries the most recent change, even one that only adds or removes a member. Record the
+     * change only for the entry that made it. */
     if (r->newest.index != header->index) return 0;
 
     struct archive_change change = {.is = r->newest,
@@ -174,18 +194,23 @@ int archive_change_add(struct archive *a, const uint8_t *entry, const struct ent
                                     .active = r->active,
                                     .active_from = r->active_from,
                                     .group = header->group};
+
+    /* The skipped commands are listed newest first, so the first one belongs to this change. */
     if (r->newest.kind == MACHINE_CHANGE_SKIP) change.skipped = r->skipped[0];
     return buffer_append(&a->changes, &change, sizeof change) ? 0 : LOCKSTEP_ENOMEM;
 }
 
 bool archive_base_is_outdated(const struct archive *a, const struct archive_base *base)
 {
+    /* A change is logged at `index`, but takes effect at `at`, which may be earlier. Suppose entry 120 skips a
+     * command in entry 90. A snapshot of entry 100 still contains that command's effect, and must not be restored. */
     const struct archive_change *changes = ARCHIVE_ITEMS(struct archive_change, a->changes);
     for (size_t i = 0; i < ARCHIVE_COUNT(struct archive_change, a->changes); i++)
         if (changes[i].is.index > base->snapshot.index && changes[i].is.at.index <= base->snapshot.index) return true;
     return false;
 }
 
+/* The bsearch() comparator that finds the log file containing an index. */
 static int archive_log_compare(const void *key, const void *item)
 {
     const struct archive_log *log = item;
@@ -212,7 +237,8 @@ raft_index archive_reach(const struct archive *a, raft_index index)
     return log->last;
 }
 
-/* Classify a file by name. Bases count as strays until archive_load() has read their headers. */
+/* Classify a file by its name. A log file needs nothing more. A base may still prove unreadable, so its name waits
+ * in a->strays until archive_load() has read the header. Files with other names are ignored. */
 static void archive_on_name(void *context, const char *name)
 {
     struct archive *a = context;
@@ -234,7 +260,8 @@ static void archive_on_name(void *context, const char *name)
         (void)buffer_append(&a->strays, name, strlen(name) + 1);
 }
 
-/* Read the header of a base, and add the base to the archive. ECORRUPT, ENOTFOUND: the file is a stray. */
+/* Read the header of a base, and add the base to the archive. Returns ENOTFOUND if `name` is not an existing base,
+ * and ECORRUPT if the header is bad. ret_path and ret_version are for the caller's error message. */
 static int archive_base_load(struct archive *a, const char *name, struct archive_path *ret_path, uint32_t *ret_version)
 {
     uint8_t bytes[BACKUP_HEAD_BYTES_MAX];
@@ -254,17 +281,21 @@ static int archive_base_load(struct archive *a, const char *name, struct archive
     if (rc == 0) rc = backup_head_read(bytes, count, &head);
     if (rc == LOCKSTEP_EVERSION) *ret_version = head.version;
     if (rc == 0 && (head.snapshot.base.index != index || head.last != index)) rc = LOCKSTEP_ECORRUPT;
+
+    /* Remember the newest corrupt base, so that a restore does not silently end before it. The index is stored plus
+     * one, because a cluster without a snapshot has a base at index 0. */
     if (rc == LOCKSTEP_ECORRUPT) a->corrupt_base = MAX(a->corrupt_base, index + 1);
     return rc == 0 ? archive_base_add(a, &head) : rc;
 }
 
-/* Of two files that begin with the same entry, the longer file comes first. */
+/* The qsort() comparator for log files: by first entry, and the longer file first if those are equal. */
 static int archive_log_order(const void *one, const void *other)
 {
     const struct archive_log *a = one, *b = other;
     return a->first != b->first ? archive_compare(&a->first, &b->first) : archive_compare(&b->last, &a->last);
 }
 
+/* List the folder without opening any file. Fills a->logs in log order, a->merged and a->strays. */
 static int archive_list(struct archive *a)
 {
     int rc = a->disk->list(a->disk->context, a->folder.text, archive_on_name, a);
@@ -273,7 +304,9 @@ static int archive_list(struct archive *a)
     size_t count = archive_log_count(a), kept = 0;
     if (count > 0) qsort(logs, count, sizeof *logs, archive_log_order);
 
-    /* In this order the result of a merge precedes the files that went into the merge. */
+    /* A merge leaves its input files on disk for a while. The sort puts the output before its inputs, so a file that
+     * adds no entries to the previous one is such an input. These are only tracked for later removal, which is why a
+     * failure to append one is harmless. */
     for (size_t i = 0; i < count; i++) {
         if (kept > 0 && logs[i].last <= logs[kept - 1].last)
             (void)buffer_append(&a->merged, &logs[i], sizeof *logs);
@@ -285,7 +318,7 @@ static int archive_list(struct archive *a)
     return rc == 0 && (a->logs.incomplete || a->strays.incomplete) ? LOCKSTEP_ENOMEM : rc;
 }
 
-bool archive_log_has_left(struct archive *a, struct archive_log log)
+bool archive_relist_if_gone(struct archive *a, struct archive_log log)
 {
     struct archive now;
     archive_open(&now, a->disk, a->folder.text);
@@ -338,6 +371,8 @@ int archive_load(struct archive *a, const struct disk *disk, const char *folder,
             rc = archive_change_add(a, entry, &header);
         }
 
+        /* One bad file must not make the whole backup unusable. A restore that needs the file's entries fails when
+         * it reads them, and a restore to an earlier point uses corrupt_change to warn that a change may be missing. */
         if (rc == LOCKSTEP_ECORRUPT) a->corrupt_change = log->last;
         if (rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_ENOTFOUND) rc = 0;
     }
@@ -376,7 +411,8 @@ static int archive_log_expand(struct archive *a, struct disk_file *file, uint32_
     if (!FORMAT_IS_READ(BACKUP_LOG, head.version)) return LOCKSTEP_EVERSION;
     if (head.entries_bytes == 0 || head.entries_bytes >= ARCHIVE_LOG_BYTES_MAX) return LOCKSTEP_ECORRUPT;
 
-    /* With a spare byte, the stream can always reach its end. */
+    /* Allow one byte more than the declared size. A correct stream then never fills the output, so a full output
+     * means that the stream is too long. */
     size_t capacity = head.entries_bytes + 1;
     struct compress_out out = {.bytes = buffer_claim(&a->entries, capacity), .capacity = capacity};
     rc = out.bytes == NULL ? LOCKSTEP_ENOMEM : expand_open(&stream);
@@ -437,6 +473,7 @@ int archive_log_read(struct archive *a, const struct archive_log *log, struct en
     return rc == 0 ? 0 : archive_fail(rc, path.text, why, why_capacity);
 }
 
+/* Write the content of a log file: the header, followed by a->entries as one zstd stream. */
 static int archive_log_compress(const struct archive *a, struct backup_writer *writer)
 {
     uint8_t bytes[STEP_BYTES];
@@ -457,6 +494,7 @@ static int archive_log_compress(const struct archive *a, struct backup_writer *w
     return rc;
 }
 
+/* Durably write a->entries to the file that `log` describes. Does not change the catalogue. */
 static int archive_log_store(const struct archive *a, const struct archive_log *log, char *why, size_t why_capacity)
 {
     struct backup_writer writer;
@@ -478,6 +516,8 @@ int archive_log_write(struct archive *a, char *why, size_t why_capacity)
 
     /* Reserve the list element first, so that nothing can fail once the file exists. */
     int rc = buffer_claim(&a->logs, sizeof log) != NULL ? 0 : LOCKSTEP_ENOMEM;
+
+    /* The caller has put the entries in a->entries. Derive the file's name from them, and record their changes. */
     for (size_t at = 0; rc == 0;) {
         struct entry_header header;
         const uint8_t *entry = archive_entry_next(a, &at, &header);
@@ -490,6 +530,8 @@ int archive_log_write(struct archive *a, char *why, size_t why_capacity)
     }
 
     log.has_change = buffer_count(&a->changes) > changes_bytes;
+
+    /* The steps above set no message. This one is read only if they failed. */
     snprintf(why, why_capacity, "%s: cannot be written: out of memory, or a corrupt configuration", a->folder.text);
     if (rc == 0) rc = archive_log_store(a, &log, why, why_capacity);
 
@@ -556,14 +598,16 @@ int archive_logs_merge(struct archive *a, size_t first, size_t count, char *why,
 int archive_ranges(struct archive *a, struct buffer *ret, char *why, size_t why_capacity)
 {
     const struct archive_base *bases = archive_bases(a);
-    buffer_open(ret, SIZE_MAX / 4);
+    buffer_open(ret, LIST_BYTES_MAX);
     for (size_t i = 0, count = archive_base_count(a); i < count; i++) {
         if (archive_base_is_outdated(a, &bases[i])) continue;
 
-        /* Read the last log file to learn where the range ends. If that file is corrupt, end one file earlier. */
+        /* The range extends from the base to its reach, the last entry before a gap in the log files. The names give
+         * only that entry's index, so read the last file for the position and time. If that file is corrupt, end the
+         * range one file earlier. */
         struct archive_range range = {.from = bases[i].snapshot, .to = bases[i].snapshot, .bases = 1};
         raft_index reach = archive_reach(a, range.from.index);
-        while (reach > range.from.index && range.logs == 0) {
+        while (reach > range.from.index) {
             const struct archive_log *last = archive_log_find(a, reach);
             int rc = archive_log_read(a, last, &range.to, why, why_capacity);
             if (rc == LOCKSTEP_ECORRUPT) {
@@ -572,6 +616,7 @@ int archive_ranges(struct archive *a, struct buffer *ret, char *why, size_t why_
             }
             if (rc != 0) return rc;
             range.logs = (size_t)(last - archive_log_find(a, range.from.index + 1)) + 1;
+            break;
         }
 
         /* Later bases within reach belong to the same range. */
@@ -586,6 +631,7 @@ int archive_ranges(struct archive *a, struct buffer *ret, char *why, size_t why_
     return 0;
 }
 
+/* Read every log file, and check that adjacent files form one checksum chain. `backup follow` may be running. */
 static int archive_verify_logs(struct archive *a, char *why, size_t why_capacity)
 {
     struct entry_base last = {0};
@@ -598,7 +644,7 @@ static int archive_verify_logs(struct archive *a, char *why, size_t why_capacity
 
         if (log.last <= checked) continue;
         int rc = archive_log_read(a, &log, &last, why, why_capacity);
-        if (rc == LOCKSTEP_ENOTFOUND && archive_log_has_left(a, log)) {
+        if (rc == LOCKSTEP_ENOTFOUND && archive_relist_if_gone(a, log)) {
             /* A concurrent merge or expiry has changed the list. Start over; `checked` skips the verified files. */
             last.index = 0;
             next = 0;
@@ -637,6 +683,7 @@ int archive_verify(struct archive *a, char *why, size_t why_capacity)
 
     if (rc == 0) rc = archive_verify_logs(a, why, why_capacity);
 
+    /* The log after an upgrade can be applied only with that upgrade's plugin, so verify the plugins too. */
     for (size_t i = 0; rc == 0 && i < ARCHIVE_COUNT(struct archive_change, a->changes); i++) {
         const struct archive_change *change = &ARCHIVE_ITEMS(struct archive_change, a->changes)[i];
         struct version_file file = {.bytes = NULL};

@@ -128,7 +128,7 @@ int archive_log_read(struct archive *archive, const struct archive_log *log, str
 
 /* Call when a log file is missing. Lists the directory again, and returns whether `backup follow` has merged or
  * expired the file in the meantime. If so, archive->logs is replaced, and pointers into the old list are invalid. */
-bool archive_log_has_left(struct archive *archive, struct archive_log log);
+bool archive_relist_if_gone(struct archive *archive, struct archive_log log);
 
 /* Return the entry at *offset of archive->entries, and advance *offset. NULL at the end. */
 const uint8_t *archive_entry_next(const struct archive *archive, size_t *offset, struct entry_header *ret);

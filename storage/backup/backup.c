@@ -1,5 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* backup.c - see backup.h. */
+/* backup.c - writes and reads backup files, and makes a backup from the directory of a stopped node.
+ *
+ * A backup file is a head followed by numbered, checksummed parts: the chunks of a snapshot, the log entries after
+ * the snapshot, the plugins that apply those entries, and an end record. It is written strictly in order, so it can
+ * be sent to a pipe. The numbers and the end record reveal a missing part or a truncated file. backup.h has the
+ * layout.
+ *
+ * Writer and reader both keep a summary, which follows the entries to track the end of the log, the configuration in
+ * force, and the plugins that are needed. The reader passes each verified part to a sink, a set of callbacks. */
 #include "storage/backup/backup.h"
 
 #include <assert.h>
@@ -55,6 +63,8 @@ enum { PART_BYTES_MAX = ENTRY_BYTES_MAX };
 
 /* --- head and summary --------------------------------------------------------------------------------------------- */
 
+/* The format version for a backup file. It follows the cluster's format level rather than this build's, so that any
+ * release that can run the cluster can also read the backup. */
 static uint32_t backup_head_version(const struct backup_head *head)
 {
     const struct configuration *newest =
@@ -121,6 +131,7 @@ int backup_head_read(const uint8_t *bytes, size_t count, struct backup_head *ret
     }
     if (rc == LOCKSTEP_EVERSION) return rc;
 
+    /* The log cannot end before the snapshot, and the configuration is the one that was in force at the snapshot. */
     raft_index base = ret->snapshot.base.index;
     bool is_possible = (base == 0) == (h.snapshot_bytes == 0) && base <= h.last && h.configuration_index <= base;
     return rc == 0 && is_possible ? 0 : LOCKSTEP_ECORRUPT;
@@ -211,6 +222,7 @@ int backup_writer_open(struct backup_writer *w, const struct backup_target *targ
                      w->unfinished, lockstep_error_text(rc));
 }
 
+/* Translate the stream's error state. Call this directly after the write, while errno still holds the cause. */
 static int backup_stream_error(FILE *stream)
 {
     if (ferror(stream) == 0) return 0;
@@ -246,7 +258,7 @@ int backup_write_bytes(struct backup_writer *w, const void *first, size_t first_
     return w->error;
 }
 
-/* Flush the file, and give it its name. */
+/* Make the finished backup durable under its final name. A stream is only flushed. */
 static int backup_writer_publish(struct backup_writer *w)
 {
     if (w->target.stream != NULL) return fflush(w->target.stream) == 0 ? 0 : backup_stream_error(w->target.stream);
@@ -394,6 +406,7 @@ int backup_create(struct inspection *inspection, const struct backup_target *tar
                          " has changed a command in this node's snapshot; make the backup from another node",
                          v->versions.outdated);
 
+    /* Back up only as far as this node knows the log to be committed. The cluster may have replaced later entries. */
     struct backup_head head = {.made_ns = now_ns,
                                .member_id = v->identity.member_id,
                                .bootstrap = v->identity.bootstrap,
@@ -416,14 +429,17 @@ int backup_create(struct inspection *inspection, const struct backup_target *tar
 
 /* --- reading ------------------------------------------------------------------------------------------------------ */
 
+/* The state of backup_read_file(). */
 struct reading {
     const struct disk *disk;
     struct disk_file *source;
     struct backup_sink sink;
     struct backup_summary summary;
-    uint64_t offset, number, snapshot_bytes;
+    uint64_t offset;         /* in the file, of the part being read */
+    uint64_t number;         /* of the last good part */
+    uint64_t snapshot_bytes; /* read so far */
     uint32_t snapshot_checksum;
-    struct buffer file;               /* the chunks of the next file */
+    struct buffer file;               /* collects the chunks of the current plugin */
     bool has_file[VERSION_FILES_MAX]; /* for each element of summary.versions */
     bool entries_ended, ended;
     struct buffer space;
@@ -491,6 +507,8 @@ static int backup_read_head(struct reading *r)
     return rc;
 }
 
+/* Verify the snapshot chunk in r->buffer, and pass it to the sink. The functions below do the same for the other
+ * kinds of part. */
 static int backup_take_chunk(struct reading *r, uint32_t count)
 {
     const struct storage_snapshot *is = &r->summary.head.snapshot;
@@ -543,6 +561,8 @@ static int backup_take_file_chunk(struct reading *r, uint32_t count)
     return 0;
 }
 
+/* A plugin is complete, and r->buffer holds its SHA-256. Verify the collected chunks, and note that this version of
+ * the state machine is present. */
 static int backup_take_file_end(struct reading *r, uint32_t count)
 {
     struct version_file file = {.bytes = r->file.memory, .count = buffer_count(&r->file)};
@@ -581,6 +601,7 @@ static int take_end(struct reading *r, uint32_t count)
     return 0;
 }
 
+/* Read, verify and deliver the next part. The offset advances only on success, so that an error names the bad part. */
 static int read_part(struct reading *r)
 {
     struct part_head part;
@@ -635,6 +656,7 @@ int backup_read_file(const struct disk *disk, const char *path, const struct bac
     r.summary.bytes = r.offset;
     *ret = r.summary;
 
+    /* Without a reason, either there is no error, or the sink has failed and written its own message. */
     if (r.reason[0] == 0) return rc;
     if (rc == LOCKSTEP_EVERSION) return text_fail(rc, why, why_capacity, "%s: %s", path, r.reason);
     return text_fail(rc, why, why_capacity, "%s: at byte %" PRIu64 ": %s", path, r.offset, r.reason);

@@ -1,5 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* fetch.c - see fetch.h. */
+/* fetch.c - the client side of backing up a running cluster.
+ *
+ * A backup is a series of independent requests, each for one part. BACKUP_NEWEST gets the index up to which the log
+ * must be copied, and BACKUP_HEAD describes a member's newest snapshot. The snapshot, the entries after it and the
+ * plugins follow. Finally, BACKUP_DONE lets the cluster report the age of its newest backup.
+ *
+ * The cluster keeps compacting its log meanwhile. EGONE means that no member has the requested part any longer, and
+ * the backup must start again from a newer snapshot. */
 #include "storage/backup/fetch.h"
 
 #include <inttypes.h>
@@ -23,6 +30,7 @@ static int fetch_no_memory(struct backup_fetch *f)
     return text_fail(LOCKSTEP_ENOMEM, f->why, f->why_capacity, "out of memory; free some memory");
 }
 
+/* Request one part from the cluster. The bytes of the answer are valid until the next request. */
 static int fetch_part(struct backup_fetch *f, struct backup_request request, struct backup_answer *ret)
 {
     static const char *const names[BACKUP_DONE + 1] = {[BACKUP_HEAD] = "a snapshot that is new enough",
@@ -44,6 +52,8 @@ static int fetch_part(struct backup_fetch *f, struct backup_request request, str
                          "the backup is of cluster %016" PRIx64 ", but cluster %016" PRIx64
                          " answers now; specify only nodes of one cluster, and make the backup again",
                          f->cluster_id, ret->cluster_id);
+
+    /* Callers repeat the request until they have all bytes, so accepting an empty answer could loop forever. */
     return ret->count > 0 || request.part == BACKUP_DONE ? 0 : fetch_malformed(f, "an empty answer");
 }
 
@@ -130,6 +140,7 @@ int backup_fetch_entries(struct backup_fetch *f, struct entry_base *base, raft_i
         if (rc == 0) rc = fetch_check_entries(f, to, &whole, base, last);
     }
 
+    /* Drop an incomplete last entry. Even after an error, the caller may store the verified entries before it. */
     buffer_truncate(to, whole);
     return rc;
 }
@@ -155,11 +166,13 @@ int backup_fetch_file(struct backup_fetch *f, const struct version_id *id, struc
 
 /* --- a whole backup --- */
 
-static void fetch_tell(struct backup_fetch *f, const struct backup_summary *summary, uint64_t snapshot_bytes)
+static void fetch_report_progress(struct backup_fetch *f, const struct backup_summary *summary, uint64_t snapshot_bytes)
 {
     if (f->client->progress != NULL) f->client->progress(f->client->context, summary, snapshot_bytes);
 }
 
+/* Copy the snapshot that the head describes. Requests name the snapshot by checksum as well as index, because two
+ * members' snapshots of the same entry need not have the same bytes. */
 static int fetch_copy_snapshot(struct backup_fetch *f, struct backup_writer *w, const struct backup_summary *summary)
 {
     const struct storage_snapshot *is = &summary->head.snapshot;
@@ -178,11 +191,12 @@ static int fetch_copy_snapshot(struct backup_fetch *f, struct backup_writer *w, 
 
         checksum = crc32c_extend(checksum, a.bytes, a.count);
         request.offset += a.count;
-        fetch_tell(f, summary, request.offset);
+        fetch_report_progress(f, summary, request.offset);
     }
     return checksum == is->checksum ? 0 : fetch_malformed(f, "a corrupt snapshot");
 }
 
+/* Copy the entries after the snapshot, up to the head's last index, and add them to the summary. */
 static int fetch_copy_log(struct backup_fetch *f, struct backup_writer *w, struct backup_summary *summary)
 {
     struct buffer entries;
@@ -201,12 +215,13 @@ static int fetch_copy_log(struct backup_fetch *f, struct backup_writer *w, struc
             buffer_consume(&entries, header.bytes);
         }
 
-        fetch_tell(f, summary, summary->head.snapshot.bytes);
+        fetch_report_progress(f, summary, summary->head.snapshot.bytes);
     }
     buffer_close(&entries);
     if (rc != 0 || summary->versions.outdated == 0) return rc;
 
-    /* A retroactive skip or upgrade has invalidated the snapshot (X6). */
+    /* One of these entries skips a command in the snapshot, or upgrades the state machine from a point inside the
+     * snapshot. The snapshot then holds a state that the cluster has abandoned, and a new one is needed (X6). */
     return text_fail(LOCKSTEP_EGONE, f->why, f->why_capacity,
                      "log entry %" PRIu64 " invalidates a command that %s has in its snapshot; make the backup again",
                      summary->versions.outdated, summary->head.node);
@@ -250,6 +265,7 @@ int backup_fetch_create(struct backup_fetch *f, bool is_stale, const struct back
         if (rc == 0) rc = backup_fetch_head(f, 0, &head);
         if (rc != 0) return rc;
 
+        /* The member may have taken its snapshot after the index was fetched. The backup ends at whichever is later. */
         head.last = MAX(head.last, f->newest);
         rc = backup_fetch_whole(f, &head, target, ret);
     }

@@ -1,5 +1,20 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* follow.c - see follow.h. */
+/* follow.c - keeps a continuous backup up to date, for `lockstep backup follow`.
+ *
+ * The caller alternates between two jobs. backup_follow_log() copies newly committed entries into log files; one such
+ * call is a round. backup_follow_tend() removes expired files, merges small log files, and occasionally fetches a new
+ * base, which is a snapshot for a restore to start from.
+ *
+ * A point in the log can be restored if there is a base before it and no gap in between. A gap arises when the members
+ * compact entries before they are copied. Copying then continues after a member's snapshot, and a new base is due.
+ *
+ * Each incarnation of the cluster has its own archive (archive.c). This module is "attached" to the archive that it
+ * writes, and switches when the cluster id changes.
+ *
+ * Fetching or verifying a base can take a long time, so callbacks run backup_follow_log() in the middle of those
+ * operations. Afterwards, the lists of files may have changed, and so may the archive itself.
+ *
+ * The rules BK1 to BK8 are in cli/README.md. */
 #include "storage/backup/follow.h"
 
 #include <inttypes.h>
@@ -27,7 +42,7 @@ struct backup_follow {
     struct archive_folder folder; /* cluster_id 0 = no archive is open */
     struct archive archive;
     struct entry_base cursor; /* the next log file begins after this entry */
-    raft_index unbroken;      /* the log has no gap from the entry after this one on */
+    raft_index unbroken;      /* all entries after this index, up to the cursor, are in log files */
     uint64_t bytes_since_base;
     uint64_t base_again_ns; /* after a failure, no base is fetched before this time */
     raft_index checked;     /* 1 + the index of the newest base that this process has written or verified; 0 = none */
@@ -37,8 +52,8 @@ struct backup_follow {
     struct buffer expired;  /* paths to remove, in this order; each ends with a zero */
 };
 
-__attribute__((format(printf, 3, 4))) static void follow_tell(struct backup_follow *f, enum follow_event event,
-                                                              const char *format, ...)
+__attribute__((format(printf, 3, 4))) static void follow_notify(struct backup_follow *f, enum follow_event event,
+                                                                const char *format, ...)
 {
     char text[STORAGE_PATH_BYTES_MAX + 512];
     va_list arguments;
@@ -109,7 +124,8 @@ void backup_follow_close(struct backup_follow *f)
     free(f);
 }
 
-/* The newest base up to this position that can be restored and that the log continues; NULL = there is none. */
+/* Return the newest base from which `position` can be restored, or NULL. Only bases after the newest gap count, and
+ * only those that no later skip or upgrade has invalidated. */
 static const struct archive_base *follow_base_for(const struct backup_follow *f, log_position position)
 {
     for (size_t i = archive_base_count(&f->archive); i-- > 0;) {
@@ -120,6 +136,7 @@ static const struct archive_base *follow_base_for(const struct backup_follow *f,
     return NULL;
 }
 
+/* Return the base from which the end of the copied log would be restored, or NULL if a new base is needed. */
 static const struct archive_base *follow_base(const struct backup_follow *f)
 {
     return follow_base_for(f, UINT64_MAX);
@@ -175,6 +192,8 @@ static int follow_check_owner(struct backup_follow *f, const struct buffer *fold
                      f->options.directory, head->bootstrap.cluster);
 }
 
+/* Continue copying the log after the snapshot that `head` describes. Nothing after that point can be restored
+ * without a new base, so cancel any back-off for fetching one. */
 static void follow_begin_after(struct backup_follow *f, const struct backup_head *head)
 {
     f->cursor = backup_head_base(head);
@@ -182,6 +201,7 @@ static void follow_begin_after(struct backup_follow *f, const struct backup_head
     f->base_again_ns = 0;
 }
 
+/* Remove unfinished files and corrupt bases. A corrupt base would block a new base with the same name. */
 static void follow_remove_strays(struct backup_follow *f)
 {
     struct archive *a = &f->archive;
@@ -192,15 +212,16 @@ static void follow_remove_strays(struct backup_follow *f)
         char path[STORAGE_PATH_BYTES_MAX];
         if (storage_path(path, a->folder.text, name) == 0) {
             bool is_unfinished = strchr(name, '.') != NULL;
-            if (!is_unfinished) follow_tell(f, FOLLOW_CORRUPT, "%s is corrupt, and is removed", path);
+            if (!is_unfinished) follow_notify(f, FOLLOW_CORRUPT, "%s is corrupt, and is removed", path);
             (void)disk->unlink(disk->context, path);
         }
         buffer_consume(&a->strays, strlen(name) + 1);
     }
 }
 
-/* Remove the strays, and continue after the newest log file that can be read, or else after the newest base.
- * ENOTFOUND: the archive is empty. */
+/* Set the cursor from the files of an existing archive: after the newest readable log file, or else after the newest
+ * base. Corrupt log files at the end are removed, so that their entries are fetched again. Returns ENOTFOUND if the
+ * archive is empty. */
 static int follow_resume(struct backup_follow *f)
 {
     struct archive *a = &f->archive;
@@ -219,7 +240,7 @@ static int follow_resume(struct backup_follow *f)
             return rc == LOCKSTEP_ENOTFOUND ? LOCKSTEP_EIO : rc; /* ENOTFOUND would mean "empty" */
         }
 
-        follow_tell(f, FOLLOW_CORRUPT, "%s is corrupt, and is fetched again", path.text);
+        follow_notify(f, FOLLOW_CORRUPT, "%s is corrupt, and is fetched again", path.text);
         rc = disk->unlink(disk->context, path.text);
         if (rc != 0) return follow_disk_fail(LOCKSTEP_EIO, path.text, f->fetch.why, f->fetch.why_capacity);
         buffer_truncate(&a->logs, (count - 1) * sizeof *log);
@@ -231,7 +252,8 @@ static int follow_resume(struct backup_follow *f)
     return 0;
 }
 
-/* Open the archive of the incarnation that has answered. */
+/* Open or create the archive for the cluster id in f->fetch, and find where to continue. After an error, no archive
+ * is attached, and the next round tries again. */
 static int follow_attach(struct backup_follow *f)
 {
     const struct follow_options *o = &f->options;
@@ -245,8 +267,8 @@ static int follow_attach(struct backup_follow *f)
     f->folder.cluster_id = 0;
     int rc = archive_folders(o->disk, o->directory, &folders, why, why_capacity);
 
-    /* A restore takes the last directory. So an incarnation that comes back after another one gets a new directory,
-     * too. */
+    /* Continue only the highest-numbered archive, because a restore takes that one as the most recent. If
+     * incarnation A answers again after B has been backed up, A therefore gets a third directory. */
     if (buffer_count(&folders) > 0) {
         const struct archive_folder *last =
             &ARCHIVE_ITEMS(struct archive_folder, folders)[ARCHIVE_COUNT(struct archive_folder, folders) - 1];
@@ -263,7 +285,8 @@ static int follow_attach(struct backup_follow *f)
     if (rc == 0) rc = follow_make_folder(o->disk, folder.path.text, why, why_capacity);
     if (rc != 0) return rc;
 
-    /* A process that was killed may have left a name that is not durable yet. */
+    /* A killed process may have renamed a file without flushing the directory. Flush now, before new files build on
+     * that one and the cluster is told that it is backed up. */
     rc = o->disk->flush_directory(o->disk->context, folder.path.text);
     if (rc != 0) return follow_disk_fail(rc, folder.path.text, why, why_capacity);
 
@@ -272,8 +295,9 @@ static int follow_attach(struct backup_follow *f)
 
     rc = follow_resume(f);
     if (rc == LOCKSTEP_ENOTFOUND) {
-        /* An empty archive begins after a member's snapshot, which may be newer than the index that this round asked
-         * for. */
+        /* An empty archive begins after a member's snapshot. That snapshot may be newer than the index fetched at
+         * the start of this round. Raise the index, or the cluster would appear to have lost entries that the backup
+         * has. */
         rc = is_new ? 0 : backup_fetch_head(&f->fetch, 0, &head);
         if (rc == 0) follow_begin_after(f, &head);
         if (rc == 0) f->fetch.newest = MAX(f->fetch.newest, f->cursor.index);
@@ -285,8 +309,8 @@ static int follow_attach(struct backup_follow *f)
     f->checked = f->merged = 0;
     f->bytes_since_base = f->base_again_ns = 0;
 
-    follow_tell(f, FOLLOW_BEGINS, "copying the log to %s, from position %" PRIu64 " on", folder.path.text,
-                f->cursor.next_position);
+    follow_notify(f, FOLLOW_BEGINS, "copying the log to %s, from position %" PRIu64 " on", folder.path.text,
+                  f->cursor.next_position);
     return 0;
 }
 
@@ -321,7 +345,8 @@ static int follow_write_log(struct backup_follow *f, raft_index last)
     int rc = backup_fetch_entries(&f->fetch, &cursor, last, ARCHIVE_LOG_BYTES, &a->entries);
     if (buffer_count(&a->entries) == 0) return rc;
 
-    /* The entries before an error are stored, and the next request meets the error again. */
+    /* Store the plugins that these entries need. If that or the fetch above fails partway, still write the entries
+     * before the failure. The next call begins at the failing entry, and reports the error if it persists. */
     size_t whole = 0;
     for (size_t at = 0; at < buffer_count(&a->entries);) {
         struct entry_header header;
@@ -356,6 +381,7 @@ static bool follow_fill_gap(struct backup_follow *f, struct entry_base start)
     const raft_index reach = archive_reach(a, start.index);
     if (reach >= f->unbroken) return false;
 
+    /* Find the files on both sides of the gap. A later file exists, because the gap lies before f->unbroken. */
     const struct archive_log *before = archive_log_find(a, reach);
     const struct archive_log *next = archive_logs(a);
     while (next->first <= reach) next++;
@@ -369,8 +395,8 @@ static bool follow_fill_gap(struct backup_follow *f, struct entry_base start)
     f->cursor = end;
 
     if (has_fetched)
-        follow_tell(f, FOLLOW_CORRUPT, "%s lacked the log after entry %" PRIu64 ", which was fetched again",
-                    f->folder.path.text, reach);
+        follow_notify(f, FOLLOW_CORRUPT, "%s lacked the log after entry %" PRIu64 ", which was fetched again",
+                      f->folder.path.text, reach);
     return has_fetched;
 }
 
@@ -401,11 +427,11 @@ static int follow_skip_gap(struct backup_follow *f)
 
     follow_begin_after(f, &head);
     if (f->cursor.next_position > lost)
-        follow_tell(f, FOLLOW_GAP,
-                    "gap: the members no longer have the log, or a version that applies it, from position %" PRIu64
-                    " on; the backup needs a new base at position %" PRIu64
-                    ", and no point between the two can be restored",
-                    lost, f->cursor.next_position - 1);
+        follow_notify(f, FOLLOW_GAP,
+                      "gap: the members no longer have the log, or a version that applies it, from position %" PRIu64
+                      " on; the backup needs a new base at position %" PRIu64
+                      ", and no point between the two can be restored",
+                      lost, f->cursor.next_position - 1);
     return 0;
 }
 
@@ -417,6 +443,8 @@ int backup_follow_log(struct backup_follow *f, char *why, size_t why_capacity)
     int rc = backup_fetch_newest(&f->fetch, false);
     if (rc == 0 && f->fetch.cluster_id != f->folder.cluster_id) rc = follow_attach_whole(f);
 
+    /* The backup holds only committed entries, so a healthy cluster is never behind it. Continuing would mix two
+     * different histories in one archive. */
     if (rc == 0 && f->fetch.newest < f->cursor.index)
         return text_fail(LOCKSTEP_ECORRUPT, why, why_capacity,
                          "the cluster's log ends at entry %" PRIu64 ", and the backup at %" PRIu64
@@ -435,6 +463,7 @@ int backup_follow_log(struct backup_follow *f, char *why, size_t why_capacity)
 
 /* --- checking a base --- */
 
+/* Called for each chunk while a base is verified, so that the caller can keep copying the log, or cancel. */
 static int follow_on_chunk(void *context, const uint8_t *bytes, size_t count)
 {
     const struct follow_options *o = context;
@@ -444,9 +473,10 @@ static int follow_on_chunk(void *context, const uint8_t *bytes, size_t count)
     return o->meanwhile == NULL || o->meanwhile(o->context) ? 0 : LOCKSTEP_ECLOSED;
 }
 
-/* Verify a whole base or, without `reads`, only check that the file exists. A corrupt or missing base is removed
- * from the archive. Invalidates pointers into the archive's lists. */
-static bool follow_base_is_good(struct backup_follow *f, struct archive *a, raft_index index, bool reads)
+/* Check a base, and return whether it is known to be good. With `reads`, the whole file is verified; otherwise it
+ * only has to exist. A corrupt or missing base is deleted and dropped from the archive. Invalidates pointers into
+ * the archive's lists. */
+static bool follow_base_check(struct backup_follow *f, struct archive *a, raft_index index, bool reads)
 {
     const struct disk *disk = f->options.disk;
     const struct archive_path path = archive_base_path(a, index);
@@ -469,7 +499,7 @@ static bool follow_base_is_good(struct backup_follow *f, struct archive *a, raft
     /* Other errors say nothing about the content, so the base stays. */
     if (rc != LOCKSTEP_ECORRUPT && rc != LOCKSTEP_ENOTFOUND && is_there) return rc == 0;
 
-    follow_tell(f, FOLLOW_CORRUPT, "%s is corrupt or missing, and was dropped from the backup", path.text);
+    follow_notify(f, FOLLOW_CORRUPT, "%s is corrupt or missing, and was dropped from the backup", path.text);
     (void)disk->unlink(disk->context, path.text);
 
     struct archive_base *bases = archive_bases(a);
@@ -488,8 +518,9 @@ static void follow_expire(struct backup_follow *f, const char *path)
     (void)buffer_append(&f->expired, path, strlen(path) + 1); /* without memory, the file stays until the next start */
 }
 
-/* Expire files that a merge has superseded: those up to entry `index`, and those for which a further period has
- * passed by time_s (BK7). */
+/* Queue the input files of earlier merges for removal. They are normally kept until one more period has passed at
+ * time_s, so that a tool that is copying the backup still finds the files it has listed (BK7). Files up to entry
+ * `index` are removed regardless of age. Either argument can be 0 to disable that criterion. */
 static void follow_expire_merged(struct backup_follow *f, struct archive *a, raft_index index, uint64_t time_s)
 {
     while (buffer_count(&a->merged) > 0) {
@@ -511,7 +542,7 @@ static void follow_expire_before(struct backup_follow *f, struct archive *a, raf
         if (base->snapshot.index >= index) break;
 
         const struct archive_path path = archive_base_path(a, base->snapshot.index);
-        follow_tell(f, FOLLOW_EXPIRED, "%s has expired, with its log", path.text);
+        follow_notify(f, FOLLOW_EXPIRED, "%s has expired, with its log", path.text);
         follow_expire(f, path.text);
         buffer_consume(&a->bases, sizeof *base);
     }
@@ -547,8 +578,10 @@ static void follow_expire_incarnation(struct backup_follow *f, struct archive *o
     follow_expire(f, folder);
 }
 
-/* Find the newest base that is older than limit_ns, and expire everything before that base (BK3). Returns true if
- * there is such a base and no earlier archive is needed any more. */
+/* Expire the files of one archive that are not needed to restore limit_ns or any later time. Restoring limit_ns
+ * itself takes the newest base before that time, so that base is the oldest one to keep (BK3).
+ *
+ * Returns true if there is such a base and the archives of earlier incarnations are no longer needed. */
 static bool follow_expire_archive(struct backup_follow *f, struct archive *a, uint64_t cluster_id, uint64_t limit_ns,
                                   bool has_earlier)
 {
@@ -557,14 +590,14 @@ static bool follow_expire_archive(struct backup_follow *f, struct archive *a, ui
         const struct archive_base base = archive_bases(a)[i];
         if (MAX(base.snapshot.time_ns, base.made_ns) > limit_ns || archive_base_is_outdated(a, &base)) continue;
 
-        /* The copied log must have reached the base, and the newest restore point needs a base at or before its
-         * position (BK8). */
+        /* A base that is ahead of the copied log cannot replace the older ones yet. Nor can a base after the newest
+         * restore point of a sharded application, because restoring that point needs an earlier base (BK8). */
         if (a == &f->archive && base.snapshot.index > f->cursor.index) continue;
         if (has_point && base.snapshot.next_position - 1 > f->point.position) continue;
 
         /* Verify the base before removing the alternatives. That is expensive, so skip it if nothing older exists. */
         if (i == 0 && !has_earlier) return false;
-        if (!follow_base_is_good(f, a, base.snapshot.index, true)) return false;
+        if (!follow_base_check(f, a, base.snapshot.index, true)) return false;
 
         follow_expire_before(f, a, base.snapshot.index);
         return has_point || f->point.cluster_id == 0;
@@ -572,7 +605,7 @@ static bool follow_expire_archive(struct backup_follow *f, struct archive *a, ui
     return false;
 }
 
-/* Queue the expired files. Nothing here needs disk space. */
+/* Queue all files that have left the retention period. This writes nothing, so it also works on a full disk. */
 static void follow_find_expired(struct backup_follow *f)
 {
     /* Use the earlier of the local clock and the cluster's, so that one wrong clock cannot expire a backup (BK3). */
@@ -599,6 +632,8 @@ static void follow_find_expired(struct backup_follow *f)
         archive_folders(f->options.disk, f->options.directory, &folders, ignored, sizeof ignored) == 0;
     if (has_kept && is_listed) f->has_earlier = false;
 
+    /* Go from newer to older archives. Once one has a base that covers the retention period (has_kept), all older
+     * archives expire completely. */
     for (size_t i = ARCHIVE_COUNT(struct archive_folder, folders); i-- > 0;) {
         const struct archive_folder *folder = &ARCHIVE_ITEMS(struct archive_folder, folders)[i];
         struct archive earlier;
@@ -619,8 +654,8 @@ static void follow_find_expired(struct backup_follow *f)
 
 /* --- merging --- */
 
-/* Do at most one merge of the files of a finished period (BK7). Files that fail to merge are not retried until the
- * next start. */
+/* Merge the small log files of one finished period into a single file, so that the directory does not keep one file
+ * for every round (BK7). Does at most one merge per call. A failed merge is not retried until the next start. */
 static void follow_merge(struct backup_follow *f)
 {
     struct archive *a = &f->archive;
@@ -644,13 +679,15 @@ static void follow_merge(struct backup_follow *f)
 
         char why[STORAGE_PATH_BYTES_MAX + 256];
         if (archive_logs_merge(a, first, fitting, why, sizeof why) == LOCKSTEP_ECORRUPT)
-            follow_tell(f, FOLLOW_CORRUPT, "%s", why);
+            follow_notify(f, FOLLOW_CORRUPT, "%s", why);
         return;
     }
 }
 
 /* --- bases --- */
 
+/* Store a member's snapshot of entry index_min or later as a new base. Returns EGONE if no member has one. Returns 0
+ * without adding a base if the cluster id changes in the meantime. */
 static int follow_fetch_base(struct backup_follow *f, raft_index index_min, char *why, size_t why_capacity)
 {
     struct backup_fetch fetch = {.client = f->options.for_bases,
@@ -673,8 +710,8 @@ static int follow_fetch_base(struct backup_follow *f, raft_index index_min, char
 
     f->bytes_since_base = 0;
     f->checked = head.last + 1;
-    follow_tell(f, FOLLOW_BASE, "%s has the state after position %" PRIu64 ", %" PRIu64 " bytes", path.text,
-                summary.base.next_position - 1, summary.bytes);
+    follow_notify(f, FOLLOW_BASE, "%s has the state after position %" PRIu64 ", %" PRIu64 " bytes", path.text,
+                  summary.base.next_position - 1, summary.bytes);
 
     follow_report(f, why, why_capacity);
     return 0;
@@ -683,6 +720,8 @@ static int follow_fetch_base(struct backup_follow *f, raft_index index_min, char
 int backup_follow_tend(struct backup_follow *f, char *why, size_t why_capacity)
 {
     const struct follow_options *o = &f->options;
+
+    /* Remove files first: on a full disk, that makes space for the steps below. */
     if (buffer_count(&f->expired) == 0) follow_find_expired(f);
     for (unsigned i = 0; i < REMOVALS_MAX && buffer_count(&f->expired) > 0; i++) {
         const char *path = (const char *)buffer_bytes(&f->expired);
@@ -697,17 +736,19 @@ int backup_follow_tend(struct backup_follow *f, char *why, size_t why_capacity)
     const struct archive_base *base = follow_base(f);
     if (base != NULL) {
         raft_index index = base->snapshot.index;
-        if (follow_base_is_good(f, &f->archive, index, f->checked != index + 1)) f->checked = index + 1;
+        if (follow_base_check(f, &f->archive, index, f->checked != index + 1)) f->checked = index + 1;
         base = follow_base(f);
     }
     if (f->folder.cluster_id == 0) return 0;
 
     uint64_t now_ns = o->for_bases->now_ns();
-    /* A base from the future counts as old, too. */
+    /* A new base is due by age, or when the log since the last base has become long. If the clock was set back, the
+     * unsigned age wraps around, and the base deliberately counts as old. */
     bool is_due = base == NULL || o->for_bases->wall_ns() - base->made_ns >= o->base_every_ns ||
                   f->bytes_since_base >= MAX(o->base_after_bytes, LOG_PER_SNAPSHOT * base->snapshot_bytes);
     if (!is_due || now_ns < f->base_again_ns) return 0;
 
+    /* A snapshot is useful only if it is newer than all existing bases, and does not lie before a gap. */
     size_t count = archive_base_count(&f->archive);
     raft_index newer = count > 0 ? archive_bases(&f->archive)[count - 1].snapshot.index + 1 : 0;
     bool has_base = base != NULL;

@@ -1,5 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* plan.c - see plan.h. */
+/* plan.c - works out how to restore a backup to a given point, and reads the backup accordingly.
+ *
+ * The source is a single backup file or a continuous backup (archive.c). backup_plan_open() chooses the incarnation
+ * of the cluster, the end of the restore, and the base, which is the snapshot to start from. It then reads
+ * everything once as a dry run, so that a bad backup is rejected before any data directory is touched.
+ *
+ * backup_plan_read() reads the same data again and passes it to a sink, the caller's callbacks. The sink sees one
+ * history: the snapshot, the entries up to the end, and the plugins that they need.
+ *
+ * An index counts log entries, whereas a position counts commands. An entry holds many commands, so a restore to a
+ * position may end inside an entry (BK4 in cli/README.md). */
 #include "storage/backup/plan.h"
 
 #include <inttypes.h>
@@ -14,15 +24,18 @@
 
 /* --- reading --- */
 
+/* One pass over the history. The plan_on_ functions receive the parts of the backup, and forward those that belong
+ * to the history to `sink`. */
 struct plan_reading {
     struct backup_plan *plan;
     struct backup_sink sink;
     struct version_list given; /* the plugins that the sink has received */
-    bool has_left_base;        /* the base was read without error, so an older base would not help */
+    bool base_is_intact;       /* the base was read without error, so an older base would not help */
     char *why;
     size_t why_capacity;
 };
 
+/* Whether the history read so far has reached the planned end, by index or by position. */
 static bool plan_has_ended(const struct backup_plan *plan)
 {
     return plan->summary.base.index >= plan->end.index || plan->summary.base.next_position > plan->end.position;
@@ -54,6 +67,7 @@ static int plan_on_file(void *context, const struct version_file *file)
     return r->sink.file != NULL ? r->sink.file(r->sink.context, file) : 0;
 }
 
+/* Append an entry to the history, after checking that it continues the checksum chain. */
 static int plan_give_entry(struct plan_reading *r, const uint8_t *entry, const struct entry_header *header)
 {
     if (backup_summary_add(&r->plan->summary, entry, header) != 0)
@@ -69,6 +83,8 @@ static int plan_on_entry(void *context, const uint8_t *entry, const struct entry
 {
     struct plan_reading *r = context;
     const log_position end = r->plan->end.position;
+
+    /* Log files are not aligned with bases or with the end, so ignore entries on either side of the history. */
     if (plan_has_ended(r->plan) || header->index <= r->plan->summary.base.index) return 0;
 
     bool spans_end = header->type == ENTRY_COMMANDS && header->first_position <= end &&
@@ -93,6 +109,7 @@ static int plan_on_entry(void *context, const uint8_t *entry, const struct entry
     return rc;
 }
 
+/* Continue the history from the log files, up to the planned end. Returns EGONE if the log has a gap before then. */
 static int plan_give_logs(struct plan_reading *r)
 {
     struct backup_plan *plan = r->plan;
@@ -108,9 +125,10 @@ static int plan_give_logs(struct plan_reading *r)
                              a->folder.text, plan->end.index == UINT64_MAX ? "ends, or has a gap," : "has a gap",
                              base->next_position - 1, base->next_position - 1);
 
-        /* `backup follow` may be merging files concurrently (BK7). */
+        /* `backup follow` may have merged this file into another one since the directory was listed. In that case
+         * the list is refreshed, and the lookup is repeated (BK7). */
         int rc = archive_log_read(a, log, NULL, r->why, r->why_capacity);
-        if (rc == LOCKSTEP_ENOTFOUND && archive_log_has_left(a, *log)) continue;
+        if (rc == LOCKSTEP_ENOTFOUND && archive_relist_if_gone(a, *log)) continue;
         if (rc != 0)
             text_append(r->why, r->why_capacity, ", or restore with --until %" PRIu64, base->next_position - 1);
 
@@ -125,7 +143,10 @@ static int plan_give_logs(struct plan_reading *r)
     return 0;
 }
 
-/* Re-create a machine change from after the end as a new last entry of the history (BK4). */
+/* Append a new entry that repeats a skip or an upgrade from after the end of the restore.
+ *
+ * Suppose command 50 crashed the state machine, and the entry that skips it came after command 60. A restore to
+ * position 55 would lack the skip, and crash at command 50 again (BK4). */
 static int plan_give_change(struct plan_reading *r, const struct archive_change *change)
 {
     const struct entry_base *base = &r->plan->summary.base;
@@ -133,13 +154,17 @@ static int plan_give_change(struct plan_reading *r, const struct archive_change 
     struct machine_record *record = &next.machine;
     uint8_t entry[ENTRY_HEADER_BYTES + CONFIGURATION_BYTES_MAX];
 
-    configuration_end_joint(&next); /* R6: no other step may follow a joint configuration */
+    /* If the history ends in the middle of a membership change, the next configuration must complete it (R6). */
+    configuration_end_joint(&next);
     record->newest = (struct machine_change){
         .kind = change->is.kind, .index = base->index + 1, .previous = record->newest.index, .at = change->is.at};
     if (change->is.kind == MACHINE_CHANGE_SKIP) {
         memmove(&record->skipped[1], &record->skipped[0], (SKIPPED_KEPT - 1) * sizeof *record->skipped);
         record->skipped[0] = change->skipped;
-        record->skipped[0].last = MIN(change->skipped.last, base->next_position - 1); /* later positions are reused */
+
+        /* A skip also covers identical commands up to `last`. Limit it to the restored history, because the new
+         * cluster will assign the later positions to new commands. */
+        record->skipped[0].last = MIN(change->skipped.last, base->next_position - 1);
         record->skipped_count++;
     } else {
         record->previous = change->previous;
@@ -193,6 +218,7 @@ static int plan_read_base(struct backup_plan *plan, const struct backup_sink *si
     return rc;
 }
 
+/* Read the whole history, from the file plan->base to plan->end, and rebuild plan->summary along the way. */
 static int plan_give_all(struct plan_reading *r)
 {
     struct backup_plan *plan = r->plan;
@@ -205,7 +231,7 @@ static int plan_give_all(struct plan_reading *r)
                                        .file = plan_on_file};
 
     int rc = plan_read_base(plan, &filter, r->why, r->why_capacity);
-    r->has_left_base = rc == 0;
+    r->base_is_intact = rc == 0;
     if (rc == 0) rc = plan_give_logs(r);
 
     /* A later skip or upgrade may affect commands before the end. Without that change, the restored cluster would
@@ -231,6 +257,7 @@ int backup_plan_read(struct backup_plan *plan, const struct backup_sink *sink, c
 
 /* --- finding the end and the base --- */
 
+/* The search for the end of a backup, and for the last entry that is "timely": not later than the requested time. */
 struct plan_scan {
     struct archive *archive;
     uint64_t time_ns;
@@ -298,9 +325,11 @@ static uint64_t plan_timely_ns(struct archive *a, uint64_t time_ns)
     return scan.timely_ns;
 }
 
-/* Whether the incarnation that ran at time_ns is in one of `folders` rather than in the later archive `a` (BK4). An
- * incarnation's log begins with the entries it was restored from, so only an entry newer than all earlier archives
- * proves that the incarnation had begun. */
+/* Whether time_ns belongs to one of the earlier incarnations in `folders`, rather than to the archive `a` (BK4).
+ *
+ * An entry with that time in `a` is no proof, because a restored cluster inherits old entries with their original
+ * times. `a` was certainly running if its first base had been made by then, or if by then it had an entry that is
+ * newer than everything in the earlier archives. */
 static bool plan_is_earlier(struct archive *a, const struct archive_folder *folders, size_t count, uint64_t time_ns)
 {
     if (count == 0) return false;
@@ -322,7 +351,8 @@ static bool plan_is_earlier(struct archive *a, const struct archive_folder *fold
         archive_close(&earlier);
     }
 
-    /* If `a` begins after that time, and the earlier directories end before, nothing tells which incarnation ran. */
+    /* If time_ns lies after all earlier archives but before the first entry of `a`, it is unknown which incarnation
+     * ran. Choose `a`, so that the restore is rejected rather than silently using an older state. */
     const uint64_t timely_ns = plan_timely_ns(a, time_ns);
     return ended_ns != 0 && (timely_ns != 0 ? timely_ns : time_ns) <= ended_ns;
 }
@@ -378,6 +408,8 @@ static int plan_find_end(struct backup_plan *plan, struct backup_until until, ch
         plan->end = (struct log_point){UINT64_MAX, MIN(until.value, UINT64_MAX - 1)};
     if (rc != 0 || until.kind != BACKUP_UNTIL_TIME) return rc;
 
+    /* If entries are missing directly after the last timely one, some of them may have been timely too. The state at
+     * the requested time is then unknown. */
     plan->end.index = scan.timely;
     bool is_in_gap = plan->is_folder && scan.timely < scan.last && archive_log_find(a, scan.timely + 1) == NULL;
     if (scan.timely == scan.last)
@@ -390,8 +422,11 @@ static int plan_find_end(struct backup_plan *plan, struct backup_until until, ch
                      scan.timely != 0 ? "in a gap of" : "before the beginning of");
 }
 
-/* Check the history from the newest base before the end. A corrupt base gives way to an older one.
- * is_strict  leave out a base that has the last command, because the base may also have an upgrade that came later */
+/* Set plan->base to the newest usable base before the end, and verify the history from there. If a base is corrupt,
+ * try the next older one. Returns ENOTFOUND if no base qualifies.
+ *
+ * With is_strict, ignore a base that ends exactly at the requested position. An upgrade takes no position, so such a
+ * base may include an upgrade from after the last command. */
 static int plan_choose_base(struct backup_plan *plan, bool is_strict, char *why, size_t why_capacity)
 {
     const struct archive *a = &plan->archive;
@@ -408,7 +443,7 @@ static int plan_choose_base(struct backup_plan *plan, bool is_strict, char *why,
         /* A dry run, without a sink. */
         if (plan->is_folder) plan->base = archive_base_path(a, base->snapshot.index);
         rc = plan_give_all(&r);
-        bool base_is_bad = !r.has_left_base && (rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_EIO);
+        bool base_is_bad = !r.base_is_intact && (rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_EIO);
         if (!base_is_bad || !plan->is_folder) break;
         snprintf(plan->avoided, sizeof plan->avoided, "%s", why);
     }
@@ -419,6 +454,8 @@ static int plan_choose_base(struct backup_plan *plan, bool is_strict, char *why,
 static void plan_find_doubts(struct backup_plan *plan, struct backup_until until)
 {
     const struct machine_record *record = &plan->summary.configuration.configuration.machine;
+
+    /* Tell the user if a newer base would have been used, had its header been readable. */
     if (plan->archive.corrupt_base > plan->summary.head.snapshot.base.index + 1 &&
         plan->archive.corrupt_base - 1 <= plan->summary.base.index)
         snprintf(plan->avoided, sizeof plan->avoided, "%s: is corrupt",
@@ -429,6 +466,8 @@ static void plan_find_doubts(struct backup_plan *plan, struct backup_until until
                     "a later log file with a skip or an upgrade is corrupt; if the restored state machine is halted at "
                     "a command, skip it again\n");
 
+    /* Warn if the restored cluster will run a version of the state machine that was deployed after the requested
+     * point. */
     bool is_in_base =
         until.kind == BACKUP_UNTIL_POSITION && record->active_index != 0 && record->active_from > until.value;
     bool is_from_start = until.kind != BACKUP_UNTIL_END && !plan->is_folder &&
@@ -453,6 +492,8 @@ int backup_plan_open(struct backup_plan *plan, const struct disk *disk, const ch
     if (rc == 0) rc = plan_find_end(plan, until, why, why_capacity);
     if (rc != 0) return rc;
 
+    /* Set the message for the case that no base qualifies. Try the strict choice first, and accept a base at exactly
+     * the requested position only if that fails. */
     snprintf(why, why_capacity, "%s: that point is before the beginning of the backup; " PLAN_ADVICE,
              plan->archive.folder.text);
     rc = plan_choose_base(plan, true, why, why_capacity);

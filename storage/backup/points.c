@@ -1,5 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* points.c - see points.h. */
+/* points.c - stores the restore points in the backup of a sharded application.
+ *
+ * Each shard has its own log and its own continuous backup. A restore point lists one position for each shard, such
+ * that the shards can be restored to these positions together.
+ *
+ * Backup files never change, but keeping a file for every point would leave too many. So points are grouped into
+ * blocks of up to 256, and each new file repeats the earlier points of its block. Eventually only the last file of
+ * each block is kept. points.h has the layout. */
 #include "storage/backup/points.h"
 
 #include <inttypes.h>
@@ -16,11 +23,13 @@ struct points_head {
     uint32_t magic, crc, version, zero;
 };
 
+/* The fields of a file name. */
 struct points_file {
     uint64_t block, count, time_s;
     bool is_unfinished;
 };
 
+/* The stored size of a restore point with `count` shards. Unused elements of the array are not stored. */
 static size_t point_bytes(uint64_t count)
 {
     return offsetof(struct restore_point, shards) + count * sizeof(struct point_shard);
@@ -91,6 +100,7 @@ struct points_reading {
     size_t count;
 };
 
+/* Read a whole file into r->bytes, and verify its checksum and version. */
 static int points_load(const struct disk *disk, const char *path, struct points_reading *r)
 {
     struct disk_file *file = NULL;
@@ -108,7 +118,8 @@ static int points_load(const struct disk *disk, const char *path, struct points_
     return FORMAT_IS_READ(BACKUP_POINTS, head.version) ? 0 : LOCKSTEP_EVERSION;
 }
 
-/* Copy the point at *at, and move on. false = there is none. */
+/* Decode the point at offset *at into r->point, and advance *at. Returns false at the end of the file, or if the
+ * point is malformed. */
 static bool points_next(struct points_reading *r, size_t *at)
 {
     if (r->count - *at < point_bytes(0)) return false;
@@ -151,6 +162,8 @@ int points_read(const struct disk *disk, const char *directory,
         if (rc == 0 && visit != NULL)
             while (wants_more && points_next(r, &at)) wants_more = visit(context, &r->point);
 
+        /* Continue after a bad file, because the other points can still be restored. Corruption is reported at the
+         * end. A missing file is no error: the writer may have removed it since the listing. */
         if (rc == LOCKSTEP_ECORRUPT)
             corruption =
                 text_fail(rc, why, why_capacity, "%s: is corrupt; take the file from a copy of the backup", path.text);
@@ -224,6 +237,8 @@ int points_add(struct points_writer *w, const struct restore_point *point, uint6
     struct backup_writer writer;
     struct buffer next;
 
+    /* Expiry uses the earlier of the cluster's clock and the local one, so one wrong clock cannot remove points
+     * (BK3). */
     const bool is_full = w->count == BLOCK_POINTS || buffer_count(&w->points) >= BLOCK_BYTES;
     int rc = w->count == 0 || is_full ? points_begin_block(w, MIN(point->time_ns, wall_ns)) : 0;
 

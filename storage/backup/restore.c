@@ -1,5 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* restore.c - see restore.h. */
+/* restore.c - prepares a data directory for `lockstep backup restore` and `lockstep recover`.
+ *
+ * Both commands begin a new incarnation: a cluster that continues the old log, but has a new id and this node as its
+ * only member. The new id keeps surviving members of the old cluster from talking to the new one.
+ *
+ * A recovery uses the log that the node already has. A restore first rebuilds the log from a backup, by passing the
+ * backup's parts to a builder, which runs the normal storage code without threads. */
 #include "storage/backup/restore.h"
 
 #include <stdio.h>
@@ -10,6 +16,7 @@
 #include "lockstep/errors.h"
 #include "storage/directory/builder.h"
 
+/* Complete the caller's storage options with the values that a running node would take from its identity. */
 static struct storage_options storage_of(const struct restore_options *options, const struct identity *identity)
 {
     struct storage_options storage = options->storage;
@@ -23,7 +30,8 @@ static struct storage_options storage_of(const struct restore_options *options, 
     return storage;
 }
 
-/* Open the storage once; that start begins the new incarnation. */
+/* Begin the new incarnation in a directory that holds the old log. storage_open() does the work: it appends the
+ * configurations that make this node the only member, and commits them atomically. */
 static int restore_begin(const struct restore_options *options, const struct identity *identity,
                          struct restore_result *ret, char *why, size_t why_capacity)
 {
@@ -66,6 +74,7 @@ struct restoring {
     size_t why_capacity;
 };
 
+/* Create the empty storage. This has to wait for the backup's head, which holds the cluster's settings. */
 static int take_head(void *context, const struct backup_head *head)
 {
     struct restoring *r = context;
@@ -123,8 +132,8 @@ static int restore_take_file(void *context, const struct version_file *file)
     return rc;
 }
 
-/* On a new host, the node's directory for the journal may be missing. The disk itself must be mounted: see
- * server_run(). */
+/* Create the node's journal directory, which does not exist yet on a new host. Its parent is deliberately not
+ * created, because a missing parent may mean that the disk is not mounted; see server_run(). */
 static int journal_directory_make(const struct storage_options *storage, char *why, size_t why_capacity)
 {
     if (storage->journal_directory == NULL) return 0;

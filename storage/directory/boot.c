@@ -1,5 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* boot.c - see boot.h. The file stores the record twice (record_file.h).
+/* boot.c - reads and writes the file `boot`, which lists the starts of a data directory.
+ *
+ * A start is identified by a counter in the upper 32 bits and a random number in the lower 32. If another file, or
+ * another member, knows a start that this file does not list, the file is an outdated copy.
+ *
+ * The file stores this record twice (record_file.h):
  *    0 magic u32   4 crc u32 (bytes 8..)   8 version u32   12 bytes u32 (whole record)   16 boot u64   24 stored u64
  *   32 journal_id u64   40 member_id u64   48 host_boot u64   56 promise_ns u64   64 clean u32   68 outdated u32
  *   72 format_level u32   76 earlier u32[] */
@@ -29,6 +34,7 @@ bool boot_knows(const struct boot *boot, uint64_t start)
     uint64_t newest = boot_counter(boot->boot), counter = boot_counter(start);
     if (counter >= newest) return start == boot->boot;
 
+    /* A start that is too old for the list cannot be checked, and is accepted. */
     uint64_t place = newest - counter - 1;
     return place >= BOOT_EARLIER_MAX || boot->earlier[place] == (uint32_t)start;
 }

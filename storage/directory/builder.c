@@ -1,7 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* builder.c - see builder.h.
- * Nothing here waits for time to pass. A work function that asks for a later call only waits for more entries, and none
- * will come; so the builder calls again immediately, with a later time. */
+/* builder.c - fills a data directory by running the storage code of a node on a single thread.
+ *
+ * The builder plays the event loop: it publishes entries in the ring, persists them and commits them. After each
+ * step, it calls the work functions of the journal thread and the log thread until they are idle.
+ *
+ * Those functions sometimes wait in order to batch more entries. Nothing can arrive meanwhile, so the builder gives
+ * them a simulated clock, and advances that clock instead of sleeping. */
 #include "storage/directory/builder.h"
 
 #include <inttypes.h>
@@ -25,7 +29,8 @@ struct builder {
     struct ring *ring;
     uint32_t entry_bytes_max;
     struct storage_hard_state hard_state;
-    uint64_t seq, now_ns;
+    uint64_t seq;         /* of the newest persist */
+    uint64_t now_ns;      /* the simulated clock */
     raft_index persisted; /* newest submitted entry */
     uint64_t unsubmitted_bytes;
     char why[512];
@@ -132,6 +137,8 @@ static int builder_persist(struct builder *b)
     b->persisted = last;
     b->unsubmitted_bytes = 0;
 
+    /* The first round of work writes the entries to the journal. The second, after the commit, moves them to
+     * data.mdb. */
     int rc = builder_work(b);
     if (rc != 0) return rc;
 
@@ -224,6 +231,9 @@ int builder_entry(struct builder *b, const uint8_t *entry, const struct entry_he
     if (rc != 0) return rc;
     memcpy(to, entry, header->bytes);
     ring_publish(b->ring, header);
+
+    /* A backup has no hard state. Derive the term from the log, since Raft requires it to be at least the last
+     * entry's. */
     if (header->term > b->hard_state.term) b->hard_state = (struct storage_hard_state){.term = header->term};
     return 0;
 }

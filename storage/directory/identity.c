@@ -1,5 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* identity.c - see identity.h.
+/* identity.c - locks a data directory, and stores which member of which cluster the directory is.
+ *
+ * A member id belongs to the directory, not to the node's name. A node that loses its disk comes back with a new random
+ * id, so the other members never mistake it for the member that cast the lost votes.
+ *
+ * An identity starts out fresh, with only that id. It is pending while the members agree on the bootstrap record, which
+ * holds the cluster's id and first configuration, and then becomes complete. A complete identity never changes.
+ *
  * Thread: loop, at start. Owns: the lock, held until identity_close().
  *
  * The file `identity` stores its record twice (record_file.h).
@@ -126,6 +133,7 @@ uint32_t identity_format_level(const struct identity *identity)
     return MAX(identity->bootstrap.configuration.format_level, identity->joined.configuration.format_level);
 }
 
+/* Encode the identity, and return its size in bytes. */
 static size_t identity_write(const struct identity *identity, uint8_t to[RECORD_FILE_BYTES_MAX])
 {
     uint32_t bootstrap_bytes = 0, joined_bytes = 0;
@@ -152,6 +160,7 @@ static size_t identity_write(const struct identity *identity, uint8_t to[RECORD_
     return bytes;
 }
 
+/* Atomically replace the file `identity` with two copies of this record. */
 static int identity_replace(struct identity_directory *directory, const struct identity *identity)
 {
     uint8_t bytes[RECORD_FILE_BYTES_MAX];
@@ -161,6 +170,7 @@ static int identity_replace(struct identity_directory *directory, const struct i
     return rc;
 }
 
+/* Decode and validate one copy of the record. Returns ECORRUPT or EVERSION without changing *ret. */
 static int identity_read(const uint8_t *at, size_t capacity, struct identity *ret)
 {
     if (capacity < IDENTITY_HEADER_BYTES || little_get32(at) != IDENTITY_MAGIC) return LOCKSTEP_ECORRUPT;
@@ -241,7 +251,8 @@ static int others_absent(const struct identity_directory *directory, const char 
     return 0;
 }
 
-/* There is no identity file. The directory is new only if it has no other files of a node either. */
+/* Check that a directory without an identity file is really new. If it has other files of a node, the identity was
+ * lost or a restore was interrupted, and a new member id must not be attached to that log. */
 static int identity_check_new(const struct identity_directory *directory, char *why, size_t why_capacity)
 {
     const char *other = NULL;

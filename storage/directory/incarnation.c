@@ -1,5 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* incarnation.c - see incarnation.h. */
+/* incarnation.c - computes the configurations that turn an old cluster into a new one with a single member.
+ *
+ * Simply writing the final configuration would not do. Members that join later replay this log, and accept only the
+ * membership changes that Raft allows. So the old voters leave through a joint configuration, as if they had agreed. */
 #include "storage/directory/incarnation.h"
 
 #include <sys/param.h>

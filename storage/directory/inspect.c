@@ -1,8 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* inspect.c - see inspect.h.
- * Takes the same steps as a start, but writes nothing: identity, boot, state record, journal page, replay of the
- * journal (recovery.c). A start stops at the first problem. Here each problem becomes an issue, and the steps that do
- * not depend on the corrupt part still run. */
+/* inspect.c - reads the data directory of a stopped node, for `lockstep inspect` and for offline backups.
+ *
+ * inspect_open() takes the same steps as a start, but writes nothing: it reads the identity, the file `boot` and the
+ * state record in data.mdb, and replays the journal. The results are collected in a struct inspect_view.
+ * inspect_verify() additionally reads every entry and the snapshot.
+ *
+ * A start stops at the first problem. Here each problem is recorded as an issue, and the steps that do not depend on
+ * the bad data still run, so the user sees the full extent of the corruption. */
 #include "storage/directory/inspect.h"
 
 #include <inttypes.h>
@@ -37,7 +41,8 @@ struct inspection {
     uint8_t entry[ENTRY_BYTES_MAX]; /* an entry from the journal, or a chunk of a snapshot */
 };
 
-/* Record an issue. Only the first ISSUES_MAX are kept, which is enough to tell the user how to proceed. */
+/* Record a problem in `file`. An offset of UINT64_MAX and an index of 0 mean unknown or not applicable. Only the
+ * first ISSUES_MAX are kept, which is enough to tell the user how to proceed. */
 __attribute__((format(printf, 6, 7))) static void issue_add(struct inspection *i, int error, const char *file,
                                                             uint64_t offset, raft_index index, const char *format, ...)
 {
@@ -60,6 +65,7 @@ static void issue_add_format(struct inspection *i, const char *file, uint64_t of
 
 /* --- reading the parts -------------------------------------------------------------------------------------------- */
 
+/* Read the file `boot` into the view, and record each reason for which a start would reject the file. */
 static void inspect_load_boot(struct inspection *i)
 {
     struct boot boot;
@@ -102,6 +108,7 @@ static void inspect_load_boot(struct inspection *i)
                   v->identity.member_id, ADVICE_LOST);
 }
 
+/* Open data.mdb, read its state record into the view, and check the record against the identity and `boot`. */
 static void inspect_load_table(struct inspection *i)
 {
     const struct kv *kv = i->options.kv;
@@ -170,6 +177,7 @@ static void inspect_load_table(struct inspection *i)
     v->last_term = i->stored.term;
 }
 
+/* Replay the journal, and extend the view with the entries and the hard state that data.mdb does not have yet. */
 static void inspect_load_journal(struct inspection *i)
 {
     struct inspect_view *v = &i->view;
@@ -191,6 +199,7 @@ static void inspect_load_journal(struct inspection *i)
         return;
     }
 
+    /* Without the state record there is no checkpoint to replay from. */
     if (!v->has_table) return;
     if (i->journal.id != v->table.journal_id) {
         issue_add(i, LOCKSTEP_EFOREIGN, "journal", 0, 0,
@@ -225,7 +234,7 @@ static void inspect_load_journal(struct inspection *i)
     v->journal_end_seq = i->recovery.end.seq;
 }
 
-/* Follow the machine changes in data.mdb from the snapshot on. */
+/* Find the versions of the state machine that are needed to apply the entries in data.mdb after the snapshot. */
 static void inspect_load_versions(struct inspection *i)
 {
     struct version_needs *needs = &i->view.versions;
@@ -432,6 +441,8 @@ static void verify_entry_rows(struct inspection *i, const uint8_t *entry, const 
                   header->index, ADVICE_LOST);
 }
 
+/* Check every entry in data.mdb against its predecessor, the other tables and the state record. Problems become
+ * issues; the only error returned is ENOMEM. */
 static int verify_log(struct inspection *i)
 {
     const struct inspect_view *v = &i->view;
@@ -531,6 +542,8 @@ static void inspect_verify_snapshot(struct inspection *i)
         return;
     }
 
+    /* Translate the offset in the compressed stream to the file offset of that chunk, unless the header was
+     * unreadable. */
     const uint32_t chunk_bytes = i->snapshot_header.chunk_bytes;
     uint64_t at = chunk_bytes != 0 ? snapshot_chunk_place(chunk_bytes, offset / chunk_bytes) : 0;
     issue_add(i, rc, i->snapshot_name, at, is.base.index,

@@ -1,7 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* record_file.c - see record_file.h.
- * A file is replaced by rename, never written in place: a torn write of the only copy would lose the directory's
- * identity. */
+/* record_file.c - reads and atomically replaces small files that hold one record, such as `identity` and `boot`.
+ *
+ * A member cannot start without these records, so they are protected in two ways. Replacing the file by rename,
+ * never in place, protects against a crash during the write. A second copy in the second half of the file protects
+ * against a page that goes bad later. */
 #include "storage/directory/record_file.h"
 
 #include <stdio.h>
@@ -52,6 +54,7 @@ static bool is_unreadable(int rc)
     return rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_EIO;
 }
 
+/* Parse the first readable copy of the record. *ret_alike is set to whether both copies are readable and equal. */
 static int copies_read(const struct disk *disk, struct disk_file *file, uint64_t size,
                        int (*parse)(void *context, const uint8_t *at, size_t capacity), void *context, bool *ret_alike)
 {

@@ -1,5 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* version_file.c - see version_file.h. */
+/* version_file.c - stores the plugins (shared objects) of the state machine, and finds out which ones a log needs.
+ *
+ * Each command must be applied by the version that was active at its position. A log with upgrades therefore needs
+ * several plugins. Each is named by the SHA-256 of its content, so a file can be verified by its name alone. */
 #include "storage/directory/version_file.h"
 
 #include <stdio.h>
@@ -36,7 +39,8 @@ void version_needs_follow(struct version_needs *needs, const struct storage_conf
     if (change->at.index <= needs->base) needs->outdated = change->index;
     if (change->kind == MACHINE_CHANGE_SKIP) return;
 
-    /* A version that is replaced at its own beginning applies nothing. */
+    /* A change can take effect retroactively. Versions that would have begun at or after that point never apply a
+     * command, and are not needed. */
     while (needs->count > 0 && log_point_compare(needs->of[needs->count - 1].from, change->at) >= 0) needs->count--;
 
     for (unsigned i = 0; i < needs->count; i++)

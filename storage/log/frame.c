@@ -1,5 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* frame.c - see frame.h. Bytes from the disk are untrusted: they are copied, checked, then used. */
+/* frame.c - encodes and decodes the header of a journal frame; frame.h describes the layout.
+ *
+ * Recovery tries to decode every page of the journal, including zeros and the payloads of old entries. The decoder
+ * must therefore be safe on arbitrary bytes. */
 #include "storage/log/frame.h"
 
 #include <string.h>

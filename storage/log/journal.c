@@ -1,7 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* journal.c - see journal.h.
- * A frame never crosses the file's end. So readers and the writer find the next frame's place by the same rule. The
- * rule uses frame_bytes_max, not the frame's own size, because a reader does not know that size yet. */
+/* journal.c - reads the first page of the journal file, and appends frames to it.
+ *
+ * The journal is a circular file, and one pass over it is a lap. A frame never wraps around the end of the file.
+ * Instead, a new lap begins as soon as a frame of the maximum size would no longer fit. The actual size of the frame
+ * plays no part in this, because recovery must locate the next frame before it knows that size.
+ *
+ * This file does not know which frames are still needed. journal_work.c checks that before each append. */
 #include "storage/log/journal.h"
 
 #include <sys/param.h>
@@ -144,7 +148,8 @@ uint64_t journal_end_after(const struct journal *journal, uint64_t bytes)
     return journal_lsn(&journal->shape, lap, offset + bytes);
 }
 
-/* Write zeros up to `end`, so that the file does not have to grow when a frame is written. */
+/* Extend the file with zeros to at least `end`, in whole steps. Frames then overwrite existing blocks, so their
+ * flushes need not also store a new file size. */
 static int fill_up_to(struct journal *journal, uint64_t end)
 {
     uint64_t filled = journal->filled_bytes;
@@ -168,6 +173,8 @@ int journal_append(struct journal *journal, struct frame_header *header, struct 
     uint64_t lap, offset;
     journal_next(&journal->shape, &journal->last, &lap, &offset);
 
+    /* Link the frame to its predecessor, so that recovery can tell it from stale frames at the same offset. The
+     * predecessor's hard state is repeated, so that one corrupt frame cannot lose a vote (J1). */
     header->journal_id = journal->id;
     header->lap = lap;
     header->boot = journal->last.boot;

@@ -1,12 +1,19 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* journal_work.c - the journal thread: all queued requests become one frame, with a single write and a single flush.
- * Thread: journal, or the loop in its place (server/loop.h). Owns: the journal file, the batch, and the summaries in
- * frames[] until they are published.
- * J1  Each flush writes a frame. Entries are written straight from the ring, where the loop's pin holds them.
- * J2  5 ms after the last frame, a flush marker records that the frame was flushed.
- * J5  A frame never overwrites a frame that is not reclaimed; requests wait in the queue instead.
- * J8  If there is no space for a frame, the whole frame is written again later, to the same place. It counts once a
- *     flush after all its bytes has succeeded. */
+/* journal_work.c - the journal thread, which makes entries and hard states durable.
+ *
+ * A flush takes about as long for many requests as for one. So the thread collects the queued requests into a batch,
+ * and writes the batch as one frame with one flush (J1). The entries are written directly from the ring, where the
+ * loop has pinned them. After the flush, the thread publishes the durable ticket to the loop, and a summary of the
+ * frame to the log thread.
+ *
+ * Recovery can tell a corrupt frame from an interrupted write only if a later record says that the frame was
+ * flushed. The next frame normally does that. After 5 ms without requests, the thread writes an empty frame for this
+ * purpose, the flush marker (J2).
+ *
+ * A batch can be delayed in two ways. If the circular file is full, the batch waits until the log thread advances
+ * the checkpoint (J5). If the disk is full, the whole frame is written again later, at the same place (J8).
+ *
+ * Thread: the journal thread, or the loop in its place (server/loop.h). The numbered rules are in storage/README.md. */
 #include <sys/param.h>
 
 #include "base/assert.h"
@@ -32,6 +39,8 @@ bool storage_batch_add(struct storage *s, const struct request *request)
         if (s->batch_count == JOURNAL_PARTS_MAX) return false;
         /* A relocation's frames hold only the relocation: replay and the log thread treat them differently. */
         if (s->batch[0].relocation != request->relocation) return false;
+
+        /* The record of a snapshot install is a frame type of its own, too. */
         if (s->batch[0].install || request->install) return false;
         if (FRAME_HEADER_BYTES_MAX + s->batch_bytes + request->bytes > s->journal.shape.frame_bytes_max) return false;
     }
@@ -57,7 +66,8 @@ static void take_requests(struct storage *s)
     }
 }
 
-/* Whether a frame of this size fits, with `reserve` bytes free after it. */
+/* Whether a frame of this size can be appended, leaving `reserve` bytes free before the checkpoint. If not, this
+ * also sets journal_waits, so that the log thread wakes this thread once the checkpoint has moved. */
 static bool journal_has_space(struct storage *s, uint64_t bytes, uint64_t reserve)
 {
     uint64_t limit = journal_span(&s->journal.shape);
@@ -69,7 +79,9 @@ static bool journal_has_space(struct storage *s, uint64_t bytes, uint64_t reserv
      * reused. */
     if (end - atomic_load_explicit(&s->reclaimed, memory_order_acquire) <= limit) return true;
 
-    /* seq_cst, then load again: the log thread stores `reclaimed`, then loads this flag. */
+    /* The log thread may have moved the checkpoint just now, and found no flag set. Check again after setting the
+     * flag, or this thread could sleep forever. The log thread stores `reclaimed` and then loads the flag, and all
+     * four operations are seq_cst, so at least one thread sees the other's store. */
     atomic_store(&s->journal_waits, true);
     return end - atomic_load(&s->reclaimed) <= limit;
 }
@@ -129,7 +141,8 @@ static struct frame_header batch_header(const struct storage *s, struct frame_su
     return header;
 }
 
-/* Make the list of the batch's bytes, with adjacent ranges merged. parts[0] is for the header. */
+/* Describe the batch's entries as iovecs, merging ranges that are adjacent in the ring, and return their number.
+ * They begin at parts[1], because journal_append() puts the frame header in parts[0]. */
 static int batch_parts(const struct storage *s, struct iovec *parts)
 {
     int count = 0;
@@ -149,7 +162,7 @@ static int batch_parts(const struct storage *s, struct iovec *parts)
     return count;
 }
 
-/* The frame is flushed: give its summary to the log thread. */
+/* Hand the summary of the frame that was just flushed to the log thread, which uses it to advance the checkpoint. */
 static void frame_publish(struct storage *s, struct frame_summary *summary)
 {
     const struct journal_place *place = &s->journal.last;
@@ -157,7 +170,7 @@ static void frame_publish(struct storage *s, struct frame_summary *summary)
     const uint64_t end_lsn = journal_lsn(&s->journal.shape, place->lap, place->offset);
     s->frames[place->seq % s->frame_capacity] = *summary;
 
-    /* release: pairs with the acquire load in storage_frames_look(). */
+    /* release: pairs with the acquire load in storage_frames_poll(). */
     atomic_store_explicit(&s->frames_flushed, place->seq, memory_order_release);
     atomic_store_explicit(&s->journal_end, end_lsn, memory_order_release);
     atomic_fetch_add_explicit(&s->flushes, 1, memory_order_relaxed);
@@ -191,6 +204,8 @@ int storage_frame_write(struct storage *s)
     }
     frame_publish(s, &summary);
 
+    /* Find the highest ring position that is now durable. That is not always the end of the last request, because a
+     * relocation goes back to older positions. */
     uint64_t space_bytes = 0;
     ring_pos pos = atomic_load_explicit(&s->durable_pos, memory_order_relaxed);
     for (uint32_t i = 0; i < s->batch_count; i++) {
@@ -244,7 +259,8 @@ static int marker_write(struct storage *s)
     return 0;
 }
 
-/* Handle the result of a write. Returns 0, or the ns until the next attempt. */
+/* Report the result of a write to the loop. Returns 0 after success, the delay in ns before the next attempt if the
+ * disk is full, or UINT64_MAX after a fatal error. */
 static uint64_t frame_result(struct storage *s, int rc, uint64_t now_ns)
 {
     bool full = rc == LOCKSTEP_ENOSPC;
@@ -259,6 +275,8 @@ static uint64_t frame_result(struct storage *s, int rc, uint64_t now_ns)
         return STORAGE_STALL_RETRY_NS;
     }
 
+    /* Never retry after an I/O error. The kernel may have discarded the dirty pages, so a second flush could succeed
+     * although the data is lost (R8). */
     storage_fail(s, rc,
                  "the journal could not be written or flushed: the latest writes are not safe on this disk; replace "
                  "the disk, then start again");
@@ -266,7 +284,8 @@ static uint64_t frame_result(struct storage *s, int rc, uint64_t now_ns)
     return UINT64_MAX;
 }
 
-/* The queue is empty: write the marker, then fill the file with zeros ahead of the first lap. */
+/* Use an empty queue for background work: first the flush marker, then zero-filling the file ahead of the first lap.
+ * Returns the delay until the next call, as storage_journal_work() does. */
 static uint64_t idle_work(struct storage *s, uint64_t now_ns)
 {
     if (s->marker_due) {
@@ -283,6 +302,7 @@ static uint64_t idle_work(struct storage *s, uint64_t now_ns)
     return rc == 0 ? 0 : frame_result(s, rc, now_ns);         /* after each step, check the queue again */
 }
 
+/* Write the batch as a frame, and record the duration if the storage was opened with a histogram for flush times. */
 static int frame_write_timed(struct storage *s)
 {
     if (s->flush_times == NULL) return storage_frame_write(s);
@@ -312,6 +332,7 @@ uint64_t storage_journal_work(struct storage *s, uint64_t now_ns)
     if (atomic_load_explicit(&s->failed, memory_order_acquire) != 0) return UINT64_MAX;
     if (now_ns < s->full_until_ns) return s->full_until_ns - now_ns;
 
+    /* The batch may still hold requests from an attempt that found no space. New requests join them. */
     take_requests(s);
     if (s->batch_count == 0) return idle_work(s, now_ns);
 

@@ -1,8 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* kv_lmdb.c - implements kv.h with LMDB.
  * Thread: one writer at a time; read transactions on any thread (MDB_NOTLS). Owns: data.mdb.
- * J6  Always full sync: never NOSYNC, NOMETASYNC, MAPASYNC or WRITEMAP. The map's address space is reserved once and
- *     never resized. data.mdb grows ahead of its use, in zero-filled, flushed steps.
+ *
+ * Journal frames are overwritten as soon as a commit returns, so LMDB always syncs fully: NOSYNC, NOMETASYNC, MAPASYNC
+ * and WRITEMAP must not be used. The address space is reserved once and never resized. data.mdb grows ahead of its use,
+ * in zero-filled and flushed steps, so that a full disk is normally noticed before a transaction begins (J6).
  *
  * LMDB maps the file and follows the page numbers in its pages, so a corrupt page could cause a SIGBUS later. Therefore
  * all trees are checked before LMDB opens the file (kv_lmdb_check.h). A new map is created as data.mdb.new, flushed,
@@ -75,6 +77,7 @@ struct kv_map {
     bool has_erased;   /* in the present write transaction */
 };
 
+/* Set while this thread runs LMDB code that follows data from the file. The crash handler reads the flag. */
 static _Thread_local volatile sig_atomic_t is_in_lmdb;
 
 static int lmdb_returned(int rc)
@@ -91,6 +94,7 @@ bool kv_lmdb_is_running(void)
     return is_in_lmdb;
 }
 
+/* Translate an LMDB result, which is either an MDB_* code or an errno value, to a lockstep error. */
 static int from_mdb(int rc)
 {
     switch (rc) {
@@ -125,6 +129,8 @@ static void table_name(uint32_t table, char to[TABLE_NAME_BYTES])
     snprintf(to, TABLE_NAME_BYTES, "t%" PRIu32, table);
 }
 
+/* Open the handles of all tables, and return an LMDB result. The tables are created together with the file, so a
+ * missing table is corruption. */
 static int tables_open(struct kv_map *map, bool create)
 {
     MDB_txn *txn = NULL;
@@ -145,8 +151,8 @@ static int tables_open(struct kv_map *map, bool create)
     return mdb_txn_commit(txn);
 }
 
-/* The offset in the file of a value that lies in the map. The page under a value contains its own number; a large value
- * starts on its first page. UINT64_MAX = the page is corrupt. */
+/* Compute the file offset of a value without knowing where the file is mapped. Every value begins on a page with a
+ * header, and that header holds the page's number. Returns UINT64_MAX if the number lies outside the file. */
 static uint64_t value_offset(const struct kv_map *map, const void *value)
 {
     uint64_t in_page = (uint64_t)(uintptr_t)value & (map->page_bytes - 1);
@@ -191,6 +197,7 @@ static int lock_file_link(const char *path)
     return fd;
 }
 
+/* Open an LMDB environment on the file `path`, with its lock file in memory. Returns an LMDB result. */
 static int env_open(const char *path, unsigned flags, uint64_t map_bytes, uint32_t tables, MDB_env **ret)
 {
     MDB_env *env = NULL;
@@ -216,6 +223,7 @@ static int env_open(const char *path, unsigned flags, uint64_t map_bytes, uint32
     return rc;
 }
 
+/* Flush a file or directory. Returns 0 or an errno value. */
 static int flush_path(const char *path, int flags)
 {
     int fd = open(path, flags | O_CLOEXEC);
@@ -282,7 +290,8 @@ static int meta_page_copy(const struct kv_map *map, unsigned number, uint8_t ret
     return count == META_BYTES ? 0 : LOCKSTEP_ECORRUPT;
 }
 
-/* LMDB trusts its meta pages. With a wrong root or size it would silently lose entries, or report a full disk. */
+/* Check that both meta pages still match the copies taken after they were last verified or written. LMDB trusts
+ * these pages: with a corrupt root or size, it would silently lose entries or report a full disk. */
 static int metas_check(const struct kv_map *map)
 {
     for (unsigned number = 0; number < 2; number++) {
@@ -351,7 +360,7 @@ static int lmdb_open(void *context, const char *directory, enum kv_mode mode, ui
         goto fail;
     }
 
-    /* NOLOCK: without it, LMDB would write to its lock file. */
+    /* A read-only open must not change the directory, so MDB_NOLOCK keeps LMDB from creating a lock file. */
     if (read_only) map_bytes = map->file_bytes;
     int mdb_rc = env_open(path, read_only ? MDB_RDONLY | MDB_NOLOCK : 0, map_bytes, tables, &map->env);
     if (mdb_rc == 0) mdb_rc = tables_open(map, false);
@@ -404,6 +413,7 @@ static int lmdb_begin_write(struct kv_map *map, struct kv_txn **ret)
         return from_mdb(rc);
     }
 
+    /* Any write may take pages from the free list and rewrite that list, so check its pages up front. */
     const struct lmdb_view view = writer_view(map);
     if (map->mapping != NULL && kv_lmdb_check_free_list(&view) != 0) {
         mdb_txn_abort(map->write.txn);
@@ -411,6 +421,7 @@ static int lmdb_begin_write(struct kv_map *map, struct kv_txn **ret)
         return LOCKSTEP_ECORRUPT;
     }
 
+    /* The previous commit moved pages, so its checks no longer apply. Reset the cache to empty ranges. */
     const struct lmdb_keys none = {.first = 1, .last = 0};
     for (uint32_t table = 0; table < map->tables; table++)
         map->checked[table][false] = map->checked[table][true] = none;
@@ -442,6 +453,7 @@ static void cursor_drop(struct kv_txn *txn)
     txn->cursor = NULL;
 }
 
+/* Release the wrapper of a finished transaction. The writer's wrapper is part of the map, and is reused. */
 static void txn_end(struct kv_txn *txn)
 {
     if (txn == &txn->map->write)
@@ -467,8 +479,11 @@ static uint64_t lmdb_file_bytes(struct kv_map *map)
     return fstat(map->fd, &status) == 0 ? (uint64_t)status.st_size : 0;
 }
 
-/* A corrupt page can make a write transaction fail with any error, even with a full disk. So check the pages before
- * the error is believed, once for each series of failures. Only the writer can, because the pages must not change. */
+/* Return ECORRUPT if corruption explains the error rc, and otherwise rc itself. A corrupt page can cause any error,
+ * even ENOSPC, which the node would then retry forever.
+ *
+ * The check reads all trees, so it runs only once between successful commits. Readers skip the check, because the
+ * writer could change the pages underneath them. */
 static int txn_error_diagnose(const struct kv_txn *txn, int rc)
 {
     struct kv_map *map = txn->map;
@@ -566,8 +581,8 @@ static int lmdb_seek(struct kv_txn *txn, uint32_t table, uint64_t key, uint64_t 
     return cursor_go(txn, table, MDB_SET_RANGE, key, ret_key);
 }
 
-/* Whether a failed commit has certainly changed nothing. Only a failed write of the meta page leaves that open, and
- * then LMDB rejects all later transactions. */
+/* Whether a failed commit has certainly changed nothing. The outcome is uncertain only if the write of the meta page
+ * failed. LMDB rejects all transactions after that, so beginning one tells the two cases apart. */
 static bool commit_was_rolled_back(const struct kv_map *map)
 {
     MDB_txn *txn = NULL;
@@ -584,10 +599,11 @@ static void lmdb_abort(struct kv_txn *txn)
     txn_end(txn);
 }
 
-/* J8: a commit ends with the write of a meta page, and LMDB cannot continue if that write fails. If a copy of the file
- * shares the page, the write needs new space. So first rewrite the page's first bytes unchanged: either the page gets
- * its own space now, or the transaction fails while it can still be repeated. Only a copy that is made during the
- * commit itself can still make the last write fail. */
+/* Make sure that the meta page which this transaction will write has disk space of its own (J8).
+ *
+ * A commit ends with that write, and LMDB cannot continue if the write fails. On a copy-on-write file system, it
+ * needs new space if a copy of the file shares the page. Rewriting a few bytes unchanged either unshares the page
+ * now, or fails while the transaction can still be retried. Only a copy made during the commit itself defeats this. */
 static int meta_page_reserve(const struct kv_txn *txn)
 {
     uint64_t same;
@@ -627,6 +643,7 @@ static int lmdb_commit(struct kv_txn *txn)
     return rc;
 }
 
+/* Get the size of the file up to LMDB's last used page, and the size of the reserved address space. */
 static int used_bytes(struct kv_map *map, uint64_t *ret_used, uint64_t *ret_map_bytes)
 {
     int rc = metas_check(map);

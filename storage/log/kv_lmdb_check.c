@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* kv_lmdb_check.c - see kv_lmdb_check.h.
+/* kv_lmdb_check.c - verifies the structure of data.mdb, so that corruption cannot crash LMDB.
  * LMDB follows page numbers, offsets and lengths in its pages, and has no checksums. A single flipped bit can cause a
  * SIGBUS, a SIGSEGV, an abort, or a tree that no longer finds a key. So every page that LMDB could reach is checked
  * before the file is mapped:
@@ -99,13 +99,15 @@ struct node {
 
 enum tree_kind { TREE_FREE_PAGES, TREE_NAMES, TREE_VALUES };
 
+/* The state of one check. A full check reads every tree with pread(); a partial check reads a few pages of an open
+ * map. */
 struct walk {
     int fd;
     const char *path;
     uint64_t page_bytes, last_page, transaction;
     uint8_t *used;    /* a bit for each page */
     uint8_t *pages;   /* the pages from the root to the current page, from the top level down */
-    uint8_t *covered; /* a byte for every two bytes of a page */
+    uint8_t *covered; /* marks the parts of the current page that nodes occupy, in 2-byte units */
     struct table tables[64];
     uint32_t table_count; /* number of trees in the tree of names */
     char *why;
@@ -364,6 +366,7 @@ static int walk_page(struct walk *w, const struct tree *tree, unsigned level, ui
     return rc;
 }
 
+/* Check all pages of one tree. An empty tree has no root and depth 0. */
 static int walk_tree(struct walk *w, const struct table *table, enum tree_kind kind, uint64_t from)
 {
     const struct tree tree = {.kind = kind, .depth = table->depth};
@@ -385,6 +388,8 @@ static int walk_meta(struct walk *w, const struct meta_page *meta)
     int rc = w->used != NULL && w->pages != NULL && w->covered != NULL ? 0 : LOCKSTEP_ENOMEM;
     if (rc != 0) snprintf(w->why, w->why_capacity, "%s: out of memory; free some memory", w->path);
 
+    /* The tree of names yields the roots of the other tables. All walks share one bitmap, which detects a page that
+     * belongs to two trees, or is both in use and free. */
     if (rc == 0) rc = walk_tree(w, &meta->tables[NAMES], TREE_NAMES, meta->page);
     for (uint32_t i = 0; rc == 0 && i < w->table_count; i++)
         rc = walk_tree(w, &w->tables[i], TREE_VALUES, meta->tables[NAMES].root);
@@ -456,6 +461,7 @@ int kv_lmdb_check(int fd, const char *path, uint64_t file_bytes, uint64_t *ret_p
 
 /* --- an open map --- */
 
+/* Prepare a partial check of an open map. Such a check has no message buffer, and only returns an error code. */
 static void view_walk_begin(const struct lmdb_view *view, struct walk *ret, struct meta_page *ret_meta)
 {
     memcpy(ret_meta, view->mapping + view->meta_page * view->page_bytes, sizeof *ret_meta);
@@ -474,6 +480,7 @@ int kv_lmdb_check_free_list(const struct lmdb_view *view)
     return walk_tree(&w, &meta.tables[FREE_PAGES], TREE_FREE_PAGES, meta.page);
 }
 
+/* Check one page on the path to a key, without visiting its children. */
 static int path_page_check(struct walk *w, const struct tree *tree, unsigned level, uint64_t page,
                            struct lmdb_keys keys, unsigned *ret_count)
 {

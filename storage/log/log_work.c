@@ -1,18 +1,22 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* log_work.c - the log thread: moves committed, durable entries from the ring to LMDB; then the checkpoint advances,
- * and the journal has free space.
- * Thread: log. Owns: LMDB's write transactions, and live_last of the summaries in frames[].
- * J4  A transaction stores entries, the newest durable hard state, and the checkpoint. In all frames up to the
- *     checkpoint, every entry is in data.mdb or dead.
- * J5  If committed entries cannot move the checkpoint, this thread asks for a relocation: copies of the live entries at
- *     the journal's end.
- * J6  Transactions have at most 4 MiB. Small amounts wait a short time for more entries.
- * An entry is moved only after the journal has flushed this very version; its ring position shows that. So data.mdb
- * never holds an entry that the journal does not know, and replay finds no contradiction.
+/* log_work.c - the log thread, which moves entries from the ring to LMDB (data.mdb).
  *
- * Dead entries: when a flushed frame begins with entry c, all entries from c on in earlier frames are dead. live_last
- * is a running maximum, so it never decreases from frame to frame, and a truncation goes back only over the frames
- * whose live_last it lowers. */
+ * The ring and the journal have fixed sizes, and this thread is what frees them. Each transaction stores up to about
+ * 4 MiB of entries, the newest durable hard state, and a new checkpoint. The checkpoint is the last journal frame
+ * that recovery no longer needs; the journal thread may overwrite everything up to there.
+ *
+ * An entry is moved only when it is committed, so data.mdb never needs to be truncated. The local journal must also
+ * have flushed the entry, so that recovery never finds the two files in conflict (J4).
+ *
+ * The checkpoint can pass a frame once all entries up to that frame are either stored or dead, that is, replaced by
+ * a later frame. To decide this, the thread keeps live_last for each frame: the highest index that is not dead in
+ * that frame or any earlier one. Suppose frame 1 holds entries 5 to 9, and a new leader's entry 7 arrives in frame
+ * 2. live_last of frame 1 then drops from 9 to 6, and the frame can be reused as soon as entry 6 is stored.
+ *
+ * If entries that cannot be stored hold the checkpoint back, the thread asks the loop for a relocation, which copies
+ * them to the end of the journal (J5).
+ *
+ * This thread runs all write transactions of an open storage. The numbered rules are in storage/README.md. */
 #include <string.h>
 #include <sys/param.h>
 
@@ -28,7 +32,8 @@ static struct frame_summary *frame_summary_of(struct storage *s, uint64_t seq)
     return &s->frames[seq % s->frame_capacity];
 }
 
-/* Mark entries from `truncate_from` on as dead in all frames before `seq`. */
+/* Mark the entries from `truncate_from` on as dead in all frames before `seq`. live_last never decreases from one
+ * frame to the next, so the backward scan can stop at the first frame that is unaffected. */
 static void frames_truncate(struct storage *s, uint64_t seq, raft_index truncate_from)
 {
     for (uint64_t i = seq - 1; i > s->table.checkpoint.seq && frame_summary_of(s, i)->live_last >= truncate_from; i--) {
@@ -36,7 +41,7 @@ static void frames_truncate(struct storage *s, uint64_t seq, raft_index truncate
     }
 }
 
-void storage_frames_look(struct storage *s)
+void storage_frames_poll(struct storage *s)
 {
     /* acquire: pairs with the release store in frame_publish(). */
     uint64_t flushed = atomic_load_explicit(&s->frames_flushed, memory_order_acquire);
@@ -76,15 +81,19 @@ static uint64_t place_lsn(const struct storage *s, const struct journal_place *p
     return journal_lsn(&s->shape, place->lap, place->offset);
 }
 
-/* Find the entries that can be moved: committed, flushed by the journal (ring position below `durable`), and together
- * at most bytes_max, but at least one entry. Returns their bytes; 0 = none. */
-static uint64_t movable(struct storage *s, raft_index commit, ring_pos durable, uint64_t bytes_max,
-                        raft_index *ret_last)
+/* Select the entries for the next transaction, and return their total size, or 0 if there are none. *ret_last is set
+ * only if there are some. The first entry is selected even if it exceeds bytes_max. */
+static uint64_t entries_select(struct storage *s, raft_index commit, ring_pos durable, uint64_t bytes_max,
+                               raft_index *ret_last)
 {
     uint64_t bytes = 0;
     raft_index stored = s->table.last_index;
     for (raft_index i = stored + 1; i <= commit; i++) {
         const struct ring_slot slot = ring_held(s->ring, i); /* the entry is committed and not released */
+
+        /* Compare ring positions rather than indexes. After a truncation, the journal may have flushed an older
+         * entry with this index but not yet the committed one. A position is never used twice, so it identifies the
+         * version. */
         if (slot.pos + slot.bytes > durable) break;
         if (bytes != 0 && bytes + slot.bytes > bytes_max) break;
 
@@ -111,6 +120,7 @@ static int put_entries(struct storage *s, struct kv_txn *txn, raft_index last, b
             next->entries_bytes += header.bytes;
         }
 
+        /* Record where each term begins, so that a start can give Raft the terms of the log as a short list. */
         if (!compacted && (header.term != base->term || next->run_count == 0)) {
             const struct storage_term_run run = {.first_index = i, .term = header.term};
             int rc = table_run_put(s->kv, txn, &run);
@@ -140,6 +150,8 @@ int storage_transaction(struct storage *s, raft_index last, const struct storage
     struct entry_base base = s->stored_base;
     struct kv_txn *txn = NULL;
 
+    /* The frames up to the new checkpoint will be overwritten, and may hold the only record of a vote. So the hard
+     * state is saved in the same transaction. */
     next.hard_state = s->hard_state_durable;
     next.checkpoint = checkpoint_after(s, last);
     next.flushed_seq = s->frames_seen;
@@ -180,8 +192,9 @@ static uint64_t transaction_space_bytes(uint64_t bytes)
     return 2 * bytes + STORAGE_GROW_SLACK_BYTES;
 }
 
-/* J8: how much of the disk the log must leave free for the next snapshot. That holds for a short log, too, because
- * data.mdb never shrinks. The first snapshot may be as large as all entries. */
+/* Estimate how much disk space to leave free for the next snapshot. If the log filled the disk, no snapshot could be
+ * written, and the log could never be compacted. Compaction does not return space to the file system, so the limit
+ * applies however short the log is. The first snapshot is assumed to be as large as all entries (J8). */
 static uint64_t next_snapshot_bytes(const struct storage *s)
 {
     const struct storage_snapshot *newest = &s->table.snapshot;
@@ -195,11 +208,13 @@ int storage_grow(struct storage *s, uint64_t bytes)
     uint64_t need = transaction_space_bytes(bytes);
     if (bytes == 0) return s->kv->grow(s->map, need, 0);
 
+    /* Storing entries must leave a reserve in data.mdb. Even a transaction that erases entries needs new pages,
+     * because LMDB copies each page that it changes. */
     int rc = s->kv->grow(s->map, need + STORAGE_KEPT_BACK_BYTES, next_snapshot_bytes(s));
     if (rc != LOCKSTEP_ENOSPC) return rc;
 
-    /* Compaction may have freed enough pages in the file. They may be fragmented; then the transaction may use the
-     * reserved space, too. */
+    /* The file cannot grow, but compaction may have freed enough pages inside it. Those pages may be too fragmented
+     * for large entries, so also require that the transaction would fit in the reserve at the end of the file. */
     uint64_t tail_bytes = 0, free_bytes = 0;
     rc = s->kv->space(s->map, &tail_bytes, &free_bytes);
     if (rc != 0) return rc;
@@ -211,7 +226,7 @@ bool storage_has_flushed(struct storage *s, raft_index index)
 {
     /* acquire, and before the frames are read, as in entries_work() */
     ring_pos durable = atomic_load_explicit(&s->durable_pos, memory_order_acquire);
-    storage_frames_look(s);
+    storage_frames_poll(s);
     const struct ring_slot slot = ring_held(s->ring, index); /* the entry is applied and not released */
     return slot.pos + slot.bytes <= durable;
 }
@@ -270,6 +285,7 @@ static bool log_move_entries(struct storage *s, raft_index last, uint64_t bytes,
     return true;
 }
 
+/* The number of journal bytes between the checkpoint and the end of the newest frame. */
 static uint64_t journal_used(const struct storage *s)
 {
     return atomic_load_explicit(&s->journal_end, memory_order_acquire) -
@@ -301,29 +317,35 @@ static uint64_t entries_work(struct storage *s, uint64_t now_ns)
 {
     /* There is no space for entries, but the node must still be able to vote, so keep freeing the journal. */
     if (now_ns < s->stalled_until_ns) {
-        storage_frames_look(s);
+        storage_frames_poll(s);
         return relieve_journal(s, now_ns) ? 0 : s->stalled_until_ns - now_ns;
     }
     s->stalled_until_ns = 0;
 
-    /* seq_cst: set the flag, then load commit; storage_commit() stores commit, then loads the flag. */
+    /* Announce that this thread may sleep before looking for work. storage_commit() stores the commit index and then
+     * loads the flag, and all four operations are seq_cst. So a new commit is either seen here or followed by a
+     * wake-up. */
     atomic_store(&s->log_idle, true);
     raft_index commit = atomic_load(&s->commit);
 
-    /* acquire, and before the frames are read: then this thread knows the frames that made these bytes durable, and
-     * which older entries those frames truncate. So the checkpoint can pass the dead entries. */
+    /* Load durable_pos before reading the frame summaries (acquire: pairs with the release in
+     * storage_frame_write()). The summaries then include every frame that made these bytes durable, and so every
+     * truncation in those frames. That lets the checkpoint pass the truncated entries. */
     ring_pos durable = atomic_load_explicit(&s->durable_pos, memory_order_acquire);
-    storage_frames_look(s);
+    storage_frames_poll(s);
 
     raft_index last = 0;
     uint64_t bytes_max = s->transactions_small ? STORAGE_TRANSACTION_BYTES_FULL : STORAGE_TRANSACTION_BYTES_MAX;
-    uint64_t bytes = movable(s, commit, durable, bytes_max, &last);
+    uint64_t bytes = entries_select(s, commit, durable, bytes_max, &last);
     if (bytes == 0) {
         s->pending = s->transactions_small = false;
         if (relieve_journal(s, now_ns)) return 0;
         if (s->stalled_until_ns != 0) return STORAGE_STALL_RETRY_NS;
+
+        /* With everything stored, sleep until the next commit. Otherwise other members have committed entries that
+         * this node has not flushed yet. A flush does not normally wake this thread, so poll. */
         if (commit == s->table.last_index) return UINT64_MAX;
-        return LINGER_NS; /* other members have committed these entries; this node has not flushed them yet */
+        return LINGER_NS;
     }
 
     atomic_store(&s->log_idle, false);
@@ -362,6 +384,7 @@ uint64_t storage_log_work(struct storage *s, uint64_t now_ns)
     uint64_t wait_ns = entries_work(s, now_ns);
     if (atomic_load_explicit(&s->failed, memory_order_acquire) != 0) return UINT64_MAX;
 
+    /* Alternate between entries and snapshot work, one bounded step of each, so that neither starves the other. */
     s->snapshot_stalled = false;
     if (storage_snapshot_work(s)) return 0;
     return s->snapshot_stalled && wait_ns > STORAGE_STALL_RETRY_NS ? STORAGE_STALL_RETRY_NS : wait_ns;

@@ -1,18 +1,24 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* recovery.c - see recovery.h.
+/* recovery.c - replays the journal at startup, to find the hard state and the entries that data.mdb does not have yet.
  *
- * The replay builds a list of entries, ascending without gaps. At the end, the list's entries above the last entry in
- * data.mdb are the live tail. Meanwhile the list may start lower: frames after the checkpoint can hold older versions
- * of entries that data.mdb has, and later frames then bring data.mdb's own versions:
+ * The replay follows the chain of frames from the checkpoint until a frame is unreadable. Usually that is the end of
+ * the journal, or a write that a crash interrupted (a torn tail). But it may also be corruption of acknowledged data,
+ * and stopping there would silently lose entries. So the whole file is searched for evidence that the bad frame was
+ * flushed. If it was, the replay continues after the frame, and leaves placeholders (holes) for the lost entries.
+ * fill_holes() replaces them with patches, which are copies from other members, or reports which entries to fetch.
+ *
+ * The replay builds a list of consecutive entries. At the end, those above the last entry in data.mdb are the result,
+ * the live tail. Until then the list may start lower, because frames after the checkpoint can hold older versions of
+ * entries that data.mdb has. Later frames then bring the versions that were committed:
  *
  *   data.mdb     1 2 3 4 5 6
  *   the list             5'6'7'         older versions; a later frame with 5 and 6 truncates 5' to 7' (T50)
  *
- * Entries at or below the base are no longer in data.mdb, so nothing can be compared there; the log counts as
- * committed. A new entry there truncates the whole list above (T50: the new entry may be below the base, the truncated
- * entries above); a relocation's copy does not. The list must still lead to the base's entry.
- * Frames before the record of an install hold only dead entries. So until the replay reaches the record of the install
- * that the state record names, only hard states are taken.
+ * The base is the last compacted entry. Entries below it cannot be compared with data.mdb, but they cannot be ignored
+ * either: such an entry may have truncated entries above the base, which would otherwise reappear (T50).
+ *
+ * Installing a leader's snapshot discards the whole log, and is marked by an install record in the journal. If the
+ * state record in data.mdb names an install, the replay takes only hard states from the frames before that record.
  *
  * An entry that the list already holds, with the same checksum, truncates nothing. A truncation always puts a different
  * entry at its index; only a relocation writes the same entry again. Such a copy must not remove the entries above,
@@ -37,19 +43,19 @@ struct replay {
     const struct journal *journal;
     const struct kv *kv;
     struct kv_txn *txn;
-    const struct table_state *state;
-    const struct entry_base *stored;
-    const struct boot *boot;
+    const struct table_state *state; /* the state record of data.mdb */
+    const struct entry_base *stored; /* the last entry in data.mdb */
+    const struct boot *boot;         /* the known starts; NULL = do not check them */
     const struct storage_patch *patches;
     uint32_t patch_count;
     struct recovery *out;
     char *why;
     size_t why_capacity;
 
-    struct journal_place at;   /* after the last replayed frame */
-    struct journal_place hole; /* before the first frame whose entries are missing */
-    bool holed;                /* the list has missing entries; entries below them may have been overwritten, too */
-    bool power_lost;
+    struct journal_place at;       /* after the last replayed frame */
+    struct journal_place hole;     /* before the first frame whose entries are missing */
+    bool holed;                    /* the list has missing entries; entries below them may have been overwritten, too */
+    bool power_lost;               /* the host crashed while frames were not being flushed */
     bool skipping;                 /* entries are dead until the record of the install that the state record names */
     bool at_crc_known;             /* false after a frame whose header is corrupt */
     uint8_t *buffer;               /* for a frame */
@@ -63,7 +69,8 @@ struct replay {
 /* A frame as read from the journal, good or corrupt. */
 struct read_frame {
     struct frame_header header; /* valid if header_good */
-    bool header_good, good;
+    bool header_good;           /* the header is intact, and continues the chain of frames */
+    bool good;                  /* the header and all entries are intact */
     uint64_t lap, offset;
     size_t parsed_count; /* number of good entries before the first bad entry */
 };
@@ -276,22 +283,27 @@ static int evidence_collect(struct replay *r, struct evidence *ret)
     return 0;
 }
 
-/* I3: check that journal, data.mdb and boot are of the same moment, or as a crash can leave them. The newest frame is
- * never overwritten, so the journal must hold the newest frame that data.mdb knows, or a newer frame. */
+/* Reject a directory in which one file was replaced with an older copy, and so has forgotten promises. Each of the
+ * three files is checked against what another file knows about it (I3). */
 static int times_check(struct replay *r, const struct evidence *evidence)
 {
+    /* A start is recorded in `boot` before it writes a frame. An unknown start therefore means that `boot` is too
+     * old. */
     if (evidence->unknown_boot != 0)
         return replay_refuse(r, LOCKSTEP_ECORRUPT,
                              "journal: contains frames that start %" PRIu64
                              " wrote, but the file 'boot' does not list that start: " ADVICE_TIMES,
                              boot_counter(evidence->unknown_boot));
 
+    /* The newest frame is never overwritten, so a journal that ends before a frame known to data.mdb is too old. The
+     * exception is a corrupt header, which may belong to that very frame. */
     if (evidence->newest_seq < r->state->flushed_seq && !evidence->corrupt_header)
         return replay_refuse(r, LOCKSTEP_ECORRUPT,
                              "journal: ends with frame %" PRIu64 " of start %" PRIu64
                              ", but data.mdb refers to frame %" PRIu64 ": " ADVICE_TIMES,
                              evidence->newest_seq, boot_counter(r->state->boot), r->state->flushed_seq);
 
+    /* The journal was reused beyond this checkpoint, so data.mdb is too old. */
     if (evidence->overwritten)
         return replay_refuse(r, LOCKSTEP_ECORRUPT,
                              "journal: has overwritten frames that data.mdb still needs, from frame %" PRIu64
@@ -325,13 +337,15 @@ static raft_index list_first(const struct replay *r)
     return r->list_count != 0 ? r->list[0].index : r->stored->index + 1;
 }
 
+/* The index of the list's last entry, or of the last entry in data.mdb if the list is empty. */
 static raft_index list_last(const struct replay *r)
 {
     return r->list_count != 0 ? r->list[r->list_count - 1].index : r->stored->index;
 }
 
-/* Frame bad_seq was flushed and is corrupt. Write an error that names the lost entries. */
-static int name_corruption(struct replay *r, const struct read_frame *bad, const struct evidence *evidence)
+/* Write the error message for a frame that was flushed and is corrupt, naming the lost entries as precisely as the
+ * surviving headers allow. Always returns ECORRUPT. */
+static int corruption_describe(struct replay *r, const struct read_frame *bad, const struct evidence *evidence)
 {
     uint64_t bad_seq = r->at.seq + 1;
     raft_index first = list_last(r) + 1, last = 0;
@@ -366,9 +380,11 @@ static void take_hard_state(struct recovery *out, const struct frame_group *grou
     if (group->commit > out->commit) out->commit = group->commit;
 }
 
-/* Replace the corrupt entries of a frame with a good header by the same entries from data.mdb. A corrupt entry's index
- * follows from the previous entry, or from the frame's last index; its length is the stored entry's. True: all entries
- * are now good, and r->parsed is complete. */
+/* Try to repair a frame that has a good header but corrupt entries, using the copies in data.mdb. Such copies exist
+ * if the log thread had stored the entries, but the checkpoint had not yet passed the frame. The stored copy also
+ * gives the length of a corrupt entry, and so the offset of the next one.
+ *
+ * Returns true if r->parsed now describes all entries of the frame. Nothing is written to disk. */
 static bool frame_heal(struct replay *r, struct read_frame *frame)
 {
     const struct frame_header *h = &frame->header;
@@ -433,7 +449,8 @@ static int bad_chain(struct replay *r, const struct recovery_entry *entry)
                          entry->index, entry->offset, entry->index - 1);
 }
 
-/* Take an entry at or below the base, whose index is lower than any in the list. */
+/* Replay an entry that has since been compacted, and that precedes the whole list. When the entry was appended, it
+ * truncated everything above, so the list starts over. */
 static int take_compacted(struct replay *r, const struct recovery_entry *entry, bool relocated)
 {
     if (r->list_count != 0 && relocated) return 0; /* a relocation's copy truncates nothing */
@@ -441,7 +458,8 @@ static int take_compacted(struct replay *r, const struct recovery_entry *entry, 
     return list_push(r, entry);
 }
 
-/* Truncate the list at the entry's index. *ret_held: the same entry is there already, so nothing was truncated. */
+/* Make way for `entry` by truncating the list at its index. If the list or data.mdb already holds this same entry,
+ * set *ret_held and truncate nothing. */
 static int list_truncate(struct replay *r, const struct recovery_entry *entry, bool relocated, bool *ret_held)
 {
     *ret_held = false;
@@ -463,8 +481,8 @@ static int list_truncate(struct replay *r, const struct recovery_entry *entry, b
     return 0;
 }
 
-/* Check that the entry follows the end of the list, or the entry in data.mdb if the list is empty. With missing entries
- * in the list, its end may be unknown, or an overwritten version; then this entry names the right version. */
+/* Check that `entry` carries the checksum of its predecessor, which is the last entry of the list or else an entry
+ * in data.mdb. */
 static int predecessor_check(struct replay *r, const struct recovery_entry *entry)
 {
     if (r->list_count == 0) {
@@ -476,6 +494,8 @@ static int predecessor_check(struct replay *r, const struct recovery_entry *entr
         return crc == entry->previous_crc ? 0 : bad_chain(r, entry);
     }
 
+    /* After a corrupt frame, a mismatch is not an error: the lost frame may have replaced the predecessor. This
+     * entry then supplies the checksum of the right version, and the predecessor becomes a hole. */
     struct recovery_entry *before = &r->list[r->list_count - 1];
     bool wrong = before->crc_known && before->crc != entry->previous_crc;
     if (wrong && !r->holed) return bad_chain(r, entry);
@@ -498,8 +518,11 @@ static int replay_take_entry(struct replay *r, const struct recovery_entry *entr
     return rc == 0 ? list_push(r, entry) : rc;
 }
 
-/* Mark entries that a later entry of the same frame truncates. The predecessor of such an entry may be gone: the same
- * truncation made the predecessor dead, so the checkpoint may have passed its frame. */
+/* Mark the entries that a later entry of the same frame truncates, so that the replay skips them.
+ *
+ * Suppose a frame holds entry 8, followed by a new leader's entry 7. That makes the old entry 7 in the previous
+ * frame dead, and the checkpoint may have passed that frame. Replaying entry 8 would then fail for lack of a
+ * predecessor. */
 static void mark_dead(struct replay *r, uint32_t count)
 {
     raft_index lowest = UINT64_MAX;
@@ -534,8 +557,8 @@ static int take_frame(struct replay *r, const struct read_frame *frame)
         if (h->group.last_index == r->state->install_index) r->skipping = false;
     }
 
-    /* The frame names its group's last entry; check that the list ends there. Not for a relocation: each of its frames
-     * names the last entry of the whole relocation. */
+    /* The header names the last entry of the log after this frame, so the list must end there. Relocations are
+     * exempt: one can span several frames, and each of them names the end of the whole log. */
     bool names_last = h->type == FRAME_RECORDS && h->has_group;
     if (r->skipping) {
         lk_assert(r->list_count == 0);
@@ -560,8 +583,8 @@ static int take_frame(struct replay *r, const struct read_frame *frame)
 
 /* --- unreadable frames and missing entries ---------------------------------------------------------------------- */
 
-/* Continue after the bad frame: at its end, if its header gives the length; else at frame s + 1, whose place is
- * known. */
+/* Move r->at past a corrupt frame. An intact header gives the frame's length. Otherwise resume where the scan found
+ * the next frame; that frame's link to the lost header cannot be verified. */
 static void continue_after(struct replay *r, const struct read_frame *bad, const struct evidence *evidence)
 {
     const struct frame_header *h = &bad->header;
@@ -578,7 +601,8 @@ static void continue_after(struct replay *r, const struct read_frame *bad, const
     r->at_crc_known = bad->header_good;
 }
 
-/* The group's state after the bad frame, from its own header or from the repeat in frame s + 1; NULL = unknown. */
+/* Return the hard state and the last entry as of the end of the bad frame. They are stored twice, in the frame's own
+ * header and in the next one. Returns NULL if neither copy is readable, in which case a vote may be lost. */
 static const struct frame_group *group_after(const struct read_frame *bad, const struct evidence *evidence)
 {
     if (bad->header_good && bad->header.has_group) return &bad->header.group;
@@ -600,13 +624,15 @@ static int list_end_at(struct replay *r, const struct frame_group *group)
     return 0;
 }
 
-/* J7: neither the journal nor data.mdb holds all entries of the bad frame. Take its good entries, and mark the others
- * as missing, up to the frame's last entry. The frame may also have overwritten entries below; fill_holes() notices
- * these by the previous_crc of the entries above. */
+/* Replay a corrupt frame with entries that data.mdb cannot supply. Take the intact entries at the beginning, and add
+ * holes up to the frame's last index (J7).
+ *
+ * The lost entries may also have replaced entries that are already in the list. fill_holes() detects those when it
+ * follows the checksum chain backwards. */
 static int leave_hole(struct replay *r, const struct read_frame *bad, const struct evidence *evidence)
 {
     if (!r->holed) {
-        (void)name_corruption(r, bad, evidence); /* `why` names the first corrupt frame */
+        (void)corruption_describe(r, bad, evidence); /* `why` names the first corrupt frame */
         r->hole = r->at;
     }
 
@@ -641,13 +667,15 @@ static int pass_corruption(struct replay *r, const struct read_frame *bad, const
         return 0;
     }
 
+    /* If data.mdb has the entry with which the bad frame ended, it has all earlier entries too, and the frame is
+     * needed only for its hard state. */
     const struct frame_group *group = &evidence->head.repeat; /* after the bad frame */
     if (group->last_index > r->stored->index && !r->skipping) return leave_hole(r, bad, evidence);
     if (group->last_index >= r->state->base.index && !r->skipping) {
         uint32_t crc = 0;
         int rc = stored_crc(r, group->last_index, &crc);
         if (rc != 0) return rc;
-        if (crc != group->last_crc) return name_corruption(r, bad, evidence);
+        if (crc != group->last_crc) return corruption_describe(r, bad, evidence);
     }
 
     /* The bad frame may have been the record of the install. */
@@ -691,6 +719,7 @@ static int replay_frames(struct replay *r)
     }
 }
 
+/* Return the caller's patch with this entry's index and checksum, or NULL. */
 static const struct storage_patch *patch_find(const struct replay *r, const struct recovery_entry *entry)
 {
     for (uint32_t i = 0; i < r->patch_count; i++)
@@ -698,8 +727,11 @@ static const struct storage_patch *patch_find(const struct replay *r, const stru
     return NULL;
 }
 
-/* J7: go down from the end of the list; each entry names its predecessor. Take missing entries from the patches, or
- * report them. Entries that the snapshot contains are not needed. */
+/* Fill the holes in the list from the caller's patches. This works backwards, because each entry holds the checksum
+ * of its predecessor, and so identifies the patch for the next hole. Entries that the snapshot covers are not
+ * needed.
+ *
+ * If a patch is lacking, returns ECORRUPT and describes the entries to fetch in r->out->missing (J7). */
 static int fill_holes(struct replay *r)
 {
     if (!r->holed) return 0;
@@ -764,7 +796,9 @@ static int list_follow_snapshot(struct replay *r)
     return 0;
 }
 
-/* Compare the list with data.mdb at the last entry that both have. The entries above are the live tail. */
+/* Produce the result: remove the entries that data.mdb already has from the list, and hand the rest to the caller.
+ * The two must agree on the last entry that they share. Checksums are chained, so that verifies the earlier ones
+ * too. */
 static int replay_finish(struct replay *r)
 {
     size_t skip = 0;
@@ -777,7 +811,9 @@ static int replay_finish(struct replay *r)
             if (rc != 0) return rc;
         }
 
-        /* The frames with data.mdb's own entries were lost, and with them the truncation. So the whole list is dead. */
+        /* After a power loss, a mismatch means that the frames which replaced these entries never reached the disk.
+         * data.mdb holds only committed entries, so it is right, and the whole list is dead. Without a power loss,
+         * the two files cannot belong together. */
         if (held != last->crc && r->power_lost) skip = r->list_count;
         if (held != last->crc && !r->power_lost)
             return replay_refuse(r, LOCKSTEP_ECORRUPT,
@@ -829,8 +865,9 @@ int recovery_replay(const struct journal *journal, const struct kv *kv, struct k
         rc = replay_refuse(&r, LOCKSTEP_ENOMEM, "journal: out of memory; free some memory");
     if (rc == 0) rc = replay_frames(&r);
 
-    /* A snapshot of a term that this node has never seen overrules the whole tail, even the entries that are
-     * missing. */
+    /* During a repair, another member's snapshot may end after data.mdb. If the snapshot's last entry has a term
+     * that this node has never seen, each local entry is either covered by the snapshot or can never be committed.
+     * Discard the list, including its holes, and adopt that term. */
     bool is_ahead = state->snapshot.base.index > state->last_index;
     if (rc == 0 && is_ahead && state->snapshot.base.term > ret->hard_state.term) {
         ret->hard_state = (struct storage_hard_state){.term = state->snapshot.base.term};

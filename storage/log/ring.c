@@ -1,5 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* ring.c - see ring.h. proto/log/ring_segment.h describes the memory that other processes map.
+/* ring.c - the log's ring buffer. proto/log/ring_segment.h describes the memory that other processes map.
+ *
+ * Entries are appended at the tail and dropped at the head. A table of slots maps each index to the entry's position.
+ * A truncation clears slots but leaves the bytes in place, as dead bytes. A pin is a position from which a reader in
+ * this process still needs the bytes.
+ *
  * Thread: the loop writes; any thread reads under a pin. Owns: the segment and its mappings.
  *
  * Head and pins (S6: the writer never waits). The head moves only when a claim needs space, so old entries stay
@@ -34,9 +39,9 @@ static const ring_pos PIN_NONE = UINT64_MAX;
 struct ring {
     uint8_t *mapping;
     size_t mapping_bytes;
-    struct ring_segment *segment;
-    struct ring_map_slot *slots;
-    uint8_t *bytes_at;
+    struct ring_segment *segment; /* the header that other processes read */
+    struct ring_map_slot *slots;  /* the slot of an entry is at index % slot_count */
+    uint8_t *bytes_at;            /* the entries; mapped twice in a row, so no entry wraps */
     int fd;
     uint64_t bytes;
     uint32_t slot_count, entry_bytes_max;
@@ -146,7 +151,8 @@ void ring_close(struct ring *ring)
     free(ring);
 }
 
-/* Find the free bytes after the tail. The caller has already stored the head for readers to see. */
+/* Recompute how far the tail may advance: one ring size past the head or the lowest pin. The caller must have
+ * published the head first, or a reader could pin bytes that this function has just declared free. */
 static void ring_limit_update(struct ring *ring)
 {
     ring_pos lowest = ring->head;
@@ -175,10 +181,13 @@ void ring_start(struct ring *ring, const struct entry_base *base)
     ring_word_store(&ring->segment->commit, base->index);
 }
 
-/* R10: while bytes of truncated entries lie between uncommitted entries, keep space to publish the uncommitted entries
- * again. Without that space, entries that cannot be stored yet would hold the dead bytes forever. Without dead bytes no
- * reserve is needed: R10 limits uncommitted entries to a quarter of the ring, so a later truncation still finds enough
- * space. */
+/* Return how many bytes new entries must leave free for ring_republish().
+ *
+ * The head cannot pass an uncommitted entry, so dead bytes after such an entry cannot be reused. Repeated
+ * truncations could fill the ring with them, and leave no space for the entry that a new leader needs in order to
+ * commit. The way out is to copy the uncommitted entries to the tail, and this reserve keeps that possible.
+ *
+ * Without such dead bytes, no reserve is needed: uncommitted entries take at most a quarter of the ring (R10). */
 static uint64_t reserve_bytes(const struct ring *ring)
 {
     if (ring->commit == ring->last.index) return 0;
@@ -257,7 +266,7 @@ int ring_claim(struct ring *ring, uint32_t bytes, uint8_t **ret)
     return 0;
 }
 
-/* The entry's bytes are at the tail. Set its slot and move the tail. */
+/* Make the entry that has been written at the tail visible to readers. */
 static void publish_at_tail(struct ring *ring, const struct entry_header *header)
 {
     struct ring_slot slot = {.index = header->index,
@@ -342,6 +351,7 @@ void ring_truncate(struct ring *ring, raft_index index)
     }
     if (index > ring->last.index) return;
 
+    /* The next entry must chain to the one before `index`, which the ring may already have dropped. */
     ring_word_store(&ring->segment->last_index, index - 1);
     if (index == ring->first) {
         ring->last = ring->before_first;
@@ -359,6 +369,7 @@ void ring_restart(struct ring *ring, const struct entry_base *base)
     lk_assert(ring->claimed_bytes == 0);
     lk_assert(base->index > ring->commit);
 
+    /* As in a truncation, positions keep growing and the old bytes stay in place for readers that have pinned them. */
     for (raft_index i = ring->first; i <= ring->last.index; i++) ring_map_clear(ring_slot_of(ring, i));
     ring->before_first = *base;
     ring->last = *base;
@@ -380,6 +391,7 @@ int ring_republish(struct ring *ring, raft_index first)
     lk_assert(ring->claimed_bytes == 0);
     lk_assert(first > ring->commit);
 
+    /* Obtain the space for all copies first. Moving only some entries would put their positions out of index order. */
     raft_index last = ring->last.index;
     uint64_t bytes = 0;
     for (raft_index i = first; i <= last; i++) bytes += ring_held(ring, i).bytes;

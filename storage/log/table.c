@@ -1,5 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* table.c - see table.h. Values in LMDB's map are not aligned: they are copied, checked, then used. */
+/* table.c - encodes and verifies the rows of data.mdb; table.h describes their layout.
+ *
+ * LMDB has no checksums and does not align values. So each record is copied out of the map and verified before use. */
 #include "storage/log/table.h"
 
 #include <stdlib.h>

@@ -11,9 +11,9 @@ struct storage_content {
     struct storage_reader *reader;
     enum storage_which which;
     struct expand *stream;
-    struct storage_snapshot is;
-    uint64_t next; /* offset of the next chunk */
-    struct compress_in in;
+    struct storage_snapshot is; /* the snapshot that the chunks so far belong to */
+    uint64_t next;              /* offset of the next chunk */
+    struct compress_in in;      /* the current chunk, and how much of it zstd has consumed */
     bool ended;
     uint8_t chunk[SNAPSHOT_CHUNK_BYTES_MAX];
 };
@@ -43,6 +43,7 @@ void storage_content_close(struct storage_content *content)
     free(content);
 }
 
+/* Load the next compressed chunk. Returns EGONE if the snapshot was replaced since the previous chunk. */
 static int content_next_chunk(struct storage_content *content)
 {
     struct storage_snapshot is;

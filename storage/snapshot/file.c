@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* file.c - see file.h.
- * Owns: an open file. A file gets its final name only after a flush, so a file with that name is complete. */
+/* file.c - reads and writes snapshot files, in the format that file.h describes.
+ *
+ * A file gets its final name only after a flush, so a file with such a name is always complete. This code treats the
+ * chunks as opaque bytes: snapshot.c compresses them, and content.c expands them. */
 #include "storage/snapshot/file.h"
 
 #include <inttypes.h>
@@ -67,6 +69,7 @@ struct storage_snapshot snapshot_from_bytes(const struct snapshot_bytes *bytes)
 
 bool snapshot_same(const struct storage_snapshot *a, const struct storage_snapshot *b)
 {
+    /* Compare the packed encodings, because the structs themselves have padding. */
     struct snapshot_bytes x = snapshot_to_bytes(a), y = snapshot_to_bytes(b);
     return memcmp(&x, &y, sizeof x) == 0;
 }
@@ -263,6 +266,9 @@ int snapshot_file_scan(struct snapshot_file *file, const struct snapshot_file_he
     while (*ret_offset < header->is.bytes) {
         size_t count = 0;
         int rc = snapshot_file_read(file, header, *ret_offset, buffer, &count);
+
+        /* A bad chunk only ends the scan, since a partly received file is expected to have one. The caller compares
+         * the offset with the snapshot's size. */
         if (rc == LOCKSTEP_ECORRUPT) return 0;
         if (rc != 0) return rc;
 

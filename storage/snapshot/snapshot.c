@@ -1,6 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* snapshot.c - see snapshot.h.
- * Threads: marked by section. Owns: the snapshot files, the log's base.
+/* snapshot.c - writes and installs snapshots, and compacts the log that they make unnecessary.
+ *
+ * A snapshot is either "taken" from the local state machine, or "incoming" from another member. Both kinds are first
+ * written to a temporary file. A snapshot is "in force", and is called the newest, once the state record in data.mdb
+ * names it. Compaction then erases old entries and advances the base, which is the last entry that the log has dropped.
+ *
+ * Each section of this file names its thread. The other threads hand their work to the log thread:
  *
  *   taking   snapshot.taken: chunks, flushes, header, flush ── TAKEN_COMPLETE ──> log thread: rename, state record
  *   loop     one command at a time: a chunk, drop, install ──> log thread ── incoming_shown ──> loop
@@ -17,9 +22,9 @@
  *   that is older than the snapshot by more than `keep_ns` of log time. Readers can delay compaction (J10).
  * - An install moves the base forward in one step; the entries below are erased later.
  * - base_index is stored before the transaction commits, so a reader that misses an entry can see why.
- * - J7: a corrupt snapshot allows no entry to be removed. The next snapshot replaces it, even one of the same
- *   entry. Corrupt entries are removed once a snapshot contains them.
- * - J8: without space for its chunks, only the snapshot fails. R8: any other error of its file is final. */
+ * - While the newest snapshot is corrupt, no entry is removed. The next snapshot replaces it, even one of the same
+ *   entry. Corrupt entries are removed once a snapshot covers them (J7 in storage/README.md).
+ * - A full disk makes only the snapshot fail (J8), but an I/O error is fatal for the node (R8). */
 #include "storage/snapshot/snapshot.h"
 
 #include <stdio.h>
@@ -95,7 +100,7 @@ int storage_snapshot_begin(struct storage *s, const struct entry_base *base)
 }
 
 /* Write the buffered chunk. Flushing each chunk keeps dirty pages from piling up and delaying the journal's flushes. */
-static int taken_chunk(struct storage *s)
+static int taken_chunk_write(struct storage *s)
 {
     int rc = snapshot_file_write(s->taking.file, s->chunk_bytes, s->taking.number++, s->taking.chunk, s->taking.count);
     s->taking.is.checksum = crc32c_extend(s->taking.is.checksum, s->taking.chunk, s->taking.count);
@@ -117,7 +122,7 @@ static int taken_compress(struct storage *s, const void *bytes, size_t count, bo
         s->taking.count = (uint32_t)out.done;
 
         bool chunk_complete = out.done == out.capacity || (ended && out.done > 0);
-        if (rc == 0 && chunk_complete) rc = taken_chunk(s);
+        if (rc == 0 && chunk_complete) rc = taken_chunk_write(s);
     }
 
     return file_error(s, rc);
@@ -193,13 +198,16 @@ void storage_retain(struct storage *s, raft_index index, uint64_t budget_bytes)
 
 /* --- installing: loop -------------------------------------------------------------------------------------------- */
 
-static bool command_runs(const struct storage *s)
+/* Whether the log thread has yet to finish the last command. Until then, the loop must not touch the command's
+ * arguments in s->install, or read incoming_shown. */
+static bool install_command_is_pending(const struct storage *s)
 {
     /* acquire: pairs with the release by which the log thread finishes a command; incoming_shown is then complete. */
     return atomic_load_explicit(&s->install.command, memory_order_acquire) != INSTALL_NONE;
 }
 
-static void command_give(struct storage *s, enum install_command command)
+/* Hand a command to the log thread. The caller has stored the arguments in s->install. */
+static void install_command_submit(struct storage *s, enum install_command command)
 {
     atomic_store_explicit(&s->install.command, command, memory_order_release);
     s->wake(s->wake_context, STORAGE_LOG);
@@ -208,8 +216,10 @@ static void command_give(struct storage *s, enum install_command command)
 int storage_install_chunk(struct storage *s, const struct storage_snapshot *snapshot, uint64_t offset,
                           const uint8_t *bytes, size_t count)
 {
-    if (command_runs(s)) return LOCKSTEP_EFULL;
+    if (install_command_is_pending(s)) return LOCKSTEP_EFULL;
 
+    /* Accept only the bytes that continue the file. A different snapshot must begin at offset 0, and replaces the
+     * file. */
     const struct storage_incoming *held = &s->incoming_shown;
     bool same = snapshot_same(&held->snapshot, snapshot);
     uint64_t held_offset = same ? held->offset : 0;
@@ -227,42 +237,42 @@ int storage_install_chunk(struct storage *s, const struct storage_snapshot *snap
     s->install.offset = offset;
     s->install.count = count;
     memcpy(s->install.bytes, bytes, count);
-    command_give(s, INSTALL_CHUNK);
+    install_command_submit(s, INSTALL_CHUNK);
     return 0;
 }
 
 bool storage_incoming(const struct storage *s, struct storage_incoming *ret)
 {
-    if (command_runs(s)) return false;
+    if (install_command_is_pending(s)) return false;
     *ret = s->incoming_shown;
     return true;
 }
 
 void storage_install_drop(struct storage *s)
 {
-    lk_assert(!command_runs(s));
-    if (s->incoming_shown.snapshot.base.index != 0) command_give(s, INSTALL_DROP);
+    lk_assert(!install_command_is_pending(s));
+    if (s->incoming_shown.snapshot.base.index != 0) install_command_submit(s, INSTALL_DROP);
 }
 
 void storage_install(struct storage *s, const struct storage_install_configuration *configuration)
 {
-    lk_assert(!command_runs(s) && !s->install.begun);
+    lk_assert(!install_command_is_pending(s) && !s->install.begun);
     lk_assert(s->incoming_shown.complete);
     lk_assert(s->incoming_shown.snapshot.base.index > atomic_load_explicit(&s->commit, memory_order_relaxed));
 
     s->install.configuration = *configuration;
     s->install.begun = true;
     s->install.base = s->incoming_shown.snapshot.base;
-    command_give(s, INSTALL_ALL);
+    install_command_submit(s, INSTALL_ALL);
 }
 
 void storage_install_beside(struct storage *s)
 {
-    lk_assert(!command_runs(s) && !s->install.begun);
+    lk_assert(!install_command_is_pending(s) && !s->install.begun);
     lk_assert(s->incoming_shown.complete);
     lk_assert(s->incoming_shown.snapshot.base.index <= storage_stored(s));
 
-    command_give(s, INSTALL_BESIDE);
+    install_command_submit(s, INSTALL_BESIDE);
 }
 
 bool storage_installing(const struct storage *s)
@@ -272,9 +282,11 @@ bool storage_installing(const struct storage *s)
 
 bool storage_install_done(struct storage *s, struct entry_base *ret)
 {
-    if (!s->install.begun || command_runs(s)) return false;
+    if (!s->install.begun || install_command_is_pending(s)) return false;
     if (atomic_load_explicit(&s->failed, memory_order_acquire) != 0) return false;
 
+    /* The log thread has replaced the log in data.mdb. Now restart the ring and the loop's counters at the same
+     * entry. */
     *ret = s->install.base;
     s->install.begun = false;
     ring_restart(s->ring, ret);
@@ -307,7 +319,8 @@ static int transact_failed(struct storage *s, int rc)
     return rc;
 }
 
-/* Run a transaction with the changes that `fill` makes. */
+/* Run a transaction with the changes that `fill` makes. `fill` works on a copy of the state record, which is adopted
+ * only after the commit, so a transaction that found no space can simply be repeated. */
 static int transact(struct storage *s, uint64_t bytes, transaction_fill *fill, void *context)
 {
     struct table_state next = s->table;
@@ -349,7 +362,7 @@ static void newest_show(struct storage *s)
 
 /* Remove the file of a replaced snapshot, unless the new snapshot is of the same entry and so has the same file
  * name. */
-static void file_replaced(struct storage *s, const struct storage_snapshot *snapshot)
+static void replaced_file_remove(struct storage *s, const struct storage_snapshot *snapshot)
 {
     char name[SNAPSHOT_NAME_BYTES];
     if (snapshot->base.index == 0 || snapshot->base.index == s->table.snapshot.base.index) return;
@@ -396,8 +409,10 @@ static int log_replace(struct storage *s, const struct storage_snapshot *is)
     return 0;
 }
 
-/* Make a complete snapshot with the file `name` the newest snapshot. data.mdb holds its entry, or has no space for that
- * entry. False: no space, or the disk failed; the snapshot is removed. */
+/* Put the complete snapshot in the temporary file `name` into force, and schedule compaction. The caller has made
+ * sure that data.mdb either holds the snapshot's last entry or has no space for that entry.
+ *
+ * Returns false if the disk is full, in which case the new snapshot is discarded, or after a fatal error. */
 static bool newest_replace(struct storage *s, const char *name, const struct storage_snapshot *is)
 {
     struct storage_snapshot before = s->table.snapshot, next = *is;
@@ -411,27 +426,29 @@ static bool newest_replace(struct storage *s, const char *name, const struct sto
 
     /* Only ENOSPC guarantees that the transaction changed nothing. After another error, the state record on disk may
      * name the new file, so both files stay. */
-    if (rc == LOCKSTEP_ENOSPC) file_replaced(s, &next);
+    if (rc == LOCKSTEP_ENOSPC) replaced_file_remove(s, &next);
     if (rc != 0) return false;
 
     newest_show(s);
-    file_replaced(s, &before);
+    replaced_file_remove(s, &before);
     atomic_store_explicit(&s->corrupt_snapshot, 0, memory_order_relaxed);
     compact_begin(s);
     show_snapshot(s);
     return true;
 }
 
-/* Whether the snapshot that this node took can come into force: data.mdb holds its entry, or has no space for that
- * entry (J8). */
+/* Whether the snapshot that this node took can come into force. The state machine applies entries from the ring, so
+ * a snapshot can be ahead of data.mdb, and normally waits for data.mdb to catch up. On a full disk that would never
+ * happen, so it is then enough that the journal has flushed the entry (J8). */
 static bool taken_may_activate(struct storage *s, raft_index index)
 {
     if (index <= s->table.last_index) return true;
-    return atomic_load_explicit(&s->log_stalled, memory_order_relaxed) && !command_runs(s) &&
+    return atomic_load_explicit(&s->log_stalled, memory_order_relaxed) && !install_command_is_pending(s) &&
            storage_has_flushed(s, index);
 }
 
-/* Put the snapshot that this node took into force. False: not yet. */
+/* Put a snapshot that this node has finished writing into force, or discard it. Returns false if there is no such
+ * snapshot, or if it has to wait. */
 static bool taken_activate(struct storage *s)
 {
     /* acquire: pairs with the release in storage_snapshot_end(). */
@@ -442,7 +459,9 @@ static bool taken_activate(struct storage *s)
     bool heals = is->base.index == newest && storage_snapshot_is_corrupt(s, newest);
     if (!taken_may_activate(s, is->base.index)) return false;
 
-    if (is->base.index <= newest && !heals) /* an install was faster (T41) */
+    /* A newer snapshot from the leader may have been installed while this one was being written. Going back to the
+     * older snapshot would leave a gap before the log (T41). */
+    if (is->base.index <= newest && !heals)
         (void)file_remove(s, SNAPSHOT_NAME_TAKEN);
     else if (newest_replace(s, SNAPSHOT_NAME_TAKEN, is))
         atomic_fetch_add_explicit(&s->snapshots, 1, memory_order_relaxed);
@@ -454,7 +473,8 @@ static bool taken_activate(struct storage *s)
     return true;
 }
 
-/* Show the loop the state of the incoming snapshot. Log thread, while a command is in progress; and the opener. */
+/* Copy the progress of the incoming snapshot to where the loop reads it. No lock is needed, because this runs only
+ * during a command or at startup. */
 static void storage_incoming_show(struct storage *s)
 {
     const struct incoming *in = &s->incoming;
@@ -470,7 +490,8 @@ static int incoming_drop(struct storage *s)
     return file_remove(s, SNAPSHOT_NAME_INCOMING);
 }
 
-/* The leader sends another snapshot: drop the received part of the previous one. */
+/* Start the file for a new incoming snapshot, discarding any partly received one. The header is written first, so
+ * that the transfer can resume after a restart. */
 static int incoming_begin(struct storage *s)
 {
     struct incoming *in = &s->incoming;
@@ -488,7 +509,7 @@ static int incoming_begin(struct storage *s)
 }
 
 /* Flush the chunks just written, and advance the offset. After a failed flush the file is discarded (R8). */
-static int chunk_written(struct storage *s)
+static int incoming_flush(struct storage *s)
 {
     struct incoming *in = &s->incoming;
     uint64_t offset = in->offset + s->install.count;
@@ -528,7 +549,7 @@ static void command_chunk(struct storage *s)
 
     /* After a failed write, chunks from earlier calls remain valid. A new file has none, and may lack its header. */
     if (rc == 0)
-        rc = chunk_written(s);
+        rc = incoming_flush(s);
     else if (is_new)
         (void)incoming_drop(s);
 
@@ -536,6 +557,8 @@ static void command_chunk(struct storage *s)
     atomic_store_explicit(&s->install_full, rc == LOCKSTEP_ENOSPC, memory_order_relaxed);
 }
 
+/* Make the state record describe an empty log that follows the incoming snapshot. The old entries stay in the table,
+ * below the new base, and fill_dead_entries() erases them later in small transactions. */
 static int fill_install(struct storage *s, struct kv_txn *txn, struct table_state *next, void *context)
 {
     const struct storage_install_configuration *configuration = &s->install.configuration;
@@ -583,7 +606,7 @@ static bool command_install(struct storage *s)
     snapshot_file_close(in->file);
     *in = (struct incoming){0};
     newest_show(s);
-    file_replaced(s, &before);
+    replaced_file_remove(s, &before);
 
     s->install_seq = 0;
     s->stored_base = s->table.base;
@@ -596,6 +619,8 @@ static bool command_install(struct storage *s)
     return true;
 }
 
+/* Replace the newest snapshot with the incoming one, but keep the log, which already contains the snapshot's entry
+ * (J7). */
 static void command_beside(struct storage *s)
 {
     struct incoming in = s->incoming;
@@ -608,7 +633,7 @@ static void command_beside(struct storage *s)
 /* Run the loop's pending command. Returns whether a command was completed. */
 static bool run_command(struct storage *s)
 {
-    /* acquire: pairs with the release in command_give(). */
+    /* acquire: pairs with the release in install_command_submit(). */
     int command = atomic_load_explicit(&s->install.command, memory_order_acquire);
     if (command == INSTALL_NONE) return false;
 
@@ -646,8 +671,8 @@ static int fill_dead_entries(struct storage *s, struct kv_txn *txn, struct table
 
 /* The progress of a compaction. */
 struct compaction {
-    bool due;
-    uint64_t bytes_due;
+    bool due;           /* another transaction is needed */
+    uint64_t bytes_due; /* bytes to erase until the log has shrunk to the size that is kept */
     raft_index corrupt; /* remove all entries up to this index, regardless of keep_bytes (J7); 0 = none */
 };
 
@@ -659,8 +684,9 @@ static bool compaction_must_wait(const struct storage *s, const struct table_sta
     return table->base.index >= s->retain_index && table->entries_bytes <= budget_bytes + s->keep_more_bytes;
 }
 
-/* Erase entries that the snapshot contains, and move the base. A corrupt entry cannot become the base; then compaction
- * continues to the next good entry, or to the snapshot's entry (J7). */
+/* Erase a batch of entries that the snapshot covers, and advance the base. The new base is taken from the header of
+ * the last erased entry. If that header is corrupt, compaction continues to the next intact entry, or to the
+ * snapshot's own entry (J7). */
 static int fill_compact(struct storage *s, struct kv_txn *txn, struct table_state *next, void *context)
 {
     struct compaction *progress = context;
@@ -681,7 +707,9 @@ static int fill_compact(struct storage *s, struct kv_txn *txn, struct table_stat
         bool intact = entry_header_read(value, count, &header) == 0 && header.index == erased + 1;
         if (intact && follows) intact = entry_chain_check(&next->base, &header) == 0;
 
-        /* An entry from before a rewind of log time may be later than the snapshot. It counts as old, too. */
+        /* Entries older than keep_ns are erased regardless of size. If log time was rewound, an entry can have a
+         * later time than the snapshot. The unsigned difference then wraps, and the entry deliberately counts as
+         * old. */
         bool is_old = intact && s->keep_ns != 0 && snapshot->time_ns - header.time_ns >= s->keep_ns;
         bool may_stop = intact && follows && erased >= progress->corrupt;
         if (may_stop && !is_old && count > progress->bytes_due) {
@@ -838,11 +866,13 @@ static int incoming_recover(struct storage *s)
     struct incoming *in = &s->incoming;
     int rc = snapshot_file_open(s->disk, s->directory, SNAPSHOT_NAME_INCOMING, true, &in->file, &in->header);
 
-    /* J3: drop cached data that another process wrote, so that the next read comes from the disk. */
+    /* The previous process may have left chunks only in the page cache. Flush them and drop the cache, so that the
+     * scan counts only chunks that are really on the disk (J3). */
     if (rc == 0) rc = snapshot_file_flush(in->file);
     if (rc == 0) rc = snapshot_file_uncache(in->file);
     if (rc == 0) rc = snapshot_file_scan(in->file, &in->header, s->install.bytes, &in->offset, &in->checksum);
 
+    /* Start over if there is no intact chunk to resume from, or if a complete file fails the sender's checksum. */
     bool usable = rc == 0 && in->offset > 0 && in->header.group == s->group &&
                   (in->offset < in->header.is.bytes || in->checksum == in->header.is.checksum);
     if (rc == LOCKSTEP_ENOTFOUND) return 0;
