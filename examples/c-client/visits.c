@@ -109,7 +109,7 @@ static int visits_burst(struct lockstep_client *client, struct burst *burst)
             error = lockstep_propose(client, &proposal, burst_on_result, burst);
             burst->started++;
         } else {
-            error = lockstep_client_poll(client, -1);
+            error = lockstep_client_poll(client, -1); /* -1: no timeout */
         }
 
         if (error != 0) {

@@ -33,6 +33,7 @@ std::optional<Placement> Book::Place(Side side, uint32_t price, uint32_t quantit
     Order taker = {.id = next_id_++, .side = side, .price = price, .quantity = quantity};
     std::vector<Fill> fills;
 
+    // Match the best price first, and the oldest order at that price. The maker sets the price.
     while (taker.quantity > 0 && Crosses(side, price)) {
         Level &best = mutable_levels(Opposite(side)).begin()->second;
         const OrderIterator maker = best.orders.begin();

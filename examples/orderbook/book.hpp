@@ -22,6 +22,7 @@ struct Order {
     uint32_t quantity; // not yet filled
 };
 
+// A trade between an incoming order (the taker) and an order that rests in the book (the maker).
 struct Fill {
     uint64_t maker_id;
     uint32_t price;
@@ -33,6 +34,7 @@ struct Placement {
     std::vector<Fill> fills;
 };
 
+// All resting orders of one side at one price.
 struct Level {
     uint64_t quantity = 0;
     std::list<Order> orders; // oldest first

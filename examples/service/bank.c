@@ -165,6 +165,7 @@ static const struct lockstep_method methods[] = {
     {.path = "/bank.v1.Bank/Follow", .kind = LOCKSTEP_METHOD_QUERY, .handler = account_follow},
 };
 
+/* The compiled .proto file. Nodes use it for request validation, JSON and gRPC reflection. */
 static const unsigned char descriptors[] = {
 #include "descriptors.inc"
 };

@@ -134,6 +134,7 @@ constexpr lockstep_method kMethods[] = {
     {.path = "/bank.v1.Bank/Follow", .kind = LOCKSTEP_METHOD_QUERY, .handler = Follow},
 };
 
+// The compiled .proto file. Nodes use it for request validation, JSON and gRPC reflection.
 constexpr unsigned char kDescriptors[] = {
 #include "descriptors.inc"
 };

@@ -12,9 +12,11 @@ import bank_pb2_grpc
 
 
 def connect(endpoints):
-    """gRPC itself takes any node that answers, and repeats a call that ends with UNAVAILABLE."""
+    """gRPC connects to any reachable node, and retries calls that fail with UNAVAILABLE."""
     retries = pathlib.Path(__file__).with_name("retries.json").read_text()
-    return bank_pb2_grpc.BankStub(grpc.insecure_channel(f"ipv4:{endpoints}", [("grpc.service_config", retries)]))
+    channel = grpc.insecure_channel(f"ipv4:{endpoints}", [("grpc.service_config", retries)])
+
+    return bank_pb2_grpc.BankStub(channel)
 
 
 def deposit(bank, name, cents):
@@ -24,4 +26,6 @@ def deposit(bank, name, cents):
 
 
 if __name__ == "__main__":
-    print("ann has", deposit(connect(sys.argv[1]), "ann", 5), "cents")
+    stub = connect(sys.argv[1])
+    balance = deposit(stub, "ann", 5)
+    print("ann has", balance, "cents")

@@ -19,6 +19,7 @@ static const struct lockstep_method methods[] = {
     [METHOD_GET] = {.path = "/bank.v1.Bank/Get", .kind = LOCKSTEP_METHOD_QUERY},
 };
 
+/* The compiled .proto file. Nodes use it for request validation, JSON and gRPC reflection. */
 static const unsigned char descriptors[] = {
 #include "descriptors.inc"
 };
@@ -161,6 +162,7 @@ static int state_restore(void *machine, struct lockstep_reader *reader)
     char *next = machine;
     size_t remaining = sizeof(struct state);
 
+    /* A read can return fewer bytes than requested. A count of 0 means that the snapshot ended. */
     while (remaining > 0) {
         size_t count;
         if (reader->read(reader, next, remaining, &count) != 0 || count == 0)

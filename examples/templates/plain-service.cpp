@@ -25,6 +25,7 @@ constexpr lockstep_method kMethods[] = {
     {.path = "/bank.v1.Bank/Get", .kind = LOCKSTEP_METHOD_QUERY},
 };
 
+// The compiled .proto file. Nodes use it for request validation, JSON and gRPC reflection.
 constexpr unsigned char kDescriptors[] = {
 #include "descriptors.inc"
 };
@@ -123,6 +124,7 @@ int Restore(void *machine, lockstep_reader *reader)
     char *next = static_cast<char *>(machine);
     size_t remaining = sizeof(State);
 
+    // A read can return fewer bytes than requested. A count of 0 means that the snapshot ended.
     while (remaining > 0) {
         size_t count = 0;
         if (reader->read(reader, next, remaining, &count) != 0 || count == 0)

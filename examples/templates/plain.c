@@ -83,7 +83,7 @@ static void on_tick(struct state *state, const struct lockstep_command *tick,
     if (state->reset_ns < earliest_ns)
         state->reset_ns = earliest_ns;
 
-    /* An operator may have rewound log time. */
+    /* If an operator has rewound log time, still wait for at most one idle period. */
     uint64_t latest_ns = tick->time_ns + IDLE_NS;
     if (state->reset_ns > latest_ns)
         state->reset_ns = latest_ns;
@@ -149,6 +149,7 @@ static int state_restore(void *machine, struct lockstep_reader *reader)
     char *next = machine;
     size_t remaining = sizeof(struct state);
 
+    /* A read can return fewer bytes than requested. A count of 0 means that the snapshot ended. */
     while (remaining > 0) {
         size_t count;
         if (reader->read(reader, next, remaining, &count) != 0 || count == 0)

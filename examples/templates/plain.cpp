@@ -96,7 +96,7 @@ void OnTick(State &state, const lockstep_command &tick, lockstep_replies *replie
     // Clients cannot add during an outage, so the idle period restarts after one.
     state.reset_ns = std::max(state.reset_ns, tick.resumed_ns + kIdleNs);
 
-    // An operator may have rewound log time.
+    // If an operator has rewound log time, still wait for at most one idle period.
     state.reset_ns = std::min(state.reset_ns, tick.time_ns + kIdleNs);
 
     if (tick.time_ns < state.reset_ns)
@@ -155,6 +155,7 @@ int Restore(void *machine, lockstep_reader *reader)
     char *next = static_cast<char *>(machine);
     size_t remaining = sizeof(State);
 
+    // A read can return fewer bytes than requested. A count of 0 means that the snapshot ended.
     while (remaining > 0) {
         size_t count = 0;
         if (reader->read(reader, next, remaining, &count) != 0 || count == 0)
