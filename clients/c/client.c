@@ -1,9 +1,16 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* client.c - does the work of lockstep_client_poll() and lockstep_client_close(). Thread: the owner's.
- * 1  All work happens in lockstep_client_poll() and lockstep_client_close(). A call that starts an operation only
- *    queues it, so a callback never runs inside that call.
- * 2  lockstep_client_fd() is the epoll set itself, which is readable when any socket needs attention. Other work (a new
- *    operation, bytes to send) makes lockstep_client_timeout_ms() return 0. */
+/* client.c - the event loop of the client library: lockstep_client_poll() and lockstep_client_close().
+ *
+ * The library runs on the application's thread. A call such as lockstep_propose() only queues an operation, so a
+ * callback never runs inside the call that started its operation. Each poll then runs one iteration over all
+ * modules, waits for the sockets, and runs a second iteration.
+ *
+ * An application with its own event loop needs two things. lockstep_client_fd() is the epoll set itself, which is
+ * readable when any socket needs attention. lockstep_client_timeout_ms() covers the timers, and returns 0 if work is
+ * ready, such as a new operation or bytes to send.
+ *
+ * The application's client is the *root*. In a sharded cluster, the root has one further client per shard, which is
+ * polled and closed with the root (see shards.c). Thread: the owner's. */
 #include <errno.h>
 #include <sys/epoll.h>
 
@@ -12,6 +19,7 @@
 
 enum { POLL_TIMEOUT_MS_MAX = 60000 };
 
+/* Fail the client's remaining work, and free the client. For a root, this also closes the clients of its shards. */
 static void client_close_one(struct lockstep_client *client)
 {
     client->closing = true;
@@ -46,6 +54,8 @@ void lockstep_client_close(struct lockstep_client *client)
     client_close_one(client);
 }
 
+/* Run the timers of one client, and send its queued requests. Streams, watches and sessions start operations of
+ * their own, so they run before operation_place(). */
 static void client_iterate_one(struct lockstep_client *client, uint64_t now_ns)
 {
     for (uint32_t i = 0; i < client->endpoint_count; i++) endpoint_step(&client->endpoints[i], now_ns);
@@ -63,7 +73,7 @@ static void client_iterate_one(struct lockstep_client *client, uint64_t now_ns)
     for (uint32_t i = 0; i < client->endpoint_count; i++) endpoint_write(&client->endpoints[i]);
 }
 
-/* Returns whether a callback has run since the previous call. */
+/* Run one iteration for the root and for each shard. Returns whether a callback has run since the previous call. */
 static bool client_iterate(struct lockstep_client *root)
 {
     uint64_t now_ns = client_now_ns();

@@ -1,15 +1,21 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* endpoint.c - addresses and connections. Each endpoint has at most one connection, dialled when an operation needs it.
- * Thread: the owner's. Owns: sockets, codecs, send buffers.
- * 1  A connection accepts calls only after the server's settings have arrived. So a port that belongs to another
- *    program is recognised before a command is sent there, and the command is certainly not appended. A rejection of
- *    our certificate also arrives before the settings (K1).
- * 2  If a dial takes long, the next endpoint is dialled as well. The first endpoint that is ready gets the calls.
- * 3  A connection that owes answers is pinged while it is silent (C11). After a second without a successful ping, it is
- *    avoided while another endpoint is ready. Requests on it that may be repeated are sent elsewhere; the rest wait
- *    for their deadlines.
- * 4  Nothing here waits for the network: a separate thread looks up names. Each endpoint has at most one lookup. If a
- *    lookup takes longer than its dial, the next dial uses the result. */
+/* endpoint.c - manages a client's connections, and chooses the node that gets the next call.
+ *
+ * An *endpoint* is the address of a node, with at most one connection, which is dialled when an operation needs it.
+ * A *listed* endpoint comes from the application. A *learnt* endpoint comes from the cluster, for example in a
+ * redirect, and may be evicted when the array is full.
+ *
+ * A dial resolves the host name, connects, and waits for the *greeting*, which is the server's first HTTP/2 SETTINGS
+ * frame. No call starts before the greeting. A port that belongs to another program, or a node that rejects our
+ * certificate, therefore fails while every command is still certainly not appended (K1). If a dial is slow, the next
+ * endpoint is dialled as well, and the first one that is ready gets the calls.
+ *
+ * A server *owes* one answer for each request in flight, and is pinged while it stays silent (C11). After a second
+ * without a sign of life, its connection is *quiet*, and new calls prefer any other endpoint. Requests that are safe
+ * to retry are sent elsewhere, and the rest wait for their deadlines.
+ *
+ * Nothing here blocks on the network: a separate thread looks up names (resolve.h). Labels such as K1 refer to
+ * clients/c/README.md. Thread: the owner's. Owns: sockets, gRPC codecs, send buffers. */
 #include <assert.h>
 #include <errno.h>
 #include <netinet/in.h>
@@ -35,8 +41,9 @@ enum { DOUBLINGS_MAX = 8 }; /* bounds the shift in an exponential back-off */
 
 /* --- addresses --- */
 
-/* The unused learnt endpoint that was dialled longest ago, or NULL. The last named leader is never chosen, even if
- * unreachable: client_may_be_forwarded() needs its failure count. */
+/* Choose the endpoint to evict: the unused learnt endpoint that was dialled longest ago. Returns NULL if there is
+ * none. The last named leader stays even if it is unreachable, because client_may_be_forwarded() needs its failure
+ * count. */
 static struct endpoint *endpoint_least_used(struct lockstep_client *client)
 {
     struct endpoint *ret = NULL;
@@ -97,6 +104,8 @@ int endpoint_add(struct lockstep_client *client, const char *address, bool liste
 
 /* --- pings, which distinguish a slow node from a dead one (C11) --- */
 
+/* Record the outcome of a ping. A success restarts the measurement of silence, so a node that is busy with a slow
+ * request is not abandoned. */
 static void ping_call_end(void *owner, struct endpoint *endpoint, const struct grpc_client_result *result)
 {
     (void)owner;
@@ -115,12 +124,14 @@ static uint64_t ping_interval_ns(const struct endpoint *endpoint)
     return endpoint->client->quiet_ms * CLIENT_MS_NS / CLIENT_PINGS_PER_QUIET;
 }
 
+/* Return when the next ping is due, or UINT64_MAX if none is needed. An idle connection is never pinged. */
 static uint64_t ping_due_ns(const struct endpoint *endpoint)
 {
     if (endpoint->owed == 0 || endpoint->state != ENDPOINT_READY || endpoint->ping.is_running) return UINT64_MAX;
     return MAX(endpoint->answered_ns, endpoint->ping.sent_ns) + ping_interval_ns(endpoint);
 }
 
+/* Return whether the last ping has failed, and the server has answered no request since. */
 static bool ping_has_failed(const struct endpoint *endpoint)
 {
     return endpoint->ping.failed_ns > endpoint->answered_ns;
@@ -134,13 +145,15 @@ static void ping_send(struct endpoint *endpoint, uint64_t now_ns)
     ping->is_running = rc == 0;
     ping->sent_ns = now_ns;
 
-    /* The ping is late if the application has not polled. The server still gets its full time to answer. */
+    /* Count at most one ping interval as past silence. If the application has not polled for a while, the ping is
+     * late, and the connection would otherwise be declared quiet before the server could answer. */
     if (ping->is_running && !ping_has_failed(endpoint))
         ping->trusted_ns = MAX(ping->trusted_ns, now_ns - ping_interval_ns(endpoint));
 }
 
 /* --- the codec's callbacks --- */
 
+/* Pass a response to the operation, stream or watch that owns the call. */
 static void call_message(void *context, struct grpc_client_call *call, const uint8_t *bytes, size_t n)
 {
     struct endpoint *endpoint = context;
@@ -176,6 +189,7 @@ static const struct grpc_client_ops codec_ops = {
 
 /* --- connections --- */
 
+/* Register the socket with epoll. `operation` is EPOLL_CTL_ADD or EPOLL_CTL_MOD. */
 static void endpoint_watch(struct endpoint *endpoint, int operation, bool for_writing)
 {
     struct epoll_event event = {.events = EPOLLIN | (for_writing ? EPOLLOUT : 0u), .data.ptr = endpoint};
@@ -200,7 +214,7 @@ void endpoint_close(struct endpoint *endpoint)
     endpoint->out = NULL;
     endpoint->out_at = endpoint->out_end = 0;
 
-    /* last: this ends the calls, and their callbacks must see an endpoint without a connection */
+    /* Close the codec last. Closing ends all calls, and their callbacks must see an endpoint without a connection. */
     grpc_client_close(codec);
 }
 
@@ -224,7 +238,8 @@ void endpoint_fail(struct endpoint *endpoint, const char *phase, const char *cau
     if (&client->endpoints[client->current] == endpoint) endpoint_pass(endpoint, (struct grpc_text){NULL, 0});
 }
 
-/* Reading or writing has failed with this errno. */
+/* Close the connection after a read or a write has failed with the errno `error`. A failed TLS handshake is recorded
+ * separately, because the application gets a different error for it. */
 static void endpoint_broke(struct endpoint *endpoint, int error, uint64_t now_ns)
 {
     const char *cause = tls_socket_error(&endpoint->socket, error);
@@ -291,6 +306,8 @@ void client_prefer_own_sockets(struct lockstep_client *client, uid_t user)
     client->own_user = user == 0 && client->identity.context == NULL ? OWN_SOCKET_PORT_OWNER : user;
 }
 
+/* Try the Unix socket of a node on this host, if client_prefer_own_sockets() has asked for that. Returns false if
+ * the caller should use TCP. */
 static bool connect_to_own_socket(struct endpoint *endpoint, const struct addrinfo *list)
 {
     const struct lockstep_client *client = endpoint->client;
@@ -301,7 +318,8 @@ static bool connect_to_own_socket(struct endpoint *endpoint, const struct addrin
     return endpoint->is_own_socket;
 }
 
-/* If a name has several addresses, each dial tries the next address. */
+/* Start a non-blocking connect. If the name has several addresses, each failure advances to the next one, so that
+ * one dead address cannot make the whole endpoint unusable. */
 static void connect_to(struct endpoint *endpoint, const struct addrinfo *list, uint64_t now_ns)
 {
     uint32_t count = 0;
@@ -324,7 +342,7 @@ static void connect_to(struct endpoint *endpoint, const struct addrinfo *list, u
     endpoint_watch(endpoint, EPOLL_CTL_ADD, true);
 }
 
-/* The lookup is done, and the endpoint is waiting for the result. */
+/* Continue the dial with the result of a completed name lookup. */
 static void endpoint_resolved(struct endpoint *endpoint, uint64_t now_ns)
 {
     struct lookup *lookup = endpoint->lookup;
@@ -370,6 +388,7 @@ void endpoint_dial(struct endpoint *endpoint, uint64_t now_ns)
     lk_assert(rc == 0 || errno == ENOMEM || errno == ENOSPC);
 }
 
+/* Handle the completion of a non-blocking connect(), which reports its result in SO_ERROR. */
 static void endpoint_connected(struct endpoint *endpoint, uint64_t now_ns)
 {
     int cause = 0;
@@ -392,6 +411,8 @@ static void endpoint_give_up(struct endpoint *endpoint, uint64_t now_ns)
         endpoint_fail(endpoint, "protocol", lockstep_error_text(LOCKSTEP_EPROTO), now_ns);
 }
 
+/* Read once from the socket, and pass the bytes to the codec. This may run the application's callbacks or close the
+ * connection, so the caller must check the endpoint's state again afterwards. */
 static void read_socket(struct endpoint *endpoint, uint64_t now_ns)
 {
     struct lockstep_client *client = endpoint->client;
@@ -441,6 +462,8 @@ void endpoint_write(struct endpoint *endpoint)
         return;
     }
 
+    /* Ask for EPOLLOUT only while output is waiting. A socket is nearly always writable, so the poll would otherwise
+     * never sleep. */
     bool blocked = endpoint->out_at < endpoint->out_end || tls_socket_has_output(&endpoint->socket);
     if (blocked != endpoint->watched_for_writing) endpoint_watch(endpoint, EPOLL_CTL_MOD, blocked);
 }
@@ -604,7 +627,8 @@ static uint64_t endpoint_dial_ns(const struct endpoint *endpoint)
     return MIN(dial_ms, CLIENT_DIAL_MS_MAX) * CLIENT_MS_NS;
 }
 
-/* A dial's time is counted in short steps, so that a stall of this process is not blamed on the node (C4). */
+/* Return the length of the next step of a dial's timeout. Each iteration counts at most one step, so a process that
+ * was suspended for a minute does not time out a dial that has succeeded in the meantime (C4). */
 static uint64_t endpoint_dial_step_ns(const struct endpoint *endpoint)
 {
     return MIN(endpoint_dial_ns(endpoint) - endpoint->waited_ns, CLIENT_DIAL_NEXT_MS * CLIENT_MS_NS);
@@ -659,8 +683,8 @@ uint32_t client_endpoint_leave(struct lockstep_client *client)
 
 /* --- the presumed leader --- */
 
-/* Since when the presumed leader has owed an answer or a greeting without sending anything; UINT64_MAX = it owes
- * nothing. */
+/* Return the time since which the presumed leader has owed an answer or a greeting without sending anything. Returns
+ * UINT64_MAX if it owes nothing. */
 uint64_t endpoint_leader_silent_ns(const struct lockstep_client *client)
 {
     const struct endpoint *leader = client->search.presumed;
@@ -692,6 +716,8 @@ uint64_t client_now_ns(void)
 
 bool client_has_memory(const struct lockstep_client *client)
 {
+    /* New requests may fill only a third of the pool. The rest is needed to send the accepted requests and to
+     * receive their answers, without which no memory would ever be released. */
     return client->requests.bytes < client->options.memory_bytes_max / 3;
 }
 
@@ -719,6 +745,9 @@ int endpoint_start_call(struct endpoint *endpoint, const char *path, uint64_t ti
     const char *cluster_id = endpoint->client->cluster_id;
     struct grpc_pair all[GRPC_PAIRS_MAX];
     for (size_t i = 0; i < pair_count; i++) all[i] = pairs[i];
+
+    /* Name the expected cluster. If another shard's node has taken over this address, it rejects the call instead of
+     * serving it. */
     if (cluster_id[0] != 0)
         all[pair_count++] = (struct grpc_pair){grpc_text("lockstep-cluster-id"), grpc_text(cluster_id)};
     return grpc_client_start(endpoint->codec, path, timeout_ns, all, pair_count, owner, ret);

@@ -104,7 +104,7 @@ struct endpoint {
 
     uint64_t dialled_ns;
     uint64_t waited_ns, looked_ns; /* how much of the dial's time has passed, and when that was last counted */
-    uint32_t owed;                 /* how many answers the server owes, for calls and stream messages */
+    uint32_t owed;                 /* how many answers are outstanding, for calls and stream messages */
     uint32_t awaiting;             /* calls that wait for deferred replies; the server may be silent about them */
     uint64_t heard_ns;             /* when bytes last arrived, or when the first owed answer was requested */
     uint64_t answered_ns;          /* like heard_ns, but only for complete answers other than those to pings */
@@ -132,6 +132,7 @@ struct call_owner {
     call_end_handler *end;
 };
 
+/* The state of search.c, which looks for a new leader while the presumed leader is silent. */
 struct leader_search {
     struct endpoint *presumed; /* the leader, as far as this client knows; NULL = none yet */
     uint64_t next_ns;          /* the next endpoint is not asked before this time */
@@ -149,6 +150,7 @@ enum operation_state {
     OPERATION_SENT, /* a call is running -> SLEEPING, WAITING, UNNUMBERED [attempt_failed] · FREE [operation_end] */
 };
 
+/* A request with one result, from the call that starts it until its callback. See operation.c. */
 struct operation {
     struct call_owner owner;
     TAILQ_ENTRY(operation) link; /* in the list of the states UNNUMBERED, WAITING and FREE */
@@ -166,7 +168,9 @@ struct operation {
     uint32_t heap_at;
     uint32_t deadline_ms;
 
-    uint32_t attempts, redirects, pause_ms;
+    uint32_t attempts;   /* how often the request was sent */
+    uint32_t redirects;  /* how many failed attempts have named a leader */
+    uint32_t pause_ms;   /* the current back-off between attempts */
     uint32_t losses;     /* how many connections ended during an attempt */
     struct endpoint *at; /* the endpoint of the last attempt; NULL = there was none */
     struct grpc_client_call *call;
@@ -189,6 +193,8 @@ struct operation {
     /* The entity has deferred its reply, and `request` is now the query for that reply (C7). */
     bool is_pending;
     bool awaits; /* the running call counts in at->awaiting, and not in at->owed */
+
+    /* The log position and durability of the original command, which the result of a deferred reply reports. */
     struct {
         uint64_t index, position, cluster_id; /* position 0 = the operation began as a query */
         enum lockstep_durability durability;
@@ -196,12 +202,12 @@ struct operation {
     uint32_t key_bytes; /* 0 = the proposal has no idempotency key */
 
     /* Routing between shards (C9). */
-    uint32_t kind;     /* of a proposal or a query */
-    bool is_routed;    /* the operation may go to another shard */
-    bool awaits_map;   /* in state SLEEPING: until the next request for the map has ended */
-    bool leaves_reply; /* a pending answer ends the operation */
-    bool key_is_brief;
-    struct operation *next_to_reroute;
+    uint32_t kind;                     /* of a proposal or a query */
+    bool is_routed;                    /* the operation may go to another shard */
+    bool awaits_map;                   /* in state SLEEPING: until the next request for the map has ended */
+    bool leaves_reply;                 /* a pending answer ends the operation */
+    bool key_is_brief;                 /* the cluster may forget the idempotency key after a minute */
+    struct operation *next_to_reroute; /* links the temporary list of operations_reroute() */
     uint32_t hops, detours; /* redirects in a row; and how often the operation has awaited the map after a failure */
 
     union {
@@ -209,7 +215,7 @@ struct operation {
         lockstep_status_callback *status;
     } callback;
     void *context;
-    uint8_t small[192];
+    uint8_t small[192]; /* holds a short answer, which saves an allocation */
     char key[LOCKSTEP_IDEMPOTENCY_KEY_BYTES_MAX];
 };
 
@@ -219,21 +225,22 @@ TAILQ_HEAD(operation_list, operation);
 
 enum session_state { SESSION_NONE, SESSION_OPEN };
 
+/* A session lets the cluster recognise a retried command by its sequence number (seq). See session.c. */
 struct client_session {
     struct lockstep_client *client;
     struct lockstep_stream *stream; /* the stream that uses this session. NULL = the proposals outside of streams */
     enum session_state state;
     uint64_t id;
-    uint32_t window;
-    uint32_t pause_ms;
-    uint64_t expiry_ns;
+    uint32_t window;          /* how far next_seq may run ahead of `lowest` */
+    uint32_t pause_ms;        /* the current back-off for OpenSession and KeepAlive */
+    uint64_t expiry_ns;       /* a duration: the cluster ends a session that is idle for this long */
     uint64_t touched_ns;      /* when the cluster last answered something in this session */
     uint64_t retry_ns;        /* no request for this session before this time */
     struct operation *asking; /* the running OpenSession or KeepAlive; NULL = none */
     int error;                /* why the session could not be opened; 0 = no rejection yet */
     uint64_t next_seq;
-    uint64_t lowest; /* all commands with a lower seq have ended */
-    bool runs[CLIENT_WINDOW_MAX];
+    uint64_t lowest;              /* all commands with a lower seq have ended */
+    bool runs[CLIENT_WINDOW_MAX]; /* indexed by seq modulo the size: whether that command is still in flight */
 };
 
 /* --- streams --- */
@@ -246,10 +253,11 @@ enum stream_state {
     STREAM_ROUTED,  /* `routed` does all work; final [stream_step] */
 };
 
+/* A batch of commands that the application has sent, and that has no answer yet. */
 struct stream_message {
-    uint64_t tag;
+    uint64_t tag; /* chosen by the application, and returned with the results */
     uint64_t deadline_ns;
-    uint32_t count;
+    uint32_t count;    /* the number of commands */
     uint32_t attempts; /* on how many calls this message was sent */
     uint64_t session, first_seq;
     uint8_t *bytes; /* in a session: the encoded message, kept for further attempts */
@@ -283,10 +291,13 @@ struct lockstep_stream {
 
 /* --- shards --- */
 
+/* The root's view of a sharded cluster. See shards.c. */
 struct shard_routes {
-    struct shard_map map; /* `self` is the shard that has answered last */
-    struct lockstep_client *clients[SHARDS_MAX + 1];
-    bool wants_map, is_asking, has_asked;
+    struct shard_map map;                            /* `self` is the shard that has answered last */
+    struct lockstep_client *clients[SHARDS_MAX + 1]; /* by shard number; NULL until a request needs that shard */
+    bool wants_map;                                  /* shards_step() should request the map */
+    bool is_asking;                                  /* a request for the map is in flight */
+    bool has_asked;  /* at least one such request has completed, with or without a map */
     uint64_t ask_ns; /* the map is not asked for before this time */
     int error;       /* of the last request for the map */
     uint32_t turn;   /* selects the client that asks next */
@@ -300,8 +311,8 @@ struct lockstep_client {
     struct lockstep_client *next_shard; /* the root, and then the clients of shards, are a list */
     struct shard_routes *routes;        /* only of a root; NULL = no request has needed the map */
     uint32_t shard;                     /* 0 for a root */
-    char cluster_id[17];                /* that each call names, in hex; "" = none */
-    const char *works_for;              /* only of a root; NULL = nobody */
+    char cluster_id[17];                /* the expected cluster id in hex, sent with every call; "" = none */
+    const char *works_for;              /* the client on behalf of which a root acts; NULL = none */
 
     struct client_identity identity;
     int epoll_fd;
@@ -334,8 +345,8 @@ struct lockstep_client {
     struct lockstep_watch *watches;
     uint32_t watch_count;
 
-    uint8_t *in; /* CLIENT_IO_BYTES */
-    char trouble[CLIENT_WHY_BYTES_MAX * 4];
+    uint8_t *in;                            /* the receive buffer of all connections, with CLIENT_IO_BYTES */
+    char trouble[CLIENT_WHY_BYTES_MAX * 4]; /* the text that lockstep_client_trouble() returns */
     struct {
         uint8_t *reply; /* from malloc */
         size_t reply_capacity;
@@ -460,7 +471,8 @@ void endpoint_step(struct endpoint *endpoint, uint64_t now_ns);
 uint64_t endpoint_deadline_ns(const struct endpoint *endpoint);
 void endpoint_close(struct endpoint *endpoint);
 
-/* Since when the presumed leader has owed something in silence; and from when on a search looks for another leader. */
+/* The first function returns when the presumed leader's silence began, and the second when that silence triggers a
+ * search for another leader. Both return UINT64_MAX if the leader owes nothing. */
 uint64_t endpoint_leader_silent_ns(const struct lockstep_client *client);
 uint64_t endpoint_leader_doubted_ns(const struct lockstep_client *client);
 
@@ -498,8 +510,8 @@ void due_heap_move(struct lockstep_client *client, uint32_t at, struct operation
 void due_heap_remove(struct lockstep_client *client, struct operation *operation);
 int due_heap_grow(struct lockstep_client *client); /* Errors  ENOMEM */
 
-/* Start an operation. The caller writes the request's request_bytes to (*ret)->request. internal: as in struct
- * operation
+/* Create an operation and queue it for a connection. Before the next poll, the caller must write request_bytes to
+ * (*ret)->request and set the callback. For `internal`, see struct operation.
  * Errors  EFULL, ETOOBIG, ECLOSED. Allocates while the number of running operations grows. */
 int operation_start(struct lockstep_client *client, enum rpc rpc, size_t request_bytes, uint32_t deadline_ms,
                     bool internal, struct operation **ret);
@@ -591,15 +603,15 @@ struct pb_propose_request message_of_proposal(const struct lockstep_proposal *pr
 /* The size of session and seq, which are appended to a proposal that was encoded without them. */
 enum { MESSAGE_NUMBER_BYTES = 18 };
 
-/* Write a message of a stream, and return its size. to  NULL = write nothing
- * session  0 = every proposal has a session and seq of its own. Otherwise the seqs are first_seq, first_seq + 1, and so
- *          on. */
+/* Encode a message of a stream, and return its size. If `to` is NULL, only the size is computed.
+ * The proposals are numbered consecutively from first_seq. If `session` is 0, each keeps its own session and seq. */
 size_t message_proposals_write(uint8_t *to, const struct lockstep_proposal *proposals, uint32_t count, uint64_t session,
                                uint64_t first_seq);
 
 /* The result points into the response's bytes. */
 struct lockstep_result result_of_response(const struct pb_propose_response *response, const char *endpoint);
 
+/* Storage for the distinct error texts in one answer of a stream. */
 struct result_texts {
     unsigned count;
     char texts[16][LOCKSTEP_TEXT_BYTES_MAX];

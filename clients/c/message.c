@@ -73,7 +73,8 @@ struct lockstep_result result_of_response(const struct pb_propose_response *resp
     };
 }
 
-/* The error for a command that has no reply from the state machine. */
+/* Return the error for a command that has no reply from the state machine. The explicit outcome takes precedence
+ * over the gRPC status, because a status such as UNAVAILABLE does not say whether the command was appended. */
 static int refusal_of(const struct pb_propose_result *result)
 {
     int error = attempt_error((enum grpc_status)result->status);
@@ -84,6 +85,7 @@ static int refusal_of(const struct pb_propose_result *result)
     return error == LOCKSTEP_ENOTFOUND || error == LOCKSTEP_EWINDOW ? error : LOCKSTEP_EUNKNOWN;
 }
 
+/* Translate the server's outcome. A value that this version does not know becomes UNKNOWN, which promises nothing. */
 static enum lockstep_fate fate_of(const struct pb_propose_result *result)
 {
     switch (result->outcome) {

@@ -65,6 +65,7 @@ static int say_no_memory(size_t bytes, char *why, size_t why_capacity)
                      "no memory for the %zu KiB of a client; free some, or raise the limit (ulimit -v)", bytes / 1024);
 }
 
+/* Copy the TLS settings and load the files, so that a wrong path fails the open instead of the first call. */
 static int client_identify(struct lockstep_client *client, char *why, size_t why_capacity)
 {
     struct lockstep_client_options *o = &client->options;
@@ -78,7 +79,8 @@ static int client_identify(struct lockstep_client *client, char *why, size_t why
     return rc;
 }
 
-/* root  NULL = the new client is a root */
+/* Create a client without connecting it. `root` is NULL for the application's client, and is that client when the
+ * new one serves a shard. */
 static int client_open_one(struct lockstep_client *root, const struct lockstep_client_options *options,
                            struct lockstep_client **ret, char *why, size_t why_capacity)
 {

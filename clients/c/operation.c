@@ -1,6 +1,17 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* operation.c - operations with one request and one answer: attempts, pauses, deadlines, and the final result.
- * Thread: the owner's. Owns: the operations, and the lists of waiting operations.
+/* operation.c - carries a request through redirects, timeouts and leader changes to exactly one result.
+ *
+ * An *operation* is a proposal, a query or another request with a single answer. Each time that the request is sent is
+ * an *attempt*. When an attempt fails, the main question is whether the command may have reached the log. The client
+ * assumes so unless the failure proves the opposite, and remembers that in `may_be_applied`. Such a command is retried
+ * only if the cluster can recognise the copy: by its session and sequence number (seq), or by its idempotency key.
+ *
+ * Two kinds of answer do not end an operation. If an entity defers its reply, the operation becomes *pending*, and
+ * turns into a query for that reply. If the entity lives on another shard, the operation moves to that shard's client,
+ * which is a *hop*. A *detour* is a wait for a new shard map after a shard was unreachable or fenced.
+ *
+ * Every running operation is in the client's heap, ordered by its next timer: the end of a pause, a check for silence,
+ * or the deadline. Thread: the owner's. Owns: the operations, and the lists of waiting operations.
  *
  *   UNNUMBERED -> WAITING [operation_number] -> SENT [operation_place] -> free [operation_end]
  *                                                -> SLEEPING [attempt_failed] -> WAITING [operation_step]
@@ -8,7 +19,7 @@
  *                                                -> SLEEPING, as the query for a deferred reply [operation_await_reply]
  *   any state -> free at its deadline [operation_step] · a new operation of another shard's client [operation_move]
  *
- * attempt_judge() and operation_outlives_key() decide whether a request is sent again (C1 and C2 in README.md). */
+ * attempt_plan_retry() and operation_outlives_key() decide whether a request is sent again (C1 and C2 in README.md). */
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -34,6 +45,7 @@ enum {
 
 /* --- the lists of operations that wait for a connection or a session --- */
 
+/* Queue the operation, so that the next operation_place() sends it. */
 static void wait_for_connection(struct lockstep_client *client, struct operation *operation)
 {
     operation->state = OPERATION_WAITING;
@@ -41,6 +53,7 @@ static void wait_for_connection(struct lockstep_client *client, struct operation
     client->fresh = true;
 }
 
+/* Queue a proposal until the session is open and its window has a free seq. */
 static void wait_for_session(struct lockstep_client *client, struct operation *operation)
 {
     operation->state = OPERATION_UNNUMBERED;
@@ -140,7 +153,7 @@ int operation_start(struct lockstep_client *client, enum rpc rpc, size_t request
     return 0;
 }
 
-/* The call of a SENT operation has ended. */
+/* Remove a finished or cancelled attempt from its endpoint's counts. The caller sets the operation's next state. */
 static void attempt_close(struct operation *operation)
 {
     if (operation->awaits)
@@ -150,7 +163,8 @@ static void attempt_close(struct operation *operation)
     operation->call = NULL;
 }
 
-/* Give the proposal's place in the session's window to the next proposal. */
+/* Release the proposal's seq, which may advance the session's window and let waiting proposals start. A second call
+ * does nothing. */
 static void operation_leave_window(struct operation *operation)
 {
     if (!operation->numbers_itself || operation->seq == 0) return;
@@ -240,7 +254,8 @@ static void result_take_first(struct lockstep_result *result, const struct opera
     result->durability = operation->first.durability;
 }
 
-/* The command or the query. */
+/* Return the command or query inside the encoded request. Decoding cannot fail, because this file has encoded the
+ * request. */
 static struct word operation_payload(const struct operation *operation)
 {
     union pb_any request;
@@ -303,6 +318,8 @@ static int operation_propose(struct lockstep_client *client, struct pb_propose_r
     return 0;
 }
 
+/* Start an operation of the same kind as `old` on another client. A proposal loses its session and seq, which are
+ * valid only in the old shard. */
 static int operation_copy_request(const struct operation *old, struct lockstep_client *to, struct word payload,
                                   struct operation **ret)
 {
@@ -315,7 +332,8 @@ static int operation_copy_request(const struct operation *old, struct lockstep_c
     return operation_query(to, query_for_shard(to, query), 0, true, NULL, NULL, ret);
 }
 
-/* UNNUMBERED, WAITING -> SLEEPING. */
+/* Suspend an operation that is not in flight, and request the shard map. operations_reroute() wakes the operation
+ * when that request has completed. */
 static void operation_await_map(struct operation *operation)
 {
     struct lockstep_client *client = operation->client;
@@ -374,12 +392,15 @@ static bool operation_may_move(const struct operation *operation)
     return operation->is_routed && (!operation->may_be_applied || operation->key_bytes > 0 || operation->is_pending);
 }
 
+/* Move the operation to the shard that the current map names. If the operation stays and was waiting for the map,
+ * wake it. */
 static void operation_reroute(struct operation *operation)
 {
     struct lockstep_client *client = operation->client, *root = client_root(client);
     const struct word payload = operation_payload(operation);
 
-    /* A list has followed redirects, of which the map knows nothing. */
+    /* A list walks through the shards by following redirects. The map would send it back to its starting shard, so a
+     * list stays where it is. */
     const bool stays = client != root && operation->kind == KIND_LIST && !operation->awaits_map;
     struct lockstep_client *to = stays ? client : shards_choose(root, operation->kind, payload);
     const bool has_other_shard = to != client && to != root;
@@ -518,7 +539,8 @@ static size_t attempt_metadata(const struct operation *operation, struct grpc_pa
     return count;
 }
 
-/* WAITING -> SENT. If the codec returns an error, nothing was started. */
+/* Send the request to this endpoint (WAITING -> SENT). After an error nothing was sent, and the operation is still
+ * waiting. */
 static int attempt_start(struct operation *operation, struct endpoint *endpoint, uint64_t now_ns)
 {
     struct lockstep_client *client = operation->client;
@@ -541,6 +563,9 @@ static int attempt_start(struct operation *operation, struct endpoint *endpoint,
     operation->state = OPERATION_SENT;
     operation->attempts++;
     if (operation->is_for_leader) endpoint_presume_leader(endpoint);
+
+    /* The cluster may have stored the idempotency key as early as the first attempt with an unknown outcome, so
+     * later attempts must not reset the key's age. */
     if (!operation->may_be_applied) operation->sent_ns = now_ns;
     if (operation->awaits)
         endpoint->awaiting++;
@@ -628,7 +653,8 @@ void operation_place(struct lockstep_client *client, uint64_t now_ns)
 
 static void attempt_failed(struct operation *operation, const struct attempt *failed, bool from_server);
 
-/* SENT -> SLEEPING. Like any attempt without an answer, this attempt may have appended the command (C1). */
+/* Cancel the attempt, so that the request can go to a new leader (SENT -> SLEEPING). The old leader may already have
+ * appended the command, so the outcome is unknown until a retry is answered (C1). */
 static void attempt_abandon(struct operation *operation)
 {
     grpc_client_cancel(operation->call);
@@ -676,7 +702,8 @@ static void operation_extend_deadline(struct operation *operation, uint64_t now_
     if (now_ns < operation->deadline_ns || now_ns >= operation->deadline_ns_max) return;
     if (operation->state != OPERATION_SENT || operation->is_pending || !operation_is_repeatable(operation)) return;
 
-    /* Not the operation's quiet_ms: that doubles, so attempts at a frozen node would keep extending the deadline. */
+    /* Use the client's fixed silence limit. The operation's own limit doubles with each attempt, so attempts at a
+     * frozen node would keep extending the deadline. */
     const uint32_t quiet_ms = operation->client->quiet_ms;
     if (endpoint_is_quiet(operation->at, now_ns, quiet_ms)) return;
 
@@ -717,6 +744,7 @@ static void operation_deadline_passed(struct operation *operation)
         return;
     }
 
+    /* The operation was waiting for the shard map, so the cause is whatever kept the map from arriving. */
     if (operation->awaits_map && operation->hops == 0 && !operation->may_be_applied) {
         const char *trouble = lockstep_client_trouble(client);
         operation_fail(operation, client->has_met ? LOCKSTEP_EUNAVAILABLE : endpoint_all_failed_error(client), false,
@@ -732,6 +760,8 @@ static void operation_deadline_passed(struct operation *operation)
         return;
     }
 
+    /* Report why the last attempt failed, unless any attempt may have been applied. In that case an error such as
+     * ENOTLEADER would wrongly suggest that nothing has happened. */
     int error = operation->last_error;
     if (operation->state == OPERATION_UNNUMBERED) error = unnumbered_error(&client->session);
     if (operation->may_be_applied) error = LOCKSTEP_ETIMEDOUT;
@@ -828,6 +858,8 @@ static void operation_renumber(struct operation *operation, const struct attempt
     struct lockstep_client *client = operation->client;
     session_ended(&client->session, operation->session);
 
+    /* The new session would not recognise a copy that the old session has applied, so the command could run twice. A
+     * session that the application manages is not ours to replace. */
     if (operation->may_be_applied || !operation->numbers_itself) {
         operation_fail(operation, LOCKSTEP_ENOTFOUND, false, failed->text);
         return;
@@ -870,8 +902,8 @@ struct retry_plan {
 };
 
 /* Decide whether a failed attempt may have appended the command (C1), and whether a retry is safe (C2). */
-static struct retry_plan attempt_judge(const struct operation *operation, const struct attempt *failed,
-                                       bool from_server)
+static struct retry_plan attempt_plan_retry(const struct operation *operation, const struct attempt *failed,
+                                            bool from_server)
 {
     bool rejected =
         failed->not_appended || (is_of_session(operation, from_server) && failed->error == LOCKSTEP_EWINDOW);
@@ -907,6 +939,9 @@ static void operation_retry(struct operation *operation, const struct attempt *f
 
     /* After a connection failure or a silence, the next endpoint has been selected already. */
     if (from_server) endpoint_pass(operation->at, failed->leader);
+
+    /* Follow the first redirects without a pause. During an election, nodes may name each other as leader, so
+     * further redirects back off. */
     bool immediately = failed->leader.bytes > 0 && operation->redirects++ < CLIENT_REDIRECTS_AT_ONCE;
     if (immediately) {
         operation_schedule(operation, UINT64_MAX);
@@ -937,7 +972,7 @@ static void attempt_failed(struct operation *operation, const struct attempt *fa
         return;
     }
 
-    struct retry_plan plan = attempt_judge(operation, failed, from_server);
+    struct retry_plan plan = attempt_plan_retry(operation, failed, from_server);
     operation->retry_after_ms = failed->retry_after_ms;
     if (from_server && (plan.again || error_is_transient(failed->error)))
         snprintf(operation->at->cause, sizeof operation->at->cause, "%s", failed->text);
@@ -947,6 +982,7 @@ static void attempt_failed(struct operation *operation, const struct attempt *fa
         return;
     }
 
+    /* The flag is never cleared here: a rejection of this attempt says nothing about an earlier one. */
     operation->may_be_applied = operation->may_be_applied || plan.may_be_applied;
     operation->last_error = plan.error;
     if (failed->is_foreign) shards_want_map(client_root(operation->client));
@@ -972,7 +1008,8 @@ static void operation_answer(void *owner, struct endpoint *from, const uint8_t *
     operation->answer_bytes = (uint32_t)n;
 }
 
-/* false = the answer is not the RPC's response. */
+/* Decode the stored response into `status` for Locate, and otherwise into `result`. A raw operation gets the
+ * undecoded response as its reply. Returns false if the response is malformed. */
 static bool read_answer(const struct operation *operation, struct lockstep_result *result,
                         struct lockstep_status *status)
 {
@@ -992,7 +1029,8 @@ static bool read_answer(const struct operation *operation, struct lockstep_resul
     return true;
 }
 
-/* SENT -> SLEEPING. The node is healthy, but the deferred reply is still pending (C7). */
+/* Repeat the query for a deferred reply after a pause (SENT -> SLEEPING). The node is healthy, so the client does
+ * not move to another endpoint (C7). */
 static void operation_ask_again(struct operation *operation, uint32_t pause_ms)
 {
     drop_answer(operation);
@@ -1007,6 +1045,8 @@ static void operation_await_reply(struct operation *operation, struct lockstep_r
 {
     struct pool_budget *requests = &operation->client->requests;
     const struct pb_pending_reply reply = pb_error_of(pending->code, result_reply(pending)).pending;
+
+    /* With min_index, a lagging node waits until it has applied the command before it looks for the reply. */
     char bytes[PENDING_ERROR_BYTES_MAX];
     const char *end = pb_bytes(&reply) <= sizeof bytes ? pb_write(bytes, &reply) : bytes;
     const struct pb_query_request query = {.query = word_between(bytes, end),
@@ -1064,7 +1104,8 @@ static void operation_leave_shard(struct operation *operation, const struct lock
     const uint32_t hops = moved.request.bytes > 0 ? 0 : operation->hops;
     const struct word payload = moved.request.bytes > 0 ? moved.request : operation_payload(operation);
 
-    /* The session's answer also covers all earlier attempts with this seq. */
+    /* A session returns the stored result for a repeated seq. This rejection therefore proves that no earlier
+     * attempt was applied either, so the command can safely get a new seq at another shard. */
     if (operation->key_bytes == 0 && !operation->is_pending) operation->may_be_applied = false;
     operation->hops = hops;
     if (is_moved)
@@ -1156,6 +1197,7 @@ static void operation_call_end(void *owner, struct endpoint *from, const struct 
         operation_await_reply(operation, &result);
 }
 
+/* Start an operation with a request that the caller has encoded. The response is also delivered undecoded. */
 static int operation_start_raw(struct lockstep_client *client, enum rpc rpc, const char *path, const uint8_t *request,
                                size_t request_bytes, lockstep_result_callback *callback, void *context)
 {
@@ -1262,6 +1304,8 @@ int client_propose(struct lockstep_client *client, const struct lockstep_proposa
     return 0;
 }
 
+/* Validate a query, and start it on the client of the responsible shard. Without a shard map, the query waits on the
+ * root. */
 static int client_query(struct lockstep_client *client, const struct lockstep_query *query,
                         lockstep_result_callback *callback, void *context, struct operation **ret)
 {

@@ -1,10 +1,17 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* search.c - looks for a new leader while the presumed leader is silent (C8 in README.md).
- * Thread: the owner's. Owns: client->search, and each endpoint's Locate call.
- * 1  Silence does not tell a frozen leader from a slow leader, but the other nodes do: they replace a frozen leader. So
- *    requests move only when another member says that it leads.
- * 2  The search asks one endpoint at a time, and pauses for an eighth of the silence so far. An endpoint has at most
- *    one Locate call. That call is not owed, because no request of the application waits for it. */
+/* search.c - looks for a new leader while the presumed leader is silent.
+ *
+ * The *presumed leader* is the endpoint to which this client sends the requests that need a leader. If that node
+ * freezes or loses power, its connection stays open, and the requests would wait for a timeout although the cluster
+ * has long elected a successor. Silence alone does not distinguish a frozen leader from a slow one, so the client
+ * asks the other endpoints with the Locate RPC. Requests move only when another member says that it leads (C8 in
+ * clients/c/README.md).
+ *
+ * The search asks one endpoint at a time, and pauses for an eighth of the silence so far, so a long outage causes
+ * little traffic. An endpoint has at most one Locate call. That call does not count in endpoint->owed, because no
+ * request of the application waits for it.
+ *
+ * Thread: the owner's. Owns: client->search, and each endpoint's Locate call. */
 #include <string.h>
 #include <sys/param.h>
 
@@ -59,6 +66,7 @@ void search_step(struct lockstep_client *client, uint64_t now_ns)
         if (e->locate == LOCATE_WANTED && e->state == ENDPOINT_READY) search_ask(e);
 }
 
+/* Make this endpoint the presumed leader, and move to it the operations and streams that are safe to retry. */
 static void search_found(struct endpoint *leader, uint64_t now_ns)
 {
     struct lockstep_client *client = leader->client;
@@ -71,6 +79,7 @@ static void search_found(struct endpoint *leader, uint64_t now_ns)
         stream_leader_found(s, leader);
 }
 
+/* Handle a response to Locate. A malformed response is ignored, and the search continues with the next endpoint. */
 static void search_answer(void *owner, struct endpoint *endpoint, const uint8_t *bytes, size_t n)
 {
     (void)owner;

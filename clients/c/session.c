@@ -1,16 +1,19 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* session.c - opens sessions, keeps them alive, closes them, and numbers the proposals that are not in a stream.
- * Thread: the owner's. Owns: nothing; sessions are members of the client and of streams.
  *
- *   NONE -> OPEN [session_step asks; session_open_completed] -> NONE [session_ended: the cluster no longer knows the
- *   session]
+ * A *session* makes retries safe. Each command carries the session's id and a sequence number (*seq*), and the
+ * cluster answers a repeated seq with the stored result instead of applying the command again. A seq is never reused
+ * for another command.
  *
- * 1  A session is opened when a proposal or a stream needs it. A KeepAlive is sent when the cluster has
- *    answered nothing in the session for a third of its lifetime. If OpenSession is sent twice, the unused
- *    session simply expires.
- * 2  A seq belongs to a single command for ever. A command gets its seq only when the window has space. So seq s is
- *    never sent before all commands up to s - window have ended.
- * 3  When a session has ended, only commands that certainly were not applied get a new session. */
+ * The cluster remembers only a limited range of seqs, which is the *window*. The client therefore sends seq s only
+ * after all commands up to s - window have ended. Otherwise a retry of an old command could no longer be answered.
+ *
+ * A session is opened when a proposal or a stream first needs it. If OpenSession is retried, the unused session
+ * simply expires. A KeepAlive is sent when the cluster has answered nothing in the session for a third of its
+ * lifetime. If the session ends nevertheless, only commands that certainly were not applied continue in a new
+ * session.
+ *
+ * Thread: the owner's. Owns: nothing; sessions are members of the client and of streams. */
 #include <string.h>
 
 #include "clients/c/internal.h"
@@ -23,12 +26,15 @@ void session_init(struct client_session *session, struct lockstep_client *client
     *session = (struct client_session){.client = client, .stream = stream, .state = SESSION_NONE};
 }
 
+/* Back off before the next OpenSession or KeepAlive. */
 static void pause_session(struct client_session *session)
 {
     session->pause_ms = client_next_pause_ms(session->pause_ms);
     session->retry_ns = client_now_ns() + session->pause_ms * CLIENT_MS_NS;
 }
 
+/* Handle the result of OpenSession. On success the waiting proposals get their seqs. A failure is reported to the
+ * stream or to the proposals that wanted the session. */
 static void session_open_completed(void *context, const struct lockstep_result *result)
 {
     struct client_session *session = context;
@@ -69,6 +75,7 @@ static void session_open_completed(void *context, const struct lockstep_result *
     if (session->stream == NULL) operation_number(client);
 }
 
+/* Handle the result of KeepAlive. A transient failure keeps the session, because the cluster may still know it. */
 static void session_keep_alive_completed(void *context, const struct lockstep_result *result)
 {
     struct client_session *session = context;

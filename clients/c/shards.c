@@ -2,6 +2,9 @@
 /* shards.c - finds the shard for a request. Thread: the owner's. Owns: the map, and a client for each shard that was
  * needed.
  *
+ * An entity's address hashes to a *bucket*, and the *shard map* assigns each bucket to a shard. The bucket's *epoch*
+ * grows when the bucket moves. The client's map is only a cache: a shard redirects requests for buckets that it lacks.
+ *
  * The application's client is the *root*. Before its first request for an entity, it asks any of its nodes for the map;
  * that needs no leader. The client of a shard is an ordinary client with its own endpoints and session, but shares the
  * root's epoll set, and is polled and closed with the root. operation.c moves an operation from one client to another,
@@ -114,6 +117,8 @@ bool shards_take_redirect(struct lockstep_client *root, uint32_t kind, const str
     return true;
 }
 
+/* Handle the result of GetMap. The operations that wait for the map are woken even after a failure, because the
+ * cluster may not be sharded at all. */
 static void shards_map_received(void *context, const struct lockstep_result *result)
 {
     struct lockstep_client *root = context;

@@ -1,21 +1,19 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* stream.c - streams: many commands in a message, on a long call, answered in order.
- * Thread: the owner's. Owns: the ring of unanswered messages, and space for the results of a message.
+/* stream.c - sends batches of commands on one long ProposeStream call, which avoids the cost of a call per command.
  *
- *   SEEKING -> ASKING [stream_step] -> OPEN [stream_located] -> SEEKING [stream_call_end, stream_give_up,
- *   stream_leave_draining]
- *                                   -> SEEKING [stream_located: this node does not lead]
+ * A *message* is one batch. The server answers messages in order, so an answer always belongs to the oldest message,
+ * and that message also has the earliest deadline. A corrupt answer, or one with the wrong number of results, ends
+ * the call.
  *
- * 1  Before a stream opens its call, it looks for the leader with a status request, because other nodes would reject
- *    the messages. If this client cannot reach the leader, a follower forwards the stream, one command at a time.
- * 2  An answer belongs to the oldest message. If the answer is corrupt or has a different number of
- *    results, the call ends.
- * 3  Messages are answered in order, so the deadline of the oldest message is the next deadline of the stream.
- * 4  In a session, every message is kept until it is answered or its deadline has passed. After a loss the kept
- *    messages are sent again on the next call, in order and before any new message. If an answer leaves the outcome of
- *    a command open, the whole message is sent again.
- * 5  Without a session nothing is sent twice. When a call ends, the outcome of its unanswered
- *    messages is unknown (C3). */
+ * A stream outlives its calls. It starts in state SEEKING, asks a node for the leader (ASKING), and opens the call
+ * there (OPEN). When the call is lost, the stream returns to SEEKING. If this client cannot reach the leader, a
+ * follower forwards the stream, one command at a time. In a sharded cluster, stream_shards.c takes over (ROUTED).
+ *
+ * In a session, every message is kept until it is answered or its deadline has passed. After a lost call, the kept
+ * messages are sent again, in order and before any new message, and the cluster deduplicates their commands. Without
+ * a session nothing is sent twice, so the outcome of the unanswered messages is unknown (C3 in clients/c/README.md).
+ *
+ * Thread: the owner's. Owns: the ring of unanswered messages, and space for the results of a message. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -70,6 +68,7 @@ fail:
     return rc;
 }
 
+/* Return the nth unanswered message, where 0 is the oldest. */
 static struct stream_message *message_at(struct lockstep_stream *stream, uint32_t nth)
 {
     return &stream->messages[(stream->message_first + nth) % stream->options.messages_max];
@@ -141,6 +140,8 @@ void lockstep_stream_close(struct lockstep_stream *stream)
         endpoint_paid(stream->at, stream->sent_count);
     }
 
+    /* Leave state OPEN before running the callbacks, so that they cannot add messages to the ring that is being
+     * emptied. */
     stream->sent_count = 0;
     stream->state = STREAM_SEEKING;
     stream->seek_ns = UINT64_MAX;
@@ -179,6 +180,7 @@ static void stream_begin_routing(struct lockstep_stream *stream)
 
 /* --- finding the leader --- */
 
+/* Start the ProposeStream call at this endpoint. If the node is not the leader, ask it to forward the commands. */
 static void open_call(struct lockstep_stream *stream, struct endpoint *endpoint, bool leads)
 {
     const struct grpc_pair forward = {{"lockstep-forward", 16}, {"yes", 3}};
@@ -433,6 +435,8 @@ static void session_gone(struct lockstep_stream *stream, const struct stream_mes
         if (stream->results[i].error == LOCKSTEP_ENOTFOUND) stream->results[i].fate = LOCKSTEP_NOT_APPENDED;
 }
 
+/* Handle the answer to the oldest message. The application gets the results, unless one of the commands needs a
+ * retry. */
 static void stream_answer(void *owner, struct endpoint *from, const uint8_t *bytes, size_t n)
 {
     struct lockstep_stream *stream = owner;
@@ -480,6 +484,8 @@ static void stream_answer(void *owner, struct endpoint *from, const uint8_t *byt
     end_message(stream);
 }
 
+/* Report that the stream's session could not be opened. A missing permission is final. After any other error,
+ * session_step() tries again. */
 static void stream_refused(struct lockstep_stream *stream, int error, const char *text)
 {
     if (stream->state != STREAM_OPEN) return; /* without a call, the search for the leader reports the problem */
@@ -491,6 +497,8 @@ static void stream_refused(struct lockstep_stream *stream, int error, const char
     }
 }
 
+/* Handle the end of the ProposeStream call. The client never half-closes that call, so even the status OK counts as
+ * a failure. */
 static void stream_call_end(void *owner, struct endpoint *from, const struct grpc_client_result *result)
 {
     struct lockstep_stream *stream = owner;

@@ -2,6 +2,11 @@
 /* stream_shards.c - a stream to a sharded cluster. Thread: the owner's. Owns: copies of the commands and of their
  * results.
  *
+ * The application sends *messages*, which are batches of commands for any entities. This file queues each command in
+ * its entity's *bucket*, the unit that moves between shards, and reassembles the results. A bucket's *epoch* grows with
+ * each move. Suppose that commands A and B are in flight to the shard that their bucket is moving to. If the bucket
+ * arrived between them, A would be rejected and B applied, and a retry of A would reverse their order.
+ *
  * The commands of a bucket must keep their order, even while the bucket moves (C10). A command usually travels on a
  * *substream*, which is a plain stream to one shard, and names its bucket's epoch. Once a shard has served an epoch
  * and then rejects it, the shard never serves that epoch again. So after one command has run, the bucket's next
@@ -31,14 +36,14 @@ struct routed_command {
     uint8_t *end; /* of the copy of the command, with EPOCH_BYTES of space after it */
     uint32_t bucket;
     struct lockstep_result result;
-    char *kept; /* from malloc: what the result points to */
+    char *kept; /* holds the result's text, endpoint and reply; from malloc */
 };
 
 struct routed_message {
     struct routed_stream *routed;
     struct routed_message *next;
     uint64_t tag;
-    uint32_t count, open_count;
+    uint32_t count, open_count;       /* all commands, and those without a final result */
     struct routed_command commands[]; /* and then their bytes */
 };
 
@@ -51,15 +56,15 @@ struct routed_substream {
     struct routed_substream *next;
     struct lockstep_stream *stream;
     uint64_t awaited_ns;              /* until this time, commands wait for the stream to open */
-    struct routed_queue sent, unsent; /* by next_in_substream */
+    struct routed_queue sent, unsent; /* linked by next_in_substream */
 };
 
 /* How a bucket's commands are sent. While commands are in flight, their results can only raise this value. */
 enum flow {
     FLOW_PROBING, /* one command at a time */
-    FLOW_STEADY,  /* a command has run by this substream and in this epoch */
-    FLOW_REFUSED, /* when all are back, the first command is proposed */
-    FLOW_FAILED,  /* when all are back, the commands end: none may be applied in place of an earlier one */
+    FLOW_STEADY,  /* a command has run on this substream in this epoch, so later ones are pipelined */
+    FLOW_REFUSED, /* once nothing is in flight, the first command is resent as a proposal */
+    FLOW_FAILED,  /* once nothing is in flight, the queued commands fail, so none overtakes the failed one */
 };
 
 struct routed_bucket {
@@ -70,13 +75,16 @@ struct routed_bucket {
     uint64_t epoch;
 };
 
-/* Outlives its stream until the last proposal has ended. */
+/* The routing state of one stream. It outlives the stream until the last proposal has ended, because the proposals'
+ * callbacks point into its messages. */
 struct routed_stream {
     struct lockstep_stream *stream; /* NULL = closed */
     struct pool_budget *copies;     /* of the messages */
     struct routed_message *first, *last;
-    uint32_t message_count, command_count, substream_count, running;
-    bool is_started, has_unsent;
+    uint32_t message_count, command_count, substream_count;
+    uint32_t running; /* commands that are in flight as individual proposals */
+    bool is_started;  /* commands may be sent: true from routed_start() until routed_close() */
+    bool has_unsent;  /* a substream has received commands since the last routed_step() */
     struct routed_substream *substreams;
     struct routed_bucket buckets[BUCKET_NONE + 1];
 };
@@ -109,6 +117,8 @@ static void routed_free_if_unused(struct routed_stream *routed)
 
 /* --- commands --- */
 
+/* Store a deep copy of the result. The original expires with the current callback, but the application gets the
+ * results only when the whole message is complete. */
 static void routed_keep_result(struct routed_command *command, const struct lockstep_result *result)
 {
     /* The text, the endpoint and the reply share one allocation. */
@@ -130,7 +140,7 @@ static void routed_keep_result(struct routed_command *command, const struct lock
         memcpy(command->kept + text_bytes + endpoint_bytes, result->reply, result->reply_bytes);
 }
 
-/* The result of the bucket's first command is final. */
+/* Remove the bucket's oldest command, which makes its stored result final. */
 static void routed_end_first(struct routed_bucket *bucket)
 {
     struct routed_command *command = bucket->first;
@@ -184,6 +194,7 @@ static struct lockstep_result routed_not_sent(int error)
 
 static void routed_send_bucket(struct routed_stream *routed, struct routed_bucket *bucket);
 
+/* Record a command's result, and send the commands of its bucket that were waiting for that result. */
 static void routed_continue(struct routed_command *command, const struct lockstep_result *result)
 {
     struct routed_stream *routed = command->message->routed;
@@ -221,6 +232,8 @@ static struct routed_command *routed_queue_take(struct routed_queue *queue)
     return command;
 }
 
+/* Match a substream's results to its sent commands, in order. A redirect updates the map first, so that the retry
+ * goes to the new owner. */
 static void routed_substream_answered(void *context, uint64_t tag, const struct lockstep_result *results,
                                       uint32_t count)
 {
@@ -232,8 +245,8 @@ static void routed_substream_answered(void *context, uint64_t tag, const struct 
     }
 }
 
-/* The substream to the command's shard. NULL = the shard is not known, or its substream does not take this command
- * now. */
+/* Return the substream to the command's shard, and open it on first use. Returns NULL if the command must be sent as
+ * an individual proposal: it is not an Ask, its shard is unknown, or the substream is down. */
 static struct routed_substream *routed_find_substream(struct routed_stream *routed,
                                                       const struct routed_command *command)
 {
@@ -292,7 +305,8 @@ static uint32_t routed_substream_gather(const struct routed_substream *substream
     return count;
 }
 
-/* Commands wait only for a new substream, or for the answers to sent messages, which end by their deadline. */
+/* Send the substream's queued commands in batches. A command stays queued only while the substream is new or has
+ * unanswered messages. Both waits are bounded, so an unreachable shard cannot hold a command forever. */
 static void routed_substream_flush(struct routed_substream *substream)
 {
     struct lockstep_proposal proposals[SUBSTREAM_COMMANDS_MAX];
@@ -312,7 +326,7 @@ static void routed_substream_flush(struct routed_substream *substream)
 
 /* --- buckets --- */
 
-/* Send the bucket's next command, or end it. false = it must wait for those in flight. */
+/* Send the bucket's next command, or fail it. Returns false if the command must wait for those in flight. */
 static bool routed_send_next(struct routed_stream *routed, struct routed_bucket *bucket)
 {
     struct lockstep_client *root = routed->stream->client;
@@ -347,6 +361,8 @@ static bool routed_send_next(struct routed_stream *routed, struct routed_bucket 
     return true;
 }
 
+/* Send as many of the bucket's commands as its flow allows. Once the bucket is empty, a past failure no longer
+ * affects new commands. */
 static void routed_send_bucket(struct routed_stream *routed, struct routed_bucket *bucket)
 {
     /* With nothing in flight, rewind to the commands that must be resent. */
@@ -372,6 +388,8 @@ static void routed_enqueue(struct routed_stream *routed, struct routed_command *
 
 /* --- messages --- */
 
+/* Append a message with uninitialised commands, and `bytes` of space for their contents. Returns NULL if memory is
+ * short. */
 static struct routed_message *routed_add_message(struct routed_stream *routed, uint32_t count, size_t bytes,
                                                  uint64_t tag)
 {
@@ -408,8 +426,8 @@ static struct routed_command *routed_set_command(struct routed_message *message,
     return command;
 }
 
-/* The slowest shard holds up the answers. With twice the substreams' window, the other substreams stay full
- * meanwhile. */
+/* Messages are answered in order, so the slowest shard holds up all answers. Accept twice as many commands as the
+ * substreams' windows hold, so that the other shards stay busy in the meantime. */
 uint32_t routed_capacity(const struct routed_stream *routed, uint32_t count)
 {
     const struct lockstep_stream_options *options = &routed->stream->options;

@@ -3,6 +3,11 @@
  * from the node's log.
  * Thread: the owner's. Owns: a client for status requests, a connection to the node's local socket, the reader.
  *
+ * The *ring* is the shared memory in which a node keeps its recent log entries. A tail asks the node's client port for
+ * its ids, which name a Unix socket. Over that socket, the node passes descriptors for the ring and for a *page*, in
+ * which the tail publishes its position and whether it sleeps. When the node restarts, the tail attaches again and
+ * continues where it was.
+ *
  *   LOOKING -> GREETING [tail_dial: the local socket accepted our handshake]
  *   LOOKING -> PAUSING [the node is not ready]
  *   PAUSING -> LOOKING [after RETRY_MS]
@@ -61,21 +66,21 @@ struct lockstep_tail {
     int epoll_fd;
     char endpoint[LOCKSTEP_ENDPOINT_BYTES_MAX];
     uint64_t find_deadline_ns; /* applies until the node was found the first time */
-    bool found;                /* at least once */
+    bool found;                /* the tail has attached to the node at least once */
 
     struct client_identity identity; /* only the paths, for each new client */
     struct lockstep_client *client;
-    /* knows_member: the ids are known, so no status request is needed (tail_open_member) */
-    bool asked_status, knows_member;
-    /* retry_ns: the end of state PAUSING. refused_since_ns: since when the node answers on its client port but not on
-     * its local socket; 0 = the local socket answers */
-    uint64_t retry_ns, refused_since_ns;
+    bool asked_status; /* a Locate call is in flight */
+    bool knows_member; /* tail_open_member() has supplied the ids, so no Locate call is needed */
+    uint64_t retry_ns; /* when state PAUSING ends */
+    /* Since when the node has answered on its client port, but not on its local socket; otherwise 0. */
+    uint64_t refused_since_ns;
 
     uint64_t cluster_id; /* 0 = any */
     raft_member member_id;
     uint64_t boot;
     int socket;
-    uint64_t rung_ns;
+    uint64_t rung_ns; /* when the last doorbell arrived */
 
     struct tail_reader reader;
     uint8_t *packet; /* LOCAL_ANSWER_BYTES_MAX bytes */
@@ -86,7 +91,7 @@ struct lockstep_tail {
 
 /* --- errors ------------------------------------------------------------------------------------------------------- */
 
-__attribute__((format(printf, 2, 3))) static void tail_say(struct lockstep_tail *tail, const char *format, ...)
+__attribute__((format(printf, 2, 3))) static void tail_set_text(struct lockstep_tail *tail, const char *format, ...)
 {
     va_list arguments;
     va_start(arguments, format);
@@ -102,7 +107,7 @@ static void tail_detach(struct lockstep_tail *tail)
     tail->status.attached = false;
 }
 
-/* Stop permanently. Call tail_say() first. */
+/* Stop permanently. Call tail_set_text() first. */
 static void tail_stop(struct lockstep_tail *tail, int error)
 {
     tail_detach(tail);
@@ -121,7 +126,7 @@ __attribute__((format(printf, 3, 4))) static void tail_fail(struct lockstep_tail
     tail_stop(tail, error);
 }
 
-static void pause_then_look(struct lockstep_tail *tail)
+static void tail_retry_later(struct lockstep_tail *tail)
 {
     tail_detach(tail);
     tail->state = TAIL_PAUSING;
@@ -131,8 +136,8 @@ static void pause_then_look(struct lockstep_tail *tail)
 /* The node closed the connection; look for the node again. */
 static void tail_lost(struct lockstep_tail *tail, const char *why)
 {
-    tail_say(tail, "%s: %s; looking for the node again", tail->endpoint, why);
-    pause_then_look(tail);
+    tail_set_text(tail, "%s: %s; looking for the node again", tail->endpoint, why);
+    tail_retry_later(tail);
 }
 
 /* The node runs, but does not accept this tail now. Try again until the timeout has passed. */
@@ -142,15 +147,15 @@ static void tail_retry_attach(struct lockstep_tail *tail, int error, const char 
     uint64_t timeout_ns = (tail->found ? ATTACH_TIMEOUT_AGAIN_MS : ATTACH_TIMEOUT_FIRST_MS) * CLIENT_MS_NS;
     if (tail->refused_since_ns == 0) tail->refused_since_ns = now_ns;
 
-    tail_say(tail, "%s: %s; %s", tail->endpoint, why, advice);
+    tail_set_text(tail, "%s: %s; %s", tail->endpoint, why, advice);
     if (now_ns - tail->refused_since_ns >= timeout_ns)
         tail_stop(tail, error == LOCKSTEP_EFULL ? error : LOCKSTEP_EUNREACHABLE);
     else
-        pause_then_look(tail);
+        tail_retry_later(tail);
 }
 
 /* This process has no descriptors left. Another try would need more of them, so stop. */
-static void no_descriptor(struct lockstep_tail *tail, int number)
+static void tail_fail_no_descriptor(struct lockstep_tail *tail, int number)
 {
     tail_fail(tail, LOCKSTEP_ENOMEM,
               "no descriptor for the node's local socket or memory: %s; raise the limit of open files (ulimit -n)",
@@ -163,6 +168,7 @@ static void no_descriptor(struct lockstep_tail *tail, int number)
     "run this on the node's host, as its user and in its network namespace; its file must not say shared_memory = "    \
     "\"off\""
 
+/* Connect to the node's local socket, and send the handshake. tail_read_handshake() handles the reply. */
 static void tail_dial(struct lockstep_tail *tail)
 {
     const struct local_handshake handshake = {
@@ -171,7 +177,7 @@ static void tail_dial(struct lockstep_tail *tail)
 
     int rc = local_dial(&handshake, &tail->socket);
     if (rc == LOCKSTEP_ENOMEM || (rc == 0 && epoll_ctl(tail->epoll_fd, EPOLL_CTL_ADD, tail->socket, &event) != 0)) {
-        no_descriptor(tail, errno);
+        tail_fail_no_descriptor(tail, errno);
     } else if (rc == LOCKSTEP_EUNREACHABLE) {
         tail_retry_attach(tail, rc, "the node shares no memory with this process", ADVICE_HOST);
     } else if (rc == LOCKSTEP_EFOREIGN) {
@@ -185,7 +191,7 @@ static void tail_dial(struct lockstep_tail *tail)
 }
 
 /* The Locate call has completed. Its ids identify the node's local socket. */
-static void tail_status_came(void *context, const struct lockstep_result *result, const struct lockstep_status *status)
+static void tail_located(void *context, const struct lockstep_result *result, const struct lockstep_status *status)
 {
     struct lockstep_tail *tail = context;
     tail->asked_status = false;
@@ -197,17 +203,17 @@ static void tail_status_came(void *context, const struct lockstep_result *result
     if (result->error == LOCKSTEP_EHANDSHAKE || result->error == LOCKSTEP_EDENIED) {
         tail_fail(tail, result->error, "%s", result->text);
     } else if (result->error != 0) {
-        tail_say(tail, "%s; is the node running, and is this its client address?", result->text);
+        tail_set_text(tail, "%s; is the node running, and is this its client address?", result->text);
 
         /* A node that was found before is probably restarting. Otherwise an unreachable address is probably a
          * mistake. */
         if (tail->found || result->error == LOCKSTEP_ETIMEDOUT || result->error == LOCKSTEP_EUNAVAILABLE)
-            pause_then_look(tail);
+            tail_retry_later(tail);
         else
             tail_stop(tail, result->error);
     } else if (status->cluster_id == 0) {
-        tail_say(tail, "%s: the node waits for the other nodes of its cluster; start them", tail->endpoint);
-        pause_then_look(tail);
+        tail_set_text(tail, "%s: the node waits for the other nodes of its cluster; start them", tail->endpoint);
+        tail_retry_later(tail);
     } else if (tail->cluster_id != 0 && status->cluster_id != tail->cluster_id) {
         tail_fail(tail, LOCKSTEP_EFOREIGN,
                   "%s: cluster %016" PRIx64 " answers there, not %016" PRIx64
@@ -241,7 +247,8 @@ static int client_open(struct lockstep_tail *tail, char *why, size_t why_capacit
     return text_fail(LOCKSTEP_ENOMEM, why, why_capacity, "%s", strerror(errno));
 }
 
-static void tail_look(struct lockstep_tail *tail)
+/* Advance state LOOKING without blocking: start a Locate call if none is in flight, and poll for its result. */
+static void tail_locate(struct lockstep_tail *tail)
 {
     char why[CLIENT_WHY_BYTES_MAX] = "";
     struct operation *asking;
@@ -252,7 +259,7 @@ static void tail_look(struct lockstep_tail *tail)
 
     if (!tail->asked_status) {
         int rc = tail->client != NULL ? 0 : client_open(tail, why, sizeof why);
-        if (rc == 0) rc = operation_locate(tail->client, STATUS_MS, tail_status_came, tail, &asking);
+        if (rc == 0) rc = operation_locate(tail->client, STATUS_MS, tail_located, tail, &asking);
         if (rc != 0) {
             tail_fail(tail, rc, "%s: %s", tail->endpoint, why[0] != 0 ? why : lockstep_error_text(rc));
             return;
@@ -263,6 +270,8 @@ static void tail_look(struct lockstep_tail *tail)
     if (lockstep_client_poll(tail->client, 0) != 0) tail_fail(tail, LOCKSTEP_EIO, "could not wait for sockets (epoll)");
 }
 
+/* Map the node's ring and our page, and start to follow. Both descriptors are closed in every case, because a
+ * mapping does not need them. */
 static void tail_attach(struct lockstep_tail *tail, const struct local_reply *reply, int ring_fd, int page_fd)
 {
     bool wanted = reply->cluster_id == tail->cluster_id && reply->member_id == tail->member_id;
@@ -301,7 +310,7 @@ static bool tail_read_handshake(struct lockstep_tail *tail)
     if (rc == LOCKSTEP_ECLOSED) {
         tail_retry_attach(tail, LOCKSTEP_EUNREACHABLE, "the node hung up without an answer", ADVICE_HOST);
     } else if (rc == LOCKSTEP_ENOMEM) {
-        no_descriptor(tail, EMFILE);
+        tail_fail_no_descriptor(tail, EMFILE);
     } else if (rc == LOCKSTEP_EVERSION || (rc == 0 && reply.error == LOCKSTEP_EVERSION)) {
         tail_fail(tail, LOCKSTEP_EVERSION,
                   "%s: the node speaks another version of the local protocol; use its version of lockstep",
@@ -339,6 +348,7 @@ static size_t tail_receive(struct lockstep_tail *tail)
     return 0;
 }
 
+/* Request entries from the node's log, when the ring cannot supply them. */
 static void tail_ask(struct lockstep_tail *tail, const struct local_ask *question)
 {
     uint8_t packet[LOCAL_ASK_BYTES];
@@ -361,6 +371,7 @@ static bool tail_handle_move(struct lockstep_tail *tail, enum tail_move move, co
     return move != TAIL_NOTHING;
 }
 
+/* Pass the node's answer to the reader. Returns false if the answer has not arrived yet. */
 static bool tail_read_answer(struct lockstep_tail *tail)
 {
     struct local_ask question;
@@ -371,6 +382,7 @@ static bool tail_read_answer(struct lockstep_tail *tail)
     return tail_handle_move(tail, tail_reader_told(&tail->reader, tail->packet, bytes, &question), &question);
 }
 
+/* Fetch newly committed entries from the ring. Returns false if the tail has caught up and should wait. */
 static bool tail_follow(struct lockstep_tail *tail)
 {
     struct local_ask question;
@@ -394,7 +406,7 @@ static bool record_next(struct lockstep_tail *tail, struct lockstep_tail_record 
 static bool tail_step(struct lockstep_tail *tail)
 {
     switch (tail->state) {
-    case TAIL_LOOKING: tail_look(tail); return tail->state != TAIL_LOOKING;
+    case TAIL_LOOKING: tail_locate(tail); return tail->state != TAIL_LOOKING;
     case TAIL_PAUSING:
         if (client_now_ns() < tail->retry_ns) return false;
         tail->state = TAIL_LOOKING;

@@ -1,5 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* tail_reader.c - see tail_reader.h. */
+/* tail_reader.c - turns a node's committed log entries into a sequence of commands without gaps.
+ *
+ * An *index* numbers log entries, and a *position* numbers the commands inside them. The application thinks in
+ * positions, while the node's shared-memory ring is addressed by index. The node never waits for a tail, so a slow
+ * reader is *lapped*: the entry that it needs has been overwritten. The reader then requests entries from the node's
+ * log until it has caught up with the ring. tail_reader.h has the contracts. */
 #include "clients/c/tail_reader.h"
 
 #include <inttypes.h>
@@ -50,6 +55,7 @@ void tail_reader_detach(struct tail_reader *reader)
     reader->part_bytes = 0;
 }
 
+/* Stop the reader permanently with this error and message. Always returns TAIL_STOPPED. */
 __attribute__((format(printf, 3, 4))) static enum tail_move reader_stop(struct tail_reader *reader, int error,
                                                                         const char *format, ...)
 {
@@ -91,6 +97,7 @@ static enum tail_move reader_gone(struct tail_reader *reader, log_position oldes
 
 /* --- reading from the log ----------------------------------------------------------------------------------------- */
 
+/* Build the request for the next bytes of the log. It names a position until the first answer has supplied an index. */
 static enum tail_move reader_ask(struct tail_reader *reader, struct local_ask *ret_ask)
 {
     *ret_ask = (struct local_ask){
@@ -139,7 +146,8 @@ enum tail_move tail_reader_told(struct tail_reader *reader, const uint8_t *packe
     case LOCKSTEP_EGONE:
         if (reader->next_index == 0 || answer.oldest > wanted_position(reader))
             return reader_gone(reader, answer.oldest);
-        /* the missing entry held no wanted command: continue by position */
+        /* Compaction has removed the next entry, but no command that the application wants. Start again by position.
+         * The chain check must be skipped once, because the preceding entry will be unknown. */
         reader->from_position = wanted_position(reader);
         reader->chained = false;
         reader->next_index = 0;
@@ -194,7 +202,7 @@ enum tail_move tail_reader_pull(struct tail_reader *reader, struct local_ask *re
         reader->lapped = false;
         tell_position(reader, entries.end);
         return TAIL_MOVED;
-    /* the ring is being changed (new epoch); the node rings the doorbell afterwards */
+    /* The node is starting a new epoch of the ring, and wakes us afterwards. */
     case LOCKSTEP_EUNAVAILABLE: return TAIL_NOTHING;
     case LOCKSTEP_ELAPPED:
         if (!reader->lapped) {

@@ -1,12 +1,16 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* watch.c - watches: a long call that resumes from its bookmark at another member.
- * Thread: the owner's. Owns: the watches.
+/* watch.c - delivers events to the application in order, and resumes at another member after a failure.
  *
- *   pause -> ask any member for its status -> call Watch there -> pause, and pass to the next endpoint
+ * Every response carries a *bookmark*, which is the place after its last event and is valid on every member. A watch
+ * first calls Locate, to find a member that answers and to learn the other members' addresses. It then calls Watch
+ * there with its bookmark. If the call fails or falls silent, the watch pauses, and repeats both steps at the next
+ * endpoint.
  *
- * The status request finds a member that answers, and tells the addresses of the other members.
- * If the cluster is a shard, the watch *spreads*: it makes no call itself, and has a *branch* at the client of each
- * shard. */
+ * In a sharded cluster the watch *spreads*. The application's watch becomes the *trunk*, which makes no call itself.
+ * It has one *branch* per shard: an ordinary watch on that shard's client, which passes its events to the trunk.
+ * Each branch has its own bookmark.
+ *
+ * Thread: the owner's. Owns: the watches. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -35,8 +39,8 @@ struct lockstep_watch {
     struct grpc_client_call *call;         /* NULL = none */
     struct endpoint *at;                   /* valid with `call` */
     uint64_t due_ns;                       /* the end of the pause, or of the timeout of `call`; UINT64_MAX = neither */
-    uint64_t give_up_ns;                   /* UINT64_MAX after the first response */
-    bool ends_in_silence;                  /* instead, each response sets give_up_ns anew */
+    uint64_t give_up_ns;                   /* the deadline for the first response; UINT64_MAX afterwards */
+    bool ends_in_silence;                  /* the deadline restarts with each response instead */
     /* Since the last response: */
     uint32_t failures, quiet_periods;
     uint64_t gone_endpoints; /* a bit for each endpoint that has answered OUT_OF_RANGE */
@@ -45,7 +49,7 @@ struct lockstep_watch {
     /* Of a watch that spreads: */
     bool spreads, has_ended;
     bool has_begun;                  /* also of a branch: the application has been told of progress */
-    uint32_t shards;                 /* the highest number that a member has named */
+    uint32_t shards;                 /* the highest shard number that a member has reported */
     struct lockstep_watch *branches; /* a list, by `sibling` */
     struct lockstep_watch *trunk;    /* of a branch; NULL for every other watch */
     struct lockstep_watch *sibling;
@@ -109,6 +113,7 @@ void lockstep_watch_close(struct lockstep_watch *watch)
 
 /* --- failures --- */
 
+/* Tell the application that the watch has ended. The watch stays allocated until lockstep_watch_close(). */
 static void watch_finish(struct lockstep_watch *watch, int error, const char *text)
 {
     watch->due_ns = UINT64_MAX;
@@ -143,7 +148,8 @@ static bool branch_try_complete(struct lockstep_watch *branch)
     return true;
 }
 
-/* A removed shard does not answer, and probably never will. */
+/* Stop retrying at a removed shard that does not answer. If the branch may still lack events of that shard, end the
+ * whole watch with EGONE rather than leave a silent gap. */
 static void watch_leave_removed_shard(struct lockstep_watch *branch)
 {
     branch->due_ns = UINT64_MAX;
@@ -183,8 +189,9 @@ static void watch_move(struct lockstep_watch *watch, int error, const char *text
     watch_pause(watch, error, text);
 }
 
-/* Note an answer OUT_OF_RANGE, and return whether it is final. Another member may keep more, so each member is asked. A
- * member that does not answer is awaited as long as a silent member. */
+/* Record that a member no longer has the events at the bookmark, and return whether the watch should give up.
+ * Another member may retain older events, so every member is asked first. A member that is down delays the decision
+ * by WATCH_QUIET_PERIODS. */
 static bool watch_is_gone(struct lockstep_watch *watch, const struct attempt *attempt)
 {
     const struct lockstep_client *client = watch->client;
@@ -201,6 +208,8 @@ static bool watch_is_gone(struct lockstep_watch *watch, const struct attempt *at
     return has_come_round && client_now_ns() - watch->gone_ns >= WATCH_QUIET_PERIODS * CLIENT_MS_NS * client->quiet_ms;
 }
 
+/* Handle the end of the Watch call. An error that every member would repeat ends the watch, and any other error
+ * moves it to the next member. */
 static void watch_call_end(void *owner, struct endpoint *from, const struct grpc_client_result *result)
 {
     struct lockstep_watch *watch = owner;
@@ -226,7 +235,8 @@ static void branch_event(void *context, const struct lockstep_event *event)
     if (!trunk->has_ended) trunk->options.event(trunk->options.context, event);
 }
 
-/* The first progress promises that no later command is missed, and so waits for all branches. */
+/* Pass a branch's bookmark to the application. The first progress callback promises that no later command will be
+ * missed, so it is held back until the branches of all live shards have begun. */
 static void branch_progress(void *context, const struct lockstep_bookmark *next)
 {
     struct lockstep_watch *trunk = context;
@@ -254,8 +264,9 @@ static void branch_ended(void *context, const struct lockstep_result *result)
     if (!trunk->has_ended) watch_finish(trunk, result->error, result->text);
 }
 
-/* Where the watch begins at the shard with this id. Without a bookmark, a shard that is new to the watch gives all its
- * events. */
+/* Find the bookmark for a new branch. If the application has given none for this shard, a new watch starts at the
+ * present (position 0). A running or resumed watch starts at position 1, because it must not miss the first events
+ * of a shard that was added later. */
 static void watch_find_start(const struct lockstep_watch *trunk, uint64_t cluster_id, struct lockstep_bookmark *ret)
 {
     const struct lockstep_bookmark *start = &trunk->options.start;
@@ -267,6 +278,7 @@ static void watch_find_start(const struct lockstep_watch *trunk, uint64_t cluste
     if (start->cluster_id == cluster_id) *ret = *start;
 }
 
+/* Open the branch for this shard, unless it exists already. */
 static int watch_add_branch(struct lockstep_watch *trunk, uint32_t number)
 {
     const struct shard *shard = &trunk->client->routes->map.shards[number];
@@ -288,6 +300,8 @@ static int watch_add_branch(struct lockstep_watch *trunk, uint32_t number)
     int rc = client != NULL ? lockstep_watch_open(client, &options, &branch) : LOCKSTEP_ENOMEM;
     if (rc != 0) return rc;
 
+    /* The deadline only applies to starting a watch. A running watch waits through outages, and watch_pause()
+     * decides when to give up on a removed shard. */
     if (trunk->has_begun || shard->status == SHARD_STATUS_REMOVED) branch->give_up_ns = UINT64_MAX;
     branch->trunk = trunk;
     branch->sibling = trunk->branches;
@@ -295,6 +309,7 @@ static int watch_add_branch(struct lockstep_watch *trunk, uint32_t number)
     return 0;
 }
 
+/* Return whether each of the application's bookmarks belongs to a shard of the map. */
 static bool watch_knows_its_clusters(const struct lockstep_watch *trunk)
 {
     for (uint32_t i = 0; i < trunk->options.start_count; i++)
@@ -345,6 +360,7 @@ static bool watch_notice_shards(struct lockstep_watch *watch, uint32_t shards)
 
 /* --- responses --- */
 
+/* Start the next period of waiting for a response. `quiet_periods` counts the silent periods so far. */
 static void watch_await_response(struct lockstep_watch *watch, uint32_t quiet_periods)
 {
     watch->quiet_periods = quiet_periods;
@@ -384,6 +400,8 @@ static void watch_deliver(const struct lockstep_watch_options *o, const struct p
                                                   .command = o->commands ? &command : NULL});
 }
 
+/* Deliver the events of a response, and advance the bookmark. A response without events still proves that the member
+ * is alive. */
 static void watch_answer(void *owner, struct endpoint *from, const uint8_t *bytes, size_t n)
 {
     struct lockstep_watch *watch = owner;
@@ -427,6 +445,7 @@ static int watch_call_start(struct lockstep_watch *watch)
                                 word_between(bytes, pb_write(bytes, &request)), watch, &watch->call);
 }
 
+/* Handle the result of Locate, and start the Watch call at the member that has answered. */
 static void watch_found(void *context, const struct lockstep_result *result, const struct lockstep_status *status)
 {
     struct lockstep_watch *watch = context;
