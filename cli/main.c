@@ -1,6 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* main.c - entry point of the `lockstep` binary: finds the command, parses its arguments and runs it.
- * Thread: main. Help, argument validation and suggestions all come from the command table. */
+ *
+ * Each subcommand is a struct command (cli/common/cli.h) with its flags, its help text and a run function. Help,
+ * argument validation and suggestions all come from that table. The parser fills a struct cli, in which `words` are
+ * the positional arguments, and `values` holds the flags' values in the order of the command's flag table. An
+ * *override* is a flag with a dot in its name, which replaces a setting of the configuration file.
+ *
+ * By convention, a function of the CLI that returns an exit code has already printed its error. Thread: main. */
 #include <assert.h>
 #include <ctype.h>
 #include <fcntl.h>
@@ -64,6 +70,7 @@ static int find_flag(const struct cli_flag *flags, struct word name)
     return -1;
 }
 
+/* Report an unknown flag, and suggest the most similar flag of this command. */
 static int no_such_flag(const struct cli *cli, const char *given)
 {
     const struct command *command = cli->command;
@@ -191,6 +198,8 @@ static int read_flag(struct cli *cli, char **argv, int argc, int *at)
     if (word_is(word, "output")) return set_output(cli, value);
     if (flag < 0 && word_is(word, "timeout")) return set_timeout(cli, value);
     if (flag < 0 && word_is(word, "shard")) return set_shard(cli, value);
+
+    /* The TLS flags are stored in the environment, where every client that this process opens finds them. */
     for (const struct cli_tls_flag *tls = cli_tls_flags; flag < 0 && tls < cli_tls_flags + CLI_TLS_FLAGS; tls++)
         if (word_is(word, tls->name))
             return setenv(tls->variable, value, 1) == 0 ? EXIT_OK

@@ -1,6 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* call_json.c - see call_json.h. The descriptors are fetched again every few seconds, because an upgrade may add
- * fields. */
+/* call_json.c - converts the protobuf messages of a state machine's own gRPC service to JSON for `lockstep tail`.
+ *
+ * The binary does not know these message types. It fetches their descriptors from the node by gRPC reflection, and
+ * passes them to a transcoder. The descriptors are cached for only a few seconds, because an upgrade may add fields.
+ * If any step fails, the caller gets the original bytes. */
 #include "cli/client/call_json.h"
 
 #include <stdio.h>
@@ -37,6 +40,7 @@ static bool call_json_add_file(struct word file)
     return buffer_append(&known.set, head, head_bytes) && buffer_append(&known.set, file.text, file.bytes);
 }
 
+/* Add the file descriptors of a reflection response to the cache. After an error, the method simply stays unknown. */
 static void call_json_take_files(void *context, const struct lockstep_result *result)
 {
     (void)context;
@@ -53,7 +57,8 @@ static void call_json_take_files(void *context, const struct lockstep_result *re
     }
 }
 
-/* The stream of reflection ends after the answer to its only request, so a unary call will do. */
+/* Fetch the descriptors that define this symbol. Reflection is a streaming RPC, but the stream ends after the answer
+ * to its only request, so a unary call works. */
 static void call_json_fetch(const struct cli *cli, struct word symbol)
 {
     uint8_t request[LOCKSTEP_METHOD_PATH_BYTES_MAX + 2 * LOCKSTEP_WIRE_VARINT_BYTES_MAX];

@@ -1,5 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* follow.c - see follow.h. */
+/* follow.c - the common loop of `lockstep tail` and `lockstep watch`, which print records until something stops
+ * them.
+ *
+ * The loop ends at --count, at --timeout, on a signal, or when the reader of standard output goes away. A signal
+ * only sets a flag, so that a script never receives half a record. During an outage the loop keeps waiting, and
+ * reports the cause on standard error. */
 #include "cli/client/follow.h"
 
 #include <errno.h>
@@ -154,6 +159,8 @@ int follow_timeout(const struct follow *follow)
 
 /* --- by the RPC Watch --- */
 
+/* Note that a member serves the watch. Clearing `said` lets the next outage be reported, even if it has the same
+ * cause. */
 static void follow_progressed(void *context, const struct lockstep_bookmark *next)
 {
     struct follow *follow = context;
@@ -162,6 +169,7 @@ static void follow_progressed(void *context, const struct lockstep_bookmark *nex
     follow->said[0] = 0;
 }
 
+/* Keep a copy of the error that has ended the watch, because the result expires with this callback. */
 static void follow_failed(void *context, const struct lockstep_result *result)
 {
     struct follow *follow = context;

@@ -1,9 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* propose.c - `lockstep propose`: sends the command given as arguments, or each line of standard input on a stream.
- * Thread: main. In a session, commands with an unknown outcome are sent again and applied once; with --no-session,
- * no command is sent twice. Lines of standard input are applied in order. After the first line that was not applied,
- * no more lines are sent, and its number is printed so that the user can continue from there. A line that breaks the
- * machine fails alone, like a line that the state machine rejects. */
+ *
+ * In a session, a command with an unknown outcome is retried and applied once. With --no-session, no command is sent
+ * twice. For a state machine with entities, the text is in the entity *notation*, and is translated into a protobuf
+ * request first. Other state machines get the bytes unchanged.
+ *
+ * Lines of standard input are pipelined and applied in order. After the first line that could not be applied, no
+ * more lines are sent, and its number is printed so that the user can continue from there. A line that the state
+ * machine rejects, or that crashes it, fails alone. Thread: main. */
 #include <errno.h>
 #include <inttypes.h>
 #include <poll.h>
@@ -87,6 +91,7 @@ static void propose_ended(void *context, const struct lockstep_result *answer)
     }
 }
 
+/* Join the arguments into one command, send it, and wait for the result. Returns the exit code. */
 static int propose_words(const struct cli *cli, struct lockstep_client *client, const char *key)
 {
     struct propose_run run = {.cli = cli, .exit_code = EXIT_USAGE};
@@ -101,6 +106,7 @@ static int propose_words(const struct cli *cli, struct lockstep_client *client, 
     const struct lockstep_proposal proposal = {
         .command = command.text, .command_bytes = command.bytes, .kind = run.kind, .idempotency_key = key};
 
+    /* A failed translation returns KIND_PLAIN. Nothing is sent then, and the exit code stays EXIT_USAGE. */
     int started = text.incomplete ? LOCKSTEP_ENOMEM : 0;
     if (started == 0 && (!is_notation || run.kind != KIND_PLAIN))
         started = lockstep_propose(client, &proposal, propose_ended, &run);
@@ -159,7 +165,8 @@ static void line_ended(struct lines *lines, const struct lockstep_result *result
     }
 
     if (result->error != 0) {
-        /* The first line that was not applied decides the exit code; later lines were sent before its answer came. */
+        /* The first failed line decides the exit code. Later lines were already in flight, and are reported only if
+         * their outcome is unknown, because the user must not blindly send those again. */
         int code = cli_exit_of(result);
         if (!lines->stopped || code == EXIT_UNKNOWN) {
             lines->exit_code = code;
@@ -211,6 +218,8 @@ static void lines_answered(void *context, uint64_t tag, const struct lockstep_re
     lines->heard_ns = cli_now_ns();
 }
 
+/* Remember why the stream has lost its call. The library reconnects on its own, so the cause is printed only if
+ * lines_give_up() stops waiting. */
 static void lines_lost(void *context, int error, const char *text)
 {
     struct lines *lines = context;
@@ -268,6 +277,8 @@ static bool has_line(const struct lines *lines)
     return memchr(buffer_bytes(&lines->input), '\n', buffer_count(&lines->input)) != NULL;
 }
 
+/* Send the buffered lines while the stream has capacity. Input is consumed only after a successful send, so a full
+ * stream loses nothing. */
 static void propose_send_lines(struct lines *lines, struct lockstep_stream *stream)
 {
     while (!lines->stopped && lockstep_stream_capacity(stream) > 0) {
@@ -298,6 +309,8 @@ static bool lines_give_up(struct lines *lines, const struct lockstep_stream *str
     return true;
 }
 
+/* Alternate between reading input and polling the client, until every sent line is answered and nothing is left to
+ * send. Returns the exit code. */
 static int lines_loop(struct lines *lines, struct lockstep_stream *stream)
 {
     for (;;) {
@@ -331,7 +344,7 @@ static int propose_lines(const struct cli *cli, struct lockstep_client *client)
     static struct lines lines;
     lines = (struct lines){.cli = cli, .client = client, .heard_ns = cli_now_ns()};
     buffer_open(&lines.requests, 2 * LINES_BYTES);
-    (void)buffer_claim(&lines.requests, 2 * LINES_BYTES); /* so the requests never move */
+    (void)buffer_claim(&lines.requests, 2 * LINES_BYTES); /* proposals point here, so it must not move */
     buffer_open(&lines.input, 2 * LINES_BYTES);
 
     struct lockstep_stream_options options = {

@@ -27,6 +27,7 @@ struct query_run {
     int exit_code;
 };
 
+/* Print the query's reply or error, and record the exit code. */
 static void query_ended(void *context, const struct lockstep_result *answer)
 {
     struct query_run *run = context;
@@ -64,6 +65,8 @@ static void query_read_stdin(struct buffer *to)
         buffer_truncate(to, buffer_count(to) - 1);
 }
 
+/* Set the query's consistency level from the flags. A flag that would have no effect is an error, so that the user
+ * never gets a weaker read than intended. */
 static int consistency_read(const struct cli *cli, struct lockstep_query *query)
 {
     static const char *const names[] = {[LOCKSTEP_LINEARIZABLE] = "linearizable",

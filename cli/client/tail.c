@@ -1,6 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* tail.c - `lockstep tail`: prints the commands of the log, a line each. They come from the memory of a node on this
- * host, or with their results by the RPC Watch. */
+/* tail.c - `lockstep tail`: prints the committed commands, one per line.
+ *
+ * There are two sources. For a node on this host, the command reads the node's shared memory, which puts almost no
+ * load on the node but has no results. For a remote node, or with --results, it uses the Watch RPC, which includes
+ * each result but reaches back only to recent commands. */
 #include <errno.h>
 #include <inttypes.h>
 #include <netdb.h>
@@ -73,6 +76,7 @@ static void tail_show_text(const struct lockstep_tail_record *record, struct sho
     putchar('\n');
 }
 
+/* Print one command from either source, and count it towards --count. `result` is NULL for shared memory. */
 static void tail_show(struct follow *follow, uint64_t cluster_id, const struct lockstep_tail_record *record,
                       const struct lockstep_watched_command *result)
 {
@@ -101,6 +105,8 @@ static void tail_show(struct follow *follow, uint64_t cluster_id, const struct l
     follow_count(follow);
 }
 
+/* Print records from shared memory until the loop is stopped. From lockstep_tail_next(), EUNAVAILABLE only means
+ * that no record is ready. Returns the exit code. */
 static int tail_print(struct follow *follow, struct lockstep_tail *tail)
 {
     struct lockstep_tail_record record;

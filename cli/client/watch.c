@@ -1,6 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* watch.c - `lockstep watch`: prints the state machine's events, a line each, or waits for an entity to reach a
- * phase. */
+/* watch.c - `lockstep watch`: prints the state machine's events, or waits for an entity to reach a phase.
+ *
+ * With --until, events alone are not enough, because the entity may be in the wanted phase already. The command
+ * therefore reads the entity and watches it, in an order that cannot miss a change in between. If the watch falls
+ * behind the retained events, both steps are repeated. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
@@ -30,8 +33,8 @@ struct watching {
     const char *name, *until;
     char shown[WHY_BYTES]; /* the name, for a message */
     bool exact, has_entities;
-    uint64_t epoch;                    /* --until: the highest of the entity's events */
-    int exit_code;                     /* of a look during the watch */
+    uint64_t epoch;                    /* --until: the highest epoch seen; grows when the entity moves */
+    int exit_code;                     /* of the last watching_read_entity() */
     bool was_seen, reached, has_ended; /* --until: the entity has existed, is in a wanted phase, or has ended */
 };
 
@@ -78,8 +81,8 @@ static Output__Event *watching_output_event(const struct watching *w, const stru
     return output;
 }
 
-/* event   NULL = the entity comes from a query
- * entity  NULL = the event is not about an entity */
+/* Print an event or an entity's state, and stop the watch if --until is decided. `event` is NULL if the entity comes
+ * from a query, and `entity` is NULL if the event is not about an entity. */
 static void watching_show(struct watching *w, const struct lockstep_event *event, const struct pb_entity *entity)
 {
     if (w->follow.cli->json) {
@@ -127,7 +130,7 @@ static void watching_follow(struct watching *w)
 
 /* --- until --- */
 
-/* The response is valid until the next call on the client. Returns an exit code. */
+/* Run a built-in query, and return an exit code. The response is valid until the next call on the client. */
 static int watching_query(struct watching *w, enum pb_kind kind, const void *request, void *ret)
 {
     const struct pb_method *method = pb_method_of(kind);
@@ -193,6 +196,7 @@ static int watching_read_entity(struct watching *w)
     return EXIT_OK;
 }
 
+/* Read the entity once the watch is established on all shards, so that any later change arrives as an event. */
 static void watching_on_begun(struct follow *follow)
 {
     struct watching *w = (struct watching *)(void *)follow;
@@ -216,6 +220,7 @@ static int watching_read_and_follow(struct watching *w)
     return w->exit_code;
 }
 
+/* Implement --until. Returns EXIT_OK only if the entity has reached one of the phases. */
 static int watching_until(struct watching *w)
 {
     const struct cli *cli = w->follow.cli;

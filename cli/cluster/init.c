@@ -38,6 +38,8 @@ static void init_tell(const struct cli *cli, const Lockstep__V1__InitClusterResp
                is_new ? "" : "; nothing was changed");
 }
 
+/* Repeat InitCluster with a growing pause until the cluster has an id. If even the first response has an id, the
+ * cluster existed before. */
 static int init_run(struct cli *cli)
 {
     const uint64_t began_ns = cli_now_ns(), timeout_ms = cli->timeout_ms != 0 ? cli->timeout_ms : INIT_TIMEOUT_MS;
@@ -61,9 +63,12 @@ static int init_run(struct cli *cli)
         if (is_done) return EXIT_OK;
 
         const uint64_t waited_ms = (cli_now_ns() - began_ns) / 1000000;
+
+        /* Retry a rejection once. A starting node may open its ports just after the client has looked for its Unix
+         * socket, so the first request may have used TCP, where this user may lack the permission. */
         if (failure.error != LOCKSTEP_EUNAVAILABLE && failure.error != LOCKSTEP_EUNREACHABLE) {
             if (was_refused) return admin_fail(cli, &failure);
-            was_refused = true; /* the node may have opened its ports after the client had looked for the own socket */
+            was_refused = true;
             continue;
         }
 

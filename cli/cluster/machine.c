@@ -1,9 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* machine.c - `lockstep machine try`, `upgrade`, `store`, `versions`, `skip`, and `lockstep cluster finalize-upgrade`.
- * Thread: main.
- *   check the file ─> DescribeMachine ─> ChangeMachine, again and again until the action is done
- * A response may ask for the file or for a confirmation first. The client library follows the leader, and a new leader
- * continues the action when it gets the same request. */
+/* machine.c - `lockstep machine try`, `upgrade`, `store`, `versions`, `skip`, and `lockstep cluster
+ * finalize-upgrade`.
+ *
+ * Except for the listings, each command is an *action* of the ChangeMachine RPC. The command first checks the plugin
+ * file locally, and compares it with the node's answer to DescribeMachine. It then repeats the same ChangeMachine
+ * request until the response says that the action is done. A response may first ask for the plugin to be uploaded,
+ * or for the user's confirmation.
+ *
+ * Polling makes a failover harmless: the client library follows the leader, and a new leader continues the action
+ * when it gets the same request. Thread: main. */
 #include <inttypes.h>
 #include <signal.h>
 #include <stdlib.h>
@@ -53,6 +58,7 @@ static void follow_on_signal(int number)
     follow_is_over = 1;
 }
 
+/* Tell the user that Ctrl-C does not cancel the upgrade, and then exit by the same signal. */
 static void upgrade_on_signal(int number)
 {
     static const char text[] =
@@ -125,6 +131,7 @@ static int action_store(struct action *a)
     }
 }
 
+/* Restart the timeout, and choose a new nonzero ticket, which all requests of this attempt share. */
 static void action_begin_attempt(struct action *a)
 {
     a->began_ns = a->progress_ns = cli_now_ns();
@@ -142,6 +149,7 @@ static void action_print_step(const struct action *a, const char *step, const ch
     output_print(OUTPUT(MachineStep, .step = step, .text = text));
 }
 
+/* Show the leader's plan, and ask the user to confirm it. The time at the prompt does not count towards --timeout. */
 static int action_confirm(struct action *a)
 {
     action_print_step(a, "plan", a->response->text);
@@ -151,6 +159,8 @@ static int action_confirm(struct action *a)
     return code;
 }
 
+/* Print the differences that `machine try` has just received. After Ctrl-C or --timeout, the next request asks the
+ * node to stop following. */
 static void try_show(struct action *a)
 {
     char text[128], *rest;
@@ -227,6 +237,7 @@ static void action_print_result(const struct action *a)
                         .differences = r->differences));
 }
 
+/* Return whether the action may upload code, which needs the "deploy" permission or the node's Unix socket. */
 static bool action_needs_deploy(const struct action *a)
 {
     return a->request.action == ACTION(STORE) || a->request.action == ACTION(TRY) ||
@@ -252,6 +263,8 @@ static int action_connect(struct action *a)
     return admin_fail(a->cli, &failure);
 }
 
+/* Connect with this user's identity. If root is not allowed to deploy that way, connect again through the Unix
+ * socket of the user who runs the node. */
 static int action_connect_as_user(struct action *a)
 {
     a->user = geteuid();
@@ -261,8 +274,9 @@ static int action_connect_as_user(struct action *a)
     return action_connect(a);
 }
 
-/* Whether a follower of the same cluster runs at this address and takes our code. If so, it replaces a->node. */
-static bool try_moves_to(struct action *a, const char *address)
+/* Switch the action to the node at this address, if that node is a follower of the same cluster and accepts our
+ * plugin. Returns whether it has switched. The probe uses a short timeout, so that a dead member costs little time. */
+static bool try_switch_to_follower(struct action *a, const char *address)
 {
     struct lockstep_client *client;
     struct admin_failure failure;
@@ -291,16 +305,18 @@ static void try_prefer_follower(struct action *a)
 {
     if (!a->node->leads && a->node->may_change) return;
     for (size_t i = 0; i < a->node->n_members; i++)
-        if (a->node->members[i]->heard && try_moves_to(a, a->node->members[i]->client)) return;
+        if (a->node->members[i]->heard && try_switch_to_follower(a, a->node->members[i]->client)) return;
 }
 
-/* Whether this word names a version as `machine versions` does, and is no file. */
+/* Return whether the argument is a SHA-256 prefix, as `machine versions` prints it. An existing file with that name
+ * takes precedence. */
 static bool word_is_version_id(const char *word)
 {
     return strlen(word) >= 12 && word[strspn(word, "0123456789abcdef")] == 0 && access(word, F_OK) != 0;
 }
 
-static bool action_takes_version(struct action *a, const char *sha256, const char *prefix)
+/* If `sha256` starts with the prefix, make it the request's version and return true. */
+static bool action_select_version(struct action *a, const char *sha256, const char *prefix)
 {
     struct version_id *id = &a->plugin.file.id;
     a->request.sha256 = (ProtobufCBinaryData){sizeof id->sha256, id->sha256};
@@ -311,9 +327,9 @@ static bool action_takes_version(struct action *a, const char *sha256, const cha
 /* Find the version whose SHA-256 begins with these digits, among the versions that the asked node knows. */
 static int action_find_version(struct action *a, const char *prefix)
 {
-    if (a->node->previous != NULL && action_takes_version(a, a->node->previous->sha256, prefix)) return EXIT_OK;
+    if (a->node->previous != NULL && action_select_version(a, a->node->previous->sha256, prefix)) return EXIT_OK;
     for (size_t i = 0; i < a->node->n_stored; i++)
-        if (action_takes_version(a, a->node->stored[i], prefix)) return EXIT_OK;
+        if (action_select_version(a, a->node->stored[i], prefix)) return EXIT_OK;
     return cli_fail(a->cli, EXIT_REFUSED, a->cli->command->name, "'lockstep machine versions' lists the versions",
                     "%.64s is not a file, and %s has no such version", prefix, a->node->node);
 }
@@ -455,7 +471,8 @@ static int upgrade_shards(struct action *a, const struct shard_map *map)
     return code;
 }
 
-/* path: the version's file or id, or NULL. position: for SKIP. */
+/* Run an action from start to finish, on every shard if necessary. `path` is a plugin file, a version id or NULL.
+ * Only SKIP uses `position`. */
 static int action_run(const struct cli *cli, Lockstep__V1__MachineAction kind, const char *path, uint64_t position)
 {
     struct action a = {.cli = cli, .request = LOCKSTEP__V1__CHANGE_MACHINE_REQUEST__INIT};

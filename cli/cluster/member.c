@@ -14,7 +14,7 @@
 
 #define CHANGE(kind) LOCKSTEP__V1__MEMBER_CHANGE__MEMBER_CHANGE_##kind
 
-enum { DEADLINE_MS = 60000, LOOK_MS = 300, MEMBER_STATUS_MS = 2000 };
+enum { DEADLINE_MS = 60000, PROGRESS_POLL_MS = 300, MEMBER_STATUS_MS = 2000 };
 
 struct member_run {
     const struct cli *cli;
@@ -26,7 +26,7 @@ struct member_run {
     bool is_held_up;                     /* `shown` is a problem of the member */
 };
 
-static void member_tell(const struct member_run *run, const char *text, uint64_t index)
+static void member_print_result(const struct member_run *run, const char *text, uint64_t index)
 {
     if (run->cli->json)
         output_print(OUTPUT(MemberChanged, .member = run->change.name, .text = text, .configuration = index));
@@ -40,6 +40,8 @@ static bool member_word_is_id(const char *word)
     return strlen(word) == 2 * sizeof id && text_parse_hex(word, 2 * sizeof id, id);
 }
 
+/* Print the result of ChangeMember, and set the exit code. The client library may have retried the call, so "nothing
+ * to do" can mean either that an earlier attempt has succeeded or that the user has made a mistake. */
 static void member_change_ended(void *context, const struct lockstep_result *result)
 {
     static const char *const done[] = {[CHANGE(ADD)] = "is a voter now",
@@ -87,7 +89,7 @@ static void member_change_ended(void *context, const struct lockstep_result *res
      * success. */
     bool gone = result->error == LOCKSTEP_ENOTFOUND && run->change.change == CHANGE(REMOVE) && run->was_there;
     if (result->error == 0 || gone)
-        member_tell(run, gone ? done[CHANGE(REMOVE)] : text, index);
+        member_print_result(run, gone ? done[CHANGE(REMOVE)] : text, index);
     else if (result->error == LOCKSTEP_ETIMEDOUT)
         run->exit_code = cli_fail(run->cli, EXIT_UNKNOWN, name,
                                   run->is_held_up ? "then try again" : "'lockstep status' shows the progress", "%s",
@@ -115,7 +117,9 @@ static const char *progress_obstacle(const struct member_run *run, const Lockste
     return NULL;
 }
 
-static void progress_came(void *context, const struct lockstep_result *result)
+/* Print the leader's description of the running change whenever it differs from the last one. A problem that blocks
+ * the member is shown in its place. */
+static void member_progress_received(void *context, const struct lockstep_result *result)
 {
     struct member_run *run = context;
     if (result->error != 0 || run->done) return;
@@ -141,10 +145,10 @@ static void member_show_progress(struct member_run *run, struct lockstep_client 
         struct pollfd fds[2] = {{.fd = lockstep_client_fd(client), .events = POLLIN},
                                 {.fd = watch != NULL ? lockstep_client_fd(watch) : -1, .events = POLLIN}};
         if (watch != NULL && lockstep_client_running(watch) == 0)
-            (void)admin_start(watch, RPC_OVERVIEW, NULL, progress_came, run);
+            (void)admin_start(watch, RPC_OVERVIEW, NULL, member_progress_received, run);
 
         int wait_ms = lockstep_client_timeout_ms(client);
-        if (wait_ms < 0 || wait_ms > LOOK_MS) wait_ms = LOOK_MS;
+        if (wait_ms < 0 || wait_ms > PROGRESS_POLL_MS) wait_ms = PROGRESS_POLL_MS;
         (void)poll(fds, 2, wait_ms);
         (void)lockstep_client_poll(client, 0);
         if (watch != NULL) (void)lockstep_client_poll(watch, 0);
@@ -161,7 +165,8 @@ static uint64_t id_of(const struct lockstep_status *status, const char *name)
     return ret;
 }
 
-/* The node that has answered may be the new one, which knows no leader. Then replace its status with a member's. */
+/* Replace `status` with that of a member that knows the leader, if there is one. The user may have addressed the
+ * joining node, which knows no leader yet. */
 static void member_find_leader(struct lockstep_status *status)
 {
     static struct lockstep_status other;
@@ -169,13 +174,15 @@ static void member_find_leader(struct lockstep_status *status)
 
     for (uint32_t i = 0; i < status->member_count && status->leader_client[0] == 0; i++) {
         struct lockstep_client *client;
-        if (cli_open_client(status->members[i].client, LOOK_MS, &client, NULL, 0) != 0) continue;
+        if (cli_open_client(status->members[i].client, PROGRESS_POLL_MS, &client, NULL, 0) != 0) continue;
 
-        if (lockstep_status_wait(client, LOOK_MS, &result, &other) == 0 && other.leader_client[0] != 0) *status = other;
+        if (lockstep_status_wait(client, PROGRESS_POLL_MS, &result, &other) == 0 && other.leader_client[0] != 0)
+            *status = other;
         lockstep_client_close(client);
     }
 }
 
+/* Send the change to the leader, and show its progress until the call ends. Returns the exit code. */
 static int member_run(struct member_run *run)
 {
     const struct cli *cli = run->cli;
@@ -192,7 +199,8 @@ static int member_run(struct member_run *run)
         if (status.cluster_id == 0) member_find_leader(&status);
         for (uint32_t i = 0; i < status.member_count; i++)
             if (strcmp(status.members[i].name, run->change.name) == 0) run->was_there = true;
-        if (status.leader_client[0] != 0 && cli_open_client(status.leader_client, LOOK_MS * 3, &watch, NULL, 0) != 0)
+        if (status.leader_client[0] != 0 &&
+            cli_open_client(status.leader_client, PROGRESS_POLL_MS * 3, &watch, NULL, 0) != 0)
             watch = NULL; /* continue without progress reports */
     }
 
@@ -221,6 +229,8 @@ static int member_run(struct member_run *run)
 enum { FLAG_CLIENT, FLAG_PEER, FLAG_LEARNER, FLAG_PRIORITY };
 enum { FLAG_FORCE = 0, FLAG_REPLACE_PRIORITY = 2 };
 
+/* Build the request for any of the member commands from its arguments. The command's `variant` is the kind of
+ * change. */
 static int member_command_run(struct cli *cli)
 {
     const Lockstep__V1__MemberChange change = (Lockstep__V1__MemberChange)cli->command->variant;

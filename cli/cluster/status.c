@@ -1,5 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* status.c - `lockstep status` and `lockstep member list`: the overview of one node. */
+/* status.c - `lockstep status` and `lockstep member list`.
+ *
+ * Both commands print the *overview*, which is one node's view of all members, with the cluster's health and its
+ * current problems. The node does the analysis and supplies the advice, so this file mostly lays out text. In a
+ * sharded application, `status` fetches one overview per shard and prints a summary. status_application.c prints the
+ * part about entities and queues. */
 #include "cli/cluster/status.h"
 
 #include <ctype.h>
@@ -25,6 +30,7 @@ Lockstep__V1__OverviewResponse *status_ask(const struct cli *cli, struct lockste
     Lockstep__V1__OverviewResponse *overview = admin_ask(cli, client, RPC_OVERVIEW, &request.base, ret_failure);
     if (overview == NULL) return NULL;
 
+    /* Protobuf allows any submessage to be absent. Check once here, so that the printing code can dereference them. */
     if (overview->health != NULL && overview->cluster != NULL && overview->n_nodes <= LOCKSTEP_MEMBERS_MAX)
         return overview;
     admin_free(overview);
@@ -155,6 +161,8 @@ static void status_print_builds(const Lockstep__V1__OverviewResponse *overview)
     }
 }
 
+/* Print the opening lines: the cluster's health, its software versions, the age of its backup, and any membership
+ * change. */
 static void status_print_health(const Lockstep__V1__OverviewResponse *overview)
 {
     const Lockstep__V1__ClusterView *cluster = overview->cluster;
@@ -293,6 +301,8 @@ static void status_print_clients(const Lockstep__V1__OverviewResponse *overview)
     table_print(&table, stdout);
 }
 
+/* Return the exit code for this overview. Diverged replicas take precedence over a missing leader, and other
+ * problems do not count. */
 static int status_exit(const Lockstep__V1__OverviewResponse *overview)
 {
     for (size_t i = 0; i < overview->n_nodes; i++)
@@ -302,7 +312,8 @@ static int status_exit(const Lockstep__V1__OverviewResponse *overview)
 
 /* --- all shards --- */
 
-/* Returns NULL, with the reason in `why`, unless the mapped shard answers. */
+/* Fetch the overview of a shard in the map. Returns NULL, with the reason in `why`, if the shard does not answer or
+ * another cluster answers at its addresses. */
 static Lockstep__V1__OverviewResponse *status_ask_shard(const struct cli *cli, const Lockstep__V1__MappedShard *shard,
                                                         char *why, size_t capacity)
 {
@@ -393,6 +404,8 @@ static void status_print_shards_together(const Lockstep__V1__OverviewResponse *a
     status_say("'lockstep status --shard N' shows the nodes of a shard.");
 }
 
+/* Fetch and print the overviews of all shards. `asked` is the overview that has supplied the shard map. Returns the
+ * highest exit code of any shard. */
 static int status_show_shards(const struct cli *cli, const Lockstep__V1__OverviewResponse *asked)
 {
     static char reasons[APPLICATION_SHARDS_MAX][STATUS_TEXT_BYTES];

@@ -121,6 +121,8 @@ void status_print_application(const Lockstep__V1__OverviewResponse *overview, bo
 
 /* --- totals across shards, accumulated in place in the first type or queue of each name --- */
 
+/* Add one shard's counts for a type. Types and phases are matched by name, because shards may run different versions
+ * during an upgrade. */
 static void status_add_type(Lockstep__V1__Application *sum, Lockstep__V1__EntityType *type)
 {
     Lockstep__V1__EntityType **found = sum->types, **end = found + sum->n_types;
@@ -138,6 +140,7 @@ static void status_add_type(Lockstep__V1__Application *sum, Lockstep__V1__Entity
                 (*found)->phases[i]->entities += type->phases[k]->entities;
 }
 
+/* Add one shard's part of a queue. `oldest_ms` is meaningful only for a part that has jobs. */
 static void status_add_queue(Lockstep__V1__Application *sum, Lockstep__V1__JobQueue *queue)
 {
     Lockstep__V1__JobQueue **found = sum->queues, **end = found + sum->n_queues;

@@ -70,6 +70,8 @@ static void bundle_ask_member(const struct cli *cli, const char *cluster, const 
     node->response = NULL;
 }
 
+/* Fetch the files of all members. Only a failure of the first node is an error, because a bundle is most needed when
+ * some members are down. */
 static int bundle_collect(const struct cli *cli, struct bundle *bundle)
 {
     struct lockstep_client *client;
@@ -97,6 +99,7 @@ _Static_assert(sizeof(struct tar_header) == TAR_BLOCK_BYTES, "a header is a bloc
 
 static const char tar_zeros[2 * TAR_BLOCK_BYTES];
 
+/* Append one file to the archive. bundle_write() checks for write errors once, at the end. */
 static void tar_add(FILE *to, const char *folder, const char *name, const void *bytes, size_t count)
 {
     struct tar_header header = {
@@ -118,6 +121,8 @@ static void tar_add(FILE *to, const char *folder, const char *name, const void *
     fwrite(tar_zeros, 1, -count % TAR_BLOCK_BYTES, to); /* pad to a whole block */
 }
 
+/* Write a node's files into its own directory of the archive. For a node that did not answer, write the reason
+ * instead. */
 static void bundle_write_node(FILE *to, const struct bundle *bundle, const struct bundle_node *node)
 {
     char folder[128] = "", line[sizeof node->failure.text + 1] = "";

@@ -1,5 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* admin.c - see admin.h; and the commands that make a single RPC and print its response. */
+/* admin.c - blocking calls to the Admin service, and the commands that consist of one such call.
+ *
+ * Admin messages use protobuf-c, while the client library transports them as opaque bytes and handles redirects and
+ * retries. Every string in a response is sanitized here once, so that no command has to escape it. */
 #include "cli/common/admin.h"
 
 #include <poll.h>

@@ -26,6 +26,7 @@ void cli_complain(const char *what, const char *why, const char *advice)
     fprintf(stderr, "lockstep: %s: %.*s%s%s\n", what, parts.problem_bytes, why, parts.line_break, parts.advice);
 }
 
+/* Print an error on standard error, and with -o json also as a message on standard output. Returns `code`. */
 static int error_print(const struct cli *cli, int code, const char *error, const char *what, const char *advice,
                        const char *why)
 {
@@ -108,10 +109,12 @@ int cli_fail_result(const struct cli *cli, const char *what, const struct lockst
         advice = "read the state again and resume from there; a watched cluster keeps half of limits.ring";
     if (code == EXIT_UNKNOWN) advice = "it may have been applied: check before you send it again";
 
+    /* The command was applied, and only its reply is pending. The result holds the query for that reply, so offer it
+     * as a shell command. Percent-encoding keeps a quote in the entity's key from ending the shell's quoting. */
     char query[1024];
-    if (result->code == LOCKSTEP_PENDING) { /* the reply is in the notation */
+    if (result->code == LOCKSTEP_PENDING) {
         strcpy(query, "do not send it again; keep waiting with: lockstep query '");
-        for (size_t i = 0; i < result->reply_bytes; i++) /* a key may have any byte percent-encoded */
+        for (size_t i = 0; i < result->reply_bytes; i++)
             text_append(query, sizeof query, result->reply[i] == '\'' || result->reply[i] < ' ' ? "%%%02X" : "%c",
                         result->reply[i]);
         text_append(query, sizeof query, "'");
@@ -142,7 +145,8 @@ static const char *cli_flag_name(const struct cli *cli, int flag)
     return name;
 }
 
-/* Returns true, and leaves *ret unchanged, if the text is NULL. */
+/* Parse a value, and return whether it is valid and within the inclusive range. A NULL text means that the flag was
+ * omitted: the result is true, and *ret keeps the caller's default. */
 static bool cli_read_range(const char *text, bool (*parse)(const char *, uint64_t *), uint64_t min, uint64_t max,
                            uint64_t *ret)
 {

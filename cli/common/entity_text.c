@@ -1,5 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* entity_text.c - see entity_text.h. */
+/* entity_text.c - converts between the protobuf messages of entities and the text that people type and read.
+ *
+ * The *notation* is the one-line form of a request, such as `order/42 place cents=1999`. The CLI translates it
+ * only after a probe has shown that the cluster runs entities, because another state machine may give the same
+ * text its own meaning. The second half of this file prints entities, jobs and dead letters, as text or as JSON. */
 #include "cli/common/entity_text.h"
 
 #include <inttypes.h>
@@ -54,6 +58,7 @@ struct lockstep_result entity_text_result(uint32_t kind, const struct lockstep_r
 
 bool entity_event_read(struct word name, struct word data, struct pb_entity *ret)
 {
+    /* An entity's event is named after its address. The runtime's own events have names that start with a dot. */
     bool is_entity = name.bytes > 0 && name.text[0] != '.' && pb_read(data, ret);
     ret->address = name;
     return is_entity;
@@ -122,6 +127,7 @@ struct span_text entity_text_span(uint64_t ns)
     return span;
 }
 
+/* Print a timer relative to now. A due time of 0 means that there is no timer, and prints nothing. */
 static void timer_print(FILE *to, uint64_t due_ns, uint64_t now_ns)
 {
     if (due_ns == UINT64_MAX)

@@ -228,6 +228,7 @@ bool explanation_at(int index, struct explanation *ret)
     for (int row = 0; row <= index && row < PROBLEM_CODES; row++)
         if (problem_kinds[row].meaning == NULL) index++;
 
+    /* The index runs through four tables in turn: problems, errors, rejections and exit codes. */
     if (index < PROBLEM_CODES) {
         const struct problem_kind *p = &problem_kinds[index];
         *ret = (struct explanation){

@@ -1,5 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* output.c - see output.h. */
+/* output.c - the output formats of the CLI: JSON lines, tables, numbers, and escaped bytes.
+ *
+ * Every JSON line is a protobuf message, so cli/output.proto declares all fields that scripts can rely on. A command
+ * builds a message with OUTPUT(), which allocates from an arena. output_print() prints the message and frees the
+ * whole arena, so commands need no clean-up code, but must not keep another message across that call. */
 #include "cli/common/output.h"
 
 #include <errno.h>
@@ -151,6 +155,7 @@ void table_drop_column(struct table *table, int column)
 
 void table_shorten(struct table *table, int column, int width)
 {
+    /* Replace the middle of a long cell with two dots, because similar names often differ only at one end. */
     int capacity = table_column_width(table, column) + width - table_width(table);
     size_t kept = (size_t)MAX(capacity, 8);
     size_t head = (kept - 2) / 2;

@@ -1,6 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* backup.c - `lockstep backup create | verify | restore`: writes all that a cluster has committed to a file, and
- * starts a new cluster from that file. */
+/* backup.c - `lockstep backup create | verify | restore`: writes a cluster's committed data to a file, checks such a
+ * backup, and starts a new cluster from it.
+ *
+ * This file handles arguments and output, and storage/backup implements the formats. The input of `verify` and
+ * `restore` is a single file, the directory of a continuous backup, or a sharded backup. A sharded backup has
+ * *restore points*, each of which names one consistent log position per shard.
+ *
+ * struct backup_input reduces all three forms to a list of *parts*, one per cluster. For each part, a *plan* selects
+ * the snapshot and the log files that lead to the requested position. */
 #include <errno.h>
 #include <fcntl.h>
 #include <inttypes.h>
@@ -59,6 +66,7 @@ static void backup_summary_show(const char *file, const struct backup_summary *s
 
 enum { CREATE_TO, CREATE_STALE, CREATE_ALONE, CREATE_JOURNAL };
 
+/* Back up the data directory of a stopped node. */
 static int create_offline(const struct cli *cli, const struct backup_target *target, struct backup_summary *ret)
 {
     struct inspection *inspection;
@@ -72,6 +80,7 @@ static int create_offline(const struct cli *cli, const struct backup_target *tar
     return rc == 0 ? EXIT_OK : offline_fail(cli, rc, why);
 }
 
+/* Back up a running cluster through the Backup RPC. */
 static int create_online(const struct cli *cli, const struct backup_target *target, struct backup_summary *ret)
 {
     struct backup_link link;
@@ -172,6 +181,8 @@ static int create_run(struct cli *cli)
 #define SHARD_FLAG "shard", "N", "in a sharded backup, use only this shard's part of the restore point"
 #define ALONE_FLAG "alone", NULL, "with --shard, use that shard's whole backup and ignore restore points"
 
+/* Parse --until. A plain number is a log position, and anything else must be a time. Without the flag, the whole
+ * backup is used. */
 static int backup_until_read(const struct cli *cli, int flag, struct backup_until *ret)
 {
     const char *text = cli->values[flag];
@@ -266,6 +277,8 @@ static int backup_input_open(const struct cli *cli, int flags, struct backup_inp
                     "%s has no shard %" PRIu64 " at that point", cli->words[0], shard);
 }
 
+/* Make the nth chosen shard the current part, up to its position in the restore point. Without a restore point,
+ * backup_input_open() has already selected the only part. */
 static void backup_input_select(struct backup_input *in, uint64_t nth)
 {
     const struct point_shard *shard = &in->chosen.point.shards[in->first + nth];
@@ -276,6 +289,8 @@ static void backup_input_select(struct backup_input *in, uint64_t nth)
     in->until = (struct backup_until){BACKUP_UNTIL_POSITION, shard->position};
 }
 
+/* Open the plan for the current part, and print its warnings. Returns 0, or a LOCKSTEP_E* error with its text in
+ * `why`. */
 static int backup_input_plan(const struct cli *cli, const struct backup_input *in, struct backup_plan *plan,
                              char why[BACKUP_WHY_BYTES])
 {
@@ -299,6 +314,7 @@ static int backup_input_plan(const struct cli *cli, const struct backup_input *i
 
 enum { VERIFY_RESTORE, VERIFY_CALL_TIMEOUT, VERIFY_UNTIL, VERIFY_SHARD, VERIFY_ALONE, VERIFY_LIST };
 
+/* Report the outcome of --restore: in `output` for JSON, or as text if `output` is NULL. */
 static void backup_replay_show(Output__Backup *output, const struct backup_head *head,
                                const struct backup_restored *replay)
 {
@@ -338,6 +354,7 @@ static int backup_verify_folders(const char *path, char why[BACKUP_WHY_BYTES])
     return rc;
 }
 
+/* Verify the backup of one cluster, and print its summary. Returns an exit code. */
 static int backup_verify_part(const struct cli *cli, const struct backup_input *in, uint64_t call_timeout_ns)
 {
     static struct backup_plan plan;
@@ -347,6 +364,8 @@ static int backup_verify_part(const struct cli *cli, const struct backup_input *
     const char *path = in->name;
 
     int rc = backup_input_plan(cli, in, &plan, why);
+
+    /* The plan covers only the files that a restore needs. Without --until, check the older files too. */
     if (rc == 0 && plan.is_folder && is_whole) rc = backup_verify_folders(in->all.text, why);
     if (rc == 0 && restores) rc = replay_whole(&plan, call_timeout_ns, show_replay_progress, &replay, why, sizeof why);
     backup_plan_close(&plan);

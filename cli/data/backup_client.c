@@ -1,5 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* backup_client.c - see backup_client.h. */
+/* backup_client.c - connects the backup code in storage/backup to a running cluster.
+ *
+ * That code knows nothing about gRPC, and requests its data through callbacks. A *link* implements the callbacks
+ * with the Backup RPC. It waits for a member that is busy, and moves to another member when one no longer has the
+ * data. */
 #include "cli/data/backup_client.h"
 
 #include <poll.h>
@@ -26,6 +30,8 @@ static void link_progress(void *context, const struct backup_summary *summary, u
     }
 }
 
+/* Make one Backup call, and store its response in link->response. The `meanwhile` callback runs first, and may
+ * cancel the backup. */
 static int link_call(struct backup_link *link, const Lockstep__V1__BackupRequest *request, char *why,
                      size_t why_capacity)
 {
@@ -45,6 +51,9 @@ static int link_call(struct backup_link *link, const Lockstep__V1__BackupRequest
     return 0;
 }
 
+/* Fetch one chunk of the backup from any member that has it. The answer is valid until the next call. Returns EGONE
+ * if the members have compacted the data. If only other clusters answer, the result is 0, and the caller sees their
+ * id in the answer. */
 static int link_ask(void *context, const struct backup_request *request, struct backup_answer *ret, char *why,
                     size_t why_capacity)
 {

@@ -1,7 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* backup_continuous.c - `lockstep backup follow` and `backup verify --list`: maintains a continuous backup, and lists
  * the ranges that it can restore. A one-time backup of shards is a continuous backup that stops at its first restore
- * point. Each round takes these steps, so that the shards' positions are consistent with each other (SH10, BK8):
+ * point.
+ *
+ * A *follower* maintains the backup of one cluster, and has nothing to do with the Raft role. That backup consists of
+ * *bases*, which are full backups, and of the log after them. A *round* copies the new log entries of all followers.
+ *
+ * Shards exchange messages, so arbitrary positions of their logs would not fit together: one shard could have received
+ * a message that the other has not sent yet. Each shard therefore has a counter, its *mark*. The positions at which the
+ * shards reach a new mark are consistent, and form a *restore point*. A round takes these steps (SH10, BK8):
  *
  *   read the marks ─> raise them ─> copy each shard's log ─> write the restore point */
 #include <errno.h>
@@ -28,16 +35,19 @@
 enum { FOLLOW_EVERY, FOLLOW_BASE_EVERY, FOLLOW_BASE_AFTER, FOLLOW_KEEP };
 enum { RETRY_NS = 200000000, REMIND_S = 60, SINGLE_ROUNDS_MAX = 100 };
 
+/* The activities of a follower, which fail and recover independently. */
+enum { COPY_LOG, COPY_BASE, COPY_KINDS };
+
 /* The backup of one cluster. */
 struct follower {
     struct backup_follow *follow;
     struct backup_link for_log, for_bases;
     struct archive_path directory;
-    struct shard shard;        /* to which the links go; cluster_id 0 = they go to --from */
-    bool is_idle;              /* the cluster is no shard of the application now */
-    uint64_t mark;             /* of the last restore point */
-    uint64_t complained_ns[2]; /* about the log, and about a base; 0 = it works */
-    char name[24];             /* "", or "shard 2: " */
+    struct shard shard;                 /* the shard that the links connect to; cluster_id 0 = --from */
+    bool is_idle;                       /* skipped in rounds, for example because the shard was removed */
+    uint64_t mark;                      /* of the last restore point */
+    uint64_t complained_ns[COPY_KINDS]; /* when a failure was last logged; 0 = the activity works */
+    char name[24];                      /* "", or "shard 2: " */
 };
 
 static struct {
@@ -46,15 +56,21 @@ static struct {
     enum { SOURCE_UNKNOWN, SOURCE_WITHOUT_ENTITIES, SOURCE_CLUSTER, SOURCE_SHARDS } source;
     struct group_client *group;
     struct follower *followers[SHARDS_MAX + 1]; /* by shard; a cluster that is no shard has the number 1 */
-    uint32_t last, asked; /* the highest follower; the follower that tells the map, 0 = --from does */
+    uint32_t last;                              /* the highest number in `followers` */
+    uint32_t asked;                             /* the shard from which the map is read; 0 = the endpoints in --from */
     struct points_writer points;
     struct restore_point point; /* the newest; all zero = there is none */
     int signals;
-    uint64_t every_ns, due_ns, failed_for_ns, complained_ns;
-    bool has_begun, has_folder, stops;
+    uint64_t every_ns;                /* the interval between rounds */
+    uint64_t due_ns;                  /* when the next round starts */
+    uint64_t failed_for_ns;           /* the duration of the last round, if it failed; otherwise 0 */
+    uint64_t complained_ns;           /* when the lack of restore points was last logged */
+    bool has_begun;                   /* a log has been copied at least once */
+    bool has_folder;                  /* round_take_folder() has succeeded */
+    bool stops;                       /* a signal or a fatal error ends the process */
     bool has_point;                   /* the last round has made a restore point, or needed none */
     int final;                        /* the error that ends the process */
-    const struct backup_link *failed; /* whose request has that error */
+    const struct backup_link *failed; /* the link on which that error occurred; may be NULL */
     char why[BACKUP_WHY_BYTES];
 } backup;
 
@@ -101,7 +117,7 @@ static void follower_log_outcome(uint64_t *complained_ns, const char *name, cons
 
 /* Return whether the error is fatal, and record the first fatal error. A certificate or permission error is fatal
  * only at startup. Later it may be a brief misconfiguration, which should not stop the backup. */
-static bool follower_is_final(int error, const struct backup_link *link, const char *why)
+static bool follower_record_if_fatal(int error, const struct backup_link *link, const char *why)
 {
     const bool is_refused = !backup.has_begun && (error == LOCKSTEP_EDENIED || error == LOCKSTEP_EHANDSHAKE);
     const bool needs_operator = error == LOCKSTEP_ECORRUPT || error == LOCKSTEP_EVERSION || error == LOCKSTEP_EEXIST;
@@ -127,6 +143,7 @@ static void follower_close(struct follower *f)
     free(f);
 }
 
+/* Create the follower for a shard. The caller connects its two links afterwards. */
 static int follower_open(uint32_t number, char *why, size_t why_capacity)
 {
     struct follower *f = calloc(1, sizeof *f);
@@ -173,7 +190,8 @@ static void round_tell_followers(void)
     }
 }
 
-/* Give each shard of the map up to `last` a follower, whose links go to that shard. */
+/* Update the followers 1 to `last` from the shard map: open those of new shards, reconnect those with new addresses,
+ * and idle those of removed shards. */
 static int round_follow_map(const struct shard_map *map, uint32_t last, char *why, size_t why_capacity)
 {
     int rc = 0;
@@ -262,7 +280,9 @@ static int round_read(char *why, size_t why_capacity)
     return followed != 0 ? followed : rc;
 }
 
-/* Whether no shard has had a command since the mark of the newest restore point. */
+/* Return whether the newest restore point is still current, because no shard has had a command since its mark.
+ * Raising a mark is itself a command, so without this check the logs of an idle application would grow with every
+ * round. */
 static bool round_is_needless(const struct group *group)
 {
     for (uint32_t number = 1; number <= group->map.last; number++) {
@@ -304,7 +324,8 @@ static int round_write_point(const struct group *group, char *why, size_t why_ca
     return rc;
 }
 
-static bool followers_are_whole(void)
+/* Return whether every active follower has a base from which its newest log can be restored. */
+static bool followers_have_bases(void)
 {
     for (uint32_t number = 1; number <= backup.last; number++) {
         const struct follower *f = backup.followers[number];
@@ -313,6 +334,7 @@ static bool followers_are_whole(void)
     return true;
 }
 
+/* Copy the new log entries of every active follower, even if some fail. Returns whether all have succeeded. */
 static bool followers_copy_logs(void)
 {
     char why[BACKUP_WHY_BYTES];
@@ -323,9 +345,9 @@ static bool followers_copy_logs(void)
         if (f == NULL || f->is_idle) continue;
 
         int rc = backup_follow_log(f->follow, why, sizeof why);
-        if (!follower_is_final(rc, &f->for_log, why))
-            follower_log_outcome(&f->complained_ns[0], f->name, "the log is not copied", "the log is copied again", rc,
-                                 why);
+        if (!follower_record_if_fatal(rc, &f->for_log, why))
+            follower_log_outcome(&f->complained_ns[COPY_LOG], f->name, "the log is not copied",
+                                 "the log is copied again", rc, why);
         backup.has_begun |= rc == 0;
         have_copied &= rc == 0;
     }
@@ -340,13 +362,14 @@ static bool round_run(void)
     struct group *group = &backup.group->group;
     int rc = backup.source != SOURCE_WITHOUT_ENTITIES ? round_read(why, sizeof why) : 0;
     if (backup.source == SOURCE_UNKNOWN) { /* the directory for the log depends on the answer */
-        if (!follower_is_final(rc, NULL, why))
-            follower_log_outcome(&backup.followers[1]->complained_ns[0], "", "the log is not copied", NULL, rc, why);
+        if (!follower_record_if_fatal(rc, NULL, why))
+            follower_log_outcome(&backup.followers[1]->complained_ns[COPY_LOG], "", "the log is not copied", NULL, rc,
+                                 why);
         return false;
     }
 
     const bool has_shards = backup.source == SOURCE_SHARDS;
-    const bool has_bases = followers_are_whole();
+    const bool has_bases = followers_have_bases();
     const bool was_sharded = backup.source == SOURCE_CLUSTER && backup.point.count != 0;
     bool writes = false;
     if (rc == 0 && has_bases) writes = has_shards ? !round_is_needless(group) : was_sharded;
@@ -357,7 +380,7 @@ static bool round_run(void)
         if (rc != 0) snprintf(why, sizeof why, "%s", group->why);
     }
     const bool is_overtaken = rc == LOCKSTEP_EGONE;
-    if (follower_is_final(rc, NULL, why) && !backup.stops) return false;
+    if (follower_record_if_fatal(rc, NULL, why) && !backup.stops) return false;
 
     /* Copy the logs even if no restore point is possible, so that one failed shard does not stall the others. */
     backup.has_point &= rc == 0;
@@ -365,11 +388,11 @@ static bool round_run(void)
 
     /* An unsharded source may be a different cluster altogether. Only a successful copy proves that it is ours
      * (BK3). */
-    if (!has_shards) writes &= have_copied && followers_are_whole();
+    if (!has_shards) writes &= have_copied && followers_have_bases();
     if (rc == 0 && writes) rc = round_write_point(group, why, sizeof why);
     backup.has_point = rc == 0 && has_bases;
 
-    if (!follower_is_final(rc, NULL, why) && has_bases && !is_overtaken)
+    if (!follower_record_if_fatal(rc, NULL, why) && has_bases && !is_overtaken)
         follower_log_outcome(&backup.complained_ns, "", "no restore point is made", "restore points are made again", rc,
                              why);
     round_tell_followers();
@@ -399,32 +422,35 @@ static bool follower_step(void *context)
 }
 
 /* Take base backups and maintain the archives, then wait for the next round. */
-static void followers_tend(void)
+static void followers_maintain(void)
 {
     char why[BACKUP_WHY_BYTES];
-    const bool were_whole = followers_are_whole();
+    const bool had_bases = followers_have_bases();
     for (uint32_t number = 1; number <= backup.last && !backup.stops && backup.source != SOURCE_UNKNOWN; number++) {
         struct follower *f = backup.followers[number];
-        if (f == NULL || f->is_idle || (f->complained_ns[0] != 0 && f->for_log.has_failed)) continue;
+        if (f == NULL || f->is_idle || (f->complained_ns[COPY_LOG] != 0 && f->for_log.has_failed)) continue;
 
         int rc = backup_follow_tend(f->follow, why, sizeof why);
-        if (backup.options.is_single && follower_is_final(rc, &f->for_bases, why)) backup.stops = true;
-        if (!backup.stops) follower_log_outcome(&f->complained_ns[1], f->name, "a base is not copied", NULL, rc, why);
+        if (backup.options.is_single && follower_record_if_fatal(rc, &f->for_bases, why)) backup.stops = true;
+        if (!backup.stops)
+            follower_log_outcome(&f->complained_ns[COPY_BASE], f->name, "a base is not copied", NULL, rc, why);
     }
 
     const uint64_t now_ns = cli_now_ns();
-    if (backup.source == SOURCE_SHARDS && !were_whole && followers_are_whole()) backup.due_ns = now_ns;
+    if (backup.source == SOURCE_SHARDS && !had_bases && followers_have_bases()) backup.due_ns = now_ns;
     if (!backup.stops && now_ns < backup.due_ns)
         (void)poll(&(struct pollfd){backup.signals, POLLIN, 0}, 1, (int)((backup.due_ns - now_ns) / 1000000 + 1));
 }
 
+/* Keep the first point that points_read() offers, which is the newest, and stop the iteration. */
 static bool backup_keep_point(void *context, const struct restore_point *point)
 {
     *(struct restore_point *)context = *point;
     return false;
 }
 
-/* The caller must call followers_end(), even after a failure. */
+/* Open the backup directory, load its newest restore point, and create the clients. The caller must call
+ * followers_end(), even after a failure. */
 static int followers_begin(const struct cli *cli, const char *directory)
 {
     backup.cli = cli;
@@ -449,6 +475,8 @@ static int followers_begin(const struct cli *cli, const char *directory)
     return code == EXIT_OK ? group_client_make(cli, &backup.group) : code;
 }
 
+/* Release everything, and return the exit code. If `code` is EXIT_OK, a recorded fatal error is printed and takes
+ * its place. */
 static int followers_end(int code)
 {
     struct admin_failure failure;
@@ -480,8 +508,8 @@ static int backup_follow_run(struct cli *cli)
     if (code != EXIT_OK) return code;
 
     code = followers_begin(cli, cli->words[0]);
-    while (code == EXIT_OK && follower_step(NULL)) followers_tend();
-    if (code == EXIT_OK && backup.final == 0 && !followers_are_whole())
+    while (code == EXIT_OK && follower_step(NULL)) followers_maintain();
+    if (code == EXIT_OK && backup.final == 0 && !followers_have_bases())
         code = cli_fail(cli, EXIT_FAILED, cli->command->name, "start it again, and wait for the base",
                         "stopped without a base, so the newest log cannot be restored");
     return followers_end(code);
@@ -521,7 +549,7 @@ int backup_create_of_shards(const struct cli *cli, const char *directory)
     int code = followers_begin(cli, unfinished);
     for (unsigned rounds = 0; code == EXIT_OK && rounds < SINGLE_ROUNDS_MAX && follower_step(NULL) && !backup.has_point;
          rounds++)
-        followers_tend();
+        followers_maintain();
     if (code == EXIT_OK && backup.final == 0 && (!backup.has_point || backup.source != SOURCE_SHARDS))
         code = cli_fail(cli, EXIT_FAILED, cli->command->name, "run the command again", "no restore point was made");
 
@@ -594,7 +622,8 @@ static void range_show(Output__Incarnation *output, const struct archive_range *
            range->bases == 1 ? "" : "s", range->logs, range->logs == 1 ? "" : "s");
 }
 
-/* ENOTFOUND: the directory has no files of a backup, and nothing was printed. */
+/* Show the restorable ranges of one incarnation: in `all` for JSON, or as text if `all` is NULL. Returns ENOTFOUND
+ * without output if the directory has no backup files. */
 static int archive_show(Output__Incarnations *all, const char *folder, char why[BACKUP_WHY_BYTES])
 {
     struct archive archive;
@@ -627,7 +656,8 @@ static int archive_show(Output__Incarnations *all, const char *folder, char why[
     return rc;
 }
 
-/* Returns the number of archives in *shown. */
+/* Show every incarnation in the directory, and add their number to *shown. A directory without such subdirectories
+ * is treated as a single incarnation. */
 static int archives_show(Output__Incarnations *output, const char *directory, size_t *shown, char why[BACKUP_WHY_BYTES])
 {
     struct buffer folders;

@@ -1,5 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* backup_points.c - see backup_points.h. */
+/* backup_points.c - chooses the restore point of a sharded backup.
+ *
+ * A restore point names one log position per shard, such that the shards' states are consistent with each other. The
+ * newest point is not always usable: in a partial copy of the backup, for example, a shard's files may end before
+ * its position. The search therefore goes backwards to the first point that every shard can reach, and warns if it
+ * has passed over a newer one. */
 #include "cli/data/backup_points.h"
 
 #include <inttypes.h>

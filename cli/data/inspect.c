@@ -1,5 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* inspect.c - `lockstep inspect DIR`: shows and checks the data directory of a stopped node. */
+/* inspect.c - `lockstep inspect DIR`: shows and checks the data directory of a stopped node.
+ *
+ * The storage layer opens the directory as an *inspection*, which collects problems as *issues* instead of failing
+ * at the first one. Any part of its view may therefore be missing, as the has_* flags indicate. A function with an
+ * `output` parameter adds to that JSON message, or prints text if the parameter is NULL. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <sys/param.h>
@@ -283,6 +287,8 @@ static int entry_show(const struct cli *cli, struct inspection *inspection, raft
     return offline_exit_of(rc);
 }
 
+/* List the entries from `from` to `to`, as far as the log has them. Returns the exit code of the last unreadable
+ * entry, or EXIT_OK. */
 static int entries_show(const struct cli *cli, struct inspection *inspection, uint64_t from, uint64_t to, bool commands)
 {
     const struct inspect_view *v = inspect_view(inspection);

@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* offline.c - see offline.h.
- * LMDB does not check its own pages. A corrupt page that points outside the file ends the process by a signal; a
- * signal handler prints an error and exits with 7. */
+/* offline.c - helpers for the commands that work on files instead of a running node: inspect, recover, and the
+ * backup commands. */
 #include "cli/data/offline.h"
 
 #include <inttypes.h>
@@ -20,6 +19,8 @@
 
 static bool signals_json;
 
+/* Report a crash as corruption. LMDB does not validate its pages, so a corrupt page that points outside the file
+ * raises SIGBUS or SIGSEGV. Only async-signal-safe functions may be used here. */
 static void on_bad_page(int number)
 {
     static const char text[] = "lockstep: " BAD_PAGE TEXT_ADVICE_BREAK ADVICE_LOST "\n";
@@ -140,6 +141,8 @@ int offline_restore_options(const struct cli *cli, const char *config, const cha
     int rc = server_options_read(config, node, NULL, 0, server, why);
     if (rc != 0) return cli_fail(cli, rc == LOCKSTEP_ENOMEM ? EXIT_FAILED : EXIT_USAGE, what, "", "%s", why);
 
+    /* A restored cluster gets a new random id, so that surviving nodes of the old cluster cannot join it with their
+     * different logs. */
     if (getrandom(random, sizeof random, 0) != (ssize_t)sizeof random || random[0] == 0 || random[1] == 0)
         return cli_fail(cli, EXIT_FAILED, what, "run it again", "the system cannot provide random numbers");
 
@@ -216,6 +219,7 @@ const char *offline_level_name(uint32_t level)
 
 const char *offline_time(uint64_t time_ns)
 {
+    /* Rotate through several buffers, so that one printf() can show several times. */
     static struct text_bytes texts[4];
     static unsigned next;
     struct text_bytes *to = &texts[next++ % 4];

@@ -1,5 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* dead_letters.c - `lockstep dead-letters`: prints the dead letters, sends them again, or drops them. */
+/* dead_letters.c - `lockstep dead-letters`: lists dead letters, resends them, or drops them.
+ *
+ * A dead letter is a message, timer or job result that the state machine could not handle. Identical ones share an
+ * id, and are counted as *copies*. A copy is *settled* once it has been resent successfully or dropped. For "all",
+ * the command first lists the dead letters, and then sends their commands in batches on one stream per shard. */
 #include <inttypes.h>
 
 #include "base/buffer.h"
@@ -179,6 +183,7 @@ static void dead_letters_print_settled(const struct cli *cli, int flag, const st
     }
 }
 
+/* Resend or drop all dead letters that exist now. Returns EXIT_REFUSED if some of them remain. */
 static int dead_letters_settle_all(struct entity_client *entities)
 {
     const struct cli *cli = entities->cli;
@@ -208,6 +213,7 @@ static int dead_letters_settle_all(struct entity_client *entities)
 
 /* --- one dead letter --- */
 
+/* Resend one copy of the dead letter with the given id, or drop all its copies. */
 static int dead_letters_settle(struct entity_client *entities)
 {
     const struct cli *cli = entities->cli;

@@ -1,5 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* entity_client.c - see entity_client.h. */
+/* entity_client.c - blocking calls to the built-in methods for entities, jobs and dead letters.
+ *
+ * The client library routes a request for one entity or job to its shard. Commands that concern the whole
+ * application instead loop over the shards with entity_client_visit(), which directs the following calls to one
+ * shard. An unsharded cluster counts as a single shard, so the commands need no special case. */
 #include "cli/entities/entity_client.h"
 
 #include <inttypes.h>
@@ -76,6 +80,8 @@ bool entity_client_visit(struct entity_client *entities, uint32_t nth)
 {
     const uint32_t only = entities->cli->shard;
     uint32_t number = 0;
+
+    /* With --shard, the loop has a single iteration, which advances to that shard. */
     entities->shard = only == 0 || nth == 0 ? lockstep_client_shard(entities->client, nth, &number) : NULL;
     while (entities->shard != NULL && number != 0 && number < only)
         entities->shard = lockstep_client_shard(entities->client, ++nth, &number);

@@ -1,5 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* jobs.c - `lockstep jobs`: prints queues and their jobs, retries or drops failed jobs, and configures a queue. */
+/* jobs.c - `lockstep jobs`: prints queues and their jobs, retries or drops failed jobs, and configures a queue.
+ *
+ * Each shard holds its own part of every queue. Listings therefore add up the parts by name, and changes go to every
+ * shard. To *settle* a failed job means to retry it or to drop it. */
 #include <inttypes.h>
 #include <search.h>
 #include <stdlib.h>
@@ -83,6 +86,8 @@ static int named_queue_compare(const void *one, const void *other)
     return strcmp(one, other);
 }
 
+/* Merge one shard's part of a queue into the totals. The name is copied, because the next call overwrites the
+ * response. Returns false if memory is short. */
 static bool jobs_visit_queue(struct entity_list *list, const union pb_any *item)
 {
     struct named_queues *all = list->context;
@@ -119,6 +124,8 @@ static int jobs_list_queues(struct entity_client *entities)
     return rc;
 }
 
+/* Apply the settings to each shard in turn, and print the totals. After an error, the earlier shards keep the new
+ * settings. */
 static int jobs_configure_queue(struct entity_client *entities)
 {
     const struct pb_queue_settings *settings = entities->context;
@@ -198,6 +205,7 @@ static int jobs_list_queue(struct entity_client *entities)
 
 /* --- retrying and dropping --- */
 
+/* Distinguish a job id from a queue name. An id consists of digits and hyphens, and a name cannot contain a hyphen. */
 static bool jobs_is_id(const char *text)
 {
     return text[strspn(text, "0123456789-")] == 0 && strchr(text, '-') != NULL;
@@ -246,6 +254,8 @@ static int jobs_settle_some(struct entity_client *entities, int flag, uint64_t w
     return EXIT_OK;
 }
 
+/* Retry or drop one job, or all failed jobs of a queue. A queue's failed jobs are counted first, so that the user
+ * confirms a definite number. */
 static int jobs_settle(struct entity_client *entities)
 {
     const struct cli *cli = entities->cli;

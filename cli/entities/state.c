@@ -47,7 +47,8 @@ static void state_usage_print(const struct pb_usage *usage)
         if (counts[i].is_shown) printf("%-18s %s\n", counts[i].label, show_count(counts[i].count));
 }
 
-/* Connect, and read the usage. */
+/* Connect, and read the usage into ret->response, which also reveals the kind of state machine. The caller closes
+ * the client, even after a failure. */
 static int state_open(const struct cli *cli, struct entity_client *ret)
 {
     *ret = (struct entity_client){.cli = cli};
@@ -70,7 +71,8 @@ static void state_usage_add(struct pb_usage *sum, const struct pb_usage *usage)
     sum->messages = usage->messages;
 }
 
-/* Change the limits of the shard that the calls go to, and add its usage. */
+/* Apply `change` to the selected shard, or only read its usage if `change` is empty. Add the usage to `sum`, and
+ * keep the shard that is closest to its quota in `fullest`. */
 static int state_call_shard(struct entity_client *entities, const struct pb_limits *change, struct pb_usage *sum,
                             struct pb_usage *fullest)
 {
@@ -176,6 +178,8 @@ static void state_pair_print(const struct cli *cli, const struct pb_stored_pair 
     }
 }
 
+/* Print up to `limit` keys. Each page starts after the last printed key, so concurrent writes cannot make a key
+ * appear twice. */
 static int state_list_pages(struct entity_client *entities, struct pb_list_keys_request request, uint64_t limit)
 {
     const struct cli *cli = entities->cli;

@@ -2,6 +2,10 @@
 /* work.c - `lockstep work`: takes jobs from a queue, runs a program for each, and reports the program's answer.
  * Thread: main.
  *
+ * A *task* is a job that this worker has taken, together with the process that runs it. The job is reserved by a
+ * *lease*: if the worker stops renewing it, the cluster offers the job to another worker. Each iteration of the loop
+ * waits for output or signals, advances all tasks, and takes new jobs for the free slots. Calls to the cluster block.
+ *
  * The worker survives cluster outages. It resends an answer until the cluster accepts it, which is safe because only
  * the first answer counts (Y17). An idle worker only sends queries, so the log does not grow.
  *
@@ -49,7 +53,7 @@ static const struct cli_flag flags[] = {
 /* A job that this worker has taken. */
 struct task {
     struct pb_job job;
-    uint64_t keep_ns; /* when to renew the lease */
+    uint64_t renew_at_ns; /* when to renew the lease */
     uint64_t started_ns;
     unsigned refusals;           /* how often the cluster has rejected the answer */
     char remark[FAIL_WHY_BYTES]; /* why the output is sent as a dead letter; "" = it is sent as an answer */
@@ -70,12 +74,13 @@ struct work {
     uint64_t unanswered;                   /* calls since the last answer of the cluster */
     uint32_t turn;                         /* selects the shard that is looked at first */
     uint64_t avoided_until_ns[SHARDS_MAX]; /* a shard that does not answer must not hold up the jobs of others */
-    bool has_met_fence;
+    bool has_met_fence;                    /* a fenced shard has been logged already */
     int signals_fd, interruptions, exit_code;
     uint32_t task_count;
     struct task *tasks[WORK_PARALLEL_MAX];
 };
 
+/* Take no more jobs. The worker exits with this code once its running tasks have ended. */
 static void work_give_up(struct work *work, int exit_code)
 {
     work->jobs_left = 0;
@@ -84,7 +89,7 @@ static void work_give_up(struct work *work, int exit_code)
 
 /* Return whether the last call has a final result. If not, the caller must retry. Logs the start and end of an
  * outage. */
-static bool work_was_answered(struct work *work)
+static bool work_check_result(struct work *work)
 {
     const struct lockstep_result *result = &work->entities->result;
     bool is_final = result->error == LOCKSTEP_ESKIPPED || result->error == LOCKSTEP_EQUARANTINED ||
@@ -137,7 +142,8 @@ static void task_print(const struct cli *cli, const struct pb_job *job, const st
     fflush(stdout);
 }
 
-/* Returns false if the report must be retried. */
+/* Tell the cluster that the program has failed, and print when the job will be retried. Returns false if the report
+ * must be sent again. */
 static bool task_report_failure(struct work *work, const struct task *task)
 {
     char why[FAIL_WHY_BYTES];
@@ -148,7 +154,7 @@ static bool task_report_failure(struct work *work, const struct task *task)
         work->entities, KIND_FAIL, NULL,
         &(struct pb_fail_request){word_of(work->cli->words[0]), task->job.id, task->job.attempt, word_of(why)});
     const uint64_t again_ms = work->entities->response.fail_response.again_ms;
-    if (!work_was_answered(work)) return false;
+    if (!work_check_result(work)) return false;
 
     if (rc != EXIT_OK)
         snprintf(end.why, sizeof end.why, "%s; %.255s", why, work->entities->result.text);
@@ -158,6 +164,8 @@ static bool task_report_failure(struct work *work, const struct task *task)
         snprintf(end.why, sizeof end.why, "%s; the next attempt is in %g s", why, (double)again_ms / 1000);
     task_print(work->cli, &task->job, &end);
 
+    /* Stop if the program cannot be started at all. Otherwise a mistyped --exec would use up the attempts of every
+     * job in the queue. */
     if (task->program.advice != NULL && work->exit_code == EXIT_OK)
         work_give_up(work, cli_fail(work->cli, EXIT_FAILED, "--exec", task->program.advice, "'%.200s' cannot be run",
                                     work->cli->values[EXEC]));
@@ -214,14 +222,15 @@ static void task_print_unreported(const struct work *work, const struct task *ta
     task_print(work->cli, &task->job, &end);
 }
 
-/* Returns false if the report must be retried. */
+/* Send the program's answer, and print the outcome. Returns false if the report must be sent again: unchanged after
+ * an outage, or as a dead letter after a rejection. */
 static bool task_report_answer(struct work *work, struct task *task, const struct pb_finish_request *answer)
 {
     struct entity_client *entities = work->entities;
     struct task_end end = {.outcome = "done"};
     int rc = ENTITY_CALL(entities, KIND_FINISH, NULL, answer);
     const struct word why = entities->response.finish_response.dead_letter;
-    if (!work_was_answered(work)) return false;
+    if (!work_check_result(work)) return false;
 
     if (entities->result.code == LOCKSTEP_ABSENT) {
         end = (struct task_end){.outcome = "late", .why = "the job had ended already"};
@@ -249,6 +258,8 @@ static bool task_report_answer(struct work *work, struct task *task, const struc
     return true;
 }
 
+/* Report a program that has exited. A job with an origin belongs to an entity and is answered with a message; any
+ * other job is answered with raw bytes. Returns false if the report must be sent again. */
 static bool task_report(struct work *work, struct task *task)
 {
     if (task->program.failure[0] != 0) return task_report_failure(work, task);
@@ -275,11 +286,12 @@ static void task_renew_lease(struct work *work, struct task *task)
     int rc = ENTITY_CALL(
         work->entities, KIND_RENEW, NULL,
         &(struct pb_renew_request){word_of(work->cli->words[0]), task->job.id, task->job.attempt, work_lease_ms(work)});
-    if (work_was_answered(work))
-        task->keep_ns = rc == EXIT_OK ? cli_now_ns() + work->lease_ns / RENEWALS_PER_LEASE : UINT64_MAX;
+    if (work_check_result(work))
+        task->renew_at_ns = rc == EXIT_OK ? cli_now_ns() + work->lease_ns / RENEWALS_PER_LEASE : UINT64_MAX;
 }
 
-/* Returns whether the task is over. */
+/* Collect the program's output, enforce --limit, and renew the lease or report the result. Without `may_call`, the
+ * cluster is not contacted. Returns whether the task can be freed. */
 static bool task_advance(struct work *work, struct task *task, bool may_call)
 {
     work_program_advance(&task->program);
@@ -288,7 +300,7 @@ static bool task_advance(struct work *work, struct task *task, bool may_call)
 
     if (cli_now_ns() - task->started_ns > work->limit_ns)
         work_program_kill(&task->program, "the program ran longer than --limit");
-    if (may_call && !work->is_denied && cli_now_ns() >= task->keep_ns) task_renew_lease(work, task);
+    if (may_call && !work->is_denied && cli_now_ns() >= task->renew_at_ns) task_renew_lease(work, task);
     return false;
 }
 
@@ -316,7 +328,7 @@ static bool work_renew_task(struct work *work, const struct pb_job *job)
         struct task *task = work->tasks[i];
         if (!word_equals(task->job.id, job->id)) continue;
         task->job.attempt = job->attempt;
-        task->keep_ns = cli_now_ns() + work->lease_ns / RENEWALS_PER_LEASE;
+        task->renew_at_ns = cli_now_ns() + work->lease_ns / RENEWALS_PER_LEASE;
         return true;
     }
     return false;
@@ -332,7 +344,7 @@ static int task_start(struct work *work, const struct pb_job *job)
     /* The job points into a reply that the next call overwrites. Encoding and decoding it makes a deep copy. */
     (void)pb_read(word_between(task->bytes, pb_write(task->bytes, job)), &task->job);
     task->started_ns = cli_now_ns();
-    task->keep_ns = task->started_ns + work->lease_ns / RENEWALS_PER_LEASE;
+    task->renew_at_ns = task->started_ns + work->lease_ns / RENEWALS_PER_LEASE;
 
     work_program_start(&task->program, work->cli->values[EXEC], &task->job);
     work->tasks[work->task_count++] = task;
@@ -347,13 +359,14 @@ static uint64_t work_capacity(const struct work *work)
     return MIN(work->parallel - work->task_count, work->jobs_left);
 }
 
+/* Lease as many jobs as there are free slots, and start their programs. */
 static int work_take_jobs(struct work *work)
 {
     struct entity_client *entities = work->entities;
     int rc = ENTITY_CALL(
         entities, KIND_TAKE, NULL,
         &(struct pb_take_request){word_of(work->cli->words[0]), (uint32_t)work_capacity(work), work_lease_ms(work)});
-    if (!work_was_answered(work)) return EXIT_OK; /* jobs in a lost reply return when their lease ends */
+    if (!work_check_result(work)) return EXIT_OK; /* jobs in a lost reply return when their lease ends */
     if (rc != EXIT_OK)
         return cli_fail(work->cli, rc, "work", "see 'lockstep status'", "no job could be taken: %s",
                         entities->result.text);
@@ -427,7 +440,7 @@ static int work_poll_shard(struct work *work, uint64_t *jobs)
     const struct pb_queue *queue = &entities->response.queue;
     bool is_read =
         ENTITY_CALL(entities, KIND_GET_QUEUE, NULL, &(struct pb_queue_name){word_of(work->cli->words[0])}) == EXIT_OK;
-    if (work_was_answered(work) && !is_read)
+    if (work_check_result(work) && !is_read)
         return cli_fail(work->cli, EXIT_FAILED, "work", "", "%s", entities->result.text);
 
     *jobs += is_read ? queue->jobs : 1;
@@ -478,6 +491,8 @@ static bool work_poll_is_due(const struct work *work)
     return work_capacity(work) > 0 && cli_now_ns() >= work->poll_ns;
 }
 
+/* Handle pending signals. The first interruption stops the taking of jobs, and the second ends work_loop(). SIGCHLD
+ * only serves to wake the poll. */
 static void work_read_signals(struct work *work)
 {
     for (struct signalfd_siginfo info; read(work->signals_fd, &info, sizeof info) == (ssize_t)sizeof info;) {
@@ -488,6 +503,8 @@ static void work_read_signals(struct work *work)
     }
 }
 
+/* Sleep until there is a signal, program output or client activity. The sleep lasts at most WORK_ROUND_MS, because
+ * leases and time limits have no timers of their own. */
 static void work_wait(struct work *work)
 {
     struct lockstep_client *client = work->entities->client;
@@ -502,6 +519,7 @@ static void work_wait(struct work *work)
     work_read_signals(work);
 }
 
+/* Kill the remaining programs after a second signal, and print the answers that the cluster has not received. */
 static int work_abandon_tasks(struct work *work)
 {
     for (uint32_t i = 0; i < work->task_count; i++) {

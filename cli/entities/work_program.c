@@ -1,5 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* work_program.c - see work_program.h. */
+/* work_program.c - runs the user's shell command for one job of `lockstep work`.
+ *
+ * The job is passed on standard input and in environment variables, never on the command line, so the shell does not
+ * interpret its contents. The command runs in its own process group. A kill therefore reaches its children too, and
+ * Ctrl-C at the terminal reaches only the worker, which lets the job finish. */
 #include "cli/entities/work_program.h"
 
 #include <errno.h>
@@ -73,6 +77,8 @@ static bool program_isolate(pid_t parent)
     return signal(SIGPIPE, SIG_DFL) != SIG_ERR && sigprocmask(SIG_SETMASK, &none, NULL) == 0;
 }
 
+/* Turn the forked child into the job's program. A failure uses the shell's own exit code for "cannot run", so the
+ * worker handles both alike. */
 static _Noreturn void program_become(const char *command, const struct pb_job *job, int output_fd, pid_t parent)
 {
     if (program_isolate(parent) && dup2(output_fd, STDOUT_FILENO) >= 0 && program_write_input(job) &&

@@ -1,7 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* bolt.c - see bolt.h. The format is version 2 of go.etcd.io/bbolt, in the host's byte order. The file has two equal
- * meta pages, then each bucket's tree from the leaves up, and then the root, which is the tree of the buckets'
- * names. */
+/* bolt.c - writes a bbolt database, which is the format of an etcd snapshot.
+ *
+ * A database consists of named *buckets*, each of which is a B+tree of keys and values. The keys are collected in
+ * memory and the values in a temporary file. At the end the keys are sorted, and each tree is built from its leaves
+ * upwards, so no page is ever split or rewritten.
+ *
+ * The format is version 2 of go.etcd.io/bbolt, in the host's byte order. The file has two meta pages, then each
+ * bucket's tree, and then the root, which is the tree of the buckets' names. */
 #include "cli/etcd/bolt.h"
 
 #include <errno.h>
@@ -100,6 +105,8 @@ void bolt_put(struct bolt *bolt, unsigned bucket, struct word key, struct word v
 
 /* --- writing --- */
 
+/* Order keys bytewise. Keys are padded with zeros, so the length decides between a key and the same key with
+ * trailing zero bytes. */
 static int bolt_pairs_compare(const void *one, const void *other)
 {
     const struct bolt_pair *a = one, *b = other;
@@ -118,7 +125,8 @@ static void bolt_page_write(struct backup_writer *file, struct bolt_level *level
     size_t count = 0, bytes = sizeof(struct bolt_page);
     for (; count < level->count; count++) {
         size_t more = sizeof(union bolt_element) + level->pairs[count].key_bytes + level->pairs[count].value_bytes;
-        /* bbolt panics when a key is deleted below a branch that has one child. */
+        /* Give this page and the next at least two elements each, because bbolt panics when a key is deleted below a
+         * branch with a single child. */
         bool may_end = count >= 2 && level->count - count >= 2;
         if (may_end && bytes + more > roundup(bytes, (size_t)PAGE_BYTES)) break;
         bytes += more;
@@ -259,6 +267,7 @@ static void *bolt_file_map(struct backup_writer *file)
 
 /* --- the whole file --- */
 
+/* Write the database, read it back and compare it with the input. Any failure is left in file->error. */
 static void bolt_file_write(const struct bolt *bolt, const void *values, struct backup_writer *file)
 {
     struct bolt_meta metas[META_PAGES] = {0};
@@ -289,6 +298,7 @@ static void bolt_file_write(const struct bolt *bolt, const void *values, struct 
         matches = bolt_tree_matches(read, buckets[i].page, bolt_level_of(&bolt->pairs[i], values));
     if (!matches) file->error = LOCKSTEP_ECORRUPT;
 
+    /* etcdutl expects a snapshot to end with the SHA-256 of the database. */
     const struct version_id id = version_id_of(map, read.bytes);
     (void)backup_write_bytes(file, id.sha256, sizeof id.sha256, NULL, 0);
     munmap(map, read.bytes);

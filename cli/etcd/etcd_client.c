@@ -1,5 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* etcd_client.c - see etcd_client.h. */
+/* etcd_client.c - reads all keys and leases through etcd's v3 API, for `import etcd` and `export etcd`.
+ *
+ * The server is either a real etcd or lockstep's etcd-api state machine. etcd_client_begin() fixes a revision, and
+ * all pages of keys are read at that revision, so the copy is consistent. Leases have no revisions, and are read
+ * afterwards. A final check detects whether a client has written in the meantime.
+ *
+ * Only a few fields of each message matter here, so they are accessed by number, and the rest passes through
+ * unchanged. */
 #include "cli/etcd/etcd_client.h"
 
 #include <inttypes.h>
@@ -121,6 +128,8 @@ static void etcd_client_call_ended(void *context, const struct lockstep_result *
         (void)buffer_append(&etcd->response, result->reply, result->reply_bytes);
 }
 
+/* Start a call with the fields in etcd->request, and clear that buffer for the next call. A failure is recorded in
+ * etcd->error. */
 static void etcd_client_call_start(struct etcd_client *etcd, const char *path, lockstep_result_callback *callback)
 {
     struct buffer *request = &etcd->request;
@@ -172,6 +181,8 @@ bool etcd_client_begin(struct etcd_client *etcd)
     return true;
 }
 
+/* Fetch the page of keys after last_key into etcd->unread. The page size grows while responses are small. Returns
+ * false after an error. */
 static bool etcd_client_page_read(struct etcd_client *etcd)
 {
     const size_t key_bytes = buffer_count(&etcd->last_key);
@@ -205,6 +216,8 @@ static bool etcd_client_page_read(struct etcd_client *etcd)
     return true;
 }
 
+/* Record a lease, with a change to its count of keys. Id 0 means that the key has no lease. Duplicates are merged
+ * later. */
 static void etcd_client_lease_note(struct etcd_client *etcd, struct known_lease lease)
 {
     if (lease.id != 0) (void)buffer_append(&etcd->known_leases, &lease, sizeof lease);
@@ -267,6 +280,7 @@ bool etcd_client_list_leases(struct etcd_client *etcd)
     return true;
 }
 
+/* Append a LeaseTimeToLive response as an item of a page, so that leases can be iterated in the same way as keys. */
 static void etcd_client_lease_came(void *context, const struct lockstep_result *result)
 {
     struct etcd_client *etcd = context;
@@ -297,6 +311,7 @@ bool etcd_client_next_lease(struct etcd_client *etcd, struct word *ret)
     if (lease == NULL)
         return etcd_client_fail(etcd, LOCKSTEP_EPROTO, "a response is for a different lease than requested");
 
+    /* An expired lease has no granted TTL, and etcd has deleted its keys. */
     if (etcd_client_field(*ret, TIME_TO_LIVE_GRANTED).value != 0)
         etcd->leases++;
     else

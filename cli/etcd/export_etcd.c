@@ -72,7 +72,8 @@ static void export_lease_put(struct exporter *exporter, struct word response)
              word_of_bytes(stored, (size_t)(end - stored)));
 }
 
-/* Returns false after an error of the cluster. An error of `bolt` only ends the reading early. */
+/* Copy all keys and leases into the bbolt writer. Returns false after an error of the cluster. An error of the
+ * writer only ends the reading early, and bolt_write() reports it. */
 static bool export_read(struct exporter *exporter)
 {
     struct etcd_client *cluster = &exporter->cluster;
@@ -86,6 +87,8 @@ static bool export_read(struct exporter *exporter)
     bolt_put(bolt, BUCKET_META, word_of("finishedCompactRev"), start);
     bolt_put(bolt, BUCKET_META, word_of("scheduledCompactRev"), start);
 
+    /* The keys of one transaction share a revision. The running count serves as the index, which keeps their
+     * positions distinct. */
     while (bolt->error == 0 && etcd_client_next_key(cluster, &item))
         bolt_put(bolt, BUCKET_KEY, export_position(etcd_client_field(item, KV_MOD_REVISION).value, cluster->keys),
                  item);
@@ -113,7 +116,8 @@ static int export_check_writes(struct exporter *exporter)
     return EXIT_OK;
 }
 
-/* An error of the file is left to backup_writer_close(). */
+/* Write the snapshot, and check for concurrent writes. An error of the output file still yields EXIT_OK here,
+ * because backup_writer_close() reports it. */
 static int export_fill(struct exporter *exporter)
 {
     if (!export_read(exporter)) return export_fail_cluster(exporter);
@@ -160,6 +164,8 @@ static int export_to_file(struct exporter *exporter, const char *path)
     bolt_open(&exporter->bolt, bucket_names);
     int code = export_fill(exporter);
     bolt_close(&exporter->bolt);
+
+    /* After a failure, pass an error to the writer, so that the file never gets its final name. */
     rc = backup_writer_close(&exporter->file, code == EXIT_OK ? 0 : LOCKSTEP_ECLOSED, why, sizeof why);
     if (code != EXIT_OK) return code;
     if (rc != 0) return offline_fail(exporter->cli, rc, why);

@@ -1,7 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* import_etcd.c - `lockstep import etcd`: reads a running etcd, and sends its keys and leases to the etcd-api state
- * machine. Thread: main. Owns: a client for each side. statemachine/machines/etcd_api/etcd.proto describes the
- * steps. etcd's messages for keys and leases go to the state machine unchanged. */
+/* import_etcd.c - `lockstep import etcd`: copies the keys and leases of a running etcd into the etcd-api state
+ * machine.
+ *
+ * The data travels in *steps*, which are calls of the Import service in statemachine/machines/etcd_api/etcd.proto:
+ * begin, batches of keys, batches of leases, and finish. etcd's messages for keys and leases are passed on
+ * unchanged. Between the first and the last step the cluster rejects clients, so nobody sees a partial import. Every
+ * step carries a random *run* id, which distinguishes it from the steps of another import.
+ *
+ * Thread: main. Owns: a client for each side. */
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
@@ -34,7 +40,8 @@ struct import {
 
 /* --- errors --- */
 
-/* Print the error of a side's last call. advice  NULL = the advice in the error's text, if there is any */
+/* Print the error of the last call to `side`, and return `code`. If `advice` is NULL, any advice in the error's own
+ * text is used. */
 static int import_fail(struct import *import, const struct etcd_client *side, int code, const char *what,
                        const char *advice)
 {
@@ -92,12 +99,15 @@ static uint64_t import_stepped(const struct import *import, uint32_t number)
     return etcd_client_field(word_of_buffer(&import->cluster.response), number).value;
 }
 
+/* Send the pending step unless it is empty. `what` names the subject of an error message. */
 static int import_step_flush(struct import *import, const char *what)
 {
     if (buffer_count(&import->cluster.request) == 0 && !import->cluster.request.incomplete) return EXIT_OK;
     return import_step_send(import) ? EXIT_OK : import_fail_cluster(import, what);
 }
 
+/* Add a KeyValue to the pending step, and send the step when it is full. A key that may be rejected travels alone,
+ * so that the error can name it. */
 static int import_key_copy(struct import *import, struct word kv)
 {
     struct buffer *step = &import->cluster.request;
@@ -121,7 +131,7 @@ static int import_keys_copy(struct import *import)
     return import->etcd.error != 0 ? import_fail_etcd(import) : import_step_flush(import, "cluster");
 }
 
-/* The state machine deletes a key whose lease has ended. */
+/* Copy the leases in batches. Expired leases are included, so that the state machine deletes their keys. */
 static int import_leases_copy(struct import *import)
 {
     struct word lease;
@@ -223,6 +233,8 @@ static const char *import_flag(const struct cli *cli, int flag)
     return cli->values[flag] != NULL ? cli->values[flag] : ""; /* for NULL, the library would read the environment */
 }
 
+/* Open the client for etcd. It uses only the --from-* flags, because the TLS settings in the environment belong to
+ * the lockstep cluster. */
 static int import_etcd_connect(const struct cli *cli, struct lockstep_client **ret)
 {
     char why[1024];

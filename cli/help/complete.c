@@ -93,6 +93,8 @@ static void complete_nodes_of_file(const struct completion *c)
     config_close(config);
 }
 
+/* Offer the names of the running cluster's members. The connection uses the --to and TLS flags that the user has
+ * typed so far. */
 static void complete_members(const struct completion *c)
 {
     static struct lockstep_status status; /* large */
@@ -158,6 +160,8 @@ static const struct cli_flag *completion_open_flag(const struct completion *c, c
     return NULL;
 }
 
+/* Decide whether the word under the cursor is a command, a flag's value, a flag or an argument, and offer its
+ * candidates. */
 static void complete_line(struct completion *c)
 {
     int taken;

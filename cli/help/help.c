@@ -206,6 +206,7 @@ static int help_manual(const struct cli *cli)
     return EXIT_OK;
 }
 
+/* Print the help for a topic, a group of commands or one command. An unknown name gets a suggestion. */
 static int help_run(struct cli *cli)
 {
     if (cli->values[HELP_MAN] != NULL) return help_manual(cli);

@@ -16,6 +16,7 @@
 static void roff_lines(const char *text, size_t bytes)
 {
     for (size_t i = 0; i < bytes; i++) {
+        /* A dot at the start of a line would be read as a roff request, so a zero-width character precedes it. */
         if (text[i] == '.' && (i == 0 || text[i - 1] == '\n')) printf("\\&");
         switch (text[i]) {
         case '\\': printf("\\e"); break;

@@ -191,7 +191,8 @@ static void bench_print_text(const struct report *r)
 
 /* --- the load --- */
 
-/* The user's command with a random digit for each #, or `put bN-00000 xxxx...`, of which only the digits change. */
+/* Write the next command for the load generator, and return its size. It is either the user's command with a random
+ * digit for each #, or `put bN-00000 xxxx...` with a changing key. */
 static size_t bench_write(void *context, uint32_t connection, uint64_t number, char *to)
 {
     struct report *r = context;
@@ -215,6 +216,7 @@ static size_t bench_write(void *context, uint32_t connection, uint64_t number, c
     return r->options.bytes;
 }
 
+/* Count one result. Errors also count during the warm-up, but throughput and latency cover only the measurement. */
 static void bench_answered(void *context, uint32_t connection, uint64_t number, const struct lockstep_result *result,
                            uint64_t took_ns)
 {
@@ -309,8 +311,9 @@ static int bench_measure(struct report *r, struct local_cluster *cluster, char *
 
 /* --- the run --- */
 
-/* Read the cluster's machine, level, number of nodes, and commit index. */
-static int bench_look_at_cluster(const struct cli *cli, const char *endpoints, struct report *r, uint64_t *ret_commit)
+/* Read the cluster's state machine, durability, size and commit index, and choose the endpoints for the load.
+ * Returns an exit code. */
+static int bench_describe_cluster(const struct cli *cli, const char *endpoints, struct report *r, uint64_t *ret_commit)
 {
     static struct lockstep_status status; /* large */
     struct lockstep_client *client;
@@ -349,7 +352,8 @@ static int bench_look_at_cluster(const struct cli *cli, const char *endpoints, s
     return EXIT_OK;
 }
 
-/* Make the forms of the user's command. A state machine of entities gets a request, which is encoded only once. */
+/* Encode the user's command twice: with a 0 and with a 1 for each #. Comparing the two tells bench_write() where the
+ * digits are, even inside a protobuf request, provided that both have the same length. */
 static int bench_prepare_command(const struct cli *cli, struct report *r)
 {
     struct lockstep_client *client;
@@ -378,10 +382,11 @@ static int bench_prepare_command(const struct cli *cli, struct report *r)
                     "# is allowed only in an address, a name, or the fields of a message");
 }
 
+/* Measure the cluster at these endpoints, and print the report. `cluster` is NULL unless bench has started it. */
 static int run_against(const struct cli *cli, const char *endpoints, struct local_cluster *cluster, struct report *r)
 {
     uint64_t before = 0, after = 0;
-    int rc = bench_look_at_cluster(cli, endpoints, r, &before);
+    int rc = bench_describe_cluster(cli, endpoints, r, &before);
     if (rc != EXIT_OK) return rc;
 
     if (r->command == NULL && strcmp(r->machine, "counter") == 0) r->command = "add 1";
@@ -401,7 +406,7 @@ static int run_against(const struct cli *cli, const char *endpoints, struct loca
     if (error != 0) return cli_fail(cli, EXIT_FAILED, "bench", "", "%s", why);
     if (cluster_interrupted()) return cli_fail(cli, EXIT_FAILED, "bench", "", "interrupted");
 
-    rc = bench_look_at_cluster(cli, endpoints, r, &after);
+    rc = bench_describe_cluster(cli, endpoints, r, &after);
     if (rc != EXIT_OK) return rc;
     r->entries = after > before ? after - before : 0;
     if (r->result.applied == 0) return cli_fail(cli, EXIT_FAILED, "bench", "", "nothing was applied: %s", why);
@@ -413,7 +418,8 @@ static int run_against(const struct cli *cli, const char *endpoints, struct loca
     return EXIT_OK;
 }
 
-static int run_own(const struct cli *cli, uint32_t nodes, struct report *r)
+/* Start a temporary cluster, measure it, and delete it again. */
+static int bench_run_temporary(const struct cli *cli, uint32_t nodes, struct report *r)
 {
     char directory[4096], why[CLUSTER_WHY_BYTES_MAX];
     int rc = cluster_temporary(cli->values[DIR], "bench", directory, sizeof directory, why);
@@ -429,6 +435,8 @@ static int run_own(const struct cli *cli, uint32_t nodes, struct report *r)
         return rc;
     }
 
+    /* Time the disk's flushes before any node competes for it. Results from different disks cannot be compared
+     * without this figure. */
     uint64_t took_ns[BENCH_FLUSHES];
     if (folder_time_flushes(directory, took_ns, BENCH_FLUSHES) == 0) r->flush_ns = took_ns[BENCH_FLUSHES / 2];
 
@@ -513,7 +521,7 @@ static int bench_run(struct cli *cli)
 
     (void)cli_signals_open(); /* for cluster_interrupted() */
     if (cli->to != NULL) return run_against(cli, cli->to, NULL, &report);
-    return run_own(cli, (uint32_t)nodes, &report);
+    return bench_run_temporary(cli, (uint32_t)nodes, &report);
 }
 
 const struct command command_bench = {

@@ -1,8 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* generator.c - see generator.h.
- * Each connection has its own client; an epoll set has the descriptors of all clients. The callback for an answer
- * starts the next send, so that each poll of a client needs a single system call to receive and a single one to
- * send. */
+/* generator.c - keeps a cluster under a steady load of commands, and reports the latency of each.
+ *
+ * Each connection has its own client and a fixed pool of requests, which bounds the commands in flight. Without a
+ * target rate, a request is sent again as soon as it is answered. With a rate, each request has a due time, and its
+ * latency counts from that time even if it could only be sent later.
+ *
+ * One epoll set holds the descriptors of all clients. The callback for an answer starts the next send, so each poll
+ * of a client needs only one system call to receive and one to send. */
 #include "cli/local/generator.h"
 
 #include <poll.h>
@@ -98,6 +102,7 @@ static void generator_send(struct connection *connection, uint64_t now_ns)
     }
 }
 
+/* Report the results of a request, return the request to the pool, and send whatever is due. */
 static void generator_request_ended(struct request *request, const struct lockstep_result *results, uint32_t count)
 {
     struct connection *connection = request->connection;
@@ -129,6 +134,7 @@ static void generator_message_ended(void *context, uint64_t tag, const struct lo
     generator_request_ended(&((struct connection *)context)->requests[tag], results, count);
 }
 
+/* Open one connection with its pool of requests. After a failure, generator_close() frees the parts that exist. */
 static int generator_connect(struct connection *connection, char *why, size_t why_capacity)
 {
     const struct generator_options *o = &connection->generator->options;

@@ -1,7 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* local.c - `lockstep local`: runs a cluster, or several as shards, as real processes on this host.
- * Thread: main. A node that dies is restarted after 2 s, unless its exit code shows that a restart cannot help. On
- * Ctrl-C or SIGTERM, every node gets SIGTERM and time to shut down cleanly. */
+ *
+ * The command creates or reuses a directory for each cluster (local_cluster.h), starts the nodes, and waits for
+ * leaders. With --shards, it then joins the clusters into one application. Afterwards it supervises the nodes: one
+ * that dies is restarted after 2 s, unless its exit code shows that a restart cannot help. On Ctrl-C or SIGTERM,
+ * every node gets SIGTERM and time to shut down cleanly. Thread: main. */
 #include <inttypes.h>
 #include <limits.h>
 #include <poll.h>
@@ -29,7 +32,8 @@ enum { LOCAL_WRITABLE_MS = 30000, LOCAL_STOP_MS = 12000, LOCAL_SHARDS_MAX = 16 }
  * shardN there. */
 struct local {
     struct cluster_options options;
-    uint32_t count, wanted; /* of clusters; 0 = as many as the directory has */
+    uint32_t count;  /* the clusters that are open */
+    uint32_t wanted; /* --shards; 0 = as many as the directory has */
     struct local_cluster clusters[LOCAL_SHARDS_MAX];
 };
 
@@ -84,7 +88,8 @@ static int local_start_node(const struct cli *cli, struct local_cluster *cluster
     return EXIT_OK;
 }
 
-/* Returns NULL unless the node says that its configured file is not the active version. */
+/* Return the node's DescribeMachine response if its configured plugin differs from the active version. Returns NULL
+ * if they are the same, or if the node does not answer. */
 static Lockstep__V1__DescribeMachineResponse *local_describe_upgraded(const struct cli *cli,
                                                                       const struct cluster_node *node)
 {
@@ -100,6 +105,8 @@ static Lockstep__V1__DescribeMachineResponse *local_describe_upgraded(const stru
     return NULL;
 }
 
+/* Tell the user if the configured plugin is not the one that runs. After a rebuild and a restart, they would
+ * otherwise wonder why their change has no effect. */
 static void print_inactive_file(const struct cli *cli, const struct local_cluster *cluster, uint32_t leader)
 {
     Lockstep__V1__DescribeMachineResponse *d = local_describe_upgraded(cli, &cluster->nodes[leader]);
@@ -214,8 +221,8 @@ static bool local_exit_is_permanent(const struct cluster_node *node)
 }
 
 /* Report exited nodes and restart those that are due. Add the number of running or restarting nodes to *alive. */
-static int local_tend(const struct cli *cli, struct local_cluster *cluster, bool is_due[CLUSTER_NODES_MAX],
-                      uint32_t *alive)
+static int local_restart_nodes(const struct cli *cli, struct local_cluster *cluster, bool is_due[CLUSTER_NODES_MAX],
+                               uint32_t *alive)
 {
     for (int gone = cluster_reap(cluster); gone >= 0; gone = cluster_reap(cluster)) {
         /* A node that exits with 0 was stopped by the user or removed from the cluster: leave it stopped. */
@@ -236,7 +243,8 @@ static int local_tend(const struct cli *cli, struct local_cluster *cluster, bool
     return EXIT_OK;
 }
 
-static int local_watch(const struct cli *cli, struct local *local, int signals)
+/* Supervise the nodes until a signal asks us to stop, or until none is left. */
+static int local_supervise(const struct cli *cli, struct local *local, int signals)
 {
     bool is_due[LOCAL_SHARDS_MAX][CLUSTER_NODES_MAX] = {{false}}; /* to be started again */
     for (;;) {
@@ -248,7 +256,7 @@ static int local_watch(const struct cli *cli, struct local *local, int signals)
 
         uint32_t alive = 0;
         for (uint32_t i = 0; i < local->count; i++) {
-            int rc = local_tend(cli, &local->clusters[i], is_due[i], &alive);
+            int rc = local_restart_nodes(cli, &local->clusters[i], is_due[i], &alive);
             if (rc != EXIT_OK) return rc;
         }
         if (alive == 0)
@@ -283,8 +291,9 @@ static int local_join(const struct cli *cli, const struct local *local)
     return rc;
 }
 
-/* Open the next cluster like the first one. With TLS all shards share one directory of certificates.
- * machine  of a new cluster; NULL = open only a cluster that exists */
+/* Open the next shard's cluster with the settings of the first. With TLS, all shards share one directory of
+ * certificates. `machine` is the plugin for a new cluster; if it is NULL, only an existing cluster is opened.
+ * Returns ENOTFOUND when there is no further shard to open. */
 static int local_open_shard(struct local *local, const char *machine, char why[CLUSTER_WHY_BYTES_MAX])
 {
     struct local_cluster *first = local->clusters, *cluster = &local->clusters[local->count];
@@ -336,7 +345,9 @@ static int local_open_shards(const struct cli *cli, struct local *local, const c
     return rc == 0 || rc == LOCKSTEP_ENOTFOUND ? EXIT_OK : local_fail_open(cli, rc, why);
 }
 
-/* New shards must run the active version. After an upgrade they get a copy of its file, which no node removes. */
+/* Create the additional shards of an existing application. They must run the active version, which after an upgrade
+ * is not the configured plugin. In that case they get a copy of the active plugin, stored outside the data
+ * directories so that no node deletes it. */
 static int local_open_new_shards(const struct cli *cli, struct local *local, uint32_t leader)
 {
     const struct local_cluster *first = local->clusters;
@@ -361,7 +372,8 @@ static int local_open_new_shards(const struct cli *cli, struct local *local, uin
                               lockstep_error_text(rc));
 }
 
-/* Start the clusters from this one on, and wait until they are writable. *ret_leader: of that first cluster. */
+/* Start the clusters from `first` on, and wait until all are writable. *ret_leader receives the leader of `first`.
+ * An interruption returns EXIT_OK, so the caller must check cluster_interrupted(). */
 static int local_start_from(const struct cli *cli, struct local *local, struct local_cluster *first,
                             uint32_t *ret_leader)
 {
@@ -384,6 +396,7 @@ static int local_start_from(const struct cli *cli, struct local *local, struct l
     return EXIT_OK;
 }
 
+/* Bring up all clusters, and supervise them. The caller stops the nodes, whatever the result. */
 static int local_serve(const struct cli *cli, struct local *local, int signals)
 {
     struct local_cluster *first = local->clusters, *end = first + local->count;
@@ -404,7 +417,7 @@ static int local_serve(const struct cli *cli, struct local *local, int signals)
     uint64_t took_ns = cli_now_ns() - began_ns;
     if (first->was_there && first->substitute_for == NULL && !cli->json) print_inactive_file(cli, first, leader);
     print_ready(cli, first, leader, took_ns);
-    return local_watch(cli, local, signals);
+    return local_supervise(cli, local, signals);
 }
 
 static int local_run(struct cli *cli)

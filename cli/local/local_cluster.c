@@ -1,6 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* local_cluster.c - see local_cluster.h. The configuration file is an ordinary one: `lockstep serve --config` with
- * this file runs the same node. */
+/* local_cluster.c - runs a cluster of `lockstep serve` processes on this host, for commands such as `local` and
+ * `bench`.
+ *
+ * A cluster lives in one directory, which holds lockstep.toml and each node's data directory and log file. The
+ * configuration file is an ordinary one, so `lockstep serve --config` runs the same node by hand. If the file
+ * exists, the cluster is reused. Otherwise the file is generated, and the cluster is bootstrapped when its first
+ * node starts. */
 #include "cli/local/local_cluster.h"
 
 #include <arpa/inet.h>
@@ -66,6 +71,7 @@ static uint32_t any_ports(uint32_t nodes)
     return 0;
 }
 
+/* Check all ports before any node starts, so that the user gets one clear error instead of a partly started cluster. */
 static int check_ports(const struct local_cluster *cluster, char why[CLUSTER_WHY_BYTES_MAX])
 {
     for (uint32_t i = 0; i < cluster->count; i++) {
@@ -193,6 +199,8 @@ static void set_node(struct local_cluster *cluster, uint32_t at, const char *nam
     text_append(node->log, sizeof node->log, "%s/%s.log", cluster->directory, node->name);
 }
 
+/* Set up a new cluster: validate the options, assign ports, and create certificates. The configuration file comes
+ * last, because its presence marks the directory as an existing cluster. */
 static int make_config(struct local_cluster *cluster, const struct cluster_options *options,
                        char why[CLUSTER_WHY_BYTES_MAX])
 {
@@ -349,6 +357,8 @@ static void become_program(const struct local_cluster *cluster, const char *cons
     if (readlink("/proc/self/exe", own, sizeof own - 1) <= 0) _exit(EXIT_CANNOT_EXEC);
     const char *program = cluster->executable != NULL ? cluster->executable : own;
 
+    /* A separate process group keeps the terminal's Ctrl-C away from the child, so that only the parent decides when
+     * it stops. */
     setpgid(0, 0);
     prctl(PR_SET_PDEATHSIG, SIGKILL); /* works however the parent dies; a node survives SIGKILL without loss */
     if (getppid() != parent) _exit(EXIT_CANNOT_EXEC); /* the parent died before prctl() */
@@ -371,6 +381,7 @@ static void become_program(const struct local_cluster *cluster, const char *cons
     _exit(EXIT_CANNOT_EXEC);
 }
 
+/* Stop the background `cluster init`, if it is still running. */
 static void cluster_init_end(struct local_cluster *cluster)
 {
     if (cluster->init_pid <= 0) return;
@@ -513,8 +524,9 @@ void cluster_last_words(const struct local_cluster *cluster, uint32_t node, char
 
 /* --- waiting until the cluster takes commands --- */
 
-/* Returns 0 if the node leads and takes commands; ETIMEDOUT if it does not; EIO if this process cannot talk to it,
- * so that waiting is useless. Each node has its own client: a client with all endpoints would ask only one of them. */
+/* Return 0 if the node leads and accepts commands, ETIMEDOUT if it does not yet, and EIO if waiting is useless
+ * because this process cannot talk to it. Each node needs its own client, because a client with all endpoints would
+ * ask only one of them. */
 static int cluster_ask_node(const struct cluster_node *node, struct lockstep_client **client,
                             char why[CLUSTER_WHY_BYTES_MAX])
 {

@@ -1,6 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* cert.c - `lockstep cert ca | node | client | revoke | show`: makes, revokes and shows certificates. Talks to no
- * cluster. */
+/* cert.c - `lockstep cert ca | node | client | revoke | show`: issues, revokes and shows certificates.
+ *
+ * These commands work on a directory of PEM files, and never contact a cluster. proto/tls/certificate.h does the
+ * cryptography. This file supplies defaults from lockstep.toml, and tells the user which files to distribute. A
+ * certificate's *holder* is the CA, a node or a client. */
 #include <string.h>
 #include <time.h>
 #include <unistd.h>
@@ -120,7 +123,8 @@ static const struct config_value *cert_setting(const struct config_value *table,
     return value != NULL && value->type == type ? value : NULL;
 }
 
-/* List a node's hosts: that of the client address in the file, and those of --host or of the certificate at `path`. */
+/* List the hosts for a node's certificate: the host of its client address, and those of --host. Without that flag,
+ * the hosts of the previous certificate at `path` are kept, so that a renewal does not drop a name that clients use. */
 static int cert_hosts(const struct cli *cli, const struct config_value *root, const char *path, char *hosts,
                       size_t capacity)
 {
@@ -175,6 +179,8 @@ static int cert_make(const struct cli *cli, enum holder_kind kind, const struct 
     return code;
 }
 
+/* Add certificates to the revocation list. The argument is a file if it contains a slash or ends in .pem, and
+ * otherwise a holder's name. */
 static int cert_revoke(const struct cli *cli, const char *folder)
 {
     const char *word = cli->words[0], *ending = strrchr(word, '.');

@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* config.c - `lockstep config check`. The checks reuse the node's startup functions where those have no side
- * effects.
+/* config.c - `lockstep config check`: predicts whether a node could start.
+ *
+ * Each check returns a result and leaves one line of text in the checker. All checks run even after a failure, so
+ * the operator sees every problem at once. They reuse the node's startup functions where those have no side effects.
  * The node may be running or starting, so no check takes a lock, listens on a port, or creates a named file. */
 #include <errno.h>
 #include <libgen.h>
@@ -38,8 +40,8 @@ struct checker {
     char text[2048];          /* of the current check: a result, or "problem; advice" */
 };
 
-__attribute__((format(printf, 3, 4))) static enum check_result checker_say(struct checker *c, enum check_result result,
-                                                                           const char *format, ...)
+__attribute__((format(printf, 3, 4))) static enum check_result
+checker_report(struct checker *c, enum check_result result, const char *format, ...)
 {
     va_list arguments;
     va_start(arguments, format);
@@ -51,10 +53,11 @@ __attribute__((format(printf, 3, 4))) static enum check_result checker_say(struc
 static enum check_result config_check_file(struct checker *c)
 {
     const struct node_options *o = &c->options.node;
-    return checker_say(c, CHECK_OK, "%s: node %s of cluster %s", c->options.config_path, o->members[o->self].name,
-                       o->cluster);
+    return checker_report(c, CHECK_OK, "%s: node %s of cluster %s", c->options.config_path, o->members[o->self].name,
+                          o->cluster);
 }
 
+/* Find and describe the plugin. On success, later checks can compare it with the data directory. */
 static enum check_result config_check_machine(struct checker *c)
 {
     struct server_options *o = &c->options;
@@ -65,8 +68,8 @@ static enum check_result config_check_machine(struct checker *c)
     if (rc != 0) return CHECK_FAILED;
 
     o->node.plugin = &c->plugin;
-    return checker_say(c, CHECK_OK, "%s %s (%.12s)", c->plugin.name, c->plugin.version,
-                       version_hex(&c->plugin.file.id).text);
+    return checker_report(c, CHECK_OK, "%s %s (%.12s)", c->plugin.name, c->plugin.version,
+                          version_hex(&c->plugin.file.id).text);
 }
 
 /* --- addresses --- */
@@ -89,7 +92,7 @@ static bool directory_is_in_use(const char *directory)
     return found;
 }
 
-/* ret  for freeaddrinfo(); NULL: the reason is in c->text */
+/* Resolve HOST:PORT. The caller frees the result with freeaddrinfo(). Returns NULL with the reason in c->text. */
 static struct addrinfo *checker_resolve(struct checker *c, const char *address)
 {
     const struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_NUMERICSERV};
@@ -116,6 +119,7 @@ static bool checker_addresses_collide(struct checker *c, const char *one, const 
     return collide;
 }
 
+/* Check that this node's addresses are distinct and can be bound, and that every member's addresses resolve. */
 static enum check_result config_check_addresses(struct checker *c)
 {
     const struct server_options *o = &c->options;
@@ -126,16 +130,17 @@ static enum check_result config_check_addresses(struct checker *c)
     for (size_t i = 0; i < sizeof own / sizeof own[0] && own[i][0] != 0; i++) {
         for (size_t k = 0; k < i; k++)
             if (checker_addresses_collide(c, own[k], own[i]))
-                return checker_say(c, CHECK_FAILED, "%s and %s are the same port; give each its own number", own[k],
-                                   own[i]);
+                return checker_report(c, CHECK_FAILED, "%s and %s are the same port; give each its own number", own[k],
+                                      own[i]);
 
         struct addrinfo *found = checker_resolve(c, own[i]);
         if (found == NULL) return CHECK_FAILED;
         int error = cli_try_bind(found->ai_addr, found->ai_addrlen);
         freeaddrinfo(found);
         if (error != 0 && !(error == EADDRINUSE && runs))
-            return checker_say(c, CHECK_FAILED, "%s cannot be bound: %s; name a free port and an address of this host",
-                               own[i], strerror(error));
+            return checker_report(c, CHECK_FAILED,
+                                  "%s cannot be bound: %s; name a free port and an address of this host", own[i],
+                                  strerror(error));
         text_append(c->text, sizeof c->text, "%s%s %s", i > 0 ? ", " : "", own[i],
                     error == 0 ? "is free" : "is in use");
     }
@@ -152,8 +157,8 @@ static enum check_result config_check_addresses(struct checker *c)
 
 /* --- directories and disk --- */
 
-/* Whether the node can use the directory, or make it.
- * ret_place  the directory if it exists, else the directory above */
+/* Check that the node can use or create the directory. `ret_place` receives the directory if it exists, and
+ * otherwise its parent. */
 static enum check_result checker_find_place(struct checker *c, const char *folder, char ret_place[4096])
 {
     char copy[4096], inside[4096 + 2];
@@ -165,8 +170,9 @@ static enum check_result checker_find_place(struct checker *c, const char *folde
     if (folder_check_owner(folder, c->text, sizeof c->text) != 0) return CHECK_FAILED;
     if (folder_check_mount(folder, c->text, sizeof c->text) != 0) return CHECK_FAILED;
     if (access(inside, W_OK) == 0) return CHECK_OK;
-    return checker_say(c, CHECK_FAILED, "%s cannot be written: %s; make it a directory that the node's user may write",
-                       ret_place, strerror(errno));
+    return checker_report(c, CHECK_FAILED,
+                          "%s cannot be written: %s; make it a directory that the node's user may write", ret_place,
+                          strerror(errno));
 }
 
 static bool folder_has(const char *folder, const char *name)
@@ -191,16 +197,17 @@ static enum check_result checker_fits_member(struct checker *c, const struct ide
     uint64_t ring_bytes_min = RING_PER_UNCOMMITTED * first->uncommitted_bytes_max;
 
     if (!folder_has(o->data_directory, "data.mdb"))
-        return checker_say(c, CHECK_FAILED,
-                           "%s has no data.mdb; unless the node is in its first start, run 'lockstep inspect --verify'",
-                           o->data_directory);
+        return checker_report(
+            c, CHECK_FAILED,
+            "%s has no data.mdb; unless the node is in its first start, run 'lockstep inspect --verify'",
+            o->data_directory);
     if (!folder_has(journal_folder(o), "journal"))
-        return checker_say(c, CHECK_FAILED,
-                           "there is no journal in %s; mount its disk, or stop the node and move its journal there",
-                           journal_folder(o));
+        return checker_report(c, CHECK_FAILED,
+                              "there is no journal in %s; mount its disk, or stop the node and move its journal there",
+                              journal_folder(o));
     if (o->ring_bytes < ring_bytes_min)
-        return checker_say(c, CHECK_FAILED, "the members agreed on rings of at least %s; raise limits.ring again",
-                           text_write_bytes(ring_bytes_min).text);
+        return checker_report(c, CHECK_FAILED, "the members agreed on rings of at least %s; raise limits.ring again",
+                              text_write_bytes(ring_bytes_min).text);
     return CHECK_OK;
 }
 
@@ -214,10 +221,12 @@ static enum check_result checker_fits_level(struct checker *c)
     if (rc == 0 && format_levels_have(supported, boot.format_level)) return CHECK_OK;
     if (rc != 0 && rc != LOCKSTEP_EVERSION) return CHECK_OK;
 
-    return checker_say(c, CHECK_FAILED, "data directory %s: its cluster %s", directory,
-                       format_refusal(rc == 0 ? boot.format_level : boot.version).text);
+    return checker_report(c, CHECK_FAILED, "data directory %s: its cluster %s", directory,
+                          format_refusal(rc == 0 ? boot.format_level : boot.version).text);
 }
 
+/* Check that the data and journal directories are usable, and that any existing data belongs to this node and fits
+ * the configuration. */
 static enum check_result config_check_directory(struct checker *c)
 {
     static struct identity identity; /* large */
@@ -236,41 +245,43 @@ static enum check_result config_check_directory(struct checker *c)
     if (rc != 0) return CHECK_FAILED;
     if (checker_fits_level(c) != CHECK_OK) return CHECK_FAILED;
 
-    if (identity.state == IDENTITY_FRESH) return checker_say(c, CHECK_OK, "%s has no data yet", o->data_directory);
+    if (identity.state == IDENTITY_FRESH) return checker_report(c, CHECK_OK, "%s has no data yet", o->data_directory);
     if (o->plugin != NULL && node_check_bootstrap(o, &identity.bootstrap, c->text, sizeof c->text) != 0)
         return CHECK_FAILED;
     if (identity.state == IDENTITY_COMPLETE && checker_fits_member(c, &identity) != CHECK_OK) return CHECK_FAILED;
-    return checker_say(c, CHECK_OK, "%s belongs to %s of cluster %s", o->data_directory, identity.name,
-                       identity.bootstrap.cluster);
+    return checker_report(c, CHECK_OK, "%s belongs to %s of cluster %s", o->data_directory, identity.name,
+                          identity.bootstrap.cluster);
 }
 
+/* Check the free space and the flush latency of the journal's disk. config_check_directory() must have run first. */
 static enum check_result config_check_disk(struct checker *c)
 {
     const struct node_options *o = &c->options.node;
     uint64_t took_ns[CHECK_FLUSHES];
     struct statfs disk;
-    if (statfs(c->journal_place, &disk) != 0) return checker_say(c, CHECK_SKIPPED, "needs the directory");
+    if (statfs(c->journal_place, &disk) != 0) return checker_report(c, CHECK_SKIPPED, "needs the directory");
 
     uint64_t free_bytes = disk.f_bavail * (uint64_t)disk.f_frsize;
     if (free_bytes < o->journal_bytes && !folder_has(journal_folder(o), "journal"))
-        return checker_say(c, CHECK_FAILED, "%s are free, and the journal needs %s; free space, or lower limits.ring",
-                           show_bytes(free_bytes), show_bytes(o->journal_bytes));
+        return checker_report(c, CHECK_FAILED,
+                              "%s are free, and the journal needs %s; free space, or lower limits.ring",
+                              show_bytes(free_bytes), show_bytes(o->journal_bytes));
     if (disk.f_type == TMPFS_MAGIC && o->level == DURABILITY_LEVEL_FSYNC)
-        return checker_say(c, CHECK_WARNING,
-                           "%s is in memory (tmpfs), so flushes are not durable; choose a directory on a disk",
-                           c->journal_place);
+        return checker_report(c, CHECK_WARNING,
+                              "%s is in memory (tmpfs), so flushes are not durable; choose a directory on a disk",
+                              c->journal_place);
 
     int error = folder_time_flushes(c->journal_place, took_ns, CHECK_FLUSHES);
     if (error != 0)
-        return checker_say(c, CHECK_FAILED, "a file in %s cannot be written: %s; check the disk", c->journal_place,
-                           strerror(error));
+        return checker_report(c, CHECK_FAILED, "a file in %s cannot be written: %s; check the disk", c->journal_place,
+                              strerror(error));
 
     uint64_t p99_ns = took_ns[CHECK_FLUSHES * 99 / 100 - 1];
     bool is_slow = p99_ns > CHECK_FLUSH_MS_MAX * UINT64_C(1000000) && o->level == DURABILITY_LEVEL_FSYNC;
-    return checker_say(c, is_slow ? CHECK_WARNING : CHECK_OK, "%s free, %d flushes: median %s, p99 %s%s",
-                       show_bytes(free_bytes), CHECK_FLUSHES, show_duration(took_ns[CHECK_FLUSHES / 2]),
-                       show_duration(p99_ns),
-                       is_slow ? "; every command waits for a flush: see what else uses this disk" : "");
+    return checker_report(c, is_slow ? CHECK_WARNING : CHECK_OK, "%s free, %d flushes: median %s, p99 %s%s",
+                          show_bytes(free_bytes), CHECK_FLUSHES, show_duration(took_ns[CHECK_FLUSHES / 2]),
+                          show_duration(p99_ns),
+                          is_slow ? "; every command waits for a flush: see what else uses this disk" : "");
 }
 
 static enum check_result config_check_memory(struct checker *c)
@@ -279,19 +290,21 @@ static enum check_result config_check_memory(struct checker *c)
         [MEMORY_FITS] = CHECK_OK, [MEMORY_TIGHT] = CHECK_WARNING, [MEMORY_TOO_SMALL] = CHECK_FAILED};
     const struct memory_plan plan = memory_plan_make(&c->options);
 
-    return checker_say(c, results[plan.fit], "%s", plan.text);
+    return checker_report(c, results[plan.fit], "%s", plan.text);
 }
 
 /* --- certificates --- */
 
+/* Load the certificates as the node would, and warn if the node's certificate or the CA expires soon. */
 static enum check_result config_check_certificates(struct checker *c)
 {
     struct credentials *credentials = NULL;
     if (credentials_open(&c->options, &credentials, c->text, sizeof c->text) != 0) return CHECK_FAILED;
     if (credentials == NULL && c->options.insecure)
-        return checker_say(c, CHECK_WARNING,
-                           "none, so anybody who reaches the node controls the cluster; see 'lockstep help cert ca'");
-    if (credentials == NULL) return checker_say(c, CHECK_OK, "none are needed on loopback addresses");
+        return checker_report(
+            c, CHECK_WARNING,
+            "none, so anybody who reaches the node controls the cluster; see 'lockstep help cert ca'");
+    if (credentials == NULL) return checker_report(c, CHECK_OK, "none are needed on loopback addresses");
 
     const struct tls_policy *tls = credentials_policy(credentials);
     bool is_near = time(NULL) >= tls->warn_s || time(NULL) >= tls->ca_warn_s;
@@ -299,9 +312,9 @@ static enum check_result config_check_certificates(struct checker *c)
     int64_t ends_s = ca_ends_first ? tls->ca_expires_s : tls->expires_s;
     credentials_close(credentials);
 
-    if (!is_near) return checker_say(c, CHECK_OK, "valid until %s", certificate_date(ends_s).text);
-    return checker_say(c, CHECK_WARNING, "valid only until %s; see 'lockstep help cert %s'",
-                       certificate_date(ends_s).text, ca_ends_first ? "ca" : "node");
+    if (!is_near) return checker_report(c, CHECK_OK, "valid until %s", certificate_date(ends_s).text);
+    return checker_report(c, CHECK_WARNING, "valid only until %s; see 'lockstep help cert %s'",
+                          certificate_date(ends_s).text, ca_ends_first ? "ca" : "node");
 }
 
 /* --- config check --- */
