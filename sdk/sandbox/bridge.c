@@ -2,6 +2,12 @@
 /* bridge.c - makes the guest look like an ordinary entity plugin. The runtime gets a copy of the guest's tables in
  * which every handler is bridge_turn(), and the guest's calls are passed on to lockstep.
  *
+ * The *guest* is the author's code, compiled to WebAssembly and back to C, with a check on every memory access. Its
+ * pointers are 32-bit offsets into sandbox_memory. A *turn* is one call of a handler: the message and the entity's
+ * record are copied in, the handler runs, and the record is copied back. A *fault*, such as a bad pointer, leaves the
+ * guest by longjmp() and fails only that turn. Work is counted in *steps* instead of time, so that an endless loop is
+ * stopped at the same point on every replica.
+ *
  * Every number from the guest is untrusted input. No host address may reach the guest, because addresses differ
  * between replicas. */
 #include <stdio.h>
@@ -72,6 +78,7 @@ static struct lockstep_view *current_view;
 /* Read a value by copying, because a guest address need not be aligned. */
 #define GUEST_READ(type, address) (*(type *)memcpy(&(type){0}, sandbox_readable(address, sizeof(type)), sizeof(type)))
 
+/* Validate a string in the guest's memory, and return a host pointer to it. */
 static const char *bridge_text(uint32_t address)
 {
     if (address == 0) return NULL;
@@ -82,7 +89,8 @@ static const char *bridge_text(uint32_t address)
     return sandbox_readable(address, bytes + 1);
 }
 
-/* lockstep keeps a layout's address beyond the turn, and checks most layouts only once. */
+/* Return whether the layout lies in the guest's constant data. The runtime keeps a layout beyond the turn and checks
+ * most layouts only once, so a layout on the stack or the heap could change after its check. */
 static bool bridge_is_static_layout(uint32_t address)
 {
     return address >= NULL_BYTES && (uint64_t)address + sizeof(struct guest_layout) <= sandbox.constant_end &&
@@ -233,6 +241,7 @@ static uint32_t bridge_pass(const void *bytes, size_t count)
     return address;
 }
 
+/* Return a guest address for a string. A string that already lies in the guest's constant data needs no copy. */
 static uint32_t bridge_pass_text(const char *text)
 {
     if (text == NULL) return 0;
@@ -245,7 +254,8 @@ static struct guest_address bridge_pass_address(const struct lockstep_address *a
     return (struct guest_address){bridge_pass_text(address->type), bridge_pass_text(address->text), address->number};
 }
 
-/* Not inlined, because a function that calls setjmp() is hardly optimised. */
+/* Copy the turn's inputs into the guest, call the handler, and copy the record back. This must not be inlined into
+ * bridge_try(), because compilers hardly optimise a function that calls setjmp(). */
 __attribute__((noinline)) static int bridge_run(struct lockstep_turn *turn, void *record, const void *message)
 {
     const struct route *route = &routes[turn->rule - rules];
@@ -274,6 +284,7 @@ __attribute__((noinline)) static int bridge_run(struct lockstep_turn *turn, void
     return (int)result;
 }
 
+/* Run the handler, and turn a fault into a failed turn. The record is not copied back in that case. */
 static int bridge_try(struct lockstep_turn *turn, void *record, const void *message)
 {
     current_turn = turn;
@@ -326,6 +337,7 @@ uint32_t IMPORTED(next, uint32_t view, uint32_t type, uint32_t entity_at, uint32
     return exists;
 }
 
+/* Run the guest's invariant in fresh memory. A fault counts as a violation, so that a broken check cannot pass. */
 static int bridge_invariant(struct lockstep_view *view)
 {
     sandbox_reset();
@@ -382,6 +394,7 @@ static const struct lockstep_rule *bridge_rules(uint32_t address, const struct l
     sandbox_fault("more than 16,000 rules");
 }
 
+/* Build the host's copy of one entity type. Returns NULL for the NULL pointer that ends the guest's list. */
 static const struct lockstep_behaviour *bridge_behaviour(uint32_t address, size_t type)
 {
     static const char *phases[LOCKSTEP_TYPES_MAX + 1][LOCKSTEP_PHASES_MAX + 2];
@@ -430,6 +443,8 @@ static void bridge_export(void)
         (struct lockstep_entities){sizeof lockstep_sandbox, bridge_text(all.name), bridge_text(all.version), list};
 }
 
+/* The plugin's entry point: run the guest's constructors, translate its tables, and load them like those of a native
+ * plugin. */
 static int bridge_load(const void *definition, struct lockstep_machine *ret, char *why, size_t why_capacity)
 {
     if (setjmp(sandbox.on_fault) != 0) {

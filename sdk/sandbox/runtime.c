@@ -1,6 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* runtime.c - see runtime.h. This file takes the place of wabt's runtime, which finds faults with a signal handler.
- * The guest's code is compiled as a part of this file, so that the compiler inlines the checks. */
+/* runtime.c - the memory and the checks of the sandbox.
+ *
+ * From low to high addresses, the guest's memory holds a guard for NULL pointers, the constant data, the stack and
+ * the heap. The stack grows down and the heap grows up, so everything that a turn has written lies in the single
+ * range from sandbox.low to sandbox.end, apart from errno. Clearing that range before the next turn means that no
+ * state can survive outside the entities' records.
+ *
+ * This file replaces wabt's runtime, which detects faults with a signal handler. The guest's code is compiled as a
+ * part of this file, so that the compiler inlines the checks. */
 #include "sdk/sandbox/runtime.h"
 
 #include <stdlib.h>
@@ -61,6 +68,7 @@ void sandbox_fault_steps(void)
 
 void sandbox_widen(uint64_t address, uint64_t bytes)
 {
+    /* errno is the only static variable that a turn may write. sandbox_rewind() clears it. */
     if (address == sandbox.errno_at && bytes <= sizeof(int32_t)) return;
 
     if (address < NULL_BYTES || address + bytes > sandbox.end || *EXPORTED(stack_pointer) < sandbox.constant_end)
@@ -73,6 +81,7 @@ void sandbox_widen(uint64_t address, uint64_t bytes)
 
 /* --- turns --- */
 
+/* Empty the stack and the heap, and renew the budget of steps. */
 static void sandbox_rewind(void)
 {
     sandbox.low = sandbox.end = sandbox.constant_end + STACK_BYTES;

@@ -1,6 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* engine.c - a managed state machine that runs each call in QuickJS.
  *
+ * The *bundle* is the author's TypeScript, compiled to one script. It runs once when the plugin is loaded, and the
+ * resulting heap is saved. Every command, query or timer then starts from that same heap. Global variables therefore
+ * cannot carry state, which a replica that restarts from a snapshot would lack.
+ *
  * The heap is restored after each call (TS1), so this file frees no JavaScript values, and may leave QuickJS by
  * longjmp(). Calls are limited by step counts, which are equal on all replicas (TS2). An exception or a limit fails
  * only the current call (TS4). */
@@ -36,11 +40,12 @@ static struct {
     JSValue call; /* Served.call of lockstep-machine/serve.ts */
 } engine;
 
+/* The state of the current call. */
 static struct {
     uint64_t steps, steps_max;
     bool visits_map, is_stopped, has_rejected_promise;
-    jmp_buf stop;
-    char fault[2048];
+    jmp_buf stop;     /* engine_stop() jumps here */
+    char fault[2048]; /* why the call has failed; "" = it has not */
 } run;
 
 /* --- faults --- */
@@ -97,6 +102,7 @@ static void fault_append_stack(JSValue error)
     }
 }
 
+/* Describe QuickJS's pending exception in run.fault, with a stack trace in terms of the author's sources. */
 static void fault_describe_exception(void)
 {
     const JSValue error = JS_GetException(engine.js);
@@ -130,14 +136,15 @@ void engine_stop(const char *why)
 
 /* --- limits --- */
 
-/* At the limit, the next poll throws an exception, which has the exact line. The work that comes before that poll is
- * limited, too. */
+/* Exceeding the limit does not stop the call here, because the next engine_poll() raises an exception with the exact
+ * line. A built-in function may run long without polling, though, so the overrun is limited too. */
 void engine_charge(uint64_t steps)
 {
     run.steps += steps;
     if (run.steps > run.steps_max + STEPS_OF_A_CALL / 4) engine_stop(TOO_MANY_STEPS);
 }
 
+/* QuickJS's interrupt handler. A nonzero result aborts the script with an exception that it cannot catch. */
 static int engine_poll(JSRuntime *runtime, void *unused)
 {
     (void)runtime, (void)unused;
@@ -146,8 +153,8 @@ static int engine_poll(JSRuntime *runtime, void *unused)
     return run.steps > run.steps_max;
 }
 
-/* A promise swallows a rejection or an exception, even the one for too many steps. Half of a transaction would then
- * count. */
+/* Remember a rejected promise, so that the call fails. A promise swallows an exception, even the one for too many
+ * steps, and the writes of a half-finished handler would otherwise be committed. */
 static void engine_on_rejection(JSContext *js, JSValueConst promise, JSValueConst reason, JS_BOOL is_handled,
                                 void *unused)
 {
@@ -173,6 +180,7 @@ struct call {
     struct lockstep_bytes texts[ARGUMENTS_MAX]; /* the first also chooses the random numbers */
 };
 
+/* Call the bundle's dispatcher, and pass on its reply. Returns the handler's code, or LOCKSTEP_FAULTED. */
 static int engine_run(const struct call *call)
 {
     JSContext *js = engine.js;
@@ -199,6 +207,8 @@ static int engine_run(const struct call *call)
     return JS_VALUE_GET_INT(JS_GetPropertyUint32(js, result, 0));
 }
 
+/* Run the call, and catch the jump from engine_stop(). The rejection gets only the first line of the fault, without
+ * the unreliable stack trace. */
 static int engine_run_within_limits(const struct call *call)
 {
     if (setjmp(run.stop) == 0) return engine_run(call);
@@ -208,6 +218,8 @@ static int engine_run_within_limits(const struct call *call)
     return LOCKSTEP_FAULTED;
 }
 
+/* Run one call of any kind, and restore the heap afterwards. A call that may visit the whole map gets steps in
+ * proportion to the number of keys. */
 static int engine_call(struct lockstep_state *state, const struct call *call)
 {
     const uint64_t keys = call->visits_map ? lockstep_count(state, &(struct lockstep_range){0}) : 0;
@@ -277,7 +289,8 @@ static JSRuntime *engine_new_runtime(void)
     return runtime;
 }
 
-/* The compiler has a runtime of its own, whose garbage then takes no space. Returns bytecode from malloc(), or NULL. */
+/* Compile the bundle in a temporary runtime, so that the compiler's garbage does not become part of the saved heap.
+ * Returns bytecode from malloc(), or NULL. */
 static uint8_t *engine_compile(size_t *ret_bytes)
 {
     const char *text = engine.script->text;
@@ -297,7 +310,8 @@ static uint8_t *engine_compile(size_t *ret_bytes)
     return copy;
 }
 
-/* All of JavaScript but eval(): a library that compiles code at its first use would do so in every call. */
+/* Create a context with all of JavaScript except eval(). A library that compiles code at its first use would do so
+ * in every call, because the heap is restored. */
 static JSContext *engine_new_context(void)
 {
     static void (*const parts[])(JSContext *) = {
@@ -309,7 +323,8 @@ static JSContext *engine_new_context(void)
     return js;
 }
 
-/* The bundle reads the global `lockstep` as its Host, and leaves its Served there. */
+/* Run the bundle's top level, and save the heap. The global `lockstep` serves in both directions: the bundle finds
+ * the host's functions there, and replaces them with its own dispatcher and version. */
 static void engine_run_top_level(const uint8_t *bytecode, size_t bytes)
 {
     JSContext *js = engine_new_context();

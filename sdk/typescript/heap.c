@@ -68,6 +68,8 @@ static struct chunk heap_round_up(size_t bytes)
     return (struct chunk){.bytes = ((last >> shift) + 1) << shift, .size_class = 4 * (shift - 3) + (last >> shift)};
 }
 
+/* Take a chunk from the free list of its size class, or from the unused end of the heap. This never returns NULL:
+ * running out of memory stops the call, so a script cannot catch the failure and continue. */
 static void *heap_allocate(JSMallocState *counts, size_t bytes)
 {
     const struct chunk wanted = heap_round_up(bytes < HEAP_BYTES ? bytes : HEAP_BYTES);

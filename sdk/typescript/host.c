@@ -19,6 +19,7 @@ enum {
 
 /* --- QuickJS calls these functions in place of the C library's. They are visible nowhere else. --- */
 
+/* Return log time, so that Date gives the same result on every replica. Outside a call, the time is 0. */
 int gettimeofday(struct timeval *restrict time, void *restrict zone)
 {
     const uint64_t us = engine_state != NULL ? engine_state->command->time_ns / 1000 : 0;
@@ -27,7 +28,7 @@ int gettimeofday(struct timeval *restrict time, void *restrict zone)
     return 0;
 }
 
-/* QuickJS reads only the offset from UTC. */
+/* Report UTC, whatever the host's time zone. QuickJS reads only the offset from the result. */
 struct tm *localtime_r(const time_t *restrict time, struct tm *restrict parts)
 {
     (void)time;
@@ -102,6 +103,7 @@ static JSValue host_run(JSContext *js, enum host_call call, const struct lockste
     return JS_UNDEFINED;
 }
 
+/* The entry point from JavaScript for every row of HOST_CALLS. It converts the arguments, and charges the steps. */
 static JSValue host_call(JSContext *js, JSValueConst self, int count, JSValueConst *arguments, int call)
 {
     const int text_count = host_calls[call].texts;
@@ -144,6 +146,8 @@ static JSValue host_random(JSContext *js, JSValueConst self, int count, JSValueC
     return JS_NewUint32(js, random_next());
 }
 
+/* Call a built-in method, after charging for the length of `this`. QuickJS does not count the work inside such a
+ * method. */
 static JSValue host_call_metered(JSContext *js, JSValueConst self, int count, JSValueConst *arguments, int magic,
                                  JSValue *method)
 {

@@ -62,6 +62,8 @@ static void random_absorb(const void *bytes, size_t count)
     }
 }
 
+/* Derive the call's key from the cluster's secret, the log position and time, and the subject, such as the command's
+ * bytes. */
 static void random_make_key(void)
 {
     /* The modules' top level runs before the secret is known, and uses a zero key. */
