@@ -1,9 +1,23 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* calls.c - calls of the state machine's service: finds their methods, runs steps, and passes responses on in
- * chunks.
- * Thread: the state machine thread. Owns: the table of the service, and the output of two steps.
- * Rules, defined in README.md: SV1 table-from-the-runner; SV2 name-in-the-log; SV8 never-backwards; SV9
- * large-responses; SV21 large-steps-are-overtaken; SV22 responses-in-parts. */
+/* calls.c - serves calls to the gRPC service that a state machine defines.
+ *
+ * A call of a command method is an ordinary log command, and this file only resolves its method. A call of a query
+ * method is served in steps, so that a long-lived stream neither blocks commands nor keeps state in this process:
+ *   - A "step" is one invocation of the state machine's serve(). It produces responses, and may leave a "cursor":
+ *     opaque bytes that the API server passes to the call's next step. struct step is the request for a step, and
+ *     struct step_run is its execution and output.
+ *   - A "response" is one gRPC message, with its length prefix.
+ *   - A "part" is the share of one response that a step writes, if a unary method has announced the response's size
+ *     and spreads the writing over several steps (SV22).
+ *   - A "chunk" is a slice of a step's buffered output that fits into one answer to the node. Chunks ignore the
+ *     boundaries of responses, and are invisible to the state machine (SV9).
+ *
+ * Queries are answered in order, so a step with many chunks would delay all later queries. Output above
+ * STEP_LARGE_BYTES therefore moves from runner->step to runner->large_step, where later queries can overtake it
+ * (SV21).
+ *
+ * Thread: the state machine thread. Owns: the service table and both steps. The SV rules are defined in
+ * statemachine/README.md. */
 #include <stdlib.h>
 #include <sys/param.h>
 #include <xxhash.h>
@@ -55,12 +69,17 @@ bool runner_call_stage(struct runner *runner, struct reply *ret_refusal)
     const struct call_view view = call_view_of(run->command.payload, run->command.payload_bytes);
     const struct service_method *method =
         service_table_find(runner->service, (struct lockstep_bytes){view.path, view.path_bytes}, false);
+
+    /* The plugin may have been upgraded since the command was proposed, and the new version may lack the method.
+     * Every replica applies this position with the same version, so they all reject the command alike (SV2). */
     if (method == NULL || method->kind != LOCKSTEP_METHOD_COMMAND) {
         *ret_refusal = (struct reply){
             .code = LOCKSTEP_GRPC_UNIMPLEMENTED, .index = run->command.index, .position = run->command.position};
         return false;
     }
 
+    /* Give the state machine a copy with the method's index and the bare request. The runner still needs the
+     * original payload, which includes the path. */
     run->call = run->command;
     run->call.method = (uint64_t)(method - runner->service->methods);
     run->call.payload = view.request;
@@ -70,11 +89,14 @@ bool runner_call_stage(struct runner *runner, struct reply *ret_refusal)
 
 /* --- the functions of struct lockstep_call --- */
 
+/* Recover the step from the pointer that the state machine was given, which is the step's first member. */
 static struct step_run *step_run_of(struct lockstep_call *call)
 {
     return (struct step_run *)(void *)call;
 }
 
+/* Copy the result's text into the step, truncating it if necessary. The text is the error message of a failed call,
+ * or the common event prefix of a waiting stream. */
 static void step_keep_text(struct step_run *step, struct lockstep_bytes text)
 {
     step->result.text = (struct lockstep_bytes){step->text, MIN(text.count, sizeof step->text)};
@@ -98,6 +120,8 @@ static void step_postpone(struct step_run *step)
     step->result.next = STEP_NEXT_POSTPONED;
 }
 
+/* Append bytes to the step's output, or abort the call if they exceed a limit. serve() keeps running after an abort,
+ * so its later writes are ignored. */
 static void step_append(struct step_run *step, const void *bytes, size_t count)
 {
     if (step->result.status != 0 || count == 0) return;
@@ -111,6 +135,7 @@ static void step_append(struct step_run *step, const void *bytes, size_t count)
                    "the response does not fit into runner.memory; ask for less at a time");
 }
 
+/* Whether a response is open, either from a write in this step or from an announcement in an earlier one. */
 static bool step_has_begun_response(const struct step_run *step)
 {
     return buffer_count(&step->responses) > step->complete_bytes || step->announced_bytes > 0;
@@ -122,6 +147,7 @@ static void step_begin_response(struct step_run *step)
     if (!step_has_begun_response(step)) step_append(step, (uint8_t[STEP_PREFIX_BYTES]){0}, STEP_PREFIX_BYTES);
 }
 
+/* Implements lockstep_call.write: append to the current response, and begin one if necessary. */
 static void step_add_bytes(struct lockstep_call *call, const void *bytes, size_t count)
 {
     struct step_run *step = step_run_of(call);
@@ -133,7 +159,8 @@ static void step_add_bytes(struct lockstep_call *call, const void *bytes, size_t
  * if the call has failed. */
 static bool step_fix_length(struct step_run *step, uint64_t rest_bytes)
 {
-    if (!step->streams_responses && step->complete_bytes + step->announced_bytes > 0)
+    const bool has_response = step->complete_bytes > 0 || step->announced_bytes > 0;
+    if (!step->streams_responses && has_response)
         step_abort(step, LOCKSTEP_GRPC_INTERNAL, "the machine sent two responses to a query that has only one");
     step_begin_response(step);
     if (step->result.status != 0) return false;
@@ -148,12 +175,15 @@ static bool step_fix_length(struct step_run *step, uint64_t rest_bytes)
     return step->result.status == 0;
 }
 
+/* Implements lockstep_call.send: complete the current response, which may be empty. */
 static void step_send(struct lockstep_call *call)
 {
     struct step_run *step = step_run_of(call);
     if (step_fix_length(step, 0)) step->complete_bytes = buffer_count(&step->responses);
 }
 
+/* Implements lockstep_call.announce: declare that `rest_bytes` more bytes of the response will follow. gRPC puts the
+ * length before the message, so the size must be known before the first part can leave. */
 static void step_announce(struct lockstep_call *call, uint64_t rest_bytes)
 {
     struct step_run *step = step_run_of(call);
@@ -178,6 +208,8 @@ static void step_complete_part(struct step_run *step)
     if (!is_last) step->result.next = STEP_NEXT_AT_ONCE;
 }
 
+/* Implements lockstep_call.fail: end the call with a status that the state machine has chosen. Errors that lockstep
+ * detects go through step_abort() instead. */
 static void step_fail(struct lockstep_call *call, int32_t status, const char *message)
 {
     struct step_run *step = step_run_of(call);
@@ -231,6 +263,7 @@ static void step_resume(struct lockstep_call *call, struct lockstep_bytes cursor
 
 /* --- steps --- */
 
+/* Invoke the state machine's serve() for the requested step, and leave the output in runner->step. */
 static void step_serve(struct runner *runner, const struct step *asked, const struct service_method *method,
                        const char *client)
 {
@@ -266,6 +299,8 @@ static void step_serve(struct runner *runner, const struct step *asked, const st
         step_send(&step->face);
 }
 
+/* Run one step of a query method. The step is always pending afterwards, because an error also travels to the node
+ * as a chunk. */
 void runner_step_run(struct runner *runner, const char *client, const uint8_t *query, size_t query_bytes)
 {
     struct step_run *step = &runner->step;
@@ -273,6 +308,8 @@ void runner_step_run(struct runner *runner, const char *client, const uint8_t *q
     const struct service_method *method =
         step_read(query, query_bytes, &asked) ? service_table_find(runner->service, asked.path, false) : NULL;
 
+    /* The origin identifies this plugin file and cluster id. Its low bit is set because 0 in a request means that
+     * the call has had no step yet. */
     step->complete_bytes = 0;
     step->result = (struct step_chunk){
         .origin = XXH3_64bits_withSeed(&runner->setup.file, sizeof runner->setup.file, runner->cluster_id) | 1,
@@ -281,9 +318,11 @@ void runner_step_run(struct runner *runner, const char *client, const uint8_t *q
     step->is_pending = true;
     step->may_be_large = !runner->large_step.is_pending;
 
-    /* A cursor is only meaningful to the plugin version and the cluster incarnation that created it (SV8). */
-    if (method != NULL && asked.origin != 0 && asked.origin != step->result.origin) method = NULL;
-    if (method == NULL || method->kind == LOCKSTEP_METHOD_COMMAND || runner->table.serve == NULL)
+    /* A cursor is only meaningful to the plugin version and the cluster incarnation that created it. After an upgrade
+     * or a restore, make the client call again instead of letting serve() misread the cursor (SV8). */
+    const bool is_served = method != NULL && method->kind != LOCKSTEP_METHOD_COMMAND && runner->table.serve != NULL;
+    const bool has_stale_cursor = is_served && asked.origin != 0 && asked.origin != step->result.origin;
+    if (!is_served || has_stale_cursor)
         step_abort(step, LOCKSTEP_GRPC_UNAVAILABLE, "the machine was upgraded or restored during the call; call again");
     else if (asked.is_large && !step->may_be_large)
         step_postpone(step);
@@ -297,6 +336,8 @@ bool runner_step_set_aside(struct runner *runner)
 {
     if (runner->step.result.total_bytes <= STEP_LARGE_BYTES) return false;
 
+    /* Swap the two steps, so that the output is not copied and the next query reuses the idle buffers. large_step is
+     * idle, or else this step would have been postponed before it grew so large. */
     const struct step_run unused = runner->large_step;
     lk_assert(!unused.is_pending);
     runner->large_step = runner->step;
@@ -305,6 +346,8 @@ bool runner_step_set_aside(struct runner *runner)
     return true;
 }
 
+/* Encode the next chunk of the step's output at `to`, and describe it in *ret. The last chunk clears
+ * step->is_pending. */
 void runner_step_take_chunk(struct step_run *step, uint8_t *to, struct reply *ret)
 {
     struct step_chunk chunk = step->result;
@@ -320,6 +363,8 @@ void runner_step_take_chunk(struct step_run *step, uint8_t *to, struct reply *re
         .index = step->index, .body = to, .body_bytes = step_chunk_write(&chunk, to), .is_partial = step->is_pending};
     if (step->is_pending) return;
 
+    /* Keep a small buffer for the next step. Free a large one, which would otherwise count against the state
+     * machine's memory limit indefinitely. */
     buffer_clear(&step->responses);
     if (step->responses.capacity_bytes <= STEP_KEPT_BYTES_MAX) return;
     buffer_close(&step->responses);

@@ -1,5 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* channel.c - see channel.h. */
+/* channel.c - lays out the memory that a node shares with its runner, and encodes and decodes the records in it.
+ *
+ * The memory begins with the board (status and control words), the metrics and the runtime's statistics. The six
+ * mailboxes follow, and then the encoded service table. The two processes map the memory at different addresses, so
+ * each computes its own pointers with channel_at().
+ *
+ * The plugin runs in the runner's process, and a bug in it can overwrite this memory at any moment. Functions that
+ * run in the node therefore copy a value first, validate the copy, and never read the original again. See channel.h
+ * for the interface. */
 #include "statemachine/runner/channel.h"
 
 #include <stdio.h>
@@ -42,6 +50,7 @@ void channel_prepare(void *memory, const struct runner_setup *setup)
     channel_at(memory, setup).metrics->count = 0;
 }
 
+/* Describe the mailbox that begins at *next, and advance *next past it. */
 static struct mailbox channel_mailbox(struct mailbox_counters *counters, uint8_t **next, uint64_t capacity)
 {
     struct mailbox box = {.counters = counters, .bytes = *next, .capacity = capacity};
@@ -110,6 +119,8 @@ void hash_board_write(struct hash_board *board, struct runner_hashes hashes)
     atomic_store_explicit(&board->published, number, memory_order_release);
 }
 
+/* Read the newest published hashes without a lock, retrying if the writer overwrites the slot meanwhile. Returns
+ * index 0 if nothing was published yet, or if no consistent copy could be made. */
 static inline struct runner_hashes hash_board_read(const struct hash_board *board)
 {
     struct runner_hashes hashes;
@@ -139,6 +150,7 @@ void channel_fail(struct channel_board *board, enum fault_cause cause, int detai
     board->flags |= RUNNER_FAILED;
 }
 
+/* Replace an invalid name from the runner with a placeholder that is safe to print. */
 static void channel_clean_name(char name[LOCKSTEP_WORD_BYTES])
 {
     if (!name_is_valid(name)) strcpy(name, "_");
@@ -182,6 +194,7 @@ struct backtrace channel_backtrace(const struct channel_board *board, const stru
 {
     struct backtrace backtrace = {.file = *file};
 
+    /* The offsets are only meaningful if one of the handlers in crash.c has run for this failure. */
     bool was_interrupted = cause == CAUSE_CALL_TIMEOUT && channel_shows_hang(board);
     if (cause == CAUSE_SIGNAL || cause == CAUSE_EXIT || was_interrupted)
         for (size_t i = 0; i < BACKTRACE_CALLS_MAX; i++) backtrace.offsets[i] = board->backtrace[i];
@@ -222,6 +235,7 @@ bool channel_entry_is_unknown(uint16_t type)
            type != ENTRY_REPLY_RESET && (type & ENTRY_TYPE_IGNORABLE) == 0;
 }
 
+/* Whether the entry overlaps the range of positions in which `skip` may cover commands. */
 static bool channel_skip_reaches(const struct skipped_command *skip, const struct entry_header *header)
 {
     return header->type == ENTRY_COMMANDS && skip->position < header->first_position + header->count &&
@@ -297,6 +311,7 @@ bool channel_peek_answer(struct channel *channel, struct runner_answer *ret)
         .is_large = is_large,
     };
 
+    /* A query has no command to echo, so its record uses the echo field for the query's duration. */
     if (head.copy_position == 0 && head.echo_bytes == sizeof ret->query_ns)
         memcpy(&ret->query_ns, ret->echo, sizeof ret->query_ns);
 

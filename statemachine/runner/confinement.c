@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* confinement.c - see confinement.h. The only file that uses libseccomp.
+/* confinement.c - sandboxes the process that runs a plugin. This is the only file that uses libseccomp.
  * 1  seccomp allows a list of system calls. None of them changes a file, makes a socket or a process, or reaches
  *    another process. That holds on every kernel, so the first version of Landlock is enough.
  * 2  Landlock says which files may be read, which seccomp cannot see. It also closes /proc/PID/mem of all other
@@ -69,7 +69,8 @@ bool confinement_is_wanted(void)
 
 /* --- the environment --- */
 
-/* The values are overwritten in place, so that no secret stays in memory or in /proc/self/environ. The names stay. */
+/* Blank all environment variables except those that configure the state machine or its language runtime. The values
+ * are overwritten in place, because unsetenv() would leave secrets readable in memory and in /proc/self/environ. */
 static void environment_erase(void)
 {
     static const char *const kept[] = {"MACHINE_", "MALLOC_",     "GLIBC_TUNABLES=", "RUST_BACKTRACE=", "GOGC=",
@@ -259,7 +260,8 @@ static int confinement_restrict(const char *program)
     const struct __user_cap_data_struct none[_LINUX_CAPABILITY_U32S_3] = {{0}};
     struct rlimit core;
 
-    /* A core dump is a file, so the state machine must not allow itself a larger one. */
+    /* Lower the hard limit for core dumps to the soft limit. Otherwise a plugin could raise the soft limit and
+     * crash, and so write a large file. */
     if (getrlimit(RLIMIT_CORE, &core) == 0)
         (void)setrlimit(RLIMIT_CORE, &(struct rlimit){core.rlim_cur, core.rlim_cur});
 
@@ -278,7 +280,8 @@ static int confinement_restrict(const char *program)
 
 void confinement_execute(const char *const *arguments, size_t memory_bytes)
 {
-    /* The limit comes last, because this process may be larger, and the filters need memory. */
+    /* Set the memory limit last. This forked process may already exceed the limit, and building the filters needs to
+     * allocate. */
     if (confinement_restrict(arguments[0]) != 0) _exit(1);
     (void)setrlimit(RLIMIT_DATA, &(struct rlimit){memory_bytes, memory_bytes});
     (void)execve(arguments[0], (char *const *)(uintptr_t)arguments, (char *[]){NULL});

@@ -1,6 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* crash.c - see crash.h. The only file that uses unwind.h. The handlers are async-signal-safe: since glibc 2.35 and
- * gcc 12, the unwinder neither locks nor allocates. */
+/* crash.c - records where and why the state machine's process dies or hangs.
+ *
+ * The node only learns an exit status from the kernel. To tell the user more, the handlers here walk the stack and
+ * write each frame's offset within the plugin to the board, which is shared memory and outlives the process.
+ * backtrace.c later turns the offsets into function names and lines.
+ *
+ * This is the only file that uses unwind.h. The handlers are async-signal-safe: since glibc 2.35 and gcc 12, the
+ * unwinder neither locks nor allocates. */
 #include "statemachine/runner/crash.h"
 
 #include <errno.h>
@@ -69,6 +75,8 @@ static void crash_undo_null_call(mcontext_t *registers)
 #endif
 }
 
+/* Handle a fatal signal: record the cause and the backtrace, then let the signal take its normal course. The
+ * registers are adjusted only while the stack is unwound. */
 static void crash_on_crash(int number, siginfo_t *about, void *context)
 {
     mcontext_t *registers = &((ucontext_t *)context)->uc_mcontext;
@@ -86,6 +94,8 @@ static void crash_on_crash(int number, siginfo_t *about, void *context)
     (void)raise(number);
 }
 
+/* Handle CRASH_SIGNAL_HANG, which the node sends to find out where a call is stuck. hung_call is stored last,
+ * because it tells the node that the backtrace is complete. */
 static void crash_on_hang(int number)
 {
     (void)number;

@@ -1,5 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* elf_file.c - see elf_file.h. Like the dynamic linker, this file reads segments and ignores sections. */
+/* elf_file.c - reads the CPU architecture and the needed libraries from a plugin's bytes, without loading the
+ * plugin.
+ *
+ * Like the dynamic linker, this file reads segments and ignores sections. The bytes are untrusted, so offsets from
+ * the file are only followed through elf_copy(), which yields zeros beyond the end. A corrupt offset then looks like
+ * an empty table or string, and needs no separate error path. */
 #include "statemachine/runner/elf_file.h"
 
 #include <elf.h>
@@ -42,7 +47,8 @@ static const struct {
     {EM_S390, 64, true, "s390x"},
 };
 
-/* The fields that are read here have the same offsets in 32-bit files. */
+/* Name the architecture in an ELF header, or return "" if this is not one. The fields that are read here have the
+ * same offsets in 32-bit files. */
 static struct elf_name elf_header_architecture(const Elf64_Ehdr *header)
 {
     struct elf_name name = {""};
@@ -60,6 +66,8 @@ static struct elf_name elf_header_architecture(const Elf64_Ehdr *header)
         if (architectures[i].bits == bits && architectures[i].is_big_endian == is_big_endian) return name;
     }
 
+    /* The CPU is unknown, or has an unusual word size or byte order. Include both in the name, because
+     * elf_is_foreign() compares names. */
     text_append(name.text, sizeof name.text, " (%u-bit, %s-endian)", bits, is_big_endian ? "big" : "little");
     return name;
 }
@@ -96,6 +104,7 @@ static bool elf_segment(const struct version_file *file, unsigned index, Elf64_P
 /* Find the value of the nth entry with this tag in the dynamic segment. */
 static bool elf_dynamic_value(const struct version_file *file, int tag, unsigned nth, uint64_t *ret)
 {
+    /* Without a dynamic segment, the table is read from the end of the file. That yields zeros, which mean DT_NULL. */
     uint64_t table_at = file->count;
     Elf64_Phdr segment;
     for (unsigned i = 0; elf_segment(file, i, &segment); i++)
@@ -125,6 +134,7 @@ bool elf_needed_library(const struct version_file *file, unsigned index, struct 
     /* DT_STRTAB is a virtual address. The segment that contains the address gives the offset in the file. */
     Elf64_Phdr segment;
     for (unsigned i = 0; elf_segment(file, i, &segment); i++) {
+        /* For an address below the segment, the subtraction wraps around and fails the size check as well. */
         uint64_t offset_in_segment = strings + name_offset - segment.p_vaddr;
         if (segment.p_type != PT_LOAD || offset_in_segment >= segment.p_filesz) continue;
 
@@ -141,6 +151,8 @@ bool elf_needs_preload(const struct version_file *file, struct elf_name *ret)
     struct elf_name library;
 
     for (unsigned index = 0; elf_needed_library(file, index, &library); index++) {
+        /* The name may end up in LD_PRELOAD, where these characters introduce a path, a second library or a
+         * substitution. A plugin must not be able to preload a file of its choice. */
         if (strpbrk(library.text, "/: $") != NULL) continue;
 
         for (size_t i = 0; i < sizeof runtimes / sizeof runtimes[0]; i++) {

@@ -1,8 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* events.c - writes the state machine's events, and the outcome of each command, into the mailbox `events`.
- * Thread: the state machine thread.
- * A record is published immediately, because the events of one command may be larger than the mailbox. The node
- * hides the records until their command is finished (W2 in README.md). */
+/* events.c - passes the state machine's events, and the outcome of each command, to the node for its watchers.
+ *
+ * Each record is published in the mailbox `events` immediately, because the events of one command may be larger than
+ * the whole mailbox. The command can still crash afterwards, so the node hides its records from watchers until the
+ * applied position has reached the command (W2).
+ *
+ * Thread: the state machine thread. */
 #include <string.h>
 
 #include "base/copy.h"
@@ -10,6 +13,7 @@
 
 enum { EVENTS_TYPICAL_BYTES_MAX = 256 << 10 }; /* a command with more may have to wait for the node within apply() */
 
+/* Claim space for a record. If the mailbox is full, wake the node to drain it and return NULL. */
 static inline uint8_t *events_claim(struct runner *runner, size_t bytes)
 {
     uint8_t *place = mailbox_claim(&runner->channel.events, bytes);
@@ -67,6 +71,9 @@ void runner_events_add(struct lockstep_replies *replies, const void *name, size_
 void runner_events_add_command(struct runner *runner, const struct reply *answer)
 {
     const struct lockstep_command *command = &runner->run.command;
+
+    /* The answer to a retry carries the position of the first copy. Report the retry as a repetition without a
+     * reply, so that a watcher does not take it for a second execution. */
     bool is_repeated = answer->error == 0 && answer->position != command->position;
     int error = is_repeated ? LOCKSTEP_EREPLIED : answer->error;
     const struct lockstep_payload reply = {answer->body, is_repeated ? 0 : answer->body_bytes};

@@ -46,11 +46,12 @@ struct run {
     uint64_t bytes;              /* of the entries that this run has entered */
     uint64_t began_ns, spent_ns; /* by runner_clock_ns() */
     bool complete;               /* the run takes no further entry */
-    bool has_mapped_entry;       /* J9: the node waits for the end of this run */
+    bool has_mapped_entry;       /* the run reads from the mapped log, so wake the node when it ends (J9) */
 
     /* The current entry, which the next run continues if this run ends within it. */
     bool in_entry;
-    log_position answer_from, end_position;
+    log_position answer_from;  /* commands before this position are applied without an answer */
+    log_position end_position; /* the runner stops before this command; UINT64_MAX = no end in this entry */
     const uint8_t *entry;
     /* The entry's space in the inbox. Differs from `entry` while the runner reads the entry from the mapped log
      * (J9). */
@@ -63,7 +64,7 @@ struct run {
     struct lockstep_command call; /* for COMMAND_CALL: the command as the state machine sees it */
     uint64_t mark;                /* the `mark` field of the command's header */
     enum command_state state;
-    bool leaves_key; /* Y34: the sessions do not keep the idempotency key of this command */
+    bool leaves_key; /* the session table must not record this command's idempotency key (Y34) */
     uint8_t *answer; /* space for the answer in the queue `answers`; NULL = no answer is wanted */
     size_t answer_bytes;
     uint32_t event_count;
@@ -81,7 +82,7 @@ struct query_run {
     size_t reply_bytes;
 };
 
-/* A step of a service's query. */
+/* The execution and the buffered output of one serve() call. calls.c defines step, part and chunk. */
 struct step_run {
     struct lockstep_call face; /* must be first: the state machine gets a pointer to this member */
     bool streams_requests, streams_responses;
@@ -105,14 +106,18 @@ struct runner {
     struct runner_env env;
     struct channel channel;
     struct channel_board *board;
-    struct lockstep_machine table;
+    struct lockstep_machine table;          /* the plugin's functions */
     const struct lockstep_runtime *runtime; /* never NULL */
-    struct lockstep_host services;
-    pthread_mutex_t lines_lock; /* both threads write log lines */
-    void *machine;
+    struct lockstep_host services;          /* the functions that the plugin may call */
+    pthread_mutex_t lines_lock;             /* both threads write log lines */
+    void *machine;                          /* the instance that table.open() returned */
 
     /* Only for the state machine thread. */
-    bool opened, started, stopped, parked, at_end;
+    bool opened;  /* open() has succeeded, so close() must be called */
+    bool started; /* the state is restored, and entries may be applied */
+    bool stopped; /* a fault has occurred, and nothing more is applied or answered */
+    bool parked;  /* the next entry has an unknown type; queries are still answered */
+    bool at_end;  /* the runner has reached the position at which another runner takes over */
     bool has_refused_metric;
     bool has_pause_limit;        /* the memory limit is still set for a snapshot that pauses commands (X13) */
     log_position pause_position; /* see runner_pause_at() */
@@ -163,13 +168,15 @@ struct runner {
 void runner_log(struct runner *runner, const char *format, ...) __attribute__((format(printf, 2, 3)));
 uint64_t runner_clock_ns(const struct runner *runner); /* 0 without a clock */
 
-/* The state machine thread enters this function of the state machine (X9). CALL_NONE: the thread has returned. */
+/* Record on the board which function of the state machine is about to be called, or CALL_NONE after it has returned.
+ * The node uses this to time out a call that hangs, and to attribute a crash (X9). */
 void runner_enter(struct runner *runner, enum machine_call call);
 
 /* The state machine's hash; zero if hash() is not called (X8). */
 struct lockstep_hash runner_state_hash(struct runner *runner);
 
-/* Never call the state machine again (H4). If the runner has stopped before, the first fault stays. */
+/* Report a fault to the node, and stop applying and answering (H4). This function returns, so callers must check
+ * runner->stopped. Only the first fault is reported. */
 void runner_stop(struct runner *runner, enum fault_cause cause, int detail, const char *why);
 
 /* calls.c; for the state machine thread */
@@ -204,7 +211,8 @@ void runner_events_add_command(struct runner *runner, const struct reply *answer
 /* Restore the snapshot in the inbox, if the setup announces one. A failure stops the runner. */
 void runner_restore(struct runner *runner);
 
-/* An entry was applied. true = a snapshot is due, so the run must end here. */
+/* Record that an entry was applied: advance runner->base, and adopt the configuration if the entry has one. Returns
+ * true if the run must end here, because a snapshot is due or the configuration is invalid. */
 bool runner_snapshot_after(struct runner *runner, const struct entry_header *header, const uint8_t *entry);
 
 /* Call this between runs. It freezes the state if a snapshot is due or wanted, or releases a state that was written.

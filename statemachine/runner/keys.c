@@ -1,6 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* keys.c - see keys.h.
  *
+ * A client attaches a key of its choice to a command, and sends the same key with each retry. The table remembers
+ * the key, a hash of the request and the outcome. sessions.c stores the reply itself.
+ *
  * The keys are a queue in a ring, and a key never changes. Keys are numbered from 1, and a number gives the place in
  * the ring. The numbers differ between replicas, and no result depends on them.
  *   - A bucket holds the number of its newest key, and each key holds the number of the next older key in the bucket.
@@ -97,6 +100,8 @@ struct key_id key_id_of(const char *client, const void *text, size_t text_bytes)
 {
     lk_assert(text_bytes <= KEY_TEXT_BYTES_MAX);
 
+    /* Hash the client's name with the key, so that two clients can choose the same key. The name is padded to a
+     * fixed width; otherwise client "ab" with key "c" would collide with client "a" with key "bc". */
     uint8_t bytes[COMMAND_CLIENT_BYTES_MAX + KEY_TEXT_BYTES_MAX] = {0};
     if (client != NULL) memcpy(bytes, client, strnlen(client, COMMAND_CLIENT_BYTES_MAX));
     memcpy(bytes + COMMAND_CLIENT_BYTES_MAX, text, text_bytes);
@@ -207,12 +212,14 @@ bool keys_make_space(struct keys *keys)
     return keys_count(keys) < keys->keys_max || keys_forget_oldest(keys, keys->kept_ns_min);
 }
 
+/* Copy the oldest key that the snapshot in progress still lacks into that snapshot. */
 static void keys_write_next(struct keys *keys)
 {
     memcpy(keys->frozen_to, &key_slot_of(keys, keys->frozen_next++)->key, sizeof(struct key));
     keys->frozen_to += sizeof(struct key);
 }
 
+/* Append a key to the ring, and add it to its bucket and to the table's hash. The caller has made space. */
 static void keys_put(struct keys *keys, const struct key *key)
 {
     lk_assert(keys_count(keys) < keys->keys_max);

@@ -1,5 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* linkage.c - see linkage.h. */
+/* linkage.c - detects symbols of a plugin that resolve to the server's libraries. linkage.h explains why that
+ * matters.
+ *
+ * plugin.c passes in each relocation of the loaded plugin. This file compares the address that the dynamic linker
+ * chose with the plugin's own definition and with the server's, and collects the affected names for a warning. */
 #include "statemachine/runner/linkage.h"
 
 #include <dlfcn.h>
@@ -31,7 +35,8 @@ static bool linkage_is_in_runtime_library(const void *address)
     return dladdr(address, &object) != 0 && linkage_is_runtime_library(basename(object.dli_fname));
 }
 
-/* Returns LINKAGE_KINDS if the reference is harmless. */
+/* Decide how a symbol reference depends on the server's libraries. Returns LINKAGE_KINDS if the reference is
+ * harmless. */
 static enum linkage_kind linkage_classify(void *handle, const struct linkage_reference *reference)
 {
     /* These names are reserved: for compilers and sanitizers, and for the SDK. */
@@ -76,6 +81,7 @@ void linkage_add(struct linkage *linkage, void *handle, const struct linkage_ref
     text_printable(name, sizeof name, reference->name, strlen(reference->name));
     if (linkage_list_has(list, name) || linkage_list_has(list, LIST_OVERFLOW)) return;
 
+    /* Always leave space for the overflow marker, so that a full list does not look complete. */
     const size_t capacity = sizeof linkage->symbols[kind];
     bool fits = strlen(list) + strlen(", ") + strlen(name) + strlen(", " LIST_OVERFLOW) < capacity;
     text_append(list, capacity, "%s%s", list[0] != 0 ? ", " : "", fits ? name : LIST_OVERFLOW);

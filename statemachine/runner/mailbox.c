@@ -1,10 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* mailbox.c - see mailbox.h. */
+/* mailbox.c - the slow paths of a mailbox: wrapping around, running out of space, and waking the producer.
+ *
+ * The fast paths are inline in mailbox.h. Positions are byte counts that only grow, and their low bits are the
+ * offset in the memory. The producer advances `tail` and the consumer advances `head`. Each side caches the other's
+ * counter in `seen`, to avoid touching a contended cache line for every record. */
 #include "statemachine/runner/mailbox.h"
 
 #include <string.h>
 
-/* Whether the consumer has freed the memory up to the position `end`. */
+/* Whether the producer may write up to the position `end`. If not, this function also asks the consumer for a
+ * wake-up, so the caller can sleep without polling. */
 static bool mailbox_is_free(struct mailbox *box, uint64_t end)
 {
     if (end - box->seen <= box->capacity) return true;
@@ -39,6 +44,8 @@ uint8_t *mailbox_find_space(struct mailbox *box, uint64_t bytes)
 {
     lk_assert(bytes <= mailbox_record_bytes_max(box->capacity));
 
+    /* Records are read in place and must be contiguous. If this one does not fit before the end of the memory, leave
+     * a gap and start at the beginning. */
     uint64_t to_end = mailbox_to_end(box, box->position);
     bool wraps = to_end < mailbox_record_bytes(bytes) || mailbox_wraps_early(box, bytes);
     box->open = box->position + (wraps ? to_end : 0);
@@ -73,8 +80,9 @@ bool mailbox_release(struct mailbox *box)
     return true;
 }
 
-/* The counters alone would include a gap, which can be most of a nearly empty mailbox. So the first records are
- * added up. */
+/* Add up the sizes of the unread records. Subtracting the counters would also count the gap left by an early wrap,
+ * and make a nearly empty mailbox look full. To bound the work, the counters are used after the first RECORDS_MAX
+ * records. */
 uint64_t mailbox_unread_bytes(const struct mailbox *box)
 {
     enum { RECORDS_MAX = 4096 };

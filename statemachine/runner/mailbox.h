@@ -5,7 +5,7 @@
  *      head                       tail
  *   |   |  record | record | record | free   | gap |     a record: {bytes u32, type u32, bytes, padding to 8}
  *
- * Rules, defined in README.md: B1 each record once and in order; B2 no lost wake-up; B3 garbage stays in bounds.
+ * Rules, defined in ../README.md: B1 each record once and in order; B2 no lost wake-up; B3 garbage stays in bounds.
  * base/queue.h has records of a fixed size, which do not suit entries and replies.
  * Source: Lamport's ring with cached counters; the flag of a sleeping producer is like io_uring's NEED_WAKEUP. */
 #ifndef LOCKSTEP_STATEMACHINE_RUNNER_MAILBOX_H

@@ -1,11 +1,17 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* plugin.c - see plugin.h.
- * Thread: any, but only one.
- * Rule M7 (private-copy) is defined in README.md. dlopen's flags: RTLD_NOW finds a missing function now, and not in
- * apply. RTLD_LOCAL lets two state machines use the same names. A plugin is never dlclosed, because its threads or
- * exit handlers would then crash.
- * A plugin's code runs as soon as it is loaded, so only X12 guards against a hostile plugin. The checks here find
- * mistakes: another ABI, another state machine, a file that is not a plugin, missing members. */
+/* plugin.c - finds, loads and validates a plugin, the shared object that contains a state machine.
+ *
+ * plugin_read() reads the file into memory and computes its id. plugin_load() loads exactly those bytes, and
+ * validates the "table": the exported struct lockstep_machine with the plugin's functions. A process that must not
+ * run the plugin's code, such as the node, calls plugin_describe(), which does the loading in a child process.
+ *
+ * RTLD_NOW reports a missing function at load time instead of in the middle of a command, and RTLD_LOCAL lets two
+ * plugins use the same names. A plugin is never unloaded, because its threads or exit handlers would then crash.
+ *
+ * The checks here catch mistakes, such as a wrong ABI or a missing function. They are no defence against a hostile
+ * plugin, because its constructors have already run by then; confinement.c provides that defence (X12).
+ *
+ * Thread: any, but only one. */
 #include "statemachine/runner/plugin.h"
 
 #include <dlfcn.h>
@@ -125,6 +131,7 @@ static uintptr_t dynamic_value(const struct link_map *map, int tag)
     return entry->d_tag == tag ? entry->d_un.d_val : 0;
 }
 
+/* Return the address in this process of the table that a tag of the dynamic section points to. */
 static const void *dynamic_table(const struct link_map *map, int tag)
 {
     uintptr_t at = dynamic_value(map, tag);
@@ -206,6 +213,7 @@ void plugin_redirect(const struct plugin *plugin, const char *name, void (*funct
     for (size_t i = 0; dynamic_relocation(plugin->map, i, &relocation); i++) {
         if (strcmp(relocation.name, name) != 0) continue;
 
+        /* The dynamic linker may have made the page read-only after relocating it (RELRO). */
         uintptr_t page = relocation.place - relocation.place % (uintptr_t)getpagesize();
         if (mprotect((void *)page, relocation.place + sizeof function - page, PROT_READ | PROT_WRITE) == 0)
             memcpy((void *)relocation.place, &function, sizeof function);
@@ -276,7 +284,7 @@ static bool is_printable(const char *text)
     return true;
 }
 
-/* The first problem of the table; NULL = there is none. */
+/* Check that the table has a valid name and version, and all required functions. Returns the first problem, or NULL. */
 static const char *find_fault(const struct lockstep_machine *machine)
 {
     if (machine->name == NULL || !is_machine_name(machine->name)) return "its name is not 1 to 63 of a-z 0-9 - _";
@@ -469,6 +477,8 @@ struct description {
     char why[1024];
 };
 
+/* The child process of plugin_describe(): load the plugin, and describe it in shared memory. `done` is set last, so
+ * it stays false if the plugin crashes, exits, or hangs until the alarm fires. */
 _Noreturn static void describe_and_exit(const struct version_file *file, const char *path, bool confines,
                                         struct description *ret)
 {

@@ -1,7 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* prefix_filter.c - see prefix_filter.h. A filter has a bit for each length of a prefix, and then words of 64 bits.
- * A prefix sets a few bits in one word. Source: Putze, Sanders and Singler, "Cache-, hash- and space-efficient Bloom
- * filters". */
+/* prefix_filter.c - a Bloom filter that tells whether an event's name may begin with one of many prefixes.
+ *
+ * A stream that waits for events is woken only by names that pass the filter. A false positive costs one needless
+ * step of the stream, and there are no false negatives.
+ *
+ * The filter begins with a bitmap of the prefix lengths in use, followed by 64-bit words. Each prefix sets a few
+ * bits in a single word, so a lookup reads one word per length.
+ * Source: Putze, Sanders and Singler, "Cache-, hash- and space-efficient Bloom filters". */
 #include "statemachine/runner/prefix_filter.h"
 
 #include <string.h>

@@ -13,8 +13,8 @@ enum { PREFIX_FILTER_BYTES_MAX = 128 << 10 };
  * needs no filter. */
 size_t prefix_filter_bytes(size_t count);
 
-/* Fill `to`, which has that size. Returns the longest prefix of all prefixes, which points into the first. count  at
- * least 1 */
+/* Write the filter of at least one prefix to `to`, which has prefix_filter_bytes(count) bytes. Returns the longest
+ * beginning that all the prefixes share; the result points into the first prefix. */
 struct lockstep_bytes prefix_filter_write(const struct lockstep_bytes *prefixes, size_t count, uint8_t *to);
 
 /* true if the name begins with one of the prefixes, and for about one in 3,000 other names and each length that the

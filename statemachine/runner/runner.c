@@ -1,9 +1,23 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* runner.c - see runner.h.
+/* runner.c - the runner's main loop: applies committed entries to the state machine, and answers queries.
+ *
+ * The node puts committed entries into the inbox, a queue in shared memory. The runner reads the commands of each
+ * entry in place, filters out duplicates, and hands the rest to the state machine. Replies go back through the queue
+ * `answers`. Progress, hashes and faults are published on the board, a set of shared status words (channel.h).
+ *
+ * The state machine drives the inner loop. apply_run() calls its apply() once, and apply() pulls one command after
+ * another through apply_next() and replies through apply_answer(). So most of the code in this file runs in callbacks.
+ *
+ * Terms:
+ *   - To "stage" a command is to decode it and make it the next one that apply() receives.
+ *   - A "suspect" is a command from the batch in which a previous runner failed. Each suspect is applied in a batch
+ *     of its own, so that a second failure identifies the command that causes it.
+ *   - A "mapped entry" is read from a read-only mapping of the log on disk, to avoid a copy into the inbox.
+ *   - The "reply hash" is a running hash of all replies. Replicas compare it to detect that they have diverged.
+ *
  * Thread: the state machine thread. Owns: the state machine and its sessions.
  *
- * A run is the work of one runner_work(): consecutive entries of the inbox. To the state machine, a run is a batch.
- * A run ends
+ * A "run" is the work of one runner_work(): consecutive entries of the inbox, which apply() sees as a batch. A run ends
  *   - where the inbox has no further entry, after RUN_ENTRY_BYTES or RUN_NS, at the end that the node has set, or at
  *     a pause;
  *   - after a checkpoint or an index that is a multiple of HASH_EVERY (H3), or before an entry of an unknown type;
@@ -12,8 +26,8 @@
  *   - before a command if the node has copied the mapped entries (J9);
  *   - before and after a command that is suspected of a fault (X3);
  *   - before a command, permanently, if the state machine has allocated too much in this entry (X14).
- * Rules, defined in README.md: H1 whole-entries; H2 hash-by-command; H3 same-hash-index; H4 stopped-for-good; H5
- * no-allocation; H6 space-first; M1 applied-once (here: apply_in_runner()). */
+ *
+ * The rules H, M and E are defined in statemachine/README.md, and X, D and U in server/node/apply/README.md. */
 #include <errno.h>
 #include <inttypes.h>
 #include <stdarg.h>
@@ -56,7 +70,8 @@ uint64_t runner_clock_ns(const struct runner *runner)
     return runner->env.now_ns != NULL ? runner->env.now_ns(runner->env.context) : 0;
 }
 
-/* A line that does not fit is dropped, so that a talkative state machine never waits for the node's log. */
+/* Send a line to the node's log. If the queue is full, the line is dropped, so that logging never blocks the state
+ * machine. */
 static void machine_log(void *context, const char *line)
 {
     struct runner *runner = context;
@@ -79,7 +94,8 @@ void runner_log(struct runner *runner, const char *format, ...)
     machine_log(runner, line);
 }
 
-/* Only the first mistake is logged, because a state machine may repeat the mistake with every command. */
+/* Implements lockstep_host.metric. Only the first invalid metric is logged, because a state machine may repeat the
+ * mistake with every command. */
 static void machine_metric(void *context, const char *name, const char *type, uint64_t value)
 {
     struct runner *runner = context;
@@ -107,7 +123,10 @@ void runner_enter(struct runner *runner, enum machine_call call)
 {
     board_count(&runner->board->call_number);
     board_set(&runner->board->call, call);
-    errno = 0; /* X11: only an allocation that fails in this call explains a fault of this call */
+
+    /* After a fault, errno == ENOMEM is taken as a sign that the state machine ran out of memory. Clear errno, so
+     * that an allocation that failed in an earlier call is not blamed (X11). */
+    errno = 0;
 }
 
 struct lockstep_hash runner_state_hash(struct runner *runner)
@@ -120,6 +139,8 @@ struct lockstep_hash runner_state_hash(struct runner *runner)
     return hash;
 }
 
+/* Publish the state hash and the reply hash as of the last applied entry. The runner must be between two entries, or
+ * else the hashes would not describe the index that they are published with. */
 static void runner_publish_hashes(struct runner *runner)
 {
     struct runner_hashes hashes = {runner->base.index, runner_state_hash(runner), runner->reply_hash};
@@ -132,6 +153,8 @@ static void runner_publish_hashes(struct runner *runner)
     if (runner->run.at_checkpoint) hash_board_write(&runner->board->checkpoint, hashes);
 }
 
+/* Publish the applied index and the session statistics. The index is stored last, so a reader that sees it also sees
+ * the statistics that belong to it. */
 static void runner_publish_applied(struct runner *runner)
 {
     board_set(&runner->board->session_count, sessions_count(runner->sessions));
@@ -157,6 +180,8 @@ static void runner_publish_due(struct runner *runner)
 
 void runner_stop(struct runner *runner, enum fault_cause cause, int detail, const char *why)
 {
+    /* Keep the first fault. Later ones are usually consequences, such as apply() returning early after an invalid
+     * answer. */
     if (runner->stopped) return;
     runner->stopped = true;
 
@@ -189,17 +214,23 @@ static void mapped_entries_leave(struct runner *runner)
     struct run *run = &runner->run;
     runner->copied_index = runner->board->copied_index;
 
+    /* If the previous run ended in the middle of a copied entry, the cursor still points into the mapping. Move it
+     * to the same offset in the copy. */
     if (run->in_entry && run->header.index <= runner->copied_index) {
         run->cursor.at = run->inbox_entry + (run->cursor.at - run->entry);
         run->cursor.end = run->inbox_entry + (run->cursor.end - run->entry);
         run->entry = run->inbox_entry;
     }
 
+    /* Tell the node that no pointer into these mapped entries remains. */
     board_set(&runner->board->unmapped_index, runner->copied_index);
     runner->unannounced++;
 }
 
-/* Begin the next entry of the inbox. false = the run ends before this entry. */
+/* Make the next entry of the inbox the current one, and advance log time to its timestamp.
+ *
+ * Returns false if the run must end first: the inbox is empty, the entry is corrupt or of an unknown type, or the
+ * node has told this runner to stop before the entry. */
 static bool enter_entry(struct runner *runner)
 {
     struct run *run = &runner->run;
@@ -209,6 +240,8 @@ static bool enter_entry(struct runner *runner)
 
     run->inbox_entry = record.bytes;
     if (record.type == RECORD_MAPPED_ENTRY && runner->env.log_at != NULL) mapped_entry_find(runner, &record);
+
+    /* The node only sends valid entries, in order. Anything else means that the shared memory was overwritten. */
     if (entry_header_read(record.bytes, record.count, &run->header) != 0 || header->index != runner->base.index + 1) {
         runner_stop(runner, CAUSE_GARBAGE, 0, "");
         return false;
@@ -233,6 +266,8 @@ static bool enter_entry(struct runner *runner)
         while (run->cursor.position < runner->setup.first_position && entry_cursor_next(&run->cursor, &applied))
             continue;
     } else if (channel_entry_is_unknown(header->type)) {
+        /* Ignoring the entry could make this replica diverge from members that understand it. Park instead: apply
+         * nothing further, but keep answering queries about the state so far. */
         runner_log(runner,
                    "entry %" PRIu64
                    " is of type %u, which this version does not support; no further entries are applied",
@@ -241,6 +276,8 @@ static bool enter_entry(struct runner *runner)
         return false;
     }
 
+    /* Expire sessions before the entry's first command. Expiry follows the entry's timestamp and not the local
+     * clock, so every replica drops the same sessions at the same point. */
     sessions_entry(runner->sessions, (header->flags & ENTRY_RESUMES) != 0, header->time_ns);
     run->command.size = sizeof run->command;
     run->command.index = header->index;
@@ -252,6 +289,8 @@ static bool enter_entry(struct runner *runner)
     return true;
 }
 
+/* Whether hashes must be published after this entry even under load. Replicas end their runs at different entries,
+ * so without fixed indexes they might never publish hashes that can be compared (H3). */
 static bool is_hash_index(const struct runner *runner, raft_index index)
 {
     return index % HASH_EVERY == 0 || index == runner->setup.replay_goal;
@@ -289,6 +328,8 @@ static void leave_entry(struct runner *runner)
     mailbox_pass(&runner->channel.inbox);
     run->in_entry = false;
 
+    /* A checkpoint is the first entry in each second of log time. All replicas pick the same entries, so they have
+     * hashes to compare even when the log grows slowly (H3). */
     run->at_checkpoint =
         runner->base.index != 0 && run->header.time_ns / CHECKPOINT_NS != runner->base.time_ns / CHECKPOINT_NS;
     run->spent_ns = runner_clock_ns(runner) - run->began_ns;
@@ -300,7 +341,8 @@ static void leave_entry(struct runner *runner)
                     run->spent_ns >= RUN_NS;
 }
 
-/* Go to the next command of the run, which may be in a later entry. false = the run has no more commands. */
+/* Move the cursor to the next command, finishing and entering entries as needed. Returns false if the run has no
+ * more commands. */
 static bool seek_command(struct runner *runner)
 {
     struct run *run = &runner->run;
@@ -313,7 +355,11 @@ static bool seek_command(struct runner *runner)
     }
 }
 
-/* Go to the next command, and reserve space for the longest answer. false = the run ends here. */
+/* Move to the next command, and check that it can be applied now. Returns false if the run must end before the
+ * command, which then stays unread.
+ *
+ * On success, run->answer points to space for the largest possible answer, or is NULL if the node wants no answer to
+ * this command. */
 static bool reserve_command(struct runner *runner)
 {
     struct run *run = &runner->run;
@@ -356,19 +402,23 @@ static void fold_reply(struct runner *runner, int32_t code, const void *bytes, s
     runner->reply_hash.low = (sum ^ sum >> 29) * UINT64_C(0xbf58476d1ce4e5b9);
 }
 
-static void announce(struct runner *runner)
+/* Wake the node, so that it picks up the answers and status changes since the last wake-up. */
+static void runner_wake_node(struct runner *runner)
 {
     runner->unannounced = 0;
     runner->env.wake_node(runner->env.context);
 }
 
+/* Publish the claimed record in `answers`. Wake-ups are batched: the node is woken after ANSWERS_A_WAKE answers, and
+ * otherwise at the end of runner_work(). */
 static void push_answer(struct runner *runner, enum record_type type, size_t bytes)
 {
     mailbox_publish(&runner->channel.answers, type, bytes);
-    if (++runner->unannounced >= ANSWERS_A_WAKE) announce(runner);
+    if (++runner->unannounced >= ANSWERS_A_WAKE) runner_wake_node(runner);
 }
 
-/* Write an answer into its place in `answers`, and return its size. command: NULL for a query. */
+/* Encode an answer at `place`, and return the encoded size. `command` is NULL if the answer is for a query. A
+ * query's reply is already in place and is not copied again. */
 static size_t answer_write(const struct runner *runner, uint8_t *place, const struct reply *reply,
                            const struct lockstep_command *command)
 {
@@ -393,7 +443,7 @@ static size_t answer_write(const struct runner *runner, uint8_t *place, const st
     return sizeof record + reply->body_bytes + record.echo_bytes;
 }
 
-/* Answer the current command. The node sees the answer after pass_command(). */
+/* Answer the current command. The node sees the answer after publish_command(). */
 static void answer_command(struct runner *runner, const struct reply *answer)
 {
     struct run *run = &runner->run;
@@ -402,13 +452,16 @@ static void answer_command(struct runner *runner, const struct reply *answer)
     runner_events_add_command(runner, answer);
 }
 
-/* Whether the sessions take the current command's key as new (SV11). If not, *ret is the command's answer. */
-static bool command_judge_key(struct runner *runner, struct reply *ret)
+/* Look the current command's idempotency key up in the session table. Returns true if the key is new and the table
+ * has space for it. Otherwise *ret is the original answer or an error (SV11). */
+static bool command_admit_key(struct runner *runner, struct reply *ret)
 {
     const struct lockstep_command *command = &runner->run.command;
     const struct key_id id = {command->session, command->seq};
 
-    /* A skipped command has lost its kind, but the payload of a call begins with a path. */
+    /* Marking a command as skipped overwrites its kind. A skipped call must still be hashed like a call, or a retry
+     * would look like a different request under the same key. Recognize a call by its payload, which begins with a
+     * zero-terminated path. */
     const bool is_call =
         command->kind == COMMAND_CALL ||
         (command->kind == COMMAND_SKIPPED && command->payload_bytes > 0 && *(const char *)command->payload == '/' &&
@@ -421,7 +474,7 @@ static bool command_judge_key(struct runner *runner, struct reply *ret)
     return sessions_judge_key(runner->sessions, id, &hash, sizeof hash, ret);
 }
 
-/* Why the state machine must not give this answer; NULL = the answer is allowed. */
+/* Check an answer against the contract in lockstep/machine.h. Returns a description of the violation, or NULL. */
 static const char *answer_fault(enum lockstep_outcome outcome, int32_t code, const void *bytes, size_t bytes_count)
 {
     if (bytes_count > LOCKSTEP_REPLY_BYTES_MAX) return "the limit is 2 MiB";
@@ -431,7 +484,8 @@ static const char *answer_fault(enum lockstep_outcome outcome, int32_t code, con
     return NULL;
 }
 
-/* Implements lockstep_replies.answer during apply(). */
+/* Implements lockstep_replies.answer during apply(). The answer is stored for retries and mixed into the reply hash,
+ * but the node does not see it until the command is finished. */
 static void apply_answer(struct lockstep_replies *replies, enum lockstep_outcome outcome, int32_t code,
                          const void *bytes, size_t bytes_count)
 {
@@ -473,13 +527,17 @@ static void apply_answer(struct lockstep_replies *replies, enum lockstep_outcome
 
     /* A runtime that is over its quota has no space to remember the rejection. The sessions do so instead, so that
      * no late copy of the command is applied (Y34). */
-    if (!run->leaves_key || (code == LOCKSTEP_OVER_QUOTA && command_judge_key(runner, &(struct reply){0})))
+    if (!run->leaves_key || (code == LOCKSTEP_OVER_QUOTA && command_admit_key(runner, &(struct reply){0})))
         sessions_answered(runner->sessions, run->command.session, run->command.seq, &answer);
     answer_command(runner, &answer);
 }
 
-/* The current command is finished, so its answer may be seen (H7). */
-static void pass_command(struct runner *runner)
+/* Mark the current command as applied, and publish its answer.
+ *
+ * This is deliberately later than the state machine's call of answer(). If the state machine answers and then
+ * crashes in the same command, the cluster may skip that command, so no client must have been told that it succeeded
+ * (H7). */
+static void publish_command(struct runner *runner)
 {
     struct run *run = &runner->run;
     board_set(&runner->board->applied_position, run->command.position);
@@ -497,7 +555,7 @@ static void finish_command(struct runner *runner)
     if (run->state != COMMAND_ANSWERED) return;
 
     run->state = COMMAND_NONE;
-    pass_command(runner);
+    publish_command(runner);
 }
 
 /* Apply COMMAND_SESSION_OPEN. The payload is the client's address, and the reply is the session's id (E1). */
@@ -521,8 +579,10 @@ static void open_session(struct runner *runner, struct reply *ret)
     ret->body_bytes = sizeof command->session;
 }
 
-/* Only a runtime serves methods. false = *ret has the rejection. */
-static bool runner_takes_kind(struct runner *runner, uint64_t kind, struct reply *ret)
+/* Check that the state machine can handle this kind of request. Every kind except COMMAND_MACHINE is a built-in
+ * method, which only the managed and entity runtimes implement. Returns false, with the rejection in *ret, for a
+ * plugin without a runtime. */
+static bool runner_supports_kind(struct runner *runner, uint64_t kind, struct reply *ret)
 {
     if (kind == COMMAND_MACHINE || runner->runtime->answer != NULL) return true;
 
@@ -535,7 +595,8 @@ static bool runner_takes_kind(struct runner *runner, uint64_t kind, struct reply
     return false;
 }
 
-/* A skipped command counts as seen (X7). The reply is the fault. */
+/* Build the answer to a command that the cluster skips because it made the state machine fail. The body describes
+ * that fault, which the node has stored in the command's header (X7). */
 static void skip_command(struct runner *runner, struct reply *ret)
 {
     const struct lockstep_command *command = &runner->run.command;
@@ -567,16 +628,19 @@ static bool command_has_new_key(struct runner *runner, const struct lockstep_com
         return false;
     }
 
+    /* Let the session table decide if the runtime keeps no key for this command. The table also decides if it
+     * already has the key, for example because an earlier copy was skipped and never reached the runtime. */
     if (key != RUNTIME_KEY_NEW || sessions_have_key(runner->sessions, (struct key_id){command->session, command->seq}))
-        return command_judge_key(runner, ret);
+        return command_admit_key(runner, ret);
 
     /* The runtime will record the key when it applies the command. A skipped command never reaches the runtime, so
      * the sessions keep that key if they have space. */
-    runner->run.leaves_key = command->kind != COMMAND_SKIPPED || !command_judge_key(runner, ret);
+    runner->run.leaves_key = command->kind != COMMAND_SKIPPED || !command_admit_key(runner, ret);
     return true;
 }
 
-/* Whether to apply the command now (M1, SV11). If not, *ret is its answer. */
+/* Deduplicate a command. Returns true if it should be applied now; otherwise *ret is its answer. A command with
+ * neither a session nor an idempotency key cannot be recognized again, and always counts as new (M1, SV11). */
 static bool command_is_new(struct runner *runner, const struct lockstep_command *command, struct reply *ret)
 {
     if (command->session == 0) return true;
@@ -600,7 +664,7 @@ static bool apply_in_runner(struct runner *runner)
                 skip_command(runner, &answer);
             } else if (command->kind == COMMAND_CALL) {
                 if (runner_call_stage(runner, &answer)) return false;
-            } else if (runner_takes_kind(runner, command->kind, &answer)) {
+            } else if (runner_supports_kind(runner, command->kind, &answer)) {
                 return false;
             }
 
@@ -617,7 +681,9 @@ static bool apply_in_runner(struct runner *runner)
     case COMMAND_SESSION_OPEN: open_session(runner, &answer); break;
     case COMMAND_SESSION_KEEP: answer.error = sessions_keep(runner->sessions, command->session, command->client); break;
     case COMMAND_SESSION_CLOSE: answer.error = sessions_end(runner->sessions, command->session, command->client); break;
-    default: /* T61: never skip an unknown kind */
+    default:
+        /* Stop instead of ignoring the command. A member that knows this kind applies it, and the replicas would
+         * diverge (T61). */
         runner_log(runner, "position %" PRIu64 " is of kind %" PRIu32 ", which this version does not support",
                    command->position, command->kind);
         runner_stop(runner, CAUSE_LOG, LOCKSTEP_EVERSION, "");
@@ -627,7 +693,7 @@ static bool apply_in_runner(struct runner *runner)
     /* A dry run compares only the answers that depend on the state machine's version. */
     if (runner->setup.is_dry_run && !command_is_tick(command->kind)) runner->run.answer = NULL;
     answer_command(runner, &answer);
-    pass_command(runner);
+    publish_command(runner);
     return true;
 }
 
@@ -694,7 +760,9 @@ static const struct lockstep_command *apply_next(struct lockstep_batch *batch)
 
     /* apply_run() has staged the first command. Each later call finishes one command and stages the next. */
     if (run->state != COMMAND_STAGED) {
-        run->ended = is_suspect(runner); /* a suspect is finished only when apply() has returned */
+        /* End the batch after a suspect, without publishing its answer. apply() may still fail on its way out, and
+         * that failure must be attributed to the suspect too. */
+        run->ended = is_suspect(runner);
         if (run->ended) return NULL;
 
         finish_command(runner);
@@ -728,6 +796,7 @@ static size_t apply_peek(struct lockstep_batch *batch, struct lockstep_payload *
 
 /* --- one step --- */
 
+/* Whether the runner has reached the position that a debugger set with runner_pause_at(). */
 static bool is_at_pause(const struct runner *runner)
 {
     return runner->run.cursor.position == runner->pause_position && runner->run.in_entry;
@@ -741,12 +810,16 @@ static bool has_entries(struct runner *runner)
            !is_at_pause(runner) && mailbox_peek(&runner->channel.inbox, &record);
 }
 
-/* Apply one run. */
+/* Apply one run with at most one call of apply(), and publish the progress to the node. The top of this file lists
+ * the conditions that end a run. */
 static void apply_run(struct runner *runner)
 {
     struct run *run = &runner->run;
     raft_index before = runner->base.index;
-    if (runner->has_pause_limit) runner_snapshot_set_limit(runner); /* the node ends a pause before the snapshot ends */
+
+    /* The memory limit depends on whether commands are paused for a snapshot. The node can end the pause while the
+     * snapshot is still in progress, so update the limit before applying anything. */
+    if (runner->has_pause_limit) runner_snapshot_set_limit(runner);
 
     run->bytes = 0;
     run->has_mapped_entry &= run->in_entry;
@@ -836,7 +909,7 @@ static void run_query(struct runner *runner, const struct query_record *record, 
     *query = (struct query_run){.face = {.size = sizeof query->face, .answer = query_answer, .client = record->client},
                                 .answer = place};
     ret->error = LOCKSTEP_EINVAL;
-    if (!runner_takes_kind(runner, record->kind, ret)) {
+    if (!runner_supports_kind(runner, record->kind, ret)) {
         ret->body = memcpy(place + sizeof(struct answer_record), ret->body, ret->body_bytes);
         return;
     }
@@ -860,11 +933,14 @@ static void run_query(struct runner *runner, const struct query_record *record, 
             show_response_set_position(place + sizeof(struct answer_record), ret->body_bytes, ret->position);
 }
 
-/* Whether the state contains some commands of an entry, but not all (H1). A debugger may see such a state. */
+/* Whether the state reflects only some commands of an entry. Queries must wait in that case, because the state
+ * corresponds to no log index (H1). A debugger's pause is exempt, since its purpose is to inspect such a state. */
 static bool is_within_entry(const struct runner *runner)
 {
     const struct run *run = &runner->run;
     if (run->in_entry) return run->cursor.position != run->header.first_position && !is_at_pause(runner);
+
+    /* The restored snapshot may end in the middle of an entry that this runner has not entered yet. */
     return runner->setup.first_position > runner->base.next_position;
 }
 
@@ -877,7 +953,11 @@ static size_t answer_add_duration(uint8_t *place, size_t bytes, uint64_t query_n
     return bytes + added;
 }
 
-/* Run the next query. false = there is none, or the query has to wait. */
+/* Take the oldest query from the queue and run it. Returns false if there is none, or if it must wait for more
+ * entries to be applied or for space in `answers`.
+ *
+ * *ret_place is the space that was claimed for the answer. A plain query leaves its result in *ret. A service call
+ * leaves its output in runner->step instead, for the caller to send in chunks. */
 static bool query_take_next(struct runner *runner, uint8_t **ret_place, struct reply *ret, uint64_t *ret_began_ns)
 {
     struct mailbox_record record;
@@ -906,8 +986,9 @@ static bool query_take_next(struct runner *runner, uint8_t **ret_place, struct r
     return true;
 }
 
-/* Answer the oldest query, or pass its next chunk on. false = there is no query, or the query has to wait. */
-static bool step_query(struct runner *runner)
+/* Publish one record in `answers`: the next chunk of a pending service call, or else the answer to the oldest query.
+ * Returns false if nothing can be published now. */
+static bool query_publish_next(struct runner *runner)
 {
     struct reply reply = {.index = runner->base.index};
     uint64_t began_ns = 0;
@@ -933,7 +1014,8 @@ static bool step_query(struct runner *runner)
     return true;
 }
 
-/* Pass a chunk of the large step on, if few answers wait for the node (SV21). Returns whether a chunk was passed. */
+/* Send the next chunk of the large response that was set aside, and return whether one was sent. A chunk is sent
+ * only while `answers` is nearly empty, so that small answers never queue up after many megabytes of chunks (SV21). */
 static bool large_step_pass_chunk(struct runner *runner)
 {
     struct mailbox *answers = &runner->channel.answers;
@@ -949,11 +1031,13 @@ static bool large_step_pass_chunk(struct runner *runner)
     return true;
 }
 
-/* Commands run after a slow query, and between chunks (H8, SV9). Returns whether more queries may wait. */
+/* Answer queries until the count or time limit is reached, or a response needs another chunk. Queries and commands
+ * share this thread, so without the limits a stream of slow queries would starve commands (H8, SV9). Returns true if
+ * work may remain. */
 static bool queries_answer_some(struct runner *runner)
 {
     const uint64_t began_ns = runner_clock_ns(runner);
-    for (unsigned count = 1; step_query(runner); count++)
+    for (unsigned count = 1; query_publish_next(runner); count++)
         if (count == QUERIES_A_STEP_MAX || runner->step.is_pending || runner_clock_ns(runner) - began_ns >= RUN_NS)
             return true;
     return false;
@@ -980,6 +1064,8 @@ static void runner_start(struct runner *runner)
     if (runner->stopped) return;
     if (runner->env.snapshotting != NULL) runner->env.snapshotting(runner->env.context, false, 0);
 
+    /* A restored state may already have timers, so ask for the first tick now. A fault in due_ns() is reported as a
+     * fault of the call that produced the state. */
     runner_enter(runner, runner->setup.restores ? CALL_RESTORE : CALL_OPEN);
     runner_publish_due(runner);
     runner_enter(runner, CALL_NONE);
@@ -993,6 +1079,7 @@ static void runner_start(struct runner *runner)
     runner->started = true;
     runner->board->runtime = runner->runtime->version;
 
+    /* Set the flags last. Once the node sees RUNNER_STARTED, it relies on everything published above. */
     unsigned flags = RUNNER_STARTED;
     if (runner->table.hash != NULL) flags |= RUNNER_HAS_HASH;
     if (runner->table.snapshot_begin == NULL) flags |= RUNNER_SPOOLS;
@@ -1000,7 +1087,7 @@ static void runner_start(struct runner *runner)
     if (runner->runtime->kind == RUNTIME_ENTITIES) flags |= RUNNER_HAS_ENTITIES;
     if (runner->runtime->kind != RUNTIME_NONE) flags |= RUNNER_HAS_RUNTIME;
     board_flag(runner, flags);
-    announce(runner);
+    runner_wake_node(runner);
 }
 
 /* Collect the runtime's statistics in the channel, at the node's request (O8). */
@@ -1033,7 +1120,7 @@ bool runner_work(struct runner *runner)
     bool more = runner_snapshot_step(runner);
     more |= queries_answer_some(runner);
     if (runner->large_step.is_pending) more |= large_step_pass_chunk(runner);
-    if (runner->unannounced > 0) announce(runner);
+    if (runner->unannounced > 0) runner_wake_node(runner);
 
     more |= runner->channel.queries.broken; /* the next step reports the fault */
 

@@ -6,7 +6,7 @@
  * the node starts another one (X2).
  *
  * Threads: the state machine thread calls runner_work(), and the snapshot writer thread calls runner_write().
- * Rules, defined in README.md: M1 applied-once; M2 outcomes; M6 comparable-hashes. */
+ * Rules, defined in ../README.md: M1 applied-once; M2 outcomes; M6 comparable-hashes. */
 #ifndef LOCKSTEP_STATEMACHINE_RUNNER_RUNNER_H
 #define LOCKSTEP_STATEMACHINE_RUNNER_RUNNER_H
 

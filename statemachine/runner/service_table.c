@@ -1,6 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* service_table.c - see service_table.h.
- * The encoding: a struct encoded_table, a struct encoded_method for each method, the rows of struct
+/* service_table.c - validates the gRPC service that a plugin declares, and looks its methods up by path.
+ *
+ * The node has to route calls, but never loads the plugin. So the runner encodes the declaration without pointers,
+ * and the node builds a struct service_table from those bytes. While doing so, it checks each method against the
+ * "descriptors", the compiled form of the plugin's .proto files. An "unserved" row lists path prefixes that the
+ * plugin deliberately does not implement, with advice for their callers.
+ *
+ * The encoding is a struct encoded_table, a struct encoded_method for each method, the rows of struct
  * service_unserved, and the descriptors. */
 #include "statemachine/runner/service_table.h"
 
@@ -192,7 +198,8 @@ static int service_check_path(const struct service_table *table, const struct se
 
 /* --- reading --- */
 
-/* The full name in a method's descriptor, without its first dot; empty if the set has no such message. */
+/* Return the full name of a method's request or response type, without the leading dot. `number` selects the field
+ * of the method's descriptor. The result is empty if the descriptor set does not define that message. */
 static struct lockstep_bytes service_find_type(struct word set, struct word method, uint32_t number)
 {
     enum { TYPE_BYTES_MAX = 512 };
@@ -246,7 +253,8 @@ static const char *service_kind_mistake(const struct service_method *method)
     return "has no valid kind; see lockstep/service.h";
 }
 
-/* Append a method to the table. */
+/* Validate one encoded method and append it to the table. method_count is incremented last, so that the check for
+ * duplicate paths does not find the method itself. */
 static int service_add(struct service_table *table, const uint8_t *encoded, char *why, size_t why_capacity)
 {
     struct service_method *method = &table->methods[table->method_count];

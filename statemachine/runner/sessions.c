@@ -1,6 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* sessions.c - see sessions.h.
  *
+ * A client that loses its connection cannot know whether its command was committed, so it sends the command again,
+ * and the log may then contain both copies. To tell copies apart from new commands, the client opens a session and
+ * gives each command a sequence number, its "seq". The table remembers which of a session's last W seqs (the
+ * "window") were applied, and keeps recent replies so that a copy gets the original answer. To "touch" a session is
+ * to record a use, which postpones its expiry.
+ *
  * Sessions are stored in slots. Hash buckets find a slot by session id. A list links the slots from the session that
  * was touched longest ago to the newest, so the next session to expire is always first. Seq s has bit s % 1024 of
  * its session; only seqs in (highest - W, highest] can have their bit set. A second bit says that the command was
@@ -52,8 +58,11 @@ enum {
     FIRST_OFFSET = 8, /* because 0 means "no offset" */
 };
 
-/* The client's name, padded with zeros. An empty name is followed by the client's address. So as a string this is
- * the name that may use a session (E8), and all bytes together say for whom the session counts (E9). */
+/* The owner of a session, padded with zeros. It is either the client's name or, for an anonymous client, a zero byte
+ * followed by the client's address.
+ *
+ * Access checks compare this field as a string, so an anonymous client can still use its session from another
+ * address (E8). Quotas compare all bytes, so anonymous clients are counted per address (E9). */
 struct session_owner {
     char name[COMMAND_CLIENT_BYTES_MAX];
 };
@@ -69,9 +78,9 @@ struct session {
     uint64_t id;     /* 0 = the slot is free */
     uint64_t weight; /* a hash of the id and the owner; see session_hash_add() */
     struct session_owner owner;
-    uint64_t touched_ns;
-    uint64_t highest;  /* highest seq seen; 0 = none yet */
-    uint64_t seen_sum; /* the sum of scramble(seq) over all set bits, for the hash */
+    uint64_t touched_ns; /* log time of the last use */
+    uint64_t highest;    /* highest seq seen; 0 = none yet */
+    uint64_t seen_sum;   /* the sum of scramble(seq) over all set bits, for the hash */
     uint64_t seen[SEEN_WORDS], skipped[SEEN_WORDS];
     uint32_t older, newer; /* neighbours in the list by last touch */
     uint32_t next;         /* the next slot in the bucket, or in the list of free slots */
@@ -93,30 +102,30 @@ struct kept_reply {
 static_assert(sizeof(struct kept_reply) == 48, "no padding is written");
 
 /* A copy-on-write view of an array as it was when the state was frozen. */
-struct before {
-    const uint8_t *now;
-    uint8_t *then; /* copies of the changed items, at the same places */
-    bool *copied;  /* whether each group of COPIED_ITEMS items was copied */
+struct frozen_array {
+    const uint8_t *now; /* the live array */
+    uint8_t *then;      /* copies of the changed items, at the same places */
+    bool *copied;       /* whether each group of COPIED_ITEMS items was copied */
     size_t item_bytes;
     uint32_t count;
 };
 
 /* The frozen state, while it is converted to bytes. */
 struct frozen {
-    struct before slots, buckets;
+    struct frozen_array slots, buckets;
     uint32_t slot;      /* the next session to write; NONE = all are written */
     uint64_t next, end; /* offsets of the replies that are still to write */
     uint8_t last_more;  /* `more` of the last reply, which later commands may raise */
     uint64_t reply_count;
-    uint64_t needless_end;  /* the offset of the first needed reply, or `end` */
-    log_position keys_from; /* replies to keys before this position are no longer needed */
-    uint8_t *bytes, *session_to, *reply_to;
+    uint64_t needless_end;                  /* the offset of the first needed reply, or `end` */
+    log_position keys_from;                 /* replies to keys before this position are no longer needed */
+    uint8_t *bytes, *session_to, *reply_to; /* the output, and the write positions of its two parts */
 };
 
 struct sessions {
     struct session_limits limits;
     uint64_t hash_key;
-    uint64_t now_ns;
+    uint64_t now_ns;   /* log time of the current entry */
     uint64_t floor_ns; /* every session counts as touched at this log time or later */
     uint64_t skipped_count;
     struct session *slots;
@@ -151,57 +160,60 @@ static uint64_t scramble(uint64_t x)
 
 /* --- the frozen state --- */
 
-static bool before_open(struct before *before, const void *now, size_t item_bytes, uint32_t count)
+static bool frozen_array_open(struct frozen_array *array, const void *now, size_t item_bytes, uint32_t count)
 {
-    *before = (struct before){.now = now, .item_bytes = item_bytes, .count = count};
-    before->then = malloc(count * item_bytes + 1); /* the system provides each page on first use */
-    before->copied = calloc(count / COPIED_ITEMS + 1, sizeof *before->copied);
-    return before->then != NULL && before->copied != NULL;
+    *array = (struct frozen_array){.now = now, .item_bytes = item_bytes, .count = count};
+    array->then = malloc(count * item_bytes + 1); /* the system provides each page on first use */
+    array->copied = calloc(count / COPIED_ITEMS + 1, sizeof *array->copied);
+    return array->then != NULL && array->copied != NULL;
 }
 
-static void before_close(struct before *before)
+static void frozen_array_close(struct frozen_array *array)
 {
-    free(before->then);
-    free(before->copied);
+    free(array->then);
+    free(array->copied);
 }
 
 /* Save the group that contains `item`, unless already saved. Items beyond the frozen count, including NONE, need no
  * copy. */
-static void before_change(struct before *before, uint32_t item)
+static void frozen_array_preserve(struct frozen_array *array, uint32_t item)
 {
-    if (item >= before->count || before->copied[item / COPIED_ITEMS]) return;
+    if (item >= array->count || array->copied[item / COPIED_ITEMS]) return;
 
     uint32_t first = item - item % COPIED_ITEMS;
-    uint32_t left = before->count - first;
-    size_t at = first * before->item_bytes;
-    memcpy(before->then + at, before->now + at, (left < COPIED_ITEMS ? left : COPIED_ITEMS) * before->item_bytes);
-    before->copied[item / COPIED_ITEMS] = true;
+    uint32_t left = array->count - first;
+    size_t at = first * array->item_bytes;
+    memcpy(array->then + at, array->now + at, (left < COPIED_ITEMS ? left : COPIED_ITEMS) * array->item_bytes);
+    array->copied[item / COPIED_ITEMS] = true;
 }
 
-static const void *before_item(const struct before *before, uint32_t item)
+/* Return an item as it was at the freeze: from the saved copy if its group has changed, and otherwise from the live
+ * array. */
+static const void *frozen_array_item(const struct frozen_array *array, uint32_t item)
 {
-    const uint8_t *from = before->copied[item / COPIED_ITEMS] ? before->then : before->now;
-    return from + item * before->item_bytes;
+    const uint8_t *from = array->copied[item / COPIED_ITEMS] ? array->then : array->now;
+    return from + item * array->item_bytes;
 }
 
 static void sessions_frozen_free(struct frozen *frozen)
 {
     if (frozen == NULL) return;
-    before_close(&frozen->slots);
-    before_close(&frozen->buckets);
+    frozen_array_close(&frozen->slots);
+    frozen_array_close(&frozen->buckets);
     free(frozen->bytes);
     free(frozen);
 }
 
-/* Call this before a slot or a bucket changes. */
-static void slot_changes(const struct sessions *s, uint32_t slot)
+/* Call these two functions before modifying a slot or a bucket. If a snapshot is in progress, they save the old
+ * value, so that the snapshot does not contain the effects of later commands. */
+static void slot_preserve(const struct sessions *s, uint32_t slot)
 {
-    if (s->frozen != NULL) before_change(&s->frozen->slots, slot);
+    if (s->frozen != NULL) frozen_array_preserve(&s->frozen->slots, slot);
 }
 
-static void bucket_changes(const struct sessions *s, const uint32_t *bucket)
+static void bucket_preserve(const struct sessions *s, const uint32_t *bucket)
 {
-    if (s->frozen != NULL) before_change(&s->frozen->buckets, (uint32_t)(bucket - s->buckets));
+    if (s->frozen != NULL) frozen_array_preserve(&s->frozen->buckets, (uint32_t)(bucket - s->buckets));
 }
 
 static bool session_limits_are_valid(const struct session_limits *limits)
@@ -285,7 +297,8 @@ static uint32_t *tally_link_of(const struct sessions *s, const struct session_ow
     return link;
 }
 
-static void tally_raise(struct sessions *s, const struct session_owner *owner)
+/* Count one more session for this owner. There are never more owners than sessions, so a tally is always available. */
+static void tally_increment(struct sessions *s, const struct session_owner *owner)
 {
     uint32_t *link = tally_link_of(s, owner);
     if (*link == 0) {
@@ -300,7 +313,8 @@ static void tally_raise(struct sessions *s, const struct session_owner *owner)
     s->tallies[*link].count++;
 }
 
-static void tally_lower(struct sessions *s, const struct session_owner *owner)
+/* Count one session less for this owner, and free the tally when it reaches zero. */
+static void tally_decrement(struct sessions *s, const struct session_owner *owner)
 {
     uint32_t *link = tally_link_of(s, owner);
     uint32_t number = *link;
@@ -330,6 +344,7 @@ static uint32_t *session_bucket_of(const struct sessions *s, uint64_t id)
     return &s->buckets[session_id_hash(s, id) & s->bucket_mask];
 }
 
+/* Return the slot of the session with this id, or NONE. */
 static inline uint32_t session_slot_of(const struct sessions *s, uint64_t id)
 {
     if (s->newest != NONE && s->slots[s->newest].id == id) return s->newest; /* a batch is mostly of one session */
@@ -339,7 +354,8 @@ static inline uint32_t session_slot_of(const struct sessions *s, uint64_t id)
     return slot;
 }
 
-/* For any other client than its owner, a session does not exist (E8). */
+/* Like session_slot_of(), but also returns NONE if the session belongs to another client. Session ids are
+ * predictable, so without this check a client could read another client's stored replies (E8). */
 static uint32_t session_slot_for(const struct sessions *s, uint64_t id, const char *client)
 {
     uint32_t slot = session_slot_of(s, id);
@@ -369,10 +385,11 @@ static inline void slot_leave_hash(struct sessions *s, uint32_t slot)
     s->unhashed = slot;
 }
 
+/* Append a session to the expiry list, as the most recently used. */
 static void session_list_add(struct sessions *s, uint32_t slot)
 {
-    slot_changes(s, slot);
-    slot_changes(s, s->newest);
+    slot_preserve(s, slot);
+    slot_preserve(s, s->newest);
 
     s->slots[slot].older = s->newest;
     s->slots[slot].newer = NONE;
@@ -383,11 +400,13 @@ static void session_list_add(struct sessions *s, uint32_t slot)
     s->newest = slot;
 }
 
-static void session_list_take(struct sessions *s, uint32_t slot)
+/* Unlink a session from the expiry list. */
+static void session_list_unlink(struct sessions *s, uint32_t slot)
 {
     const struct session *session = &s->slots[slot];
-    /* no call for the newer neighbour: only its member `older` changes, which the frozen state does not need */
-    slot_changes(s, session->older);
+    /* Only the older neighbour is saved for a snapshot in progress. The snapshot follows the `newer` links, so it
+     * does not notice that the other neighbour's `older` link changes. */
+    slot_preserve(s, session->older);
     if (session->older != NONE)
         s->slots[session->older].newer = session->newer;
     else
@@ -412,15 +431,15 @@ static uint32_t slot_take(struct sessions *s, uint64_t id, const struct session_
         return NONE;
 
     uint32_t *bucket = session_bucket_of(s, id);
-    slot_changes(s, slot);
-    bucket_changes(s, bucket);
+    slot_preserve(s, slot);
+    bucket_preserve(s, bucket);
     s->slots[slot] = (struct session){
         .id = id, .weight = XXH3_64bits_withSeed(owner, sizeof *owner, id) | 1, .owner = *owner, .next = *bucket - 1};
     *bucket = slot + 1;
 
     session_list_add(s, slot);
     s->count++;
-    tally_raise(s, owner);
+    tally_increment(s, owner);
     return slot;
 }
 
@@ -432,21 +451,21 @@ static void session_remove(struct sessions *s, uint32_t slot)
     /* Subtract the session from the hash, and make sure that it is never added back. */
     slot_leave_hash(s, slot);
     s->unhashed = NONE;
-    session_list_take(s, slot);
+    session_list_unlink(s, slot);
 
     uint32_t *bucket = session_bucket_of(s, session->id);
-    slot_changes(s, slot);
-    bucket_changes(s, bucket);
+    slot_preserve(s, slot);
+    bucket_preserve(s, bucket);
     if (*bucket == slot + 1) {
         *bucket = session->next + 1;
     } else {
         uint32_t before = *bucket - 1;
         while (s->slots[before].next != slot) before = s->slots[before].next;
-        slot_changes(s, before);
+        slot_preserve(s, before);
         s->slots[before].next = session->next;
     }
 
-    tally_lower(s, &session->owner);
+    tally_decrement(s, &session->owner);
     session->id = 0;
     session->next = s->free;
     s->free = slot;
@@ -454,14 +473,14 @@ static void session_remove(struct sessions *s, uint32_t slot)
 }
 
 /* Renew the session and move it to the end of the expiry list. Afterwards the caller may change the session's seqs. */
-static inline void touch(struct sessions *s, uint32_t slot)
+static inline void session_touch(struct sessions *s, uint32_t slot)
 {
     slot_leave_hash(s, slot);
-    slot_changes(s, slot);
+    slot_preserve(s, slot);
     s->slots[slot].touched_ns = s->now_ns;
     if (s->newest == slot) return;
 
-    session_list_take(s, slot);
+    session_list_unlink(s, slot);
     session_list_add(s, slot);
 }
 
@@ -506,7 +525,7 @@ uint64_t sessions_resumed_ns(const struct sessions *sessions)
 static void sessions_rewind(struct sessions *s, uint64_t time_ns)
 {
     for (uint32_t slot = s->newest; slot != NONE && s->slots[slot].touched_ns > time_ns; slot = s->slots[slot].older) {
-        slot_changes(s, slot);
+        slot_preserve(s, slot);
         slot_leave_hash(s, slot);
         s->slots[slot].touched_ns = time_ns;
     }
@@ -542,7 +561,7 @@ int sessions_keep(struct sessions *sessions, uint64_t id, const char *client)
 {
     uint32_t slot = session_slot_for(sessions, id, client);
     if (slot == NONE) return LOCKSTEP_ENOTFOUND;
-    touch(sessions, slot);
+    session_touch(sessions, slot);
     return 0;
 }
 
@@ -561,6 +580,8 @@ void sessions_end_all(struct sessions *sessions)
 
 /* --- seqs --- */
 
+/* Whether seq is too old for the bitmap to say if it was applied. Such a command must be rejected, because applying
+ * it could be the second time (E2). */
 static bool is_below_window(const struct sessions *s, const struct session *session, uint64_t seq)
 {
     return session->highest >= s->limits.window && seq <= session->highest - s->limits.window;
@@ -590,7 +611,9 @@ static void forget_seq(struct session *session, uint64_t seq)
     session->seen_sum -= scramble(seq);
 }
 
-/* A higher seq moves the window (E2). Clear the bits that leave it. */
+/* Slide the window forward so that it ends at seq. The bitmap is circular, so the bits of the seqs that leave the
+ * window must be cleared. Otherwise seq 1025 would be mistaken for a retry, because it shares its bit with seq 1
+ * (E2). */
 static void session_raise_highest(const struct sessions *s, struct session *session, uint64_t seq)
 {
     uint64_t window = s->limits.window;
@@ -622,23 +645,27 @@ static uint8_t *reply_ring_at(const struct sessions *s, uint64_t offset)
     return s->replies + (offset & (s->limits.replies_bytes - 1));
 }
 
+/* The space that a reply takes in the ring, including its header and padding. */
 static uint64_t reply_capacity(uint64_t bytes)
 {
     return sizeof(struct kept_reply) + ((bytes + 7) & ~UINT64_C(7));
 }
 
-static bool is_kept(const struct sessions *s, uint64_t bytes)
+/* Whether a reply is small enough to store. A retry of a command with a larger reply is still recognized, but gets
+ * LOCKSTEP_EREPLIED instead of the reply. */
+static bool reply_fits_ring(const struct sessions *s, uint64_t bytes)
 {
     return reply_capacity(bytes) <= s->limits.replies_bytes / 2;
 }
 
-static void frozen_replies(const struct sessions *s, struct frozen *frozen, uint64_t to);
+static void frozen_write_replies(const struct sessions *s, struct frozen *frozen, uint64_t to);
 
 /* Move the ring's end to `end`. Replies that are then too old no longer exist. */
 static void reply_ring_advance(struct sessions *s, uint64_t end)
 {
     /* A snapshot in progress must copy the oldest replies before they are overwritten. */
-    if (s->frozen != NULL && end > s->limits.replies_bytes) frozen_replies(s, s->frozen, end - s->limits.replies_bytes);
+    if (s->frozen != NULL && end > s->limits.replies_bytes)
+        frozen_write_replies(s, s->frozen, end - s->limits.replies_bytes);
 
     s->end = end;
     s->last_reply = NULL;
@@ -658,7 +685,8 @@ static void reply_ring_advance(struct sessions *s, uint64_t end)
     lk_assert(s->first <= end);
 }
 
-/* Skip the bytes from the current end up to `end`. */
+/* Advance the ring's end to `end` without storing a reply. The gap is marked with filler words, so that code that
+ * walks the ring can step over it. */
 static void fill_to(struct sessions *s, uint64_t end)
 {
     uint64_t from = s->end;
@@ -672,7 +700,8 @@ static void fill_to(struct sessions *s, uint64_t end)
     }
 }
 
-/* The offset at which a reply of `bytes` would be stored. */
+/* Return the offset at which a reply with a body of `bytes` would be stored. A reply is never split, so one that
+ * does not fit before the end of the memory goes to the beginning. */
 static uint64_t reply_place_of(const struct sessions *s, uint64_t bytes)
 {
     uint64_t capacity = s->limits.replies_bytes - (s->end & (s->limits.replies_bytes - 1));
@@ -694,7 +723,8 @@ static void reply_put(struct sessions *s, struct kept_reply *header, const uint8
     if (header->bytes > 0) memcpy(reply_ring_at(s, offset) + sizeof *header, bytes, header->bytes);
 }
 
-/* Let the last record cover this answer, too. false = the answer needs a record of its own. */
+/* Try to store an empty reply by incrementing the count in the newest record. A batch of writes from one client then
+ * takes one header per group of seqs instead of one per command. Returns false if the answer needs its own record. */
 static bool reply_extend(struct kept_reply *last, uint64_t session, uint64_t seq, const struct reply *answer)
 {
     if (last == NULL || last->session != session || last->bytes != 0 || answer->body_bytes != 0) return false;
@@ -710,7 +740,8 @@ static bool reply_extend(struct kept_reply *last, uint64_t session, uint64_t seq
     return true;
 }
 
-/* Find a reply. false = it was overwritten. */
+/* Find the stored reply to a command. Returns false if the reply was overwritten or never stored. ret->body points
+ * into the ring. */
 static bool reply_find(const struct sessions *s, uint64_t session, uint64_t seq, struct reply *ret)
 {
     uint64_t offset = *reply_bucket_of(s, session, seq);
@@ -761,7 +792,7 @@ bool sessions_judge(struct sessions *sessions, uint64_t session, const char *cli
 
     struct session *known = &sessions->slots[slot];
     bool is_new = !find_seq(sessions, known, seq, ret);
-    touch(sessions, slot);
+    session_touch(sessions, slot);
     if (is_new) {
         if (seq > known->highest) session_raise_highest(sessions, known, seq);
         see_seq(known, seq);
@@ -776,6 +807,8 @@ bool sessions_judge_key(struct sessions *sessions, struct key_id id, const void 
     sessions->request_hash = (uint32_t)XXH3_64bits(request, request_bytes);
     if (key == NULL && keys_make_space(sessions->keys)) return true;
 
+    /* Reject the command if the table is full, because a retry could not be recognized. Also reject a key that is
+     * reused for a different request, which would otherwise get the answer to the first request. */
     if (key == NULL || key->request_hash != sessions->request_hash) {
         *ret = (struct reply){.error = key == NULL ? LOCKSTEP_EFULL : LOCKSTEP_EINVAL, .code = SESSIONS_CODE_KEY};
     } else if (!reply_find(sessions, id.session, id.seq, ret) || ret->position != key->position) {
@@ -804,7 +837,7 @@ void sessions_answered(struct sessions *sessions, uint64_t session, uint64_t seq
                                               .position = answer->position,
                                               .request_hash = sessions->request_hash,
                                               .code = code});
-    } else if (answer->error != 0) { /* sessions_judge() has called slot_changes() */
+    } else if (answer->error != 0) { /* sessions_judge() has called slot_preserve() */
         struct session *known = &sessions->slots[session_slot_of(sessions, session)];
         known->skipped[seq % SESSIONS_WINDOW_MAX / 64] |= UINT64_C(1) << (seq % 64);
     } else if (reply_extend(sessions->last_reply, session, seq, answer)) {
@@ -820,7 +853,7 @@ void sessions_answered(struct sessions *sessions, uint64_t session, uint64_t seq
         .bytes = answer->body_bytes & 0xffffff,
         .code = code,
     };
-    if (is_kept(sessions, header.bytes)) reply_put(sessions, &header, answer->body);
+    if (reply_fits_ring(sessions, header.bytes)) reply_put(sessions, &header, answer->body);
 }
 
 /* --- the state as bytes: header, sessions from the oldest touch, keys, replies from the oldest --- */
@@ -883,10 +916,10 @@ int sessions_freeze(struct sessions *sessions)
 
     uint64_t sessions_bytes = sizeof header + header.count * sizeof(struct state_session);
     uint64_t keys_bytes = keys_state_bytes(keys_count(sessions->keys));
-    /* an upper bound; the system provides each page on first use */
+    /* Allocate as if every reply in the ring were needed. Pages that are never written take no physical memory. */
     frozen->bytes = malloc(sessions_bytes + keys_bytes + (sessions->end - sessions->first));
-    if (!before_open(&frozen->slots, sessions->slots, sizeof *sessions->slots, sessions->used) ||
-        !before_open(&frozen->buckets, sessions->buckets, sizeof *sessions->buckets, sessions->bucket_mask + 1) ||
+    if (!frozen_array_open(&frozen->slots, sessions->slots, sizeof *sessions->slots, sessions->used) ||
+        !frozen_array_open(&frozen->buckets, sessions->buckets, sizeof *sessions->buckets, sessions->bucket_mask + 1) ||
         frozen->bytes == NULL) {
         sessions_frozen_free(frozen);
         return LOCKSTEP_ENOMEM;
@@ -907,13 +940,13 @@ int sessions_freeze(struct sessions *sessions)
 
 static const struct session *frozen_session(const struct frozen *frozen, uint32_t slot)
 {
-    return before_item(&frozen->slots, slot);
+    return frozen_array_item(&frozen->slots, slot);
 }
 
 /* Find a session in the frozen state. NULL = it had ended. */
 static const struct session *frozen_find(const struct sessions *s, const struct frozen *frozen, uint64_t id)
 {
-    const uint32_t *bucket = before_item(&frozen->buckets, (uint32_t)(session_id_hash(s, id) & s->bucket_mask));
+    const uint32_t *bucket = frozen_array_item(&frozen->buckets, (uint32_t)(session_id_hash(s, id) & s->bucket_mask));
     uint32_t slot = *bucket - 1;
     while (slot != NONE && frozen_session(frozen, slot)->id != id) slot = frozen_session(frozen, slot)->next;
     return slot != NONE ? frozen_session(frozen, slot) : NULL;
@@ -927,8 +960,9 @@ static bool frozen_needs(const struct sessions *s, const struct frozen *frozen, 
     return session != NULL && !is_below_window(s, session, reply->seq + reply->more);
 }
 
-/* Write the needed frozen replies before offset `to`. */
-static void frozen_replies(const struct sessions *s, struct frozen *frozen, uint64_t to)
+/* Copy the replies before offset `to` into the snapshot, continuing where the previous call stopped. Replies that no
+ * client can request any more, because the session has ended or the window has moved on, are left out. */
+static void frozen_write_replies(const struct sessions *s, struct frozen *frozen, uint64_t to)
 {
     while (frozen->next < to && frozen->next < frozen->end) {
         struct kept_reply reply;
@@ -948,6 +982,7 @@ static void frozen_replies(const struct sessions *s, struct frozen *frozen, uint
         if (frozen->next == frozen->end) reply.more = frozen->last_more;
         if (!frozen_needs(s, frozen, &reply)) continue;
 
+        /* The hash chains are rebuilt on restore, so the snapshot uses the link field for the reply's own offset. */
         reply.older = offset;
         memcpy(frozen->reply_to, &reply, sizeof reply);
         memset(frozen->reply_to + capacity - 8, 0, bytes > 0 ? 8 : 0); /* the padding after the reply must be zero */
@@ -975,7 +1010,7 @@ bool sessions_freeze_step(struct sessions *sessions, uint64_t bytes)
     }
 
     if (!keys_freeze_step(sessions->keys, &bytes)) return false;
-    frozen_replies(sessions, frozen, frozen->next + bytes);
+    frozen_write_replies(sessions, frozen, frozen->next + bytes);
     return frozen->next == frozen->end;
 }
 
@@ -1002,6 +1037,8 @@ uint8_t *sessions_thaw(struct sessions *sessions, uint64_t *ret_bytes)
     lk_assert(frozen->slot == NONE && frozen->next == frozen->end);
 
     uint8_t *bytes = frozen->bytes;
+
+    /* The header was written at the freeze, before the number of needed replies was known. */
     memcpy(bytes + offsetof(struct state_header, reply_count), &frozen->reply_count, sizeof frozen->reply_count);
     *ret_bytes = (uint64_t)(frozen->reply_to - bytes);
     replies_forget(sessions, frozen->needless_end);
@@ -1072,7 +1109,7 @@ static uint64_t reply_read(struct sessions *s, const uint8_t *from, uint64_t byt
 
     uint64_t offset = reply.older;
     uint64_t capacity = reply_capacity(reply.bytes);
-    if (!reply_is_known(s, &reply) || capacity > bytes || !is_kept(s, reply.bytes)) return 0;
+    if (!reply_is_known(s, &reply) || capacity > bytes || !reply_fits_ring(s, reply.bytes)) return 0;
     if (offset < s->end || offset % 8 != 0 || offset >= end || end - offset < capacity ||
         end - offset > s->limits.replies_bytes)
         return 0;
@@ -1084,6 +1121,7 @@ static uint64_t reply_read(struct sessions *s, const uint8_t *from, uint64_t byt
     return capacity;
 }
 
+/* Empty the table after a restore has failed halfway. */
 static void sessions_reset(struct sessions *s)
 {
     sessions_end_all(s);
@@ -1105,6 +1143,8 @@ int sessions_read(struct sessions *sessions, const uint8_t *from, uint64_t bytes
     if (header.magic != STATE_MAGIC) return LOCKSTEP_ECORRUPT;
     if (!FORMAT_IS_READ(SESSIONS, header.version)) return LOCKSTEP_EVERSION;
 
+    /* The limits decide which commands are rejected. Continuing from this state with other limits would make this
+     * replica diverge. */
     if (header.window != limits->window || header.sessions_max != limits->sessions_max ||
         header.replies_bytes != limits->replies_bytes || header.expiry_ns != limits->expiry_ns ||
         header.keys_max != limits->keys_max)

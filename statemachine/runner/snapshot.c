@@ -1,5 +1,17 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* snapshot.c - takes snapshots of the replicated state, and restores them.
+ *
+ * A snapshot must show the state at one point in the log, but writing it can take far longer than commands can wait.
+ * So the work is split between two threads:
+ *   - Between two batches, the state machine thread "freezes" the state. It calls snapshot_begin(), which preserves
+ *     the current state while commands continue, and then serializes the sessions a little at a time. A state
+ *     machine without snapshot_begin() instead writes its whole state into the "spool", a buffer in memory.
+ *   - The writer thread streams the frozen state to the node through a "sink".
+ *   - The state machine thread releases the frozen state.
+ *
+ * Restoring happens once, when a runner starts. A "source" reads the snapshot from the inbox while the node is still
+ * sending it. In the format below, a "run" is a length-prefixed piece of a section, unrelated to a run of commands.
+ *
  * Thread: see runner.h. Owns: the frozen state.
  *
  *   a snapshot   head (168 bytes), then sections: {kind u32, zero u32}, then runs {bytes u32, bytes}; a run of 0
@@ -11,7 +23,7 @@
  *               56 state hash  72 sessions' hash  88 reply hash: two u64 each   104 machine's name, ended with zeros
  *
  * Sections consist of runs, because the size of the state machine's state is not known in advance.
- * Rules, defined in README.md: N1 when-due; N2 content; N4 checked-input; N6 spooled. */
+ * Rules, defined in ../README.md: N1 when-due; N2 content; N4 checked-input; N6 spooled. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -59,7 +71,7 @@ static uint32_t configuration_crc(const struct runner_configuration *configurati
 }
 
 /* Choose when the next snapshot is due, given the size of the newest. */
-static void snapshot_bytes_set(struct runner *runner, uint64_t bytes)
+static void snapshot_interval_update(struct runner *runner, uint64_t bytes)
 {
     uint64_t interval = LOG_PER_SNAPSHOT * bytes;
     uint64_t most = runner->setup.log_bytes_max;
@@ -69,6 +81,8 @@ static void snapshot_bytes_set(struct runner *runner, uint64_t bytes)
     runner->board->snapshot_interval = interval;
 }
 
+/* Record the last applied entry, together with a checksum. The state machine shares this address space, and the node
+ * uses the checksum to detect a stray write before it bases its log on a snapshot. */
 static void base_set(struct runner *runner, struct entry_base base)
 {
     runner->base = base;
@@ -77,13 +91,15 @@ static void base_set(struct runner *runner, struct entry_base base)
 
 /* --- taking a snapshot: the machine's thread --------------------------------------------------------------------- */
 
-/* If the configuration has a new cluster id, another incarnation begins, and all sessions end (E7). */
+/* Adopt a cluster configuration, and keep its bytes for the next snapshot. */
 static int apply_configuration(struct runner *runner, raft_index index, const uint8_t *body, uint32_t count)
 {
     struct configuration configuration;
     int rc = configuration_read(body, count, &configuration);
     if (rc != 0) return rc;
 
+    /* A new cluster id means that the cluster was restored or recovered, and may have lost acknowledged commands.
+     * End all sessions, so that their clients notice instead of continuing on an older state (E7). */
     if (configuration.cluster_id != runner->cluster_id) sessions_end_all(runner->sessions);
     runner->cluster_id = configuration.cluster_id;
     runner->format_level = configuration.format_level;
@@ -108,7 +124,8 @@ bool runner_snapshot_after(struct runner *runner, const struct entry_header *hea
     runner->bytes_since += header->bytes;
     if (runner->snapshot_ns == 0) runner->snapshot_ns = header->time_ns;
 
-    /* A snapshot from before a rewind of log time may be later than this entry. It counts as old, too. */
+    /* If log time was set back, the last snapshot can be later than this entry. The unsigned difference then wraps
+     * around, and the snapshot counts as old. */
     bool is_old =
         runner->setup.snapshot_age_ns != 0 && header->time_ns - runner->snapshot_ns >= runner->setup.snapshot_age_ns;
 
@@ -119,6 +136,9 @@ bool runner_snapshot_after(struct runner *runner, const struct entry_header *hea
 
     bool is_due =
         header->type == ENTRY_SNAPSHOT || is_old || is_overdue || runner->bytes_since >= board->snapshot_interval;
+
+    /* The next entry crashed an earlier runner and may do so again. If the replay up to here was slow, save the
+     * state now, so that the next runner does not have to repeat that replay (N7). */
     bool precedes_suspect =
         header->index == runner->setup.snapshot_index && unsaved_ns >= runner->setup.snapshot_worth_ns;
     runner->snapshot_due = runner->setup.snapshot_after_bytes != 0 && runner->frozen == FROZEN_NONE &&
@@ -126,7 +146,11 @@ bool runner_snapshot_after(struct runner *runner, const struct entry_header *hea
     return runner->snapshot_due;
 }
 
-/* The purpose of the snapshot to take now. Only a successor can continue within an entry. */
+/* Decide whether to start a snapshot now, and return its purpose or STATE_UNWANTED. A request from the node takes
+ * priority over a periodic snapshot, and is consumed here.
+ *
+ * A request normally waits until the current entry is complete. The exception is a snapshot for the runner that
+ * replaces this one, because that runner is told at which command to continue. */
 static enum state_purpose purpose_take(struct runner *runner)
 {
     uint32_t wanted = runner->board->snapshot_wanted;
@@ -153,7 +177,8 @@ static void frozen_hand_over(struct runner *runner)
 
 #define SNAPSHOT_WRITE_FAILED "snapshot_write() returned an error"
 
-/* Takes the bytes of a state machine without snapshot_begin (N6). */
+/* The writer that snapshot_write() gets if the state machine has no snapshot_begin(). It buffers the output in
+ * memory, so that commands do not wait for the disk or the network (N6). */
 struct spooler {
     struct lockstep_writer face; /* must be first: the state machine gets a pointer to this member */
     struct runner *runner;
@@ -180,7 +205,8 @@ static int spooler_write(struct lockstep_writer *writer, const void *bytes, size
     return 0;
 }
 
-/* Returns why the state could not be written into the spool, or NULL. */
+/* Write the state machine's whole state into the spool. No command is applied meanwhile. Returns NULL on success, or
+ * the reason for the failure. */
 static const char *spool_machine(struct runner *runner)
 {
     struct spooler spooler = {.face = {.size = sizeof spooler.face, .write = spooler_write}, .runner = runner};
@@ -192,7 +218,8 @@ static const char *spool_machine(struct runner *runner)
     return spooler.failure == NULL && rc != 0 ? SNAPSHOT_WRITE_FAILED : spooler.failure;
 }
 
-/* Returns why the state machine's state could not be frozen, or NULL. */
+/* Preserve the state machine's current state for the writer thread. Returns NULL on success, or the reason for the
+ * failure. */
 static const char *freeze_machine(struct runner *runner)
 {
     if (runner->table.snapshot_begin == NULL) return spool_machine(runner);
@@ -212,7 +239,9 @@ static void freeze(struct runner *runner, enum state_purpose purpose)
 {
     runner->snapshot_due = false;
 
-    if (purpose == STATE_FOR_STORAGE) { /* if this snapshot fails, the next try is a whole interval later */
+    /* Restart the interval now and not on success. Otherwise a snapshot that keeps failing would be retried after
+     * every entry. */
+    if (purpose == STATE_FOR_STORAGE) {
         runner->bytes_since = 0;
         runner->snapshot_ns = runner->base.time_ns;
         runner->saved_ns = runner->board->apply_ns;
@@ -270,7 +299,7 @@ static void frozen_release(struct runner *runner)
     spool_drain(&runner->spool, NULL); /* not empty if the snapshot was never written */
     runner->has_pause_limit = false;
     if (runner->env.snapshotting != NULL) runner->env.snapshotting(runner->env.context, false, 0);
-    if (runner->frozen_info.bytes != 0) snapshot_bytes_set(runner, runner->frozen_info.bytes);
+    if (runner->frozen_info.bytes != 0) snapshot_interval_update(runner, runner->frozen_info.bytes);
     runner->frozen = FROZEN_NONE;
 }
 
@@ -302,8 +331,8 @@ void runner_snapshot_close(struct runner *runner)
 struct sink {
     struct lockstep_writer face; /* must be first: the state machine gets a pointer to this member */
     struct runner *runner;
-    uint64_t written;
-    uint32_t held;
+    uint64_t written; /* total bytes sent to the node */
+    uint32_t held;    /* bytes buffered for the current run */
     uint8_t bytes[RUN_BYTES_MAX];
 };
 static_assert((int)RUN_BYTES_MAX <= (int)CHANNEL_STATE_BYTES_MAX, "a run fits into a record");
@@ -319,20 +348,25 @@ static void state_put(struct runner *runner, enum record_type type, const void *
     runner->env.wake_node(runner->env.context);
 }
 
-static void sink_out(struct sink *sink, const void *bytes, size_t count)
+/* Send bytes to the node as they are, without the framing of a run. */
+static void sink_send(struct sink *sink, const void *bytes, size_t count)
 {
     sink->written += count;
     state_put(sink->runner, RECORD_STATE, bytes, count);
 }
 
-static void sink_run(struct sink *sink)
+/* Send the buffered bytes as one run. An empty buffer sends nothing, because a run of length 0 would end the
+ * section. */
+static void sink_flush_run(struct sink *sink)
 {
     if (sink->held == 0) return;
-    sink_out(sink, &sink->held, sizeof sink->held);
-    sink_out(sink, sink->bytes, sink->held);
+    sink_send(sink, &sink->held, sizeof sink->held);
+    sink_send(sink, sink->bytes, sink->held);
     sink->held = 0;
 }
 
+/* Implements lockstep_writer.write. A run is sent only when it is full, so the snapshot's bytes do not depend on how
+ * the state machine divides its writes. Never fails, but may wait for the node. */
 static int sink_write(struct lockstep_writer *writer, const void *bytes, size_t count)
 {
     struct sink *sink = (struct sink *)(void *)writer;
@@ -345,7 +379,7 @@ static int sink_write(struct lockstep_writer *writer, const void *bytes, size_t 
         from += copied;
         count -= copied;
 
-        if (sink->held == sizeof sink->bytes) sink_run(sink);
+        if (sink->held == sizeof sink->bytes) sink_flush_run(sink);
     }
     return 0;
 }
@@ -353,17 +387,18 @@ static int sink_write(struct lockstep_writer *writer, const void *bytes, size_t 
 static void section_begin(struct sink *sink, enum section kind)
 {
     const uint32_t words[2] = {kind, 0};
-    sink_out(sink, words, sizeof words);
+    sink_send(sink, words, sizeof words);
 }
 
 static void section_end(struct sink *sink)
 {
     const uint32_t none = 0;
-    sink_run(sink);
-    sink_out(sink, &none, sizeof none);
+    sink_flush_run(sink);
+    sink_send(sink, &none, sizeof none);
 }
 
-/* Returns the result of the state machine's snapshot_write. */
+/* Write the header and all sections of the frozen state. Returns 0, or the error from the state machine's
+ * snapshot_write(). */
 static int state_write(struct runner *runner, struct sink *sink)
 {
     const struct entry_base *base = &runner->frozen_info.begin.base;
@@ -385,7 +420,7 @@ static int state_write(struct runner *runner, struct sink *sink)
     };
     snprintf(head.machine, sizeof head.machine, "%s", runner->table.name);
     head.crc = state_head_crc(&head);
-    sink_out(sink, &head, sizeof head);
+    sink_send(sink, &head, sizeof head);
 
     section_begin(sink, SECTION_CONFIGURATION);
     sink_write(&sink->face, &configuration->index, sizeof configuration->index);
@@ -441,9 +476,9 @@ struct source {
     struct lockstep_reader face; /* must be first: the state machine gets a pointer to this member */
     struct runner *runner;       /* more bytes come from this runner's inbox; NULL = no more bytes come */
     const uint8_t *at;
-    size_t left; /* unread bytes of the current record */
-    int error;   /* sticky: after an error, all reads fail */
-    uint64_t taken;
+    size_t left;                      /* unread bytes of the current record */
+    int error;                        /* sticky: after an error, all reads fail */
+    uint64_t taken;                   /* total bytes consumed */
     uint32_t run_left;                /* unread bytes of the current run */
     bool ended;                       /* the run of 0 bytes was read */
     char why[CHANNEL_TEXT_BYTES_MAX]; /* the state machine's reason for an error */
@@ -456,6 +491,8 @@ static bool source_refill(struct source *source)
     struct mailbox_record record = {.type = RECORD_STATE_END};
     if (runner == NULL) return false;
 
+    /* Free the consumed records before waiting. A snapshot can be larger than the inbox, and the node needs the
+     * space to send the rest. */
     struct mailbox *inbox = &runner->channel.inbox;
     if (mailbox_release(inbox)) runner->env.wake_node(runner->env.context);
 
@@ -531,6 +568,8 @@ static void source_explain(struct lockstep_reader *reader, const char *why)
     snprintf(source->why, sizeof source->why, "%s", why);
 }
 
+/* Read a section header, and check that it has the expected kind. An unknown kind is reported as a newer format, and
+ * a known kind in the wrong place as corruption. */
 static bool section_open(struct source *source, enum section kind)
 {
     uint32_t words[2];
@@ -546,7 +585,8 @@ static bool section_open(struct source *source, enum section kind)
     return source->error == 0;
 }
 
-/* Check that the section has no more bytes (T42). */
+/* Check that the section was read to its end. Leftover bytes mean that the reader and the writer disagree about the
+ * format, so the restored state may be incomplete (T42). */
 static bool section_close(struct source *source)
 {
     uint8_t more;
@@ -586,7 +626,10 @@ static bool read_configuration(struct source *source, struct runner_configuratio
     return true;
 }
 
-/* Allocate as bytes arrive, and do not trust a length that the snapshot claims. */
+/* Read and restore the sessions. `crc` is the checksum of the configuration, and extending it over the sessions must
+ * give `parts_crc`.
+ *
+ * The buffer grows only as bytes arrive, so a corrupt length cannot cause a huge allocation. */
 static bool read_sessions(struct source *source, struct sessions *sessions, uint32_t crc, uint32_t parts_crc)
 {
     uint8_t *bytes = NULL;
@@ -612,6 +655,8 @@ static bool read_sessions(struct source *source, struct sessions *sessions, uint
     return source->error == 0;
 }
 
+/* Let the state machine restore itself from its section. An error from restore() is blamed on the state machine only
+ * if all reads succeeded; otherwise the snapshot is at fault. */
 static bool read_machine(struct runner *runner, struct source *source)
 {
     if (!section_open(source, SECTION_MACHINE)) return false;
@@ -717,5 +762,5 @@ void runner_restore(struct runner *runner)
 
     runner_enter(runner, CALL_NONE);
     (void)mailbox_release(&runner->channel.inbox); /* the end of the start wakes the node anyway */
-    snapshot_bytes_set(runner, source.taken);
+    snapshot_interval_update(runner, source.taken);
 }

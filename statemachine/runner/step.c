@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* step.c - see step.h. */
+/* step.c - encodes the request for one step of a service query, and the chunks in which the step's output returns.
+ * step.h shows both layouts, and calls.c defines the terms. */
 #include "statemachine/runner/step.h"
 
 #include <assert.h>

@@ -6,7 +6,7 @@
  * The responses are gRPC messages, each with its prefix. If they exceed STEP_CHUNK_BYTES_MAX, they come in several
  * answers, all but the last with reply.is_partial. A state machine that starts again begins at offset 0 again, or
  * else the answer is EUNAVAILABLE.
- * Rules, defined in README.md: SV6 a-stream-is-a-repeated-query; SV8 never-backwards; SV9 large-responses; SV21
+ * Rules, defined in ../README.md: SV6 a-stream-is-a-repeated-query; SV8 never-backwards; SV9 large-responses; SV21
  * large-steps-are-overtaken; SV22 responses-in-parts. */
 #ifndef LOCKSTEP_STATEMACHINE_RUNNER_STEP_H
 #define LOCKSTEP_STATEMACHINE_RUNNER_STEP_H
@@ -23,6 +23,7 @@ enum {
     STEP_PREFIX_BYTES = 5 /* of a response: a zero, and the length in four bytes, big-endian */
 };
 
+/* The API server's request for one step, which is one invocation of the state machine's serve(). */
 struct step {
     struct lockstep_bytes path, cursor, node, request;
     bool has_request;
@@ -41,6 +42,7 @@ enum step_next {
     STEP_NEXT_POSTPONED, /* SV21: ask for the same step again, when the other large step is done */
 };
 
+/* A slice of a step's output. The last chunk also says whether and how the call continues. */
 struct step_chunk {
     uint32_t offset, total_bytes; /* of the responses */
     uint32_t rest_bytes;          /* SV22: of the response, for later steps */
