@@ -103,8 +103,8 @@ struct lockstep_runtime {
     uint32_t size;
     uint32_t kind; /* enum runtime_kind: the table's `definition` is a lockstep_managed, or a lockstep_entities */
     struct runtime_version version;
-    /* As query() of the table, for the request of a method. kind  enum Kind. A runtime gets the commands of methods
-     * in apply(). */
+    /* Serve a read-only built-in method. This works like the table's query(), and `kind` is the method's enum
+     * pb_kind. Methods that change the state arrive as commands in apply(). */
     int (*answer)(void *machine, uint32_t kind, const uint8_t *request, size_t bytes, struct lockstep_replies *replies);
     /* Fill the statistics, between two commands. */
     void (*report)(void *machine, struct application *ret);

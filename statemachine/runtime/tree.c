@@ -1,12 +1,20 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* tree.c - see tree.h. Owns: the nodes, their pairs, and the memory that only a frozen state has needed.
+/* tree.c - a copy-on-write B+tree of pairs, each a key with its value. See tree.h for the interface.
  *
- * - Leaves and inner nodes look alike: a slot of an inner node has a child, and the first pair below that child.
- * - A node has the prefix that its keys share, and the next 8 bytes of each key. So a search seldom reads a pair but
- *   the last.
- * - A change goes down once. On the way it splits full nodes or refills small nodes, so it never has to come back up
- *   for that.
- * - A node that is older than the freeze is never written. The change works on a copy, and the original is retired.
+ * Leaves and inner nodes have the same layout. A slot of a leaf points to a pair. A slot of an inner node points to
+ * a child, and to the first pair below that child as its separator.
+ *
+ * Reading a pair usually misses the CPU cache. So each node stores the "prefix" that all its keys share, and for
+ * each key a "head": the next 8 bytes as a number. A search compares heads, and reads a pair only when they are
+ * equal.
+ *
+ * A change splits full nodes or refills small ones on its way down, so no split or merge propagates upwards.
+ *
+ * For a snapshot, the tree is "frozen": the root is saved and the epoch is incremented. A node from an earlier epoch
+ * is then copied before it changes, so another thread can read the frozen tree without locks. Nodes and pairs that
+ * only the frozen tree uses are "retired", and are freed gradually after it is "thawed".
+ *
+ * Owns: the nodes, their pairs and the retired memory.
  * Source: Rodeh, "B-trees, shadowing, and clones" (2008); Bayer and Unterauer, "Prefix B-trees" (1977). */
 #include "statemachine/runtime/tree.h"
 
@@ -148,7 +156,8 @@ static inline uint64_t word_difference(const uint8_t *a, const uint8_t *b, size_
     return of_a ^ of_b;
 }
 
-/* Below 0 = the key comes before all keys with the node's prefix; 0 = the key has the prefix. */
+/* Compare a key with the node's prefix. Returns 0 if the key begins with the prefix. Otherwise the sign says whether
+ * the key sorts before or after every key of the node. */
 static inline int tree_node_compare_prefix(const struct tree_node *node, struct lockstep_bytes key)
 {
     const size_t bytes = node->prefix_bytes;
@@ -277,12 +286,14 @@ struct tree_span {
     uint8_t prefix_end[LOCKSTEP_STATE_KEY_BYTES_MAX + 1];
 };
 
+/* Lower the span's end to `high`, if that is earlier. An empty key means no end. */
 static void tree_span_limit(struct tree_span *span, struct lockstep_bytes high)
 {
     if (high.count > 0 && (span->high.count == 0 || tree_compare_keys(high, span->high) < 0)) span->high = high;
 }
 
-/* ret->high is empty if the range has no end. */
+/* Combine a range's prefix, bounds and iteration key into one lower and one upper bound. ret->high is empty if the
+ * range has no end. */
 static void tree_span_of(const struct lockstep_range *range, struct tree_span *ret)
 {
     /* The keys with a prefix end before the next prefix: that of "ab\xff" is "ac". No key fills the whole buffer. */
@@ -351,6 +362,7 @@ static struct tree_node *tree_node_allocate(const struct tree *tree, bool is_lea
     return node;
 }
 
+/* Queue memory that the frozen tree still uses, to be freed after the thaw. Returns false if the queue cannot grow. */
 static bool tree_retire(struct tree *tree, void *memory)
 {
     return buffer_append(&tree->retired, &memory, sizeof memory);
@@ -373,6 +385,8 @@ static void tree_free_retired(struct tree *tree, size_t count)
     buffer_open(&tree->retired, SIZE_MAX / 4);
 }
 
+/* Replace a frozen node by a writable copy. The node that holds `link` must already be writable. Returns NULL, and
+ * changes nothing, if memory runs out. */
 static struct tree_node *tree_node_copy(struct tree *tree, struct tree_node **link)
 {
     struct tree_node *node = *link;
@@ -389,7 +403,7 @@ static struct tree_node *tree_node_copy(struct tree *tree, struct tree_node **li
 }
 
 /* Make *link point to a node that may be written, and return that node. NULL = out of memory. */
-static inline struct tree_node *tree_node_own(struct tree *tree, struct tree_node **link)
+static inline struct tree_node *tree_node_make_writable(struct tree *tree, struct tree_node **link)
 {
     return tree->frozen == NULL || (*link)->epoch == tree->epoch ? *link : tree_node_copy(tree, link);
 }
@@ -474,7 +488,7 @@ static uint64_t tree_node_sum(const struct tree_node *node)
 }
 
 /* Move slots between two neighbours until the left node has left_count of them. */
-static void tree_nodes_share(struct tree_node *left, struct tree_node *right, unsigned left_count)
+static void tree_nodes_rebalance(struct tree_node *left, struct tree_node *right, unsigned left_count)
 {
     unsigned right_count = left->count + right->count - left_count;
     uint64_t total = left->total + right->total;
@@ -501,7 +515,7 @@ static void tree_child_split(struct tree_node *node, unsigned slot, struct tree_
 {
     struct tree_node *left = node->children[slot];
     bool is_rising = tree_node_count_before(left, key, true) == SLOTS_MAX;
-    tree_nodes_share(left, right, is_rising ? SLOTS_MAX - SLOTS_MIN : SLOTS_MAX / 2);
+    tree_nodes_rebalance(left, right, is_rising ? SLOTS_MAX - SLOTS_MIN : SLOTS_MAX / 2);
     tree_slot_insert(node, slot + 1, right->pairs[0]);
     node->children[slot + 1] = right;
 }
@@ -510,12 +524,14 @@ static void tree_child_split(struct tree_node *node, unsigned slot, struct tree_
 static bool tree_child_refill(struct tree *tree, struct tree_node *node, unsigned slot)
 {
     if (slot == node->count - 1u) slot--;
-    struct tree_node *left = tree_node_own(tree, &node->children[slot]);
-    struct tree_node *right = tree_node_own(tree, &node->children[slot + 1]);
+    struct tree_node *left = tree_node_make_writable(tree, &node->children[slot]);
+    struct tree_node *right = tree_node_make_writable(tree, &node->children[slot + 1]);
     if (left == NULL || right == NULL) return false;
 
+    /* Merge only if the result is at most three quarters full. A fuller node could be split again by the next
+     * insert. */
     unsigned count = left->count + right->count;
-    tree_nodes_share(left, right, count <= SLOTS_MAX - SLOTS_MIN ? count : count / 2);
+    tree_nodes_rebalance(left, right, count <= SLOTS_MAX - SLOTS_MIN ? count : count / 2);
 
     if (right->count > 0) {
         tree_node_set(node, slot + 1, right->pairs[0]);
@@ -546,7 +562,7 @@ static bool tree_insert(struct tree *tree, struct pair *pair, struct pair **ret_
         if (node->is_leaf) break;
 
         if (!is_equal && slot > 0) slot--;
-        struct tree_node *child = tree_node_own(tree, &node->children[slot]);
+        struct tree_node *child = tree_node_make_writable(tree, &node->children[slot]);
         if (child == NULL) return false;
         if (child->count == SLOTS_MAX) {
             struct tree_node *right = tree_node_allocate(tree, child->is_leaf);
@@ -608,7 +624,7 @@ bool tree_put(struct tree *tree, struct pair *pair, struct pair **ret_old)
     if (tree->thawed_count > 0)
         tree_free_retired(tree, MIN(tree->thawed_count, FREES_PER_CHANGE + pair_bytes(pair) / ALLOCATION_BYTES_MIN));
 
-    if (tree_node_own(tree, &tree->root) == NULL) return false;
+    if (tree_node_make_writable(tree, &tree->root) == NULL) return false;
     if (tree->root->count == SLOTS_MAX && !tree_grow(tree, pair_key(pair))) return false;
     if (!tree_insert(tree, pair, ret_old)) return false;
 
@@ -651,8 +667,11 @@ static bool tree_node_remove(struct tree *tree, struct tree_node *node, struct l
             slot = tree_node_route(node, key);
         }
 
-        struct tree_node *child = tree_node_own(tree, &node->children[slot]);
+        struct tree_node *child = tree_node_make_writable(tree, &node->children[slot]);
         if (child == NULL || !tree_node_remove(tree, child, key, ret_old)) return false;
+
+        /* If the removed pair was the child's first, this node's separator still points to it. The caller may free
+         * that pair, so update the separator. */
         if (node->pairs[slot] != child->pairs[0]) tree_node_set(node, slot, child->pairs[0]);
     }
 
@@ -663,7 +682,7 @@ static bool tree_node_remove(struct tree *tree, struct tree_node *node, struct l
 bool tree_remove(struct tree *tree, struct lockstep_bytes key, struct pair **ret_old)
 {
     if (tree->thawed_count > 0) tree_free_retired(tree, MIN(tree->thawed_count, FREES_PER_CHANGE));
-    struct tree_node *root = tree_node_own(tree, &tree->root);
+    struct tree_node *root = tree_node_make_writable(tree, &tree->root);
     if (root == NULL) return false;
 
     bool is_done = tree_node_remove(tree, root, key, ret_old);
@@ -763,7 +782,7 @@ struct tree_audit {
     struct lockstep_bytes last_key;
 };
 
-/* Returns the node's height. */
+/* Assert the invariants of a subtree, add its pairs to the audit, and return its height. */
 static unsigned tree_node_check(const struct tree_node *node, unsigned count_min, struct tree_audit *audit)
 {
     unsigned height = 0;

@@ -1,9 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* background.c - reads requests, runs ticks, and searches for the work that crashes the state machine.
+/* background.c - runs ticks, and dispatches the requests about jobs and dead letters that both runtimes share.
  *
- * A tick that crashes is skipped as a whole, so its work stays due. In the search, each tick therefore does only the
- * work that the tick before has named. If that tick is skipped, too, then the named work is to blame.
- * Rules, defined in README.md: Y12 bounded-ticks; Y28 rewind. */
+ * A "tick" is a command that the leader appends when the state machine has work that is due, such as a timer. It
+ * normally handles many items, oldest first.
+ *
+ * If a handler crashes the process, the cluster skips the whole tick. All its items are then still due, and the next
+ * tick would crash in the same way. So after a skipped tick, a "search" begins: each tick runs only the one item
+ * that the previous tick recorded as the suspect. The suspect must be recorded in advance, because a skipped tick
+ * leaves no trace in the state. If such a tick is skipped too, its suspect is "blamed", and is disposed of without
+ * running its handler (Y12 in README.md). */
 #include "statemachine/runtime/background/background.h"
 
 enum { TICK_WORK_MAX = 4096 };
@@ -65,7 +70,8 @@ void background_tick(struct background *b, bool follows_skip)
         b->hooks->do_work(b, false);
 }
 
-/* The state does not say whether a timer was set by the wrong time. So a timer moves only if it would otherwise wait
+/* Suppose that the leader's clock was a year ahead and has been corrected. A timer that was set meanwhile is now a
+ * year away, but the state does not say which timers those are. So a timer is moved only if it would otherwise wait
  * longer than its period, and more than twice the time that it had left. */
 uint64_t background_rewind_ns(const struct background *b, uint64_t old_ns, uint64_t due_ns, uint64_t period_ns)
 {

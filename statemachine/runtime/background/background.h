@@ -115,7 +115,9 @@ struct background {
 /* Reject with this code and this reason: return REFUSE(b, LOCKSTEP_ABSENT, "there is no job %s", id); */
 #define REFUSE(b, code, ...) (why_say((b)->why, __VA_ARGS__), (int32_t)(code))
 
-/* Add fields to the reply: return REPLY(b, &(struct pb_job_count){.count = 1}); */
+/* Append a message's fields to the reply, and evaluate to 0. Concatenated protobuf messages merge, so several calls
+ * build one response, and repeated fields accumulate. For example:
+ * return REPLY(b, &(struct pb_job_count){.count = 1}); */
 #define REPLY(b, ...) background_reply(&(b)->reply_end, PB_TYPE_OF((__VA_ARGS__)), __VA_ARGS__)
 static inline int32_t background_reply(char **end, const struct pb_type *type, const void *message)
 {
@@ -191,7 +193,9 @@ struct job_queue {
     uint32_t padding; /* is not stored */
 };
 
-/* Read a queue by its number, by its name, or by a name that is untrusted. An unknown name gives an empty queue. */
+/* Copy a queue into *ret. queue_load() takes its number, and queue_find() a name that is known to be valid.
+ * queue_read() takes a name from a request, and rejects an invalid one. An unknown name gives an empty queue with
+ * the default settings. */
 void queue_load(const struct background *b, uint64_t number, struct job_queue *ret);
 void queue_find(const struct background *b, const char *name, struct job_queue *ret);
 int32_t queue_read(struct background *b, struct word name, struct job_queue *ret);
@@ -250,7 +254,8 @@ uint64_t job_number_of(struct word id);
 void jobs_add(struct background *b, const char *queue, uint32_t bucket, uint64_t owner, struct word request,
               struct job *ret);
 
-/* A job's timer has fired. resumed_ns  since when its worker could renew the lease. is_blamed  as in do_work() */
+/* Handle the end of a job's lease or back-off. `resumed_ns` is the end of the last outage, during which the worker
+ * could not renew. If `is_blamed` is set, this timer has crashed the state machine before, and no handler runs. */
 void jobs_timer(struct background *b, uint64_t number, uint64_t resumed_ns, bool is_blamed);
 
 /* Since when the oldest open job of a queue is open; 0 = the queue has none. */
@@ -285,7 +290,8 @@ int32_t background_read_request(struct background *b, uint32_t kind, bool is_que
 /* Serve a method that needs nothing of the runtime but its hooks. */
 int32_t background_serve(struct background *b, enum pb_kind kind, const union pb_any *request);
 
-/* Y12: do the work that is due. follows_skip  the previous tick has crashed the state machine */
+/* Do the work that is due, within the tick's budget. `follows_skip` says that the previous tick crashed the state
+ * machine and was skipped (Y12). */
 void background_tick(struct background *b, bool follows_skip);
 
 /* The time to ask for, if the oldest work is due at `due_ns` (M9). */
@@ -293,7 +299,8 @@ static inline uint64_t background_due_ns(const struct background *b, uint64_t du
 {
     return due_ns > b->tick_ns ? due_ns : b->tick_ns + 1;
 }
-/* Y28: the new time of a timer, after log time has fallen from `old_ns`. period_ns  0 = the timer does not repeat */
+/* Return a timer's new due time after log time has moved back from `old_ns`. `period_ns` is 0 if the timer does not
+ * repeat (Y28). */
 uint64_t background_rewind_ns(const struct background *b, uint64_t old_ns, uint64_t due_ns, uint64_t period_ns);
 
 #endif

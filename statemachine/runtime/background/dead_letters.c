@@ -1,8 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* dead_letters.c - keeps dead letters until a person sends them again or drops them.
- * A dead letter is a system row: a struct dead_letter_head, and a text that only the runtime reads. A second system
- * row finds the dead letter by the hash of that text, so that equal ones are counted.
- * Rule, defined in README.md: Y14 no-retry. */
+/* dead_letters.c - stores the messages, timers and answers that could not be handled, until an operator resends or
+ * drops them. They are not retried automatically, because a deterministic handler would usually fail again (Y14 in
+ * README.md).
+ *
+ * A dead letter is a system row with a struct dead_letter_head and a text that only the runtime interprets. A second
+ * row finds it by the hash of that text, so that equal dead letters become "copies" of one. A timer that fails every
+ * second thus increments a counter instead of filling the state. */
 #include <inttypes.h>
 #include <xxhash.h>
 
@@ -26,7 +29,7 @@ static uint64_t dead_letter_hash(const struct dead_letter *dead_letter)
     return XXH3_64bits_withSeed(dead_letter->text.text, dead_letter->text.bytes, dead_letter->head.owner);
 }
 
-/* The result is valid until the next dead letter is loaded. */
+/* Describe a dead letter for a client. The result is valid until the next dead letter is loaded. */
 static struct pb_dead_letter dead_letter_describe(struct background *b, uint64_t number)
 {
     struct dead_letter dead_letter;
@@ -38,7 +41,8 @@ static struct pb_dead_letter dead_letter_describe(struct background *b, uint64_t
     return description;
 }
 
-/* Replace a new dead letter by the kept one that equals it. false = there is none. */
+/* Look for a stored dead letter with the same owner and text. If there is one, load it into *dead_letter and return
+ * true. */
 static bool dead_letter_find_equal(struct background *b, struct dead_letter *dead_letter)
 {
     struct dead_letter kept;

@@ -1,6 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* jobs.c - work for programs outside the cluster.
  *
+ * A state machine cannot have side effects, so it puts a job into a queue, and an external "worker" takes it. Taking
+ * a job starts an "attempt" and gives the worker a "lease": a time during which no other worker gets the job. If the
+ * worker disappears, the lease expires and the job is offered again, so a job may be done more than once. A job is
+ * "open" while it is WAITING, TAKEN or PAUSED.
+ *
  *         Retry ──> WAITING ── Take ───> TAKEN ── Finish ─> gone; the answer goes to the machine
  *          │           ^  ^── lease ends ──┤
  *          │           └── pause ends ── PAUSED <── Fail
@@ -34,6 +39,8 @@ static void job_sanitize_head(struct job *job)
     if (job->head.why_bytes > job->text.bytes) job->head.why_bytes = 0;
 }
 
+/* Load a job, but not its queue. Returns false, with a zeroed head, if there is no such job. The text is in a shared
+ * buffer, which the next call overwrites. */
 static bool job_load(struct background *b, uint64_t number, struct job *ret)
 {
     ret->number = number;
@@ -78,8 +85,8 @@ static int32_t job_find(struct background *b, struct word queue, struct word id,
     return queue.bytes == 0 || word_is(queue, ret->queue.name) ? 0 : job_refuse_absent(b, id);
 }
 
-/* The clients that took a job, the latest first, with a newline after each name. Without a system row that is the
- * empty name. */
+/* Return the names of the clients that have taken a job, the latest first, each followed by a newline. A job without
+ * such a row has a single empty name, so a cluster with anonymous workers stores nothing extra. */
 static struct word job_takers(const struct background *b, const struct job *job, char scratch[TAKERS_BYTES])
 {
     bool has_row = system_row_read(b, SYSTEM_ROW_WORKER, NUMBER_KEY(job->number), scratch, TAKERS_BYTES - 1);
@@ -124,6 +131,8 @@ static struct list *job_list(struct job *job)
     return job->head.state == JOB_STATE_FAILED ? &job->queue.failed : &job->queue.open;
 }
 
+/* Append a job to its queue's list of open or failed jobs, according to `state`. Workers cannot take it until
+ * job_offer(). */
 static void job_enlist(struct background *b, struct job *job, enum pb_job_state state)
 {
     job->head.state = (uint16_t)state;
@@ -140,6 +149,7 @@ static void job_leave_waiting(struct background *b, struct job *job)
         list_remove(b, &job->queue.waiting, SYSTEM_ROW_JOB, offsetof(struct job_head, offered), job->head.offered);
 }
 
+/* Unlink a job from all lists of its queue. The job's row stays. */
 static void job_delist(struct background *b, struct job *job)
 {
     job_leave_waiting(b, job);
@@ -148,6 +158,7 @@ static void job_delist(struct background *b, struct job *job)
     if (job->head.state == JOB_STATE_FAILED) b->state->failed_jobs--;
 }
 
+/* Write the job's row with a new state. `due_ns` is the end of the lease or of the back-off, and otherwise NEVER. */
 static void job_store(struct background *b, struct job *job, enum pb_job_state state, uint64_t due_ns)
 {
     lk_assert(state <= JOB_STATE_FAILED);
@@ -177,7 +188,7 @@ static void job_remove(struct background *b, struct job *job)
 }
 
 /* Replace the failure reason of the job that was loaded last. */
-static void job_explain(struct background *b, struct job *job, struct word why)
+static void job_set_failure_reason(struct background *b, struct job *job, struct word why)
 {
     const size_t request_bytes = MIN(job_request(job).bytes, sizeof b->loaded_job - sizeof job->head - WHY_BYTES);
     why_say(b->loaded_job + request_bytes, "%.*s", (int)MIN(why.bytes, WHY_BYTES), why.text);
@@ -221,6 +232,7 @@ void jobs_add(struct background *b, const char *queue, uint32_t bucket, uint64_t
     queue_store(b, &ret->queue);
 }
 
+/* Whether the job may be tried again. Only the attempts since an operator's last Retry count. */
 static bool job_has_attempts(const struct job *job)
 {
     return job->head.attempt - job->head.attempts_before < job->queue.retries.attempts;
@@ -261,7 +273,7 @@ void jobs_timer(struct background *b, uint64_t number, uint64_t resumed_ns, bool
     }
 
     queue_load(b, job.head.queue, &job.queue);
-    if (job.head.state == JOB_STATE_TAKEN) job_explain(b, &job, word_of("the worker did not answer"));
+    if (job.head.state == JOB_STATE_TAKEN) job_set_failure_reason(b, &job, word_of("the worker did not answer"));
     if (job_has_attempts(&job))
         job_offer(b, &job);
     else
@@ -363,7 +375,8 @@ int32_t jobs_take(struct background *b, const struct pb_take_request *request)
     return 0;
 }
 
-/* Only the worker that has the lease may prolong the lease or report a failure. */
+/* Find a job on which the client holds the lease. The attempt must match as well as the name, because workers may
+ * share a name: a slow worker whose lease has expired must not renew or fail its successor's attempt. */
 static int32_t job_find_leased(struct background *b, struct word queue, struct word id, uint32_t attempt,
                                struct job *ret)
 {
@@ -394,7 +407,7 @@ int32_t jobs_fail(struct background *b, const struct pb_fail_request *request)
     int32_t code = job_find_leased(b, request->queue, request->id, request->attempt, &job);
     if (code != 0) return code;
 
-    job_explain(b, &job, request->why);
+    job_set_failure_reason(b, &job, request->why);
     uint64_t backoff_ms = job_has_attempts(&job) ? job_backoff_ms(&job) : 0;
     if (backoff_ms != 0)
         job_store(b, &job, JOB_STATE_PAUSED, b->time_ns + LOCKSTEP_MILLISECONDS(backoff_ms));
@@ -404,7 +417,8 @@ int32_t jobs_fail(struct background *b, const struct pb_fail_request *request)
     return REPLY(b, &(struct pb_fail_response){backoff_ms});
 }
 
-/* The first answer ends the job, also from a worker whose lease has ended (Y17). */
+/* An answer is accepted even from a worker whose lease has expired. The work is done by then, and rejecting the
+ * answer would only cause it to be repeated (Y17). */
 int32_t jobs_finish(struct background *b, const struct pb_finish_request *answer, struct job *ret)
 {
     int32_t code = job_find_own(b, answer->queue, answer->id, TAKERS_MAX, ret);
@@ -417,6 +431,8 @@ int32_t jobs_finish(struct background *b, const struct pb_finish_request *answer
 
 /* --- for operators --- */
 
+/* Give a failed job a fresh set of attempts. The attempt number keeps counting up, so that a request from an old
+ * attempt never matches a new lease. */
 static void job_retry(struct background *b, struct job *job)
 {
     job_delist(b, job);

@@ -1,20 +1,28 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* queues.c - the queues of jobs: their lists and their settings. A queue exists while it has jobs or settings of its
- * own. A queue is a numbered system row, and a second system row finds the number by the name.
- * Rule, defined in README.md: Y16 a-worker-does. */
+/* queues.c - stores job queues and their retry settings, and reports their statistics.
+ *
+ * Nobody creates or deletes a queue explicitly. Every valid name reads as an empty queue with the default settings,
+ * and a queue is stored only while it has jobs or other settings. Callers load a copy, change it, and call
+ * queue_store(), which creates or deletes the stored queue as needed.
+ *
+ * A stored queue is two system rows (system_rows.c): the queue under its number, and the number under its name. It
+ * has three lists of jobs. `open` has all jobs that have neither finished nor failed, `waiting` has those open jobs
+ * that a worker can take now, and `failed` has the jobs that have used up their attempts. */
 #include <inttypes.h>
 #include <stdlib.h>
 
 #include "statemachine/runtime/background/background.h"
 
 enum { QUEUES_CONFIGURED_MAX = 2048 }; /* queues with settings of their own, which stay while they are empty */
-/* The report examines only this many queues, starting with the oldest. At least half of them have jobs. */
+/* queues_report() examines only this many queues, oldest first, to bound its work. An empty queue exists only if it
+ * has settings, so empty queues can use up at most half of this limit. */
 enum { QUEUES_SEEN_MAX = 2 * QUEUES_CONFIGURED_MAX };
 
 static const struct retries default_retries = {.attempts = 20, .backoff_ms = 1000, .backoff_max_ms = 300000};
 
 void queue_load(const struct background *b, uint64_t number, struct job_queue *ret)
 {
+    /* A missing row reads as zeros. The name is terminated here because the row may come from a corrupt snapshot. */
     (void)system_row_read(b, SYSTEM_ROW_QUEUE, NUMBER_KEY(number), ret, sizeof *ret);
     ret->name[sizeof ret->name - 1] = 0;
 }
@@ -72,7 +80,7 @@ void queue_store(struct background *b, struct job_queue *queue)
     }
 }
 
-static struct pb_queue queue_describe(const struct background *b, const struct job_queue *queue)
+static struct pb_queue queue_to_message(const struct background *b, const struct job_queue *queue)
 {
     const struct retries *retries = &queue->retries;
     return (struct pb_queue){{word_of(queue->name), retries->attempts, retries->backoff_ms, retries->backoff_max_ms},
@@ -113,15 +121,16 @@ int32_t queues_describe(struct background *b, struct word name)
     struct job_queue queue;
     if (queue_read(b, name, &queue) != 0) return LOCKSTEP_MALFORMED;
 
-    const struct pb_queue response = queue_describe(b, &queue);
+    const struct pb_queue response = queue_to_message(b, &queue);
     return REPLY(b, &response);
 }
 
+/* Append one queue to the reply. Concatenated protobuf messages merge, so each REPLY adds to the same list. */
 static void queue_reply(struct background *b, uint64_t number)
 {
     struct job_queue queue;
     queue_load(b, number, &queue);
-    const struct pb_queue item = queue_describe(b, &queue);
+    const struct pb_queue item = queue_to_message(b, &queue);
     (void)REPLY(b, &(struct pb_list_queues_response){.queues = PB_ITEMS(&item, 1)});
 }
 
@@ -131,7 +140,7 @@ int32_t queues_list(struct background *b, uint64_t page)
     return REPLY(b, &(struct pb_list_queues_response){.next = next});
 }
 
-/* --- figures --- */
+/* --- statistics for status and metrics --- */
 
 static uint64_t report_open_since_ns(const struct application_queue *queue)
 {
@@ -153,8 +162,8 @@ static int report_compare_urgency(const void *left, const void *right)
     return report_compare_names(a, b);
 }
 
-/* Reduce the queues to APPLICATION_QUEUES_MAX, and return their new count. The queue with the oldest job always
- * stays. */
+/* Keep the APPLICATION_QUEUES_MAX most urgent queues, and return the new count. The queue with the oldest open job
+ * is always kept, so that many queues with failed jobs cannot hide a queue that no worker serves. */
 static size_t report_keep_urgent(struct application_queue *queues, size_t count)
 {
     if (count <= APPLICATION_QUEUES_MAX) return count;

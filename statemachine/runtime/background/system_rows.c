@@ -1,7 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* system_rows.c - rows for a runtime's own use, and doubly linked lists of them. As rows they need no code for
- * snapshots. A system row from a snapshot is untrusted: a short record reads as zeros, and a link to a missing row
- * leads nowhere. */
+/* system_rows.c - stores a runtime's own data, such as jobs and dead letters, and links it into lists.
+ *
+ * A "system row" has a type, a key, a record and an optional timer. It lives in the runtime's store, reached through
+ * struct background_hooks, so it is hashed and written to snapshots like the user's data. Lists link rows by number
+ * instead of by pointer, and so survive a restore.
+ *
+ * Rows may come from a corrupt snapshot. A missing row, or the missing end of a short one, therefore reads as zeros,
+ * and a link to a missing row ends the list. Many callers rely on this and ignore the result of a read. */
 #include <sys/param.h>
 
 #include "statemachine/runtime/background/background.h"

@@ -1,5 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* entities.c - the state machine's table: reads requests, and hands them to the modules.
+/* entities.c - the entry points of the entity runtime, which make it an ordinary state machine for the runner.
+ *
+ * entities_apply() takes each command through the same steps. It advances log time, decodes the request, checks the
+ * quota, and dispatches to the module that implements the method. It then delivers the messages that handlers have
+ * sent, and answers. Queries take the same path from the decoding on. README.md describes the layers and the terms.
+ *
+ * Running out of memory is not passed up through every function. The stores set a flag and ignore further changes,
+ * and entities_apply() turns that flag into a fault after the command.
+ *
  * Thread: the state machine thread. Owns: struct entities. */
 #include <stdlib.h>
 #include <sys/param.h>
@@ -32,6 +40,8 @@ static int32_t request_run(struct entities *e, const struct envelope *envelope, 
     return 0;
 }
 
+/* Serve Ask: deliver a client's message to an entity, and store the reply under the command's idempotency key, if it
+ * has one. Retries never get here, because the runner answers them through entities_recall_key(). */
 static int32_t entities_ask(struct entities *e, const struct pb_ask_request *request)
 {
     struct envelope envelope;
@@ -134,6 +144,7 @@ static int32_t entities_dispatch(struct entities *e, const struct request *reque
     }
 }
 
+/* The work for run_queue_would_grow(): run the request with all messages that follow from it, and discard the reply. */
 static void request_dry_run(struct entities *e, const void *request)
 {
     (void)entities_dispatch(e, request);
@@ -185,7 +196,8 @@ static void entities_serve(struct entities *e, uint32_t kind, bool is_query, str
     int32_t code = request_serve(e, kind, is_query, bytes);
     if (code != 0 && !e->has_error) (void)entities_reply_error(e, (struct pb_error){.code = (uint32_t)code});
 
-    /* Encode the error first, because further turns overwrite `why`. */
+    /* Deliver the messages that the request has caused. This must follow the encoding of the error, because each
+     * turn overwrites e->why. */
     dispatcher_drain(e, true);
 
     const struct word reply = word_between(e->reply, e->reply_end);
@@ -254,6 +266,8 @@ static int entities_apply(void *machine, struct lockstep_batch *batch, struct lo
         else
             entities_serve(e, command->kind, false, word_of_bytes(command->payload, command->payload_bytes), replies);
 
+        /* Report a lack of memory as a fault and never as a rejection. A replica with more memory has applied the
+         * command, so this one cannot continue. */
         if (entities_have_failed(e))
             replies->answer(replies, LOCKSTEP_FATAL, LOCKSTEP_ENOMEM, no_memory, strlen(no_memory));
     }
@@ -332,6 +346,8 @@ static int entities_open(const struct lockstep_host *host, void **ret_machine)
     struct entities *e = malloc(sizeof *e);
     if (e == NULL) return LOCKSTEP_ENOMEM;
 
+    /* The buffers from `reply` on take several megabytes. Leave them untouched, so that their pages need no memory
+     * until they are used. */
     memset(e, 0, offsetof(struct entities, reply));
     e->host = host;
     e->hooks = &entities_hooks;
@@ -400,6 +416,8 @@ static void entities_example(const void *entities, char *ret, size_t capacity)
     }
 }
 
+/* For tests: vary the delivery order of messages by `seed`. With `delays`, messages between buckets go through the
+ * outbox even within one shard. */
 static void entities_shuffle(void *machine, uint64_t seed, bool delays)
 {
     struct entities *e = machine;

@@ -1,6 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* invariants.c - calls the invariants of the behaviours, and lets them read copies of entities. Nothing here changes
- * the state. */
+ * the state.
+ *
+ * An invariant is a function of the plugin that checks a condition across entities, such as that all balances add
+ * up. It gets copies, so that a mistake in the check cannot corrupt the rows. */
 #include "base/text.h"
 #include "statemachine/runtime/entities/internal.h"
 
@@ -15,7 +18,8 @@ static struct inspection *inspection_of(struct lockstep_view *view)
     return (struct inspection *)(void *)view;
 }
 
-/* The number of the type. TYPE_UNKNOWN = this call or an earlier call has a wrong argument. */
+/* Resolve a type's name, and check the size of the caller's buffer. Returns TYPE_UNKNOWN after any invalid argument.
+ * The mistake is remembered, because an invariant with a misspelled type would otherwise find no entities and pass. */
 static uint8_t inspection_type(struct inspection *inspection, const char *name, const void *record, size_t record_bytes)
 {
     const struct word word = word_of(name != NULL ? name : "");
@@ -30,7 +34,7 @@ static uint8_t inspection_type(struct inspection *inspection, const char *name, 
     return inspection->mistake[0] == 0 ? type : TYPE_UNKNOWN;
 }
 
-/* Returns false if there is no row. */
+/* Copy an entity to the invariant's buffers. Returns false if `row` is NULL. */
 static bool inspection_copy(const struct row *row, struct lockstep_entity *ret, void *ret_record, size_t record_bytes)
 {
     if (row == NULL) return false;

@@ -1,12 +1,16 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* listing.c - the method List: checks its request, chooses an index or a scan, and replies with one page.
+/* listing.c - the List method, which returns entities one page at a time.
  *
- *   a cursor   in hex: enum cursor_kind · the last place that the page before has looked at · a checksum
+ * A list uses an index if the type has a suitable one, and is then sorted. Otherwise it is a "scan", which visits
+ * the rows in hash order and filters them. A page examines a bounded number of rows, so it can be empty although
+ * more pages follow.
  *
- * The checksum also covers the arguments, so it tells the cursor of another list. It keeps no secret: any place is
- * only a bound within the client's own list. A place in an index is an entry without its phase, because an upgrade
- * can renumber phases.
- * Rules, defined in README.md: Y18 listed-once; Y38 order-of-an-index. */
+ * The server keeps nothing between pages. The client gets a "cursor", which any member can resume from: in hex, an
+ * enum cursor_kind, the place at which the page stopped, and a checksum. A "place" is an encrypted hash in a scan.
+ * In an index it is an entry without its phase, because an upgrade can renumber phases.
+ *
+ * The checksum also covers the request's arguments, to catch a cursor that is used with a different list. It need
+ * not resist forgery, because a forged place only moves the client within its own list (Y18 and Y38 in README.md). */
 #include <xxhash.h>
 
 #include "base/text.h"
@@ -66,7 +70,11 @@ static bool listing_needs_order(const struct listing *listing)
            listing->bounds[TO].bytes > 0 || listing->request->reverse;
 }
 
-/* Without `by`, only the key may decide the order, because an entity never moves in that order (Y18). */
+/* Set listing->index, or leave it NULL for a scan. Returns false if the request needs an order that no index
+ * provides.
+ *
+ * Without `by`, only an index by key is considered. In an index by a field, an entity that changes between two pages
+ * could move across the cursor, and be listed twice or not at all (Y18). */
 static bool listing_choose_index(struct listing *listing)
 {
     char *why = listing->e->why;
@@ -125,7 +133,7 @@ static char *cursor_format(char *to, const struct listing *listing)
     return text_write_hex(text_write_hex(to, bytes, 1 + listing->cursor.bytes), &sum, sizeof sum);
 }
 
-/* A scan continues as a scan, even if an upgrade has added an index meanwhile. */
+/* Decode and verify the request's cursor. An empty cursor starts the list. */
 static bool cursor_read(struct listing *listing)
 {
     const char *text = listing->request->page.text;
@@ -148,6 +156,8 @@ static bool cursor_read(struct listing *listing)
     listing->cursor.bytes = summed - 1;
     memcpy(listing->cursor.place, bytes + 1, summed - 1);
 
+    /* A list that began as a scan stays a scan, even if an upgrade has added an index since. A place in hash order
+     * means nothing in an index. */
     if (listing->cursor.kind == CURSOR_OF_SCAN && !listing_needs_order(listing)) listing->index = NULL;
     return (listing->cursor.kind == CURSOR_OF_INDEX) == (listing->index != NULL) ||
            why_say(listing->e->why, "an upgrade has removed the index of this cursor; begin the list again");
@@ -200,13 +210,16 @@ static uint32_t listing_bucket(const struct listing *listing)
     return word_before(prefix, '/').bytes < prefix.bytes ? bucket_of_key(prefix.text, prefix.bytes) : BUCKET_NONE;
 }
 
-/* A page ends before the first bucket that another shard has (SH11). */
+/* Write one page of a scan. The page ends before the first bucket that this shard does not serve, and the request
+ * for the next page is redirected to that bucket's owner (SH11). */
 static int32_t listing_scan(struct listing *listing)
 {
     struct entities *e = listing->e;
     const struct rows *rows = e->rows;
     uint32_t only = listing_bucket(listing);
     uint32_t end = only != BUCKET_NONE ? only + 1 : BUCKETS;
+
+    /* For BUCKET_NONE this is cursor 0, the beginning of all rows. */
     uint64_t place = rows_cursor_of(rows, only);
     if (listing->cursor.kind != CURSOR_NONE) memcpy(&place, listing->cursor.place, sizeof place);
 
@@ -224,8 +237,8 @@ static int32_t listing_scan(struct listing *listing)
 
 /* --- a page of an index --- */
 
-/* A bound may be any value of the field's kind, also one that the field is too small for. NULL = the text is no such
- * value. */
+/* Encode a bound from the request like a value in the index, and return its end. `kind` is the indexed field's kind,
+ * or 0 for the key. Returns NULL if the text is not of that kind. A number may exceed the field's range. */
 static uint8_t *bound_write_value(uint8_t *to, uint32_t kind, struct word word)
 {
     const char *text = word.text;
@@ -274,7 +287,8 @@ static bool listing_write_bounds(const struct listing *listing, uint8_t phase, s
         ret->counts[i] = is_given || i == EQUAL ? (size_t)(end - ret->bytes[i]) : 0;
     }
 
-    /* Longer keys have the same prefix as the key `equal`, so the range ends before them. */
+    /* `equal` is matched as a prefix, so the key "ab" would also match "abc". End the range immediately after the
+     * key itself. */
     if (listing->has_equal && index->field.kind == 0) {
         memcpy(ret->bytes[TO], ret->bytes[EQUAL], ret->counts[EQUAL]);
         ret->bytes[TO][ret->counts[EQUAL]] = 0;
@@ -300,6 +314,9 @@ static bool listing_visit_entry(struct listing *listing, const struct pair *entr
 {
     const struct row *row = listing_find_row(listing, entry);
     const bool has_phase = listing->index->has_phase;
+
+    /* While a page is gathered across shards, skip the buckets that this shard does not contribute. Otherwise a
+     * bucket that has just moved here would be listed twice. */
     if (listing->gather != NULL && !listing->gather->own[bucket_of_key(row_key(row), row->key_bytes)])
         return ++listing->visited < LIST_ROWS_MAX;
     return listing_add(listing, row, word_of_bytes(entry->bytes + has_phase, entry->key_bytes - has_phase));
@@ -316,6 +333,7 @@ static bool listing_walk_range(struct listing *listing, struct lockstep_range *r
     return true;
 }
 
+/* Write one page from the index, and set the cursor for the next. Returns false if a bound is invalid. */
 static bool listing_walk_index(struct listing *listing)
 {
     const struct index *index = listing->index;
@@ -350,7 +368,8 @@ static bool listing_walk_index(struct listing *listing)
     return true;
 }
 
-/* One shard's step for a page of an index (SH11). */
+/* Read a page from the local index, and merge it with the entities that other shards have contributed. Returns a
+ * redirect if some buckets are still missing (SH11). */
 static int32_t listing_gather(struct listing *listing)
 {
     struct cursor *cursor = &listing->cursor;

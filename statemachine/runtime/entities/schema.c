@@ -127,7 +127,8 @@ static bool layout_has_required(const struct lockstep_layout *layout)
     return false;
 }
 
-/* Only a request is closed to further fields, because a later version may add fields to its answers. */
+/* Define a struct's schema. Only requests forbid additional properties: a later version may add fields to its
+ * answers, and clients that were generated from this document must still accept those. */
 static void schema_put_component(struct schema *schema, struct component component)
 {
     const struct lockstep_layout *layout = component.layout;
@@ -170,7 +171,8 @@ static bool rule_begins_path(const struct lockstep_behaviour *behaviour, const s
     return true;
 }
 
-/* Begin an operation, up to its parameters. name  of the message or the query; "" = there is none */
+/* Begin an operation, and leave its list of parameters open. `name` is the message or the query, or "" if there is
+ * none. */
 static void schema_begin_operation(struct schema *schema, const char *method, const char *verb, const char *type,
                                    const char *name)
 {
@@ -248,7 +250,7 @@ static void schema_put_rule_paths(struct schema *schema, const struct lockstep_b
     }
 }
 
-/* A type without indexes has no order. */
+/* Write the path that lists a type. The parameters for sorting and bounds appear only if the type has an index. */
 static void schema_put_list_path(struct schema *schema, const struct type *type)
 {
     const char *name = type->behaviour->type;
@@ -429,7 +431,7 @@ static void schema_put_common_components(struct schema *schema)
 }
 /* clang-format on */
 
-/* phase  LOCKSTEP_ANY and LOCKSTEP_SAME become null */
+/* Write a member with the name of a phase, or with null for LOCKSTEP_ANY and LOCKSTEP_SAME. */
 static void schema_put_phase(struct schema *schema, const char *member, const struct type *type, uint32_t phase)
 {
     if (phase < type->phase_count)

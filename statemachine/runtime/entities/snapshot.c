@@ -1,5 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* snapshot.c - writes snapshots of the entities, and restores them into the same or another version.
+ *
+ * A snapshot describes its own types. A restore compares each with the plugin's type of the same name, plans a
+ * "migration", and applies that plan to every row. If a row would lose data, the restore fails with advice for the
+ * author, which is how the dry run of an upgrade rejects an incompatible plugin.
+ *
  * Thread: the state machine thread, except entities_snapshot_write().
  *
  *   a snapshot   struct state_head · for each type, a struct stored_type and its nested layouts · the entities, the
@@ -111,6 +116,8 @@ static bool restore_type(struct entities *e, struct restoring *r, struct migrati
     return (name_is_valid(m->old.type) && layout_check(&m->old.record, e->why)) || why_say(e->why, STATE_CORRUPT);
 }
 
+/* Work out how a stored type maps to this version. A problem is only noted in m->obstacle, and is reported at the
+ * type's first entity. So a type without entities may be removed or changed freely. */
 static void migration_plan(struct entities *e, struct migration *m)
 {
     m->obstacle[0] = 0;
@@ -146,7 +153,8 @@ static bool migration_convert(struct entities *e, const struct migration *m, con
                    lost.text);
 }
 
-/* A running timer keeps its time. A timer that this version has added starts at the last command before the upgrade. */
+/* Convert an entity's phase and timer. A running timer keeps its time, unless this version has no timer in that
+ * phase. A timer that this version has added starts at the last command before the upgrade. */
 static struct row migration_head(const struct entities *e, const struct migration *m, const struct row *old)
 {
     struct row head = {.due_ns = old->due_ns, .phase = m->phases[old->phase], .condition = old->condition};
@@ -172,6 +180,7 @@ static bool restore_put(struct entities *e, const struct row *old, uint8_t type,
     return rows_restore(rows, head, row_key(old), record) || restore_refuse_rows(e, rows);
 }
 
+/* Validate an entity from the snapshot, convert it to this version's layout, and store it. */
 static bool restore_entity(struct entities *e, struct restoring *r, const struct migration *m, const struct row *old)
 {
     if (m->obstacle[0] != 0) return why_say(e->why, "%s", m->obstacle);
@@ -212,7 +221,9 @@ static bool restore_row(struct entities *e, struct restoring *r)
                                     : why_say(e->why, STATE_CORRUPT);
 }
 
-/* The entities in chunks are not converted (SH7). A receiver that has not yet decided declines the bucket instead. */
+/* Rebuild the shard's caches, and reject a change of layouts while this shard may still have to unpack a bucket.
+ * Entities that are packed into chunks are not converted, so they would be misread. A bucket that is still being
+ * received is no obstacle, because the shard can decline it (SH7). */
 static bool restore_shard(struct entities *e)
 {
     if (!shards_restore(e)) return why_say(e->why, e->has_failed ? "out of memory" : STATE_CORRUPT);

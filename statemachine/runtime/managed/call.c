@@ -1,9 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* call.c - the functions of lockstep/state.h, and the end of a call, which keeps or undoes their effects.
- * Thread: the state machine thread. Owns: the trees, and a call's reply, events, scratch memory and replaced pairs.
- * A change goes into the tree immediately. The pair that it replaces is kept until the call ends, for the undo and
- * for the author.
- * Rules, defined in README.md: MS2 all-or-nothing; MS3 valid-for-the-call; MS11 long-is-not-hung. */
+/* call.c - implements the API of lockstep/state.h, and makes each call of the author's code atomic.
+ *
+ * A "call" is one run of one of the author's functions, between managed_call_begin() and managed_call_end(). A
+ * change goes into the tree immediately, so the call reads its own writes. The replaced pair (a key with its value)
+ * moves to an undo log. That allows a rollback if the call is rejected, and keeps earlier results of lockstep_get()
+ * valid until the call ends. Events are buffered, and published only on success (MS2 and MS3 in README.md).
+ *
+ * The API returns no error codes for the author to check. The first misuse is recorded in call->failure, and
+ * overrides whatever the author's function returns.
+ *
+ * Thread: the state machine thread. Owns: the trees, and a call's reply, events, scratch memory and undo log. */
 #include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -15,6 +21,9 @@
 enum {
     LIST_KEPT_BYTES_MAX = 4 << 20, /* a larger list of changes or events is freed after its call */
     PROGRESS_CHANGES_PER_PAIR = 8,
+    /* Only the entity runtime distinguishes jobs by bucket and owner. */
+    JOB_BUCKET = 0,
+    JOB_OWNER = 0,
 };
 
 /* An entry of the undo log. */
@@ -24,7 +33,7 @@ struct change {
     const struct pair *added; /* NULL = the key was deleted */
 };
 
-/* The name and the bytes follow. */
+/* The header of a buffered event. The event's name and content follow it. */
 struct held_event {
     uint32_t name_bytes, count;
 };
@@ -59,12 +68,13 @@ void managed_call_refuse(struct managed_call *call, int code, const char *format
 
 /* Running out of memory overrides an earlier rejection, and becomes a fault. A replica with more memory could reach
  * a different result, so answering would make the replicas diverge. */
-static void managed_call_lacks_memory(struct managed_call *call)
+static void managed_call_fail_no_memory(struct managed_call *call)
 {
     call->failure = 0;
     managed_call_refuse(call, LOCKSTEP_ENOMEM, "out of memory");
 }
 
+/* Check a size against its limits, and reject the call if it is outside them. `what` names the object in the error. */
 static bool managed_call_allows_size(struct managed_call *call, const char *what, size_t bytes, size_t least,
                                      size_t most)
 {
@@ -102,8 +112,10 @@ static struct change *managed_changes(struct managed_call *call, size_t *ret_cou
     return (struct change *)(void *)call->changes.memory;
 }
 
-/* Put the removed pairs back, the newest first. Each change then owns the pair that it had added. false = out of
- * memory. */
+/* Roll the call's changes back, newest first. Returns false if memory runs out.
+ *
+ * Each entry's `removed` then holds the pair that the call had added, so managed_changes_release() frees the right
+ * pairs after a rollback as well as after a commit. */
 static bool managed_changes_undo(struct managed_call *call)
 {
     size_t count;
@@ -147,6 +159,8 @@ static inline struct change *managed_change_claim(struct managed_call *call)
     return (struct change *)(void *)buffer_claim(&call->changes, sizeof(struct change));
 }
 
+/* Add the claimed entry to the undo log. Each KiB of the value counts as a further change against the budget of a
+ * tick. */
 static void managed_change_commit(struct managed_call *call, size_t bytes)
 {
     call->change_count += 1 + bytes / 1024;
@@ -157,7 +171,7 @@ static void managed_change_commit(struct managed_call *call, size_t bytes)
     if (managed_changes_release(call))
         buffer_clear(&call->changes);
     else
-        managed_call_lacks_memory(call);
+        managed_call_fail_no_memory(call);
 }
 
 /* Insert a pair and take ownership. A NULL pair means that its allocation failed. */
@@ -166,7 +180,7 @@ static void managed_call_store(struct managed_call *call, struct tree *tree, str
     struct change *change = managed_change_claim(call);
     if (change == NULL || pair == NULL || !tree_put(tree, pair, &change->removed)) {
         free(pair);
-        managed_call_lacks_memory(call);
+        managed_call_fail_no_memory(call);
         return;
     }
 
@@ -195,7 +209,7 @@ bool managed_call_remove(struct managed_call *call, struct tree *tree, struct lo
 {
     struct change *change = managed_change_claim(call);
     if (change == NULL || !tree_remove(tree, key, &change->removed)) {
-        managed_call_lacks_memory(call);
+        managed_call_fail_no_memory(call);
         return false;
     }
     if (change->removed == NULL) return false;
@@ -238,8 +252,8 @@ static bool managed_remove(struct lockstep_state *state, struct lockstep_bytes k
            managed_call_remove(call, call->tree, key);
 }
 
-/* After a failure there is no next pair. So a loop ends even if its deletions do nothing, or its reply is too long
- * already. */
+/* Implements lockstep_next(). A failed call finds no further pairs. Otherwise a query that loops until it has
+ * deleted a range would never end, because its deletions have no effect. */
 static bool managed_next(struct lockstep_state *state, struct lockstep_range *range)
 {
     struct managed_call *call = managed_call_of(state);
@@ -265,6 +279,7 @@ static struct lockstep_usage managed_usage(struct lockstep_state *state)
 
 /* --- scratch memory --- */
 
+/* Allocate memory that lives until the call ends: from the inline buffer while it lasts, and then from malloc(). */
 static void *managed_scratch(struct lockstep_state *state, size_t bytes)
 {
     struct managed_call *call = managed_call_of(state);
@@ -274,9 +289,10 @@ static void *managed_scratch(struct lockstep_state *state, size_t bytes)
         return memory;
     }
 
+    /* The cap keeps the addition from overflowing. An allocation of that size fails anyway. */
     struct scratch_chunk *chunk = malloc(sizeof *chunk + MIN(bytes, SIZE_MAX / 4));
     if (chunk == NULL) {
-        managed_call_lacks_memory(call);
+        managed_call_fail_no_memory(call);
         return NULL;
     }
 
@@ -300,7 +316,7 @@ __attribute__((format(printf, 2, 0))) static struct lockstep_bytes managed_forma
     if (text != NULL && count >= sizeof first_try) result = vsnprintf(text, count + 1, format, again);
     va_end(again);
 
-    if (result < 0 && errno == ENOMEM) managed_call_lacks_memory(managed_call_of(state)); /* printf may allocate */
+    if (result < 0 && errno == ENOMEM) managed_call_fail_no_memory(managed_call_of(state)); /* printf may allocate */
     if (result < 0) managed_call_refuse(managed_call_of(state), LOCKSTEP_BAD_SIZE, "printf cannot format this text");
     return text != NULL && result >= 0 ? (struct lockstep_bytes){text, count} : lockstep_text("");
 }
@@ -348,7 +364,7 @@ static void managed_emit(struct lockstep_state *state, struct lockstep_bytes nam
     const struct held_event event = {(uint32_t)name.count, (uint32_t)bytes};
     uint8_t *to = buffer_claim(&call->events, sizeof event + name.count + bytes);
     if (to == NULL) {
-        managed_call_lacks_memory(call);
+        managed_call_fail_no_memory(call);
         return;
     }
 
@@ -365,8 +381,8 @@ static bool managed_call_allows_timer(struct managed_call *call, struct lockstep
     return managed_call_allows_size(call, "the name of a timer", name.count, 1, LOCKSTEP_TIMER_NAME_BYTES_MAX);
 }
 
-/* A timer is due only after the current command (MS13). So no timer that sets itself again can keep the others from
- * firing. */
+/* Implements lockstep_timer_set(). A time in the past is moved to just after the current command. Otherwise a timer
+ * that keeps setting itself to time 0 would always be the oldest, and no other timer would fire (MS13). */
 static void managed_timer_set(struct lockstep_state *state, struct lockstep_bytes name, uint64_t time_ns,
                               struct lockstep_bytes bytes)
 {
@@ -410,6 +426,7 @@ static void managed_hold_job_event(struct lockstep_replies *events, const void *
     managed_emit(&call->face, (struct lockstep_bytes){name, name_bytes}, &(struct lockstep_bytes){bytes, count}, 1);
 }
 
+/* Implements lockstep_job(). Returns the job's id in scratch memory, or "" if the call has failed. */
 static const char *managed_job(struct lockstep_state *state, const char *queue, struct lockstep_bytes request)
 {
     struct managed_call *call = managed_call_of(state);
@@ -430,7 +447,7 @@ static const char *managed_job(struct lockstep_state *state, const char *queue, 
 
     /* Adding a job may emit an event that wakes workers. Buffer that event too, in case the call is undone. */
     managed->events = &call->job_events;
-    jobs_add(&managed->background, queue, 0, 0, word_of_bytes(request.at, request.count), &job);
+    jobs_add(&managed->background, queue, JOB_BUCKET, JOB_OWNER, word_of_bytes(request.at, request.count), &job);
     managed->events = events;
 
     return lockstep_string(state, bytes_of_word(job_id(&job, id)));
@@ -485,6 +502,7 @@ static void managed_events_publish(const struct managed_call *call, struct locks
     }
 }
 
+/* Empty a buffer for the next call. A large buffer is freed, so that one huge call does not hold its memory forever. */
 static void managed_list_clear(struct buffer *list)
 {
     buffer_clear(list);
@@ -517,7 +535,7 @@ int managed_call_end(struct managed_call *call, int returned, struct lockstep_re
     /* Only a rejection is undone. After a fault the state is discarded anyway. */
     if (result > 0 && call->has_jobs) managed_of_call(call)->counts = call->before_jobs;
     if ((result > 0 && !managed_changes_undo(call)) || !managed_changes_release(call)) {
-        managed_call_lacks_memory(call);
+        managed_call_fail_no_memory(call);
         return LOCKSTEP_ENOMEM;
     }
 

@@ -1,5 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* delivery.c - hands timers and the ends of jobs to the author's functions, each as a call of its own.
+ *
+ * A "delivery" is one call of on_timer(), on_answer() or on_failure(). No client is waiting to retry it, so a
+ * rejected delivery must not be lost. If the quota rejects it, it is tried again later. After any other rejection, a
+ * timer or an answer becomes a dead letter, and a job that has used up its attempts stays as a failed job.
+ *
  * Thread: the state machine thread.
  *
  * A delivery that cannot be made now stays in the state as text: the name of its client, a zero, and a DeadLetter.
@@ -32,7 +37,7 @@ static struct delivery delivery_decode(struct word text)
     return (struct delivery){managed_describe_dead_letter(NULL, text).message, word_before(text, 0)};
 }
 
-/* The text is valid until the next call. */
+/* Encode a delivery for storage. The result is in managed->written, and is valid until the next delivery is encoded. */
 static struct word delivery_encode(struct managed *managed, const struct delivery *delivery, const char *why)
 {
     char *end = mempcpy(managed->written, delivery->client.text, delivery->client.bytes);
@@ -76,9 +81,11 @@ static int delivery_call_handler(struct managed *managed, const struct pb_kept_m
     return 0;
 }
 
-/* Returns 0; the code of a rejection, with the reason in `why`; or a fault, which also stays in call.failure.
- * before_bytes  the usage before the work was taken out of the state */
-static int delivery_make(struct managed *managed, const struct delivery *delivery, uint64_t before_bytes,
+/* Run a delivery as a call of its own. Returns 0, a rejection code with the reason in `why`, or a negative fault.
+ *
+ * `before_bytes` is the usage against which growth is measured. A caller includes the work's own row in it to let
+ * the handler reuse that space. */
+static int delivery_call(struct managed *managed, const struct delivery *delivery, uint64_t before_bytes,
                          enum managed_growth growth)
 {
     struct managed_call *call = &managed->call;
@@ -94,6 +101,7 @@ static int delivery_make(struct managed *managed, const struct delivery *deliver
     if (returned == 0) managed_check_quota(managed, before_bytes, growth);
     const int result = managed_call_end(call, returned, managed->events);
 
+    /* A rejection concerns only this delivery, so clear it. A fault stays, and ends the whole command. */
     call->failure = MIN(result, 0);
     if (result <= 0) return result;
     if (call->reply_bytes == 0) return REFUSE(managed, result, "refused with code %d", result);
@@ -102,7 +110,7 @@ static int delivery_make(struct managed *managed, const struct delivery *deliver
 
 /* Store a failed delivery as a dead letter. The command's position serves as the owner, so that separate firings of
  * an identical timer are not merged into one dead letter. */
-static void delivery_keep(struct managed *managed, struct delivery *delivery, int code)
+static void delivery_store_dead_letter(struct managed *managed, struct delivery *delivery, int code)
 {
     delivery->message.code = (uint32_t)code;
     dead_letters_keep(&managed->background, delivery_encode(managed, delivery, managed->why),
@@ -114,13 +122,13 @@ static void delivery_keep(struct managed *managed, struct delivery *delivery, in
 static bool delivery_settle(struct managed *managed, struct delivery *delivery, uint64_t before_bytes,
                             struct due_row row, struct word record)
 {
-    const int result = delivery_make(managed, delivery, before_bytes, GROWTH_OF_PROMISED_WORK);
+    const int result = delivery_call(managed, delivery, before_bytes, GROWTH_OF_PROMISED_WORK);
     if (result == LOCKSTEP_OVER_QUOTA)
         system_row_store(&managed->background, row.type, row.key, "", 0, record,
                          managed->time_ns + BACKGROUND_RETRY_NS);
 
     if (result <= 0 || result == LOCKSTEP_OVER_QUOTA) return false;
-    delivery_keep(managed, delivery, result);
+    delivery_store_dead_letter(managed, delivery, result);
     return true;
 }
 
@@ -156,9 +164,10 @@ static void managed_tick_deliver(struct managed *managed, struct due_row row, bo
                  : delivery_decode(record);
 
     if (is_blamed)
-        delivery_keep(managed, &delivery,
-                      REFUSE(managed, LOCKSTEP_FAULTED, "this %s broke the machine; see `lockstep machine skip --list`",
-                             is_timer ? "timer" : "answer"));
+        delivery_store_dead_letter(managed, &delivery,
+                                   REFUSE(managed, LOCKSTEP_FAULTED,
+                                          "this %s broke the machine; see `lockstep machine skip --list`",
+                                          is_timer ? "timer" : "answer"));
     else
         (void)delivery_settle(managed, &delivery, is_timer ? with_row_bytes : managed_usage_bytes(managed), row,
                               record);
@@ -200,14 +209,17 @@ static enum job_return managed_return_job(struct background *b, const struct job
     struct managed *managed = managed_of(b);
     char id[JOB_ID_BYTES];
     const struct delivery delivery = delivery_of_job(job, "failure", job_why(job), id);
-    const int result = delivery_make(managed, &delivery, managed_usage_bytes(managed), GROWTH_OF_PROMISED_WORK);
+    const int result = delivery_call(managed, &delivery, managed_usage_bytes(managed), GROWTH_OF_PROMISED_WORK);
 
     if (result == 0) return JOB_RETURN_HANDLED;
     return result == LOCKSTEP_OVER_QUOTA ? JOB_RETURN_LATER : JOB_RETURN_NOT_HANDLED;
 }
 
-/* Returns 0 if the state machine can get the answer. LOCKSTEP_MALFORMED: only a part is kept, which the state
- * machine must never get. */
+/* Check a worker's answer. Returns 0 if it can be delivered, and otherwise the code for its dead letter, with *data
+ * set to the bytes to keep.
+ *
+ * LOCKSTEP_MALFORMED means that those bytes may be only a part of the answer. Such a dead letter cannot be resent,
+ * so on_answer() never mistakes a part for the whole. */
 static int32_t answer_check(struct managed *managed, const struct pb_finish_request *answer, struct word *data)
 {
     int32_t code = 0;
@@ -242,7 +254,7 @@ int32_t managed_finish_job(struct managed *managed, const struct pb_finish_reque
 
     const struct due_row row = {.type = MANAGED_ROW_ANSWER, .key = NUMBER_KEY(job.number)};
     if (code != 0)
-        delivery_keep(managed, &delivery, code);
+        delivery_store_dead_letter(managed, &delivery, code);
     else if (!delivery_settle(managed, &delivery, before_bytes, row, delivery_encode(managed, &delivery, "")))
         return 0;
 
@@ -252,8 +264,8 @@ int32_t managed_finish_job(struct managed *managed, const struct pb_finish_reque
 
 /* --- dead letters --- */
 
-/* The call runs under the name of the worker that has chosen the answer, and the dead letter stays if the call fails
- * again (Y14). MS6: the dead letter's text counts as a saving. */
+/* Deliver a dead letter again, and remove it if that succeeds. The handler sees the name of the worker that sent the
+ * answer, so that a resend does not lend it the operator's identity (Y14). */
 int32_t managed_resend_dead_letter(struct managed *managed, uint64_t id)
 {
     struct dead_letter dead_letter;
@@ -264,7 +276,8 @@ int32_t managed_resend_dead_letter(struct managed *managed, uint64_t id)
     if (delivery.message.code == LOCKSTEP_MALFORMED)
         return REFUSE(managed, LOCKSTEP_MALFORMED, "the machine cannot take this answer; drop the dead letter");
 
-    code = delivery_make(managed, &delivery, managed_usage_bytes(managed) + dead_letter.text.bytes, GROWTH_OF_COMMAND);
+    /* Success frees the dead letter's text, so the handler may add that many bytes even to a full state (MS6). */
+    code = delivery_call(managed, &delivery, managed_usage_bytes(managed) + dead_letter.text.bytes, GROWTH_OF_COMMAND);
     if (code == 0) dead_letter_remove_copies(&managed->background, &dead_letter, 1);
     return code;
 }

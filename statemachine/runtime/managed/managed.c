@@ -1,5 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* managed.c - the state machine's table: hands each command and query to the author's function, as a call.
+/* managed.c - the entry points of the managed runtime, which make it an ordinary state machine for the runner.
+ *
+ * The author of a managed state machine writes only handlers over an ordered map. This runtime adds rollback,
+ * hashing, snapshots, the quota, timers and jobs.
+ *
+ * A client's command or query becomes one "call" of a handler (call.c). Ticks and the methods of workers and
+ * operators are "requests", which the runtime serves itself (delivery.c, operator.c). A request may make several
+ * calls, or none. Throughout, a result of 0 is success, a positive one is a rejection, and a negative one is a fault
+ * that stops the runner.
+ *
  * Thread: the state machine thread. Owns: struct managed. */
 #include <malloc.h>
 #include <stdio.h>
@@ -23,6 +32,7 @@ static void managed_answer(const struct managed_call *call, int result, struct l
     replies->answer(replies, outcome, result, call->reply, call->reply_bytes);
 }
 
+/* Call the author's function for the current command: a method of the service, or else apply(). */
 static int managed_run_handler(struct managed *managed, struct lockstep_bytes payload)
 {
     const struct lockstep_managed *definition = managed->definition;
@@ -45,6 +55,8 @@ static void managed_run_command(struct managed *managed, const struct lockstep_c
     (void)managed_call_begin(call, command, true);
     const int returned =
         managed_run_handler(managed, (struct lockstep_bytes){command->payload, command->payload_bytes});
+
+    /* Check the quota while the call is still open, so that a command that exceeds it is rolled back. */
     if (returned == 0) managed_check_quota(managed, before_bytes, GROWTH_OF_COMMAND);
 
     managed_answer(call, managed_call_end(call, returned, managed->events), replies);
@@ -158,6 +170,7 @@ static int managed_query(void *machine, const uint8_t *query, size_t query_bytes
     return 0;
 }
 
+/* Run one step of a service's query as a read-only call. Its replies go directly to the step's output. */
 static int managed_serve(void *machine, struct lockstep_call *step)
 {
     struct managed *managed = machine;
@@ -218,6 +231,8 @@ static void managed_close(void *machine)
     free(managed);
 }
 
+/* Run the author's init() on the empty map. This happens whenever the state machine is opened; a restore then
+ * replaces the result. */
 static int managed_init(struct managed *managed)
 {
     struct managed_call *call = &managed->call;

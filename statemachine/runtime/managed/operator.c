@@ -24,7 +24,8 @@ static struct pb_stored_pair managed_describe_pair(const struct pair *pair, bool
         key, row.record.bytes, {row.record.text, MIN(row.record.bytes, MANAGED_LISTED_BYTES_MAX)}, row.due_ns};
 }
 
-/* The key of a timer's row begins with the row's type. */
+/* Turn a prefix or a start key of the request into a key of the tree, in `to`. Timers are stored under their row
+ * type followed by their name. */
 static struct lockstep_bytes managed_list_bound(const struct pb_list_keys_request *request, struct word key, char *to)
 {
     const size_t type_bytes = request->timers ? 1 : 0;

@@ -1,5 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* quota.c - the size of the state, and how far a call may let the state grow.
+ *
+ * Usage is the size of all keys and values plus a fixed overhead per pair. The actual memory depends on the
+ * allocator and on the shape of the tree, so a quota on that would make replicas reject different commands.
+ *
  * Thread: the state machine thread. Rule, defined in README.md: MS6 quota. */
 #include <inttypes.h>
 
@@ -16,8 +20,8 @@ uint64_t managed_quota_bytes(const struct managed *managed)
     return managed->quota_bytes != 0 ? managed->quota_bytes : managed->call.face.host->first_quota_bytes;
 }
 
-/* Only the end of the call counts, and a call that does not add to the state always passes. Promised work may exceed
- * the quota. Above twice the quota that work waits, rather than use up the memory. */
+/* Only the net growth of the whole call counts, so a full state still accepts a command that frees as much as it
+ * adds. Timers and answers were accepted earlier and may use up to twice the quota; beyond that they wait. */
 void managed_check_quota(struct managed *managed, uint64_t before_bytes, enum managed_growth growth)
 {
     const uint64_t bytes = managed_usage_bytes(managed);

@@ -1,6 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* rows.c - the system rows of a managed state machine, in a second tree. So they are undone, hashed and written like
  * the map's pairs.
+ *
+ * A system row holds the runtime's own data: a timer, a job or a dead letter. A row with a due time has a second
+ * pair, whose key begins with that time. The first of those pairs is therefore the next work for a tick.
+ *
  * Thread: the state machine thread.
  *
  *   a row        key: type, the row's key                        value: due_ns, the record
@@ -13,7 +17,8 @@
 
 enum { DUE_BYTES = 1 + sizeof(uint64_t) };
 
-/* The key of a row's timer, which ends with the key of the row. */
+/* A buffer for both keys of a row. The row's own key is written at DUE_BYTES, and row_keys_due() puts the time
+ * before it to form the key of the timer. */
 struct row_keys {
     size_t row_bytes;
     uint8_t bytes[MANAGED_ROW_KEY_BYTES_MAX];

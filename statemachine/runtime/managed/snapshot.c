@@ -122,7 +122,8 @@ static int managed_read(struct lockstep_reader *reader, void *to, size_t bytes)
     return 0;
 }
 
-/* last_key  the key that was read before; becomes the key of this pair */
+/* Read one pair, append it to the tree, and update *last_key. Keys must be strictly increasing, because
+ * tree_append() does not search for their place. */
 static int managed_read_pair(struct lockstep_reader *reader, struct tree *tree, bool is_row,
                              struct lockstep_bytes *last_key)
 {
@@ -149,7 +150,8 @@ static int managed_read_pair(struct lockstep_reader *reader, struct tree *tree, 
     return rc;
 }
 
-/* The new tree replaces what init() has made. */
+/* Replace *tree, which holds the result of init(), by a tree from the snapshot. The pairs must add up to the count,
+ * size and hash in `totals`. */
 static int managed_read_tree(struct lockstep_reader *reader, const struct tree_totals *totals, bool is_rows,
                              struct tree **tree)
 {
@@ -230,7 +232,9 @@ static int managed_check_version_text(struct managed *managed, struct lockstep_r
     return managed_explain(reader, LOCKSTEP_EINVAL, why);
 }
 
-static int managed_take_over(struct managed *managed, struct lockstep_reader *reader)
+/* Run convert() if a version with another text wrote the snapshot. With the same text, the dry run of an upgrade
+ * checks that no conversion is being missed. */
+static int managed_convert_if_needed(struct managed *managed, struct lockstep_reader *reader)
 {
     if (managed->definition->convert == NULL) return 0;
     if (strcmp(reader->version, managed->definition->version) != 0) return managed_convert(managed, reader);
@@ -241,7 +245,7 @@ int managed_restore(void *machine, struct lockstep_reader *reader)
 {
     struct managed *managed = machine;
     int rc = managed_read_state(managed, reader);
-    if (rc == 0) rc = managed_take_over(managed, reader);
+    if (rc == 0) rc = managed_convert_if_needed(managed, reader);
     if (rc != 0 || !reader->tries_upgrade) return rc;
 
     /* Only the dry run of an upgrade rejects timers without a handler. A rollback turns them into dead letters. */

@@ -1,6 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* causes.c - counts the messages that stem from one command or timer, also across ticks and shards. Owns: e->cause.
- * Rules, defined in README.md: Y39 cycles-end; Y41 runaway-cause. */
+ *
+ * Two entities that answer each other's messages would keep the cluster busy forever. To stop such a cycle, each
+ * message is charged to its "cause": the command or timer that started the chain. Once a cause exceeds its limit,
+ * its remaining messages become dead letters.
+ *
+ * A cause whose messages cross shards is a "cascade". A message in "carried" form is a text that includes the
+ * cascade's id and counters, so that the receiving shard continues the count.
+ *
+ * Rules, defined in ../README.md: Y39 cycles-end; Y41 runaway-cause. */
 #include <sys/param.h>
 
 #include "statemachine/runtime/entities/actors/message.h"
@@ -9,6 +17,8 @@ void cause_match_cascade(struct entities *e, struct cause *cause)
 {
     if (cause->cascade == 0) return;
 
+    /* Each message from another shard starts a separate struct cause. A small table of ended cascades therefore
+     * passes the decision on: once one message has filled the state, later ones of the same cascade are stopped too. */
     uint64_t *ended = &e->metadata.shard.ended[cause->cascade % CASCADES_ENDED];
     if (cause->messages >= CAUSE_FILLED_STATE) *ended = cause->cascade;
     if (cause->cascade == *ended) cause->messages = CAUSE_FILLED_STATE;

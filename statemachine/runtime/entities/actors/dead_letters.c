@@ -46,6 +46,7 @@ static int32_t dead_letter_open(struct entities *e, uint64_t id, struct dead_let
     return REFUSE(e, LOCKSTEP_ABSENT, "dead letter %" PRIu64 " is moving to another shard, and gets a new id", id);
 }
 
+/* Remove copies of a dead letter that were handled or dropped, and release their references to the incarnation. */
 static void dead_letter_settle(struct entities *e, struct dead_letter *dead_letter, const struct envelope *envelope,
                                uint64_t copies)
 {
@@ -82,8 +83,9 @@ void dead_letters_unpack(struct entities *e, struct word item)
     e->metadata.caused += head.copies;
 }
 
-/* The rest of the command runs under the name of the client that caused the dead letter (Y14). That client may have
- * chosen the text, so the text must not get the operator's name. */
+/* Run the rest of the command under the name of the client that caused the dead letter. Handlers may authorize by
+ * name. Under the operator's name, a message that was rejected for lack of permission could succeed when the
+ * operator resends it (Y14). */
 static void dead_letter_restore_client(struct entities *e, const struct dead_letter *dead_letter)
 {
     struct word name = dead_letter->text;

@@ -1,18 +1,29 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* dispatcher.c - delivers the messages of the run queue, or passes them on: to a job, the outbox, the waiting
- * messages or the dead letters. Rules, defined in README.md: Y5 the-rest-waits; Y7 order-of-a-pair; Y8 comes-back;
- * Y39 cycles-end. */
+/* dispatcher.c - decides what happens to each message that a handler has sent.
+ *
+ * A handler never calls another entity directly. Its messages go into the run queue, and dispatcher_drain() empties
+ * that queue before the command ends. Most messages are delivered immediately, as another turn. The others become:
+ *   - a job, if they are for an external worker;
+ *   - an outbox message, if another shard has the receiver;
+ *   - a waiting message, which a later tick delivers, if the command has used up its budget (Y5);
+ *   - a returned message or a dead letter, if the receiver cannot handle them (Y8);
+ *   - a dead letter, if their command or timer has caused so many messages that a cycle is likely (Y39).
+ *
+ * A "kept" message is one that was stored as text, and must be parsed again. The rules are defined in ../README.md. */
 #include <inttypes.h>
 
 #include "statemachine/runtime/entities/actors/actors.h"
 
-/* The envelope in which a failed message returns (Y8). false = the message cannot return. Only the sender's own
- * shard knows whether the sender has ended since. */
+/* Build the envelope that returns a failed message to its sender. Returns false if the sender has no rule for the
+ * return, or has ended or restarted. A return is never returned itself, or it could bounce forever (Y8). */
 static bool envelope_make_return(const struct entities *e, const struct envelope *envelope, int32_t code,
                                  struct envelope *ret)
 {
     if (envelope->kind != LOCKSTEP_MESSAGE || envelope->incarnation == 0 || envelope->incarnation == INCARNATION_ENDED)
         return false;
+
+    /* Only the sender's own shard knows whether the sender still exists. A return to another shard is sent
+     * regardless, and checked there. */
     if (bucket_is_served(e, address_bucket(&envelope->from)) &&
         !sender_is_present(e, &envelope->from, envelope->incarnation))
         return false;
@@ -44,7 +55,8 @@ static struct word dispatcher_format(struct entities *e, const struct envelope *
     return message_format(e->scratch.dispatcher, envelope->layout, record);
 }
 
-/* Take a turn (Y8). If that fails, the message goes back, or becomes a dead letter. */
+/* Let the receiver handle a message. If the turn fails, return the message to its sender, or else store it as a dead
+ * letter, so that no message is silently lost (Y8). */
 static void dispatcher_deliver(struct entities *e, const struct envelope *envelope, const void *record)
 {
     struct envelope back;
@@ -57,7 +69,9 @@ static void dispatcher_deliver(struct entities *e, const struct envelope *envelo
         dead_letters_add(e, envelope, code, dispatcher_format(e, envelope, record));
 }
 
-/* Keep a message that is not handled now (Y7). It leaves for another shard only after its sender's waiting messages. */
+/* Store a message for later, in the outbox or among the waiting messages. If the sender already has waiting
+ * messages, this one waits too, even if it is for another shard. In the outbox it could overtake an earlier message
+ * to the same receiver (Y7). */
 static void dispatcher_keep(struct entities *e, const struct envelope *envelope, struct word message)
 {
     if (e->shards != NULL && !sender_has_waiting(e, &envelope->from) && outbox_must_take(e, envelope))
@@ -66,7 +80,8 @@ static void dispatcher_keep(struct entities *e, const struct envelope *envelope,
         waiting_add(e, envelope, message);
 }
 
-/* A message goes back as text, because the sender's layout may hold more than the receiver's. */
+/* If the delivery fails, the original text is returned and not the parsed record. The sender's struct may have
+ * fields that the receiver's lacks, and those would otherwise be lost. */
 void dispatcher_deliver_kept(struct entities *e, struct envelope *envelope, struct word message, bool is_blamed)
 {
     struct envelope back;

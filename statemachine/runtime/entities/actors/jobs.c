@@ -1,6 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* jobs.c - turns messages into jobs, and the ends of jobs into messages. statemachine/runtime/background/ keeps the
  * jobs. A job's request is the text "ADDRESS NAME {FIELDS}", and its owner is the incarnation of that entity.
+ *
+ * A handler cannot do I/O, so it posts a job for an external worker. The worker's answer reaches the entity as a
+ * message. If all attempts fail, the job's own message is returned to the entity instead. Both are bound to the
+ * incarnation (senders.c), so that a new entity at the same address never gets the result of its predecessor's job.
+ *
  * Rules: Y16 a-worker-does; Y17 at-least-once; Y25 address-is-no-identity. */
 #include <sys/param.h>
 
@@ -153,6 +158,9 @@ int32_t jobs_answer(struct entities *e, const struct pb_finish_request *answer)
     const struct word why = answer->dead_letter;
     code = why.bytes > 0 ? REFUSE(e, LOCKSTEP_MALFORMED, "%.*s", (int)MIN(why.bytes, WHY_BYTES), why.text)
                          : message_read(e, answer->message, answer->fields, true, &envelope, &record);
+
+    /* The job is already gone, so the answer must be handled or stored. Rejecting the command instead would make
+     * another worker repeat work that is done (Y17). */
     if (code != 0) {
         dead_letters_add(e, &envelope, code, job_format_answer(e, answer));
     } else if (e->defers_answer) {

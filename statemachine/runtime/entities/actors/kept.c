@@ -5,7 +5,7 @@
  * A kept reply is a row of a store of its own: a struct kept_head and the encoded reply. The row's timer is the time
  * at which the reply is forgotten, on a clock that stands still during outages and rewinds. A client may repeat its
  * message for as long as it waits, so the key of a pending reply has no timer until the result has come.
- * Rules, defined in README.md: Y33 kept-replies; Y34 once-by-key. */
+ * Rules, defined in ../README.md: Y33 kept-replies; Y34 once-by-key. */
 #include <sys/param.h>
 #include <xxhash.h>
 
@@ -18,7 +18,7 @@
 enum { KEPT_FORGOTTEN_MAX = 4096 }; /* by one tick */
 
 struct kept_head {
-    uint32_t check; /* of a key: a hash of the request's bytes, which outlives an upgrade */
+    uint32_t check; /* for a key, a hash of the request's bytes; for a result, a hash of the client's name */
     int32_t code;
     /* Stored only for a key: */
     uint64_t meaning;         /* kept_meaning_of() the message; 0 = the message could not be read */
@@ -46,7 +46,8 @@ void kept_add_result(struct entities *e, struct word key, uint32_t client, int32
                      kept_head_bytes(KEPT_ROW_RESULT), reply, kept_timer_ns(e, (struct kept_id){0, 0}));
 }
 
-/* false = there is no such row. */
+/* Read a kept reply. Returns false if there is none. ret->reply points into the row, and is valid until the next
+ * change. */
 static bool kept_load(const struct entities *e, uint8_t type, struct word key, struct kept_head *head,
                       struct runtime_answer *ret)
 {
@@ -145,6 +146,9 @@ uint64_t kept_meaning_of(const struct envelope *envelope, const void *record)
     return XXH3_64bits_withSeed(record, envelope->layout->bytes, hash) | 1;
 }
 
+/* Tell the runner whether a command with an idempotency key is a retry, before the command is applied. For
+ * RUNTIME_KEY_REPEATED, *ret is the original answer. RUNTIME_KEY_NOT_KEPT means that the command addresses no
+ * entity, so the runner's own table must deduplicate it. */
 int entities_recall_key(void *machine, const struct lockstep_command *command, struct runtime_answer *ret)
 {
     struct entities *e = machine;

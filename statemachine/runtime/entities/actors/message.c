@@ -1,6 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* message.c - reads the addresses and the messages of requests, and writes and reads the text in which a message is
- * kept. */
+ * kept.
+ *
+ * Within a command, a message is an "envelope" (kind, sender and receiver) and a "record" (a C struct with the
+ * fields). A message that outlives its command is "kept" as text, with its fields in JSON. The plugin may be
+ * upgraded before the delivery, and text can still be matched by field names after the struct has changed (Y24). */
 #include "base/text.h"
 #include "statemachine/runtime/entities/actors/message.h"
 
@@ -35,7 +39,8 @@ static void address_join(uint8_t number, struct word type, struct word key, stru
     ret->bytes = (uint8_t)(to - ret->text);
 }
 
-/* An unknown type only has to fit, so that the rejection can name the types that exist. */
+/* Check the syntax of a type and a key. An unknown type passes if it fits into an address, so that a later check can
+ * reject it with a list of the types that exist. */
 static int32_t address_check_parts(struct entities *e, uint8_t number, struct word type, struct word key)
 {
     const char *flaw = key_flaw(key);
@@ -83,6 +88,7 @@ void address_of_row(const struct entities *e, const struct row *row, struct addr
                  ret);
 }
 
+/* Find the layout of the message with this name, in any phase of the type. Returns NULL if no rule takes it. */
 static const struct lockstep_layout *message_layout(const struct type *type, uint32_t kind, struct word name)
 {
     static const struct lockstep_layout *const controls[] = {&layout_of_resume, &layout_of_restart, &layout_of_end};
@@ -96,6 +102,8 @@ static const struct lockstep_layout *message_layout(const struct type *type, uin
     return NULL;
 }
 
+/* Whether the envelope's sender could use this rule in this phase. An error message suggests only such rules, and so
+ * does not advertise internal messages to clients. */
 static bool rule_is_offered(const struct entities *e, const struct lockstep_rule *rule, const struct envelope *envelope,
                             uint32_t phase)
 {

@@ -1,6 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* outbox.c - messages from one bucket to another, when the receiver's bucket is elsewhere.
  *
+ * A shard cannot change another shard's state atomically. So the sender stores the message as part of its turn, and
+ * the server's relay delivers it until the receiver confirms. Messages are numbered, which lets the receiver drop
+ * duplicates. The numbers belong to buckets and not to shards, so they stay valid when a bucket moves.
+ *
  *   sender's shard:   outbox_add ─> ReadOutbox ─┐          ┌─> Confirm ─> the message is deleted
  *   receiver's shard:                           └─> Deliver ┘
  *
@@ -8,7 +12,7 @@
  * system row of the sending bucket counts the pair's sent and confirmed messages, and one of the receiving bucket
  * counts the handled messages. Each unconfirmed message is a system row under its pair and its number.
  * Owns: e->outbox, which follows from the rows.
- * Rules, defined in README.md: SH3 exactly-once-in-order; SH4 local-is-immediate; SH6 full-shard. */
+ * Rules, defined in ../README.md: SH3 exactly-once-in-order; SH4 local-is-immediate; SH6 full-shard. */
 #include <sys/param.h>
 
 #include "statemachine/runtime/entities/actors/actors.h"
@@ -18,6 +22,7 @@ enum {
     CONFIRMED_MAX = 4 * OUTBOX_BATCH_MESSAGES_MAX, /* by one command */
 };
 
+/* The sender's counters for a pair. The messages numbered confirmed + 1 to sent are in the outbox. */
 struct sent {
     uint64_t sent, confirmed;
 };
@@ -39,6 +44,7 @@ static uint64_t outbox_number(struct bucket_pair pair, uint64_t seq)
     return seq * BUCKETS * BUCKETS + sent_number(pair);
 }
 
+/* Read the sender's counters. A pair that has never sent anything has no row, and reads as zeros. */
 static struct sent sent_read(const struct entities *e, struct bucket_pair pair)
 {
     struct sent sent;
@@ -217,7 +223,8 @@ int32_t outbox_read(struct entities *e, const struct pb_read_outbox_request *req
 
 /* --- confirmations --- */
 
-/* Delete the messages up to this number, but at most *budget. */
+/* Delete the pair's messages up to the number `handled`, and subtract them from *budget. If the budget runs out, the
+ * rest stay in the outbox. That is safe: they are sent again, dropped as duplicates, and confirmed again. */
 static void outbox_confirm_pair(struct entities *e, struct bucket_pair pair, uint64_t handled, uint32_t *budget)
 {
     struct sent sent = sent_read(e, pair);
@@ -239,7 +246,9 @@ static struct bucket_pair outbox_pair_of(const struct pb_pair_count *count)
     return (struct bucket_pair){count->from % BUCKETS, count->to % BUCKETS};
 }
 
-/* The relay pauses if the command has changed nothing. */
+/* Apply the receiver's reply to a batch: delete the handled messages, and learn the new owners of buckets that have
+ * moved. The response says whether anything changed, so that the relay pauses instead of spinning on a receiver that
+ * accepts nothing. */
 int32_t outbox_confirm(struct entities *e, const struct pb_confirmation *confirmation)
 {
     uint32_t budget = CONFIRMED_MAX;

@@ -1,6 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* replies.c - replies that a handler has deferred.
  *
+ * A handler cannot block, but its answer may depend on another entity or on a job. It then calls lockstep_defer(),
+ * which returns a number, and a later turn answers under that number. Until then the reply is "pending". It is
+ * "settled" exactly once, with the answer or with an error.
+ *
  *   lockstep_defer() ─> the request ─ the command ends ─> the entity's system row of pending replies
  *                           │                                │
  *                           │   the reply, the entity's end, or the deadline
@@ -9,7 +13,7 @@
  *
  * A handler's reply is an envelope, so it is withdrawn with a failed turn. When the turn is done, the replies for
  * which a client waits leave the queue. The dispatcher makes dead letters of the others.
- * Rule, defined in README.md: Y32 deferred-reply. */
+ * Rule, defined in ../README.md: Y32 deferred-reply. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -38,12 +42,14 @@ struct replies *replies_open(void)
     return calloc(1, sizeof(struct replies));
 }
 
+/* Hash the name of a client or an answer. The result is never 0, which in pending.answer means that no answer is
+ * declared. */
 static uint32_t replies_hash(const char *name)
 {
     return (uint32_t)XXH3_64bits(name, strlen(name)) | 1;
 }
 
-/* The address, and then the number. */
+/* Build the key under which a settled reply is kept: the entity's address followed by the reply's number. */
 static struct word replies_result_key(const struct address *address, uint64_t number, char ret[UINT8_MAX])
 {
     static_assert(ADDRESS_BYTES + sizeof number <= UINT8_MAX, "the key of a row");
@@ -52,6 +58,8 @@ static struct word replies_result_key(const struct address *address, uint64_t nu
 
 /* --- the pending replies of one entity --- */
 
+/* Copy an entity's pending replies into e->replies, replacing those of the previous entity. Changes to the copy take
+ * effect with pending_store(). */
 static void pending_load(struct entities *e, const struct address *address)
 {
     const struct row *row =
@@ -112,7 +120,8 @@ static void pending_announce(struct entities *e, uint64_t number)
         e->events->event(e->events, name, (size_t)sprintf(name, EVENT_REPLY "%" PRIu64, number), "", 0);
 }
 
-/* Give the client its result. */
+/* Settle a pending reply. Its result is stored for the client to fetch, and an event wakes the call that waits for
+ * it. The caller removes the reply from the entity's row with pending_store(). */
 static void pending_settle(struct entities *e, const struct address *address, struct pending *pending, int32_t code,
                            struct word result)
 {
@@ -154,7 +163,8 @@ int32_t replies_defer(struct entities *e, const struct address *address, const s
         return REFUSE(e, LOCKSTEP_TOO_MANY, "%d clients wait for its replies already; try again later",
                       LOCKSTEP_PENDING_REPLIES_MAX);
 
-    /* As with a job's id (Y17), log time keeps a restored cluster from using the number of a lost command. */
+    /* Derive the number from log time and not only from a counter. After a restore from a backup, a counter would
+     * repeat the numbers of lost commands, and a client that still waits could get the reply to another request. */
     uint64_t microseconds = e->time_ns / 1000 % (UINT64_C(1) << 52);
     *ret = (struct pending){.number = MAX(e->metadata.last_reply + 1, microseconds),
                             /* after a timer with the same duration, whose turn may still reply */
@@ -202,6 +212,8 @@ int32_t replies_check(struct entities *e, const struct address *address, size_t 
     return check.code;
 }
 
+/* A callback of run_queue_sift(): settle the reply if a client waits for it, and return true to take it out of the
+ * queue. `phase` points to the name of the entity's phase. */
 static bool reply_deliver(struct entities *e, const struct envelope *reply, const void *record, void *phase)
 {
     struct pending *pending = reply->kind == ENVELOPE_REPLY ? pending_find(e, &reply->to, reply->reply_number) : NULL;
@@ -309,6 +321,8 @@ void replies_account(struct entities *e, const char *record, size_t bytes, int s
     }
 }
 
+/* Serve a client's query for a deferred reply: the result if there is one, or LOCKSTEP_PENDING. Reply numbers can be
+ * guessed, so another client's reply is treated as if it did not exist. */
 int32_t replies_query(struct entities *e, const struct pb_pending_reply *request)
 {
     struct address address;

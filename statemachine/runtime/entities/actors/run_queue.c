@@ -1,6 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* run_queue.c - the messages that a command or a tick has still to handle, and its budget. Owns: e->run_queue, which
  * is empty between commands. The queue's memory grows to the largest command so far, and stays.
+ *
+ * A handler's messages are appended as it sends them, but are provisional until it returns. The turn then either
+ * commits them or withdraws them by truncating the queue, so a failed turn sends nothing.
+ *
+ * The "budget" limits how long one command can delay all others. It counts turns, sandbox steps and bytes instead of
+ * time, because every replica must stop at the same message.
+ *
  * Rules, defined in README.md: Y3 all-or-nothing; Y5 the-rest-waits; Y7 order-of-a-pair; Y27 work-is-conserved. */
 #include <xxhash.h>
 
@@ -14,6 +21,7 @@ enum {
     BUDGET_STEPS = 50000000,
 };
 
+/* Return the envelopes that have not been taken yet, oldest first. The pointer is valid until the next post. */
 static struct envelope *run_queue_queued(const struct run_queue *queue, size_t *ret_count)
 {
     *ret_count = buffer_count(&queue->envelopes) / sizeof(struct envelope);
@@ -30,7 +38,8 @@ void run_queue_begin(struct entities *e)
     e->run_queue->begun_bytes = usage_bytes(e);
 }
 
-/* In a dry run, the copies for undoing it count as growth. */
+/* Whether the command may start another turn. In a dry run the undo log counts as growth, because it takes memory
+ * even if the turns only overwrite existing rows. */
 bool run_queue_has_budget(const struct entities *e)
 {
     const struct run_queue *queue = e->run_queue;
@@ -179,6 +188,8 @@ bool run_queue_take(struct entities *e, struct envelope *ret, struct record_capa
     return true;
 }
 
+/* What a handler does to the state cannot be predicted, and a full state must still accept the commands that shrink
+ * it. So the work is really executed, measured, and rolled back. */
 bool run_queue_would_grow(struct entities *e, void (*work)(struct entities *e, const void *context),
                           const void *context)
 {

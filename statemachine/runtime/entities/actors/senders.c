@@ -1,9 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* senders.c - remembers the work that an address has under way. An entity without such work has no system row here.
  *
+ * An address can be reused. Suppose that order/42 posts a job and ends, and a new order/42 is created before the
+ * worker answers. That answer must not reach the new order, so the two entities need different identities.
+ *
  * A job, or a message that can come back, names the incarnation of its sender: a number that the address gets with
  * its first such work, and loses with the last, or when the entity ends or restarts. No number is used twice.
- * Rules, defined in README.md: Y7 order-of-a-pair; Y25 address-is-no-identity. */
+ * Rules, defined in ../README.md: Y7 order-of-a-pair; Y25 address-is-no-identity. */
 #include "statemachine/runtime/entities/actors/message.h"
 
 struct sender {
@@ -19,6 +22,7 @@ static struct sender sender_read(const struct entities *e, const struct address 
     return sender;
 }
 
+/* Store a sender's counters. The row is deleted once nothing refers to it, so idle entities take no extra space. */
 static void sender_write(struct entities *e, const struct address *address, struct sender sender)
 {
     if (sender.references == 0) sender.incarnation = 0;
@@ -51,6 +55,9 @@ void sender_release(struct entities *e, const struct address *address, uint64_t 
 void sender_end(struct entities *e, const struct address *address)
 {
     struct sender sender = sender_read(e, address);
+
+    /* Forget the incarnation, so that outstanding answers and returns no longer match. Keep the count of waiting
+     * messages: they are still delivered, and messages of a new entity at this address must not overtake them. */
     if (sender.references != 0) sender_write(e, address, (struct sender){.waiting = sender.waiting});
 }
 
@@ -71,7 +78,8 @@ bool sender_has_waiting(const struct entities *e, const struct address *address)
     return e->metadata.waiting.count != 0 && sender_read(e, address).waiting != 0;
 }
 
-/* The waiting messages have been counted as they arrived. */
+/* Import a sender's row during a move. Its waiting messages were unpacked earlier and counted one by one, so the
+ * local count is kept instead of the imported one. */
 void sender_unpack(struct entities *e, struct word key, struct word record)
 {
     struct address address;

@@ -1,10 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* supervision.c - restarts or stops an entity after a fault, and lets a stopped entity continue.
- * Rules, defined in README.md: Y13 same-key-supervises; Y14 no-retry. */
+ *
+ * A fault is a turn whose handler returned an invalid code or misused the API. The turn's changes are already
+ * discarded when this file runs. The type's on_fault then decides: RESUME leaves the entity as it was, RESTART
+ * resets it, and STOP makes it reject messages until it is resumed. ESCALATE stops it and notifies its supervisor,
+ * which is the entity of the supervising type with the same key.
+ *
+ * Rules, defined in ../README.md: Y13 same-key-supervises; Y14 no-retry. */
 #include <stdio.h>
 
 #include "statemachine/runtime/entities/actors/actors.h"
 
+/* Reset an entity to an empty record in its first phase. Its pending replies fail, and answers to its earlier jobs
+ * no longer reach it. */
 static void supervision_restart(struct entities *e, const struct address *address, const struct slot *slot)
 {
     struct record_capacity record;
@@ -22,7 +30,8 @@ void supervision_end(struct entities *e, const struct address *address, const st
     entity_remove(e, address, slot, phase, record);
 }
 
-/* A fault at the first message stops the entity, too, because later messages may need that message. */
+/* Mark an entity as stopped. If the fault came at its first message, the entity is created in the stopped state.
+ * Otherwise the next message would create it, and run as if the failed one had never been sent. */
 static void supervision_stop(struct entities *e, const struct address *address, const struct slot *slot)
 {
     struct row head = slot->row != NULL ? *slot->row : (struct row){.due_ns = entity_timer_ns(e, slot->type, 0)};
@@ -33,6 +42,7 @@ static void supervision_stop(struct entities *e, const struct address *address, 
     entity_store(e, address, slot, head, &record);
 }
 
+/* Send the supervisor a .fault message with the name of the failed message and the reason. */
 static void supervision_escalate(struct entities *e, const struct envelope *failed, const char *supervisor)
 {
     struct envelope envelope = {.kind = LOCKSTEP_FAULT, .layout = &layout_of_fault, .from = failed->to};

@@ -1,7 +1,16 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* tick.c - finds and runs the timers that are due and the messages that wait. While statemachine/runtime/background/
- * searches for the work that crashes the state machine, all messages that follow from a tick's work wait.
- * Rules: Y11 timer-of-the-phase; Y12 bounded-ticks; Y28 rewind; Y40 three-levels. */
+/* tick.c - runs the timers that are due, and delivers the messages that earlier commands left waiting.
+ *
+ * A state machine has no clock of its own. It tells the node when it next has work, and the leader then appends a
+ * "tick" command to the log, so all replicas do the work at the same position. The loop of a tick is in
+ * statemachine/runtime/background/background.c, which calls the tick_on_ functions here for one item at a time,
+ * oldest first.
+ *
+ * After a tick has crashed, that loop searches for the cause by running one item per tick. During the search, the
+ * messages that an item sends wait for ticks of their own, so that a crash points to a single handler. The item that
+ * crashes again is "blamed": its handler is not run a third time (Y12).
+ *
+ * This file also adjusts all timers after a "rewind", in which log time moves backwards (Y28). */
 #include <xxhash.h>
 
 #include "statemachine/runtime/entities/actors/actors.h"
@@ -34,7 +43,8 @@ static uint32_t work_bucket(const struct entities *e, struct work work)
                                   : system_row_bucket(row->type, row_key(row), row->key_bytes) % BUCKETS;
 }
 
-/* While the oldest work is that of a bucket that is being packed or unpacked, all work waits (SH7). */
+/* Return the oldest timer or waiting message, whether or not it is due yet. due_ns is NEVER if there is none that
+ * may run. */
 static struct work tick_next(const struct entities *e)
 {
     struct work next = tick_next_timer(e);
@@ -43,6 +53,9 @@ static struct work tick_next(const struct entities *e)
     if (message_ns < e->metadata.waiting_due_ns && usage_is_above_twice(e)) message_ns = e->metadata.waiting_due_ns;
     if (message_ns < next.due_ns) next = (struct work){NULL, message_ns};
 
+    /* A bucket that is being packed or unpacked is incomplete, so its entities must not take turns. Only the
+     * earliest item can be found cheaply, so later work waits too, until the item has left or its bucket is served
+     * (SH7). */
     if (e->shards != NULL && next.due_ns != NEVER && !bucket_is_served(e, work_bucket(e, next))) next.due_ns = NEVER;
     return next;
 }
@@ -67,7 +80,8 @@ static void tick_set_timer(struct entities *e, const struct address *address, ui
                  &record);
 }
 
-/* Keep a timer that has failed, for this incarnation alone (Y25). The reason is in `why`. */
+/* Store a failed timer as a dead letter, with the reason in e->why. The dead letter is bound to the entity's
+ * incarnation, so resending it cannot fire the timer of a later entity at this address (Y25). */
 static void tick_keep_timer(struct entities *e, struct envelope *envelope, const char *phase, int32_t code)
 {
     char text[16 * LOCKSTEP_WORD_BYTES];
@@ -76,6 +90,7 @@ static void tick_keep_timer(struct entities *e, struct envelope *envelope, const
     dead_letters_add(e, envelope, code, message_format(text, envelope->layout, phase));
 }
 
+/* Fire an entity's timer. Every path moves or clears the timer; otherwise the tick would find the same timer again. */
 static void tick_entity(struct entities *e, const struct row *row, bool is_blamed)
 {
     struct envelope envelope;
@@ -110,6 +125,8 @@ static void tick_entity(struct entities *e, const struct row *row, bool is_blame
     }
 }
 
+/* Deliver the oldest waiting message and the messages that follow from it. `is_blamed` points to a bool, so that
+ * this function can also be passed to run_queue_would_grow(). */
 static void tick_deliver(struct entities *e, const void *is_blamed)
 {
     dispatcher_deliver_waiting(e, *(const bool *)is_blamed);
@@ -164,8 +181,9 @@ void tick_on_do_work(struct background *b, bool is_blamed)
     dispatcher_drain(e, e->metadata.background.search.ticks_left == 0);
 }
 
-/* The fingerprint uses the type's name, because an upgrade may renumber the types. */
-static uint64_t tick_mark(const struct entities *e, struct work work)
+/* Return a fingerprint by which the next tick of a search recognizes this item. It uses the type's name and not its
+ * number, because an upgrade between the two ticks may renumber the types. */
+static uint64_t tick_fingerprint(const struct entities *e, struct work work)
 {
     if (work.timers == NULL) return e->metadata.waiting.first;
 
@@ -180,7 +198,7 @@ bool tick_on_find_work(struct background *b, uint64_t *ret_mark)
     const struct work work = tick_next(e);
     if (work.due_ns > e->time_ns || entities_have_failed(e)) return false;
 
-    if (ret_mark != NULL) *ret_mark = tick_mark(e, work);
+    if (ret_mark != NULL) *ret_mark = tick_fingerprint(e, work);
     return true;
 }
 
@@ -196,6 +214,7 @@ struct rewind {
     uint64_t old_ns;
 };
 
+/* Adjust the timestamps inside a row after a rewind, and return the row's new timer. */
 static uint64_t rewind_row(void *context, const struct row *row, char *record)
 {
     const struct rewind *rewind = context;

@@ -1,6 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* turn.c - one entity handles one message.
  *
+ * This is called a turn, and it is atomic. The handler works on a copy of the entity's record, and its calls to send
+ * a message, change the phase or set the timer are only recorded. turn_take() commits all of these if the handler
+ * succeeds, and none otherwise.
+ *
  *   find the entity and the rule ─> copy the record ─> call the handler ─┬─ done: store the copy, the phase and the timer
  *                                                                        └─ refused, or a fault: withdraw its messages
  *
@@ -47,13 +51,15 @@ static struct entities *turn_machine(struct lockstep_turn *handle)
     return ((struct turn *)(void *)handle)->e;
 }
 
+/* Mark the turn as a fault. The handler keeps running, so only its first mistake is recorded. */
 static void turn_fail(struct entities *e, const char *why)
 {
     if (e->turn->code == 0) e->turn->code = REFUSE(e, LOCKSTEP_FAULTED, "%s", why);
 }
 
-/* Whether the turn may continue with this message. Most layouts are checked only once. */
-static bool turn_accepts(struct entities *e, const struct lockstep_layout *layout, const void *message)
+/* Validate a message and its layout from the handler. Returns false if they are invalid, or if the turn has already
+ * failed. Layouts that passed are cached by address, to avoid checking every field on every send. */
+static bool turn_validate_message(struct entities *e, const struct lockstep_layout *layout, const void *message)
 {
     const struct lockstep_layout **sound = &e->turn->checked_layouts[(uintptr_t)layout % LAYOUTS_REMEMBERED];
     if (e->turn->code != 0) return false;
@@ -67,6 +73,8 @@ static bool turn_accepts(struct entities *e, const struct lockstep_layout *layou
     return e->turn->code == 0;
 }
 
+/* Queue a message from the current entity. A turn is atomic and cannot be split across ticks, so a turn that sends
+ * too much is rejected. */
 static void turn_post(struct entities *e, struct envelope *envelope, const void *message)
 {
     const size_t sent_count = e->run_queue->count - e->turn->queued_count;
@@ -105,7 +113,7 @@ static void turn_tell(struct lockstep_turn *handle, const struct lockstep_addres
                       const struct lockstep_layout *layout, const void *message)
 {
     struct entities *e = turn_machine(handle);
-    if (turn_accepts(e, layout, message)) turn_post_to(e, LOCKSTEP_MESSAGE, to, layout, message);
+    if (turn_validate_message(e, layout, message)) turn_post_to(e, LOCKSTEP_MESSAGE, to, layout, message);
 }
 
 static void turn_job(struct lockstep_turn *handle, const char *queue, const struct lockstep_layout *layout,
@@ -116,7 +124,7 @@ static void turn_job(struct lockstep_turn *handle, const char *queue, const stru
     envelope_begin(&envelope, ENVELOPE_JOB, layout);
 
     if (!name_is_valid(queue)) turn_fail(e, "the name of a queue must have " NAME_FORM);
-    if (!turn_accepts(e, layout, message)) return;
+    if (!turn_validate_message(e, layout, message)) return;
 
     address_set(&envelope.to, word_of(queue));
     turn_post(e, &envelope, message);
@@ -125,7 +133,7 @@ static void turn_job(struct lockstep_turn *handle, const char *queue, const stru
 static void turn_answer(struct lockstep_turn *handle, const struct lockstep_layout *layout, const void *message)
 {
     struct entities *e = turn_machine(handle);
-    if (!turn_accepts(e, layout, message)) return;
+    if (!turn_validate_message(e, layout, message)) return;
 
     const struct lockstep_layout *declared = e->turn->handle.rule->answer;
     if (declared != NULL && !layout_equal(layout, declared)) e->turn->code = message_refuse_answer(e, layout, declared);
@@ -163,6 +171,7 @@ static void turn_end(struct lockstep_turn *handle)
     turn_machine(handle)->turn->ends = true;
 }
 
+/* Implements lockstep_decide(): a supervisor resumes or restarts the stopped entity of `type` that has the same key. */
 static void turn_decide(struct lockstep_turn *handle, const char *type, uint32_t strategy)
 {
     struct entities *e = turn_machine(handle);
@@ -180,6 +189,8 @@ static void turn_decide(struct lockstep_turn *handle, const char *type, uint32_t
                  strategy == LOCKSTEP_RESUME ? &layout_of_resume : &layout_of_restart, NULL);
 }
 
+/* Implements lockstep_defer(), and returns the reply's number. The result is 0 if the message did not come directly
+ * from a client. An answer to number 0 is ignored, so one handler can serve both clients and entities. */
 static uint64_t turn_defer(struct lockstep_turn *handle, uint64_t timeout_ns)
 {
     struct entities *e = turn_machine(handle);
@@ -197,7 +208,7 @@ static uint64_t turn_defer(struct lockstep_turn *handle, uint64_t timeout_ns)
 static void turn_post_reply(struct entities *e, uint64_t number, int32_t code, const struct lockstep_layout *layout,
                             const void *record)
 {
-    if (!turn_accepts(e, layout, record) || number == 0) return;
+    if (!turn_validate_message(e, layout, record) || number == 0) return;
 
     struct envelope reply = {
         .kind = ENVELOPE_REPLY, .code = code, .reply_number = number, .layout = layout, .to = e->turn->envelope->to};
@@ -282,6 +293,9 @@ static int32_t turn_find_rule(struct entities *e, const struct envelope *envelop
 
     if (slot->row != NULL && slot->row->condition != CONDITION_RUNNING)
         return REFUSE(e, LOCKSTEP_STOPPED, "it was stopped after a fault, and takes .resume, .restart, .end");
+
+    /* A timer's message names the phase that set it. A failed timer can be resent from the dead letters much later,
+     * and must not trigger the timer rule of another phase. */
     if (envelope->kind == LOCKSTEP_TIMER && strcmp(message, phase_name) != 0)
         return REFUSE(e, LOCKSTEP_NO_RULE, "it is %s, and the timer belongs to another phase", phase_name);
 
@@ -314,7 +328,8 @@ __attribute__((noinline)) static int32_t turn_convert(struct entities *e, const 
     return REFUSE(e, LOCKSTEP_MALFORMED, "its `%s` has no field `%s`", wanted->name, lost.text);
 }
 
-/* The message as the rule's handler expects it. Two source files may define different structs of the same name. */
+/* Set *ret to the message in the layout that the handler expects, or to NULL if it has no fields. Sender and
+ * receiver may define different structs with the same name, and the fields are then matched by name. */
 static int32_t turn_message(struct entities *e, const struct envelope *envelope, const struct lockstep_rule *rule,
                             const void *message, const void **ret)
 {
@@ -328,7 +343,7 @@ static int32_t turn_message(struct entities *e, const struct envelope *envelope,
 
 /* Decide the outcome of a turn after its handler has returned `result`: 0, a rejection code, or LOCKSTEP_FAULTED
  * (Y4). */
-static int32_t turn_judge(struct entities *e, const struct type *type, int result)
+static int32_t turn_outcome(struct entities *e, const struct type *type, int result)
 {
     const struct turn *turn = e->turn;
     if (turn->code != 0) return turn->code;
@@ -343,6 +358,8 @@ static int32_t turn_judge(struct entities *e, const struct type *type, int resul
     if (turn->deferred.number != 0 && turn->answer != NULL)
         return REFUSE(e, LOCKSTEP_FAULTED, "after lockstep_defer(), answer with LOCKSTEP_ANSWER_DEFERRED");
 
+    /* Zero the record's unused bytes, and check its values. The handler may have left uninitialized memory in
+     * padding or after a text, which would make the replicas' hashes differ (Y20). */
     if (!record_clean(type->behaviour->record, &e->turn->record, e->why)) return LOCKSTEP_FAULTED;
     return turn->has_replies ? replies_check(e, &turn->envelope->to, turn->queued_count, &turn->deferred) : 0;
 }
@@ -404,7 +421,7 @@ static int32_t turn_call(struct entities *e, const struct envelope *envelope, co
     e->run_queue->steps = e->turn->handle.steps;
     if (e->turn->next_phase == LOCKSTEP_SAME) e->turn->next_phase = phase;
 
-    int32_t code = turn_judge(e, &e->types[slot->type], result);
+    int32_t code = turn_outcome(e, &e->types[slot->type], result);
 
     /* A declared answer is always present in the reply. If the handler gave none, all fields are zero (Y9). */
     if (e->turn->answer == NULL && rule->answer != NULL) {
@@ -414,7 +431,9 @@ static int32_t turn_call(struct entities *e, const struct envelope *envelope, co
     return code;
 }
 
-/* The entity's timer after a turn that was done (Y11). */
+/* Return the entity's timer after a successful turn. A time that the handler has set wins, and entering a phase
+ * starts that phase's timer. A message that stays in the phase leaves the timer alone, so traffic cannot postpone a
+ * timeout (Y11). */
 static uint64_t turn_due_ns(const struct entities *e, const struct envelope *envelope, const struct slot *slot)
 {
     if (e->turn->sets_timer) return e->turn->timer_ns;

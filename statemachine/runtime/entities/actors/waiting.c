@@ -5,7 +5,7 @@
  * A waiting message is a system row: a struct waiting_head and the text of envelope_format(). While messages of a
  * command or a timer wait, a second system row holds their struct cause, so that a cycle ends although it is spread
  * over many ticks.
- * Rules, defined in README.md: Y5 the-rest-waits; Y7 order-of-a-pair; Y12 bounded-ticks. */
+ * Rules, defined in ../README.md: Y5 the-rest-waits; Y7 order-of-a-pair; Y12 bounded-ticks. */
 #include <stdio.h>
 
 #include "statemachine/runtime/entities/actors/actors.h"
@@ -15,7 +15,7 @@ struct waiting_head {
     uint64_t since_ns, cause, incarnation;
 };
 
-/* Nearly the usage of a system row with this text. */
+/* Estimate the usage of a waiting message with this text. The estimate ignores rounding and the hash table. */
 static uint64_t waiting_size(struct word text)
 {
     return sizeof(struct row) + sizeof(uint64_t) + sizeof(struct waiting_head) + text.bytes;
@@ -97,6 +97,8 @@ bool waiting_ends_first_cause(struct entities *e)
     if (cause.messages > e->metadata.limits.messages || cause.messages >= CAUSE_FILLED_STATE) return true;
     if (!usage_is_too_much_for_one(e, cause.waiting_bytes, cause.fan_out)) return false;
 
+    /* This one cause accounts for too much of the full state. Mark it, so that its messages become dead letters.
+     * Otherwise they would stay at the head of the list and block everybody else's (Y41). */
     cause.messages = CAUSE_FILLED_STATE;
     system_row_write(&e->background, SYSTEM_ROW_CAUSE, NUMBER_KEY(head.cause), &cause, sizeof cause);
     return true;

@@ -1,18 +1,23 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* chunks.c - turns the rows of a bucket into chunks and back, in steps of bounded size.
  *
+ * To move a bucket, the giving shard "packs" it: each row is removed from the store and appended to a chunk. The
+ * receiving shard "unpacks" the chunks into rows again. A bucket can be large, so both happen over several ticks,
+ * with the progress saved in struct bucket, while the shard keeps serving its other buckets.
+ *
  * A chunk is a system row that holds whole *items*: a struct row, a key and a record, without alignment. Most items
  * are copies of rows. A row that is linked into a list of the shard is packed and unpacked by its own module. Chunks
  * have no timers and are in no list, so a bucket that is packed cannot act. Chunks are untrusted: an item is checked
  * before it is unpacked.
- * Rules, defined in README.md: SH1 bucket-is-the-unit; SH7 move. */
+ * Rules, defined in ../README.md: SH1 bucket-is-the-unit; SH7 move. */
 #include <stdlib.h>
 #include <xxhash.h>
 
 #include "statemachine/runtime/entities/shards/shards.h"
 
 enum { STEP_ROWS = 4096, STEP_CHUNKS = 8, STEP_LINKS = 4 * STEP_ROWS, STEP_CHUNKS_DROPPED = 256 };
-/* The stages of packing. Waiting messages come first, because they are counted in their senders' rows. */
+/* The stages of packing, in order. Waiting messages come first, because removing one updates its sender's system
+ * row, which must not have been packed yet. */
 enum { STAGE_WAITING, STAGE_DEAD_LETTERS, STAGE_ENTITIES, STAGE_SYSTEM_ROWS, STAGE_KEPT, STAGES };
 
 static_assert(sizeof(struct row) + UINT8_MAX + ITEM_BYTES_MAX <= CHUNK_BYTES_MAX, "a chunk holds any item");
@@ -51,6 +56,7 @@ bool chunks_drop(struct entities *e, uint32_t number, struct bucket *bucket)
 
 /* --- packing --- */
 
+/* The state of one step of packing. */
 struct packing {
     struct entities *e;
     uint32_t number;
@@ -79,7 +85,8 @@ static void packing_flush(struct packing *packing)
     packing->bytes = 0;
 }
 
-/* The record is in e->scratch.chunks.item. */
+/* Append an item to the current chunk, or to a new chunk if it does not fit. The caller has put the item's record
+ * into e->scratch.chunks.item. */
 static void packing_add(struct packing *packing, struct row head, const char *key)
 {
     struct entities *e = packing->e;
@@ -121,6 +128,7 @@ static void item_account(struct entities *e, const struct row *head, const char 
     outbox_account(e, head, key, record, sign);
 }
 
+/* Remove one row from the store and pack it. No event is emitted, because the entity has not ended. */
 static void packing_take(struct packing *packing, struct rows *rows, const struct chosen_row *chosen)
 {
     struct entities *e = packing->e;
@@ -144,6 +152,8 @@ static void packing_take(struct packing *packing, struct rows *rows, const struc
     packing_add(packing, head, chosen->key);
 }
 
+/* Remember a row's key for packing. The row cannot be removed yet, because that would disturb the hash table that is
+ * being visited. */
 static void packing_choose(void *context, const struct row *row)
 {
     struct packing *packing = context;
@@ -152,7 +162,8 @@ static void packing_choose(void *context, const struct row *row)
     packing->e->has_failed |= !buffer_append(&packing->chosen, &chosen, sizeof chosen);
 }
 
-/* Numbered rows come in the order of their numbers, so the jobs of one step keep their order. */
+/* Order rows by type and key. Keys are compared from their last byte, which sorts little-endian numbers by value, so
+ * the jobs of one step keep their order. */
 static int chosen_row_compare(const void *left, const void *right)
 {
     const struct chosen_row *a = left, *b = right;
@@ -163,9 +174,11 @@ static int chosen_row_compare(const void *left, const void *right)
     return 0;
 }
 
-/* Returns true if the store has no further row of the bucket. Y23: the order of rows with equal hashes differs
- * between replicas, so the rows are sorted. */
-static bool packing_empty(struct packing *packing, struct rows *rows)
+/* Pack as many of the bucket's rows in this store as the budget allows. Returns true if none is left.
+ *
+ * The rows are sorted first. Replicas visit rows with equal hashes in different orders, and would otherwise build
+ * different chunks and diverge (Y23). */
+static bool packing_drain_store(struct packing *packing, struct rows *rows)
 {
     buffer_clear(&packing->chosen);
     rows_sample(rows, packing->number, STEP_ROWS, packing_choose, packing);
@@ -184,9 +197,9 @@ static bool packing_do_stage(struct packing *packing)
     case STAGE_WAITING: return packing_walk(packing, &e->metadata.waiting, SYSTEM_ROW_WAITING, waiting_pack);
     case STAGE_DEAD_LETTERS:
         return packing_walk(packing, &e->metadata.background.dead_letters, SYSTEM_ROW_DEAD_LETTER, dead_letters_pack);
-    case STAGE_ENTITIES: return packing_empty(packing, e->rows);
-    case STAGE_SYSTEM_ROWS: return packing_empty(packing, e->system_rows);
-    default: return packing_empty(packing, e->kept_rows);
+    case STAGE_ENTITIES: return packing_drain_store(packing, e->rows);
+    case STAGE_SYSTEM_ROWS: return packing_drain_store(packing, e->system_rows);
+    default: return packing_drain_store(packing, e->kept_rows);
     }
 }
 
@@ -211,6 +224,7 @@ struct item {
     struct record_capacity entity; /* the record of an entity, aligned and whole */
 };
 
+/* Validate an entity from a chunk against its type, and copy its record to item->entity. */
 static bool item_is_sound_entity(struct entities *e, struct item *item)
 {
     const struct type *type = &e->types[item->head.type];
@@ -225,7 +239,8 @@ static bool item_is_sound_entity(struct entities *e, struct item *item)
            record_stored_bytes(layout, &item->entity) == item->record.bytes;
 }
 
-/* Read the next item of a bucket's chunk. false = the chunk has no such item. */
+/* Parse and validate the next item, and advance *chunk past it. Returns false at the end of the chunk, and for an
+ * item that is malformed or belongs to another bucket. */
 static bool item_read(struct entities *e, uint32_t bucket, struct word *chunk, struct item *ret)
 {
     struct row *head = &ret->head;

@@ -1,6 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* delivery.c - handles a batch from another shard's outbox, and replies with the Confirmation.
- * Rules, defined in README.md: SH3 exactly-once-in-order; SH6 full-shard. */
+ *
+ * This is the receiving side of actors/outbox.c. The relay may deliver a batch late or several times, so each "pair"
+ * of a sending and a receiving bucket has a count of handled messages. The count changes in the same command as the
+ * message's turn, so each message takes effect exactly once. A batch may be handled only in part; the sender keeps
+ * whatever is not confirmed, and sends it again.
+ *
+ * Rules, defined in ../README.md: SH3 exactly-once-in-order; SH6 full-shard. */
 #include "statemachine/runtime/entities/shards/shards.h"
 
 struct delivery {
@@ -11,6 +17,8 @@ struct delivery {
     bool has_filled_state; /* Y41: the message's cascade has filled the state, so the message becomes a dead letter */
 };
 
+/* Deliver one message, and count it as handled even if it is returned or becomes a dead letter. This may run twice,
+ * first as a dry run, so it parses the text itself to set up the cause and the client afresh. */
 static void delivery_run(struct entities *e, const void *context)
 {
     const struct delivery *delivery = context;
@@ -27,6 +35,7 @@ static void delivery_run(struct entities *e, const void *context)
     dispatcher_drain(e, true);
 }
 
+/* Parse a message of the batch into *ret. Returns false if it is malformed, or of a kind that never crosses shards. */
 static bool delivery_read(struct entities *e, const struct pb_carried_message *carried, struct delivery *ret)
 {
     struct envelope envelope;

@@ -1,10 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* gather.c - a page of an ordered list whose entities are on several shards.
  *
+ * An entity's "place" is its position in the list's order. A page's "bound" is the place up to which the page is
+ * known to be complete. A bucket is "covered" once a shard has contributed its entities.
+ *
  * The query visits the shards in turn. Each shard merges the entities of its own buckets into the page so far, and
  * redirects the query with that page added, until all buckets are covered. So a bucket counts once, even if it moves
  * meanwhile.
- * Rule, defined in README.md: SH11 lists-across-shards. */
+ * Rule, defined in ../README.md: SH11 lists-across-shards. */
 #include "statemachine/runtime/entities/shards/shards.h"
 #include "statemachine/runtime/tree.h"
 
@@ -46,7 +49,8 @@ static struct word gather_merge(struct entities *e, const struct gather *gather,
 {
     const struct pb_gathered *earlier = &gather->request->gathered;
 
-    /* Each page is complete only up to its bound, so the merged page must stop at the earlier of the two. */
+    /* Stop at the earlier of the two bounds. If one shard stopped reading at "f" and the other at "m", the first may
+     * still have a "g". Listing the other's "h" would move the cursor past that entity for good. */
     struct word bound = gather_is_before(gather, own_bound, earlier->bound) ? own_bound : earlier->bound;
     struct word last = bound;
 

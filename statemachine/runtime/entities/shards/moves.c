@@ -1,6 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* moves.c - the steps by which a bucket moves from one shard to another. chunks.c packs and unpacks the rows.
  *
+ * The two shards have separate logs, and a bucket must never be served by both. So the giver stops serving it before
+ * making the offer, and only the receiver decides whether the move succeeds. The giver keeps its copy until it
+ * learns that decision, however long this takes. With a timeout, it could resume serving a bucket that the receiver
+ * has already accepted. Each attempt has a new "epoch", by which late and repeated requests are recognized.
+ *
  *   giver:      SERVED ─ Give ─> PACKING ─> OFFERED ── Settle ──┬─ taken ────> AWAY
  *                                    ReadChunk │           ^    └─ declined ─> UNPACKING ─> SERVED, with the next epoch
  *                                              v           │
@@ -9,7 +14,7 @@
  *
  * Each reply has the next request, so a relay only carries bytes. Ticks continue with a step that is too large for
  * its command.
- * Rules, defined in README.md: SH2 one-owner; SH7 move; SH9 restore-is-fenced. */
+ * Rules, defined in ../README.md: SH2 one-owner; SH7 move; SH9 restore-is-fenced. */
 #include <inttypes.h>
 #include <sys/param.h>
 #include <xxhash.h>
@@ -39,7 +44,8 @@ static void bucket_set_hint(struct bucket *bucket, uint64_t shard, uint64_t epoc
 
 /* --- steps --- */
 
-/* Do one bounded step of the bucket's state, and store the bucket. */
+/* Pack, unpack or delete a bounded amount of the bucket, enter the next state if that work is complete, and store
+ * the bucket's record. */
 static void moves_advance(struct entities *e, uint32_t number, struct bucket *bucket)
 {
     if (bucket->state == BUCKET_STATE_PACKING && chunks_pack(e, number, bucket)) {
@@ -64,7 +70,8 @@ void moves_step(struct entities *e)
     moves_advance(e, number, &bucket);
 }
 
-/* The bucket goes into a state that adds chunks. It has none now. */
+/* Reset a bucket's record for packing or receiving in a new epoch. Chunks of an earlier move must be gone, because
+ * the record forgets them. `peer` is the other shard, or 0 if the bucket is packed only to be deleted. */
 static void bucket_begin(const struct entities *e, struct bucket *bucket, enum pb_bucket_state state, uint64_t epoch,
                          uint32_t peer)
 {
@@ -81,6 +88,8 @@ static void bucket_begin(const struct entities *e, struct bucket *bucket, enum p
 
 /* --- the giver --- */
 
+/* Start moving a bucket to another shard. The request names the epoch that its sender saw, so a delayed copy cannot
+ * give the bucket away again after it has come back. */
 static int32_t moves_give_one(struct entities *e, struct pb_bucket_owner move)
 {
     const uint32_t number = move.bucket;
@@ -104,7 +113,7 @@ static int32_t moves_give_one(struct entities *e, struct pb_bucket_owner move)
     return 0;
 }
 
-/* The buckets before a rejected one stay given. */
+/* Start several moves. This is not atomic: if one is rejected, the moves before it continue. */
 int32_t moves_give(struct entities *e, struct pb_list moves)
 {
     if (moves.count > MOVES_AT_ONCE) return REFUSE(e, LOCKSTEP_TOO_MANY, "give fewer buckets at once");
@@ -130,6 +139,8 @@ int32_t moves_pin(struct entities *e, struct pb_pin_request request)
     return 0;
 }
 
+/* Reply with the Import request that carries one chunk to the receiver. The reply is empty if the offer is no longer
+ * open. */
 int32_t moves_read_chunk(struct entities *e, struct pb_chunk_id id)
 {
     int32_t code = shards_check_running(e);
@@ -157,6 +168,8 @@ int32_t moves_read_chunk(struct entities *e, struct pb_chunk_id id)
     return shards_reply_step(e, KIND_IMPORT);
 }
 
+/* Apply the receiver's decision on the giver: delete the chunks if the bucket was taken, and otherwise unpack them
+ * and serve the bucket again. */
 int32_t moves_settle(struct entities *e, const struct pb_settlement *settlement)
 {
     const enum pb_decline decline = settlement->decline;
@@ -196,8 +209,10 @@ static int32_t import_ask_for_chunk(struct entities *e, const struct pb_offer *o
     return shards_reply_step(e, KIND_READ_CHUNK);
 }
 
-/* Why the offer cannot be taken, as far as that is known before its chunk is stored. */
-static enum pb_decline import_judge(struct entities *e, const struct pb_offer *offer, const struct bucket *bucket)
+/* Return the reason to decline an offer, or DECLINE_NONE. This is checked again for every chunk, because the shard
+ * may be upgraded or fill up during the transfer. */
+static enum pb_decline import_decline_reason(struct entities *e, const struct pb_offer *offer,
+                                             const struct bucket *bucket)
 {
     if (offer->version != moves_version(e) || offer->layouts != types_hash(e)) return DECLINE_VERSION;
     if (offer->time_ns > e->time_ns + CLOCK_GAP_NS_MAX) return DECLINE_CLOCK;
@@ -219,7 +234,8 @@ static void import_raise_numbers(struct entities *e, const struct pb_offer *offe
     e->metadata.last_reply = MAX(e->metadata.last_reply, MIN(offer->replies, highest));
 }
 
-/* The decision is made once, because the bucket leaves the state RECEIVING, and its epoch stays (SH7). */
+/* Accept or decline the bucket, and reply with the Settle request for the giver. The decision is stored with the
+ * epoch, so a repeated offer gets the same answer even if, say, space has been freed since (SH7). */
 static int32_t import_decide(struct entities *e, const struct pb_offer *offer, struct bucket *bucket,
                              enum pb_decline decline)
 {
@@ -239,10 +255,12 @@ static int32_t import_decide(struct entities *e, const struct pb_offer *offer, s
     return import_reply_decision(e, offer, decline);
 }
 
+/* Store a chunk of the current offer, and reply with the request for the next chunk or with the decision. The reply
+ * is empty while the decision has to wait. */
 static int32_t import_chunk(struct entities *e, const struct pb_offer *offer, struct bucket *bucket)
 {
     const uint32_t number = offer->id.bucket;
-    enum pb_decline decline = offer->broken ? DECLINE_SKIPPED : import_judge(e, offer, bucket);
+    enum pb_decline decline = offer->broken ? DECLINE_SKIPPED : import_decline_reason(e, offer, bucket);
     if (decline != DECLINE_NONE) return import_decide(e, offer, bucket, decline);
 
     /* Accept only the next chunk. Others are duplicates or out of order, and the reply asks for the right one. */
@@ -269,7 +287,8 @@ int32_t moves_import(struct entities *e, const struct pb_offer *offer)
         return REFUSE(e, LOCKSTEP_MALFORMED, "the offer is for shard %" PRIu32, offer->shard);
 
     struct bucket bucket = e->shards->buckets[number];
-    /* A higher epoch exists only if the offer was taken, or if its giver knows the decision. */
+    /* This offer is from an earlier epoch, so answer "taken". The epoch can only have advanced if the offer was
+     * taken, or if the giver has already processed a decline. In the second case the giver ignores this answer. */
     if (offer->id.epoch < bucket.epoch) return import_reply_decision(e, offer, DECLINE_NONE);
 
     /* The same epoch means a repeated offer, which must get the same decision (SH7). */

@@ -1,8 +1,17 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* shards.c - the map of the shards; joining, marks and fencing. Nothing here runs in a dry run.
- * A cluster that is not a shard has none of these rows, and serves all buckets.
- * Rules, defined in README.md: SH2 one-owner; SH9 restore-is-fenced; SH10 restore-point; SH16 removal-or-return;
- * SH17 later-rejoin-wins. */
+/* shards.c - maintains the map of the shards, and handles joining, backup marks and rejoining after a restore.
+ *
+ * There is no coordinator. Each shard has its own "map" of all shards, their endpoints and the likely owner of each
+ * bucket. Maps converge by gossip: the relay takes one shard's map to another (Gossip, Compare), and a side that
+ * lacks something merges the other's map (Learn).
+ *
+ * A restored shard may have lost moves and messages, so it is fenced until an operator runs a "rejoin". The rejoin
+ * stops traffic between the shards (Hold), compares what they have seen of each other (GetHistory), gives each
+ * bucket one owner (Assign), and resumes (Release). It starts a new "generation" of the map, so that gossip cannot
+ * bring the old ownership back (SH9, SH17).
+ *
+ * A cluster that is not a shard has none of this state, and serves all buckets. Nothing here runs in a dry run.
+ * store/buckets.c defines further terms, and ../README.md the SH rules. */
 #include <inttypes.h>
 #include <stdatomic.h>
 #include <stdlib.h>
@@ -27,6 +36,8 @@ static void shards_store_map(struct entities *e)
     for (uint32_t number = 0; number < BUCKETS; number++) shards_hint(e, number, shards->map.owners[number]);
 }
 
+/* Allocate the caches that only a shard needs. If memory runs out, this marks the runtime as failed and returns
+ * false. */
 static bool shards_open(struct entities *e)
 {
     lk_assert(e->shards == NULL);
@@ -121,6 +132,7 @@ static int32_t shards_check_application(struct entities *e, const struct shard_m
     return REFUSE(e, LOCKSTEP_NO_RULE, "this cluster is a shard of another application");
 }
 
+/* Check that a map agrees with this shard about which cluster has which shard number. */
 static int32_t shards_check_ids(struct entities *e, const struct shard_map *map)
 {
     if (map->shards[e->metadata.shard.number].cluster_id != e->cluster_id)
@@ -137,19 +149,23 @@ static int32_t shards_check_ids(struct entities *e, const struct shard_map *map)
     return 0;
 }
 
-/* A map from before a rejoin may name moves and shards that the restore has undone (SH17). */
+/* Whether the map predates this shard's latest rejoin. Such a map must not be merged, because it may name moves and
+ * shards that a restore has undone (SH17). */
 static bool shards_map_is_outdated(const struct entities *e, const struct shard_map *map)
 {
     return shard_map_generation(map) < shard_map_generation(&e->shards->map);
 }
 
-/* Whether this shard was restored from a backup that lacks the writer of the map (SH17). */
-static bool shards_meet_stranger(const struct entities *e, const struct shard_map *map)
+/* Whether the map comes from a "stranger": a shard that this fenced shard does not know. That happens when this
+ * shard was restored from a backup that is older than the other shard (SH17). */
+static bool shards_map_is_from_stranger(const struct entities *e, const struct shard_map *map)
 {
     return shards_are_fenced(e) && shard_map_has(map, map->self) && shards_find(e, map->self) == NULL;
 }
 
-/* Of a removal and its cancellation, the first one to arrive here counts (SH16). */
+/* Reject an operator's map that conflicts with a removal, or with the cancellation of a removal, that this shard
+ * already knows. If one operator removes a shard while another reactivates it, only the first to arrive may succeed;
+ * otherwise buckets could move to a removed shard (SH16). */
 static int32_t shards_check_removals(struct entities *e, const struct shard_map *map)
 {
     for (uint32_t number = 1; number <= map->last; number++) {
@@ -166,10 +182,11 @@ static int32_t shards_check_removals(struct entities *e, const struct shard_map 
     return 0;
 }
 
+/* Merge a map from an operator or from another shard into the local one, unless it is outdated or conflicts. */
 static int32_t shards_learn_map(struct entities *e, const struct shard_map *map, bool is_from_operator)
 {
     /* Record the unknown shard's endpoints, which GetHistory reports to a rejoin. */
-    if (!is_from_operator && shards_meet_stranger(e, map)) {
+    if (!is_from_operator && shards_map_is_from_stranger(e, map)) {
         const char *endpoints = map->shards[map->self].endpoints;
         system_row_write(&e->background, SYSTEM_ROW_STRANGER, word_of(""), endpoints, strlen(endpoints));
         return 0;
@@ -238,20 +255,20 @@ static int32_t shards_compare_map(struct entities *e, const struct pb_shard_map 
         return shards_reply_fence(e, map, shard_map_generation(&e->shards->map));
 
     if (shards_check_application(e, map) != 0) return LOCKSTEP_NO_RULE;
-    if (shards_meet_stranger(e, map)) return shards_reply_learn(e, message, true);
+    if (shards_map_is_from_stranger(e, map)) return shards_reply_learn(e, message, true);
     int32_t code = shards_check_running(e);
     if (code != 0) return code;
 
     /* A sender that a later rejoin left out or replaced must stop serving (SH17). */
-    const struct shard *writer = shards_find(e, map->self), *said = &map->shards[map->self];
+    const struct shard *writer = shards_find(e, map->self), *claimed = &map->shards[map->self];
     const bool is_outdated = shards_map_is_outdated(e, map);
-    if (is_outdated && (writer == NULL || writer->cluster_id != said->cluster_id))
+    if (is_outdated && (writer == NULL || writer->cluster_id != claimed->cluster_id))
         return shards_reply_fence(e, map, shard_map_generation(&e->shards->map));
     if (!is_outdated) code = shards_check_ids(e, map);
     if (code != 0) return code;
 
     /* The sender may be unreachable at its old endpoints, so learn its newer record immediately (SH13). */
-    const bool stays = !is_outdated && writer != NULL && writer->version < said->version;
+    const bool stays = !is_outdated && writer != NULL && writer->version < claimed->version;
     return stays || shard_map_merge(map, &e->shards->map) ? shards_reply_learn(e, message, stays) : 0;
 }
 
@@ -298,6 +315,8 @@ int32_t shards_tell_secret(struct entities *e)
     return REPLY(e, &(struct pb_secret){word_of_bytes(shards_secret(e), LOCKSTEP_SECRET_BYTES)});
 }
 
+/* Check that this cluster can become the shard that the map describes. Any shard but the first starts without
+ * buckets, so it must be empty: its existing entities would become unreachable. */
 static int32_t shards_check_join(struct entities *e, const struct shard_map *map)
 {
     const struct metadata *metadata = &e->metadata;
@@ -328,6 +347,8 @@ static int32_t shards_join_map(struct entities *e, struct shard_map *map, struct
     e->metadata.shard = joined;
     if (!shards_open(e)) return 0;
     shards_share_order(e);
+
+    /* Give this shard its own range of dead letter ids, so that an id tells which shard has the dead letter. */
     e->metadata.background.last_dead_letter += (map->self - 1) * DEAD_LETTERS_OF_A_SHARD;
 
     /* Shard 1 starts with all buckets. The others get theirs through moves. */
@@ -370,7 +391,8 @@ int32_t shards_mark_for_backup(struct entities *e, uint64_t mark)
 {
     if (shards_check_member(e) != 0) return LOCKSTEP_NO_RULE;
 
-    /* This limit rises by itself, so no request can leave a mark that later rounds cannot exceed. */
+    /* Limit the mark to the log time. Marks never decrease, so a single request with the largest possible mark would
+     * block all later backups. Log time keeps growing, which always leaves space for a higher mark. */
     if (mark > e->time_ns) return REFUSE(e, LOCKSTEP_MALFORMED, "the mark is higher than the log time in nanoseconds");
 
     shards_raise_mark(e, mark);
@@ -488,6 +510,8 @@ int32_t shards_list_tasks(struct entities *e, uint64_t turn)
 
 /* --- for the node, and for people --- */
 
+/* Tell the node which buckets this shard serves, if that has changed. Each word is the bucket's epoch plus 1, so
+ * that 0 can mean "not served". */
 void entities_publish_shards(void *machine, _Atomic uint64_t *last, _Atomic uint32_t *served_epochs)
 {
     struct shards *shards = ((struct entities *)machine)->shards;

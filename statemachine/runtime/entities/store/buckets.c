@@ -1,6 +1,21 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* buckets.c - see buckets.h. Owns: e->shards.
- * Rules, defined in README.md: SH2 one-owner; SH9 restore-is-fenced. */
+/* buckets.c - tracks which buckets this shard serves, and redirects or rejects requests for the others.
+ *
+ * Entities are divided into 1,024 buckets by their keys, and each shard is a whole cluster that serves some of the
+ * buckets. A shard has a record of every bucket, stored as a system row and cached in e->shards. shards/moves.c has
+ * the diagram of a bucket's states. This file also samples turns to find the hottest keys.
+ *
+ * Terms:
+ *   - A bucket's "epoch" increases whenever the bucket changes hands, so the higher of two claims is the newer.
+ *   - A "hint" is the best known owner of a bucket. It may be stale, and is only used for routing (SH2).
+ *   - A shard is "fenced" after it was restored, recovered or left out of a rejoin. It serves nothing, because other
+ *     shards may have newer copies of its buckets (SH9).
+ *   - A bucket is "held" after a rejoin has assigned it to this shard, until that rejoin ends.
+ *   - The "relay" is the part of the server that carries requests between shards, since a state machine does no I/O.
+ *   - A "mark" numbers a round of backups across all shards. Each shard's "restore point" for that round is its last
+ *     position before it learned of the mark (SH10).
+ *
+ * Owns: e->shards. The SH rules are defined in ../README.md. */
 #include "statemachine/runtime/entities/store/buckets.h"
 
 #include <inttypes.h>
@@ -8,7 +23,8 @@
 #include <stdlib.h>
 #include <sys/param.h>
 
-static bool bucket_is_busy(const struct bucket *bucket)
+/* Whether ticks have work to do for this bucket: packing it, unpacking it, or deleting the chunks left by a move. */
+static bool bucket_has_move_work(const struct bucket *bucket)
 {
     if (bucket->state == BUCKET_STATE_PACKING || bucket->state == BUCKET_STATE_UNPACKING) return true;
     return bucket->state == BUCKET_STATE_AWAY && bucket->chunk_first != bucket->chunk_end;
@@ -16,30 +32,32 @@ static bool bucket_is_busy(const struct bucket *bucket)
 
 void bucket_remember(struct shards *shards, uint32_t number, const struct bucket *bucket)
 {
+    /* DELETING appears only in replies. A bucket that is being deleted is stored as PACKING without a peer. */
     lk_assert(bucket->state < BUCKET_STATE_DELETING);
     lk_assert(bucket->chunk_first <= bucket->chunk_end);
 
-    if (bucket_is_busy(&shards->buckets[number])) shards->busy_count--;
-    if (bucket_is_busy(bucket)) shards->busy_count++;
+    if (bucket_has_move_work(&shards->buckets[number])) shards->busy_count--;
+    if (bucket_has_move_work(bucket)) shards->busy_count++;
     shards->buckets[number] = *bucket;
-    shards->is_published = false;
+    shards->is_published = false; /* the node needs the served epochs again */
     shards->map.owners[number] = bucket->hint;
 }
 
 void bucket_store(struct entities *e, uint32_t number, const struct bucket *bucket)
 {
     lk_assert(number < BUCKETS);
-    lk_assert(!e->is_dry_run);                                    /* the copy could not be undone */
+    lk_assert(!e->is_dry_run); /* a dry run undoes only rows, and not the cache in e->shards */
     lk_assert(bucket->epoch >= e->shards->buckets[number].epoch); /* epochs never decrease (SH2) */
 
     system_row_write(&e->background, SYSTEM_ROW_BUCKET, NUMBER_KEY(number), bucket, sizeof *bucket);
     bucket_remember(e->shards, number, bucket);
 }
 
+/* Return the lowest bucket for which ticks have work. The caller has checked that busy_count is above 0. */
 uint32_t shards_first_busy(const struct entities *e)
 {
     uint32_t number = 0;
-    while (number < BUCKETS && !bucket_is_busy(&e->shards->buckets[number])) number++;
+    while (number < BUCKETS && !bucket_has_move_work(&e->shards->buckets[number])) number++;
     lk_assert(number < BUCKETS);
     return number;
 }
@@ -59,17 +77,19 @@ const struct shard *shards_find(const struct entities *e, uint64_t number)
     return number <= map->last && map->shards[number].status != SHARD_STATUS_UNKNOWN ? &map->shards[number] : NULL;
 }
 
+/* Emit the event that tells the relay that it has messages or a bucket to carry. */
 void shards_wake_relay(struct entities *e)
 {
     if (e->events != NULL) e->events->event(e->events, EVENT_RELAY, strlen(EVENT_RELAY), "", 0);
 }
 
-/* --- the load --- */
+/* --- sampling of hot keys --- */
 
 enum { LOAD_SAMPLE_BITS = 4, LOAD_KEYS_SHOWN = 3, LOAD_SAMPLES_MIN = 4 };
 #define LOAD_HALF_LIFE_NS LOCKSTEP_SECONDS(10)
 
-static struct word load_key_of(const struct address *address)
+/* The partition key of an address: its key up to the first slash. Entities that share it always share a bucket. */
+static struct word load_partition_key(const struct address *address)
 {
     return word_before(address_key(address), '/');
 }
@@ -79,7 +99,8 @@ void load_sample(struct entities *e, const struct address *address)
     struct load *load = &e->shards->load;
     struct busy_key *key, *end = load->keys + LOAD_KEYS, *free_slot = NULL;
 
-    /* Sample at random, so that a periodic workload cannot hide a key. */
+    /* Pick one turn in 16 with a linear congruential generator. Taking every 16th turn instead could always miss a
+     * key in a periodic workload. */
     load->random = load->random * UINT64_C(6364136223846793005) + 1;
     if (load->random >> (64 - LOAD_SAMPLE_BITS) != 0 || e->is_dry_run) return;
 
@@ -90,8 +111,8 @@ void load_sample(struct entities *e, const struct address *address)
     load->samples = (load->samples >> halvings) + 1;
 
     /* Misra-Gries: count the key if it has a slot or one is free, and otherwise decrement every counter. */
-    const struct word wanted = load_key_of(address);
-    for (key = load->keys; key < end && !word_equals(load_key_of(&key->address), wanted); key++)
+    const struct word wanted = load_partition_key(address);
+    for (key = load->keys; key < end && !word_equals(load_partition_key(&key->address), wanted); key++)
         if (key->samples == 0) free_slot = key;
     if (key < end)
         key->samples++;
@@ -112,13 +133,15 @@ void load_describe(struct entities *e)
     struct load *load = &e->shards->load;
     qsort(load->keys, LOAD_KEYS, sizeof *load->keys, load_compare_keys);
     for (const struct busy_key *key = load->keys; key < load->keys + LOAD_KEYS_SHOWN; key++) {
+        /* Leave out keys with very few samples, or with less than 1/LOAD_KEYS of all samples, which is about the
+         * error of the counters. The keys are sorted, so the rest are no hotter. */
         if (key->samples < MAX(LOAD_SAMPLES_MIN, load->samples / LOAD_KEYS)) return;
         if (!bucket_is_served(e, address_bucket(&key->address))) continue;
 
-        char text[3 * ADDRESS_BYTES];
-        struct address alone;
-        address_set(&alone, load_key_of(&key->address));
-        const struct pb_busy_key busy = {word_between(text, format_address(text, &alone)),
+        char text[3 * ADDRESS_BYTES]; /* an escaped byte takes three characters */
+        struct address partition;
+        address_set(&partition, load_partition_key(&key->address));
+        const struct pb_busy_key busy = {word_between(text, format_address(text, &partition)),
                                          address_bucket(&key->address), (uint32_t)(100 * key->samples / load->samples)};
         (void)REPLY(e, &(struct pb_shard_state){.busiest = PB_ITEMS(&busy, 1)});
     }
@@ -133,6 +156,8 @@ int32_t shards_refuse_fenced(struct entities *e)
                   e->metadata.shard.number);
 }
 
+/* Reject the request with LOCKSTEP_MOVED, and name the shard to ask instead. `thing` describes the missing object in
+ * the error message. */
 static int32_t shards_redirect(struct entities *e, struct pb_moved moved, const char *thing)
 {
     why_say(e->why, "shard %" PRIu32 " has %s; it is at %s", moved.shard, thing,
@@ -208,17 +233,23 @@ struct pb_origin shards_origin(const struct entities *e)
                               e->metadata.shard.mark};
 }
 
+/* Admit a request from another shard, and record that it was seen. This changes the state, so call it only in a
+ * command, and before the request has any other effect. */
 int32_t shards_check_origin(struct entities *e, struct pb_origin origin)
 {
     int32_t code = shards_check_running(e);
     if (code != 0) return code;
 
+    /* A restored shard keeps its number but gets a new cluster id. Comparing ids keeps a restored shard and its
+     * original from being taken for each other. */
     const struct shard *shard = shards_find(e, origin.shard);
     if (shard == NULL || shard->cluster_id != origin.cluster_id)
         return REFUSE(e, LOCKSTEP_FENCED, "this shard knows no shard %" PRIu32 " with the cluster id %016" PRIx64,
                       origin.shard, origin.cluster_id);
 
-    /* The restore point must precede every effect of a request that was sent after the mark (SH10). */
+    /* Adopt the sender's mark first. Suppose that the sender passed its restore point and then sent a message. If
+     * this shard's restore point came after the delivery, restoring both shards would give a state in which a
+     * message was received but never sent (SH10). */
     shards_raise_mark(e, origin.mark);
 
     /* Remember the sender's newest position. If the sender is later restored to an earlier one, a rejoin can detect

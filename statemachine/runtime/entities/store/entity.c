@@ -1,5 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* entity.c - reads and writes the row of an entity, and tells watchers of changes. */
+/* entity.c - reads and writes the row of an entity, and tells watchers of changes.
+ *
+ * An entity is one row. The row's head holds the phase, the timer and whether the entity is stopped; the "record" is
+ * the struct that the plugin's author has defined. A turn loads the record into a buffer, and stores it back through
+ * this file, which keeps the indexes up to date and emits the change event. */
 #include <inttypes.h>
 
 #include "statemachine/runtime/entities/store/buckets.h"
@@ -19,6 +23,7 @@ void entity_load(const struct entities *e, uint8_t type, const struct row *row, 
     const uint32_t bytes = e->types[type].behaviour->record->bytes;
     lk_assert(row == NULL || row->record_bytes <= bytes);
 
+    /* A stored record omits the unused end of its last list or text. Fill that part with zeros (Y21). */
     memset(ret, 0, bytes);
     if (row != NULL) memcpy(ret, row_record(row), row->record_bytes);
 }
@@ -35,8 +40,8 @@ struct pb_entity entity_describe(struct entities *e, const struct row *head, con
 
 /* Emit the event for a change (Y19). The bucket's epoch lets a watcher order events that come from different shards
  * (SH12). */
-static void entity_announce(struct entities *e, const struct address *address, const struct slot *slot,
-                            const struct row *head, bool has_ended, const void *record)
+static void entity_emit_event(struct entities *e, const struct address *address, const struct slot *slot,
+                              const struct row *head, bool has_ended, const void *record)
 {
     if (e->events == NULL) return;
 
@@ -63,9 +68,10 @@ void entity_store(struct entities *e, const struct address *address, const struc
         memcmp(row_record(slot->row), record, head.record_bytes) == 0 && memcmp(slot->row, &head, sizeof head) == 0)
         return;
 
+    /* Update the indexes first. They need the old row to find their old entries, and rows_put() overwrites it. */
     if (e->types[slot->type].index_count > 0) indexes_update(e, slot, &head, record);
     rows_put(e->rows, slot, head, record);
-    entity_announce(e, address, slot, &head, false, record);
+    entity_emit_event(e, address, slot, &head, false, record);
 }
 
 void entity_remove(struct entities *e, const struct address *address, const struct slot *slot, uint8_t phase,
@@ -74,7 +80,7 @@ void entity_remove(struct entities *e, const struct address *address, const stru
     struct row head = {.due_ns = NEVER, .type = slot->type, .phase = phase};
     indexes_update(e, slot, NULL, NULL);
     rows_remove(e->rows, slot);
-    entity_announce(e, address, slot, &head, true, record);
+    entity_emit_event(e, address, slot, &head, true, record);
 }
 
 uint64_t entity_timer_ns(const struct entities *e, uint8_t type, uint32_t phase)

@@ -1,6 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* hash_table.c - see hash_table.h. An entry lies at its home or after it, with no free entry in between. Nothing
- * wraps around. */
+/* hash_table.c - an open-addressing hash table whose entries stay sorted by hash. See hash_table.h for the
+ * interface.
+ *
+ * An entry is one word: the "tag", which is the part of the hash that did not select the subtable, followed by the
+ * "place" of the row in memory. A tag's "home" is the slot at which its search starts. An entry lies at its home or
+ * after it, with no free slot in between. Probing never wraps around; spare slots follow the last home instead.
+ *
+ * Sorted order is what lets a paged listing resume from a hash, even if the table was resized in between or another
+ * replica serves the next page. */
 #include "statemachine/runtime/entities/store/hash_table.h"
 
 #include <stdlib.h>
@@ -27,6 +34,7 @@ static uint64_t *subtable_search(const struct subtable *subtable, uint64_t hash)
     return at;
 }
 
+/* Return the entry for the row at `place`. The entry must exist. */
 static uint64_t *subtable_entry(const struct subtable *subtable, uint64_t hash, uint64_t place)
 {
     uint64_t *at = subtable_search(subtable, hash);
@@ -49,7 +57,8 @@ static uint32_t subtable_spread(const struct subtable *subtable, uint32_t homes,
     return end > homes ? end : homes;
 }
 
-/* Afterwards three fifths of the homes are in use. */
+/* Grow or shrink the subtable to a load of about three fifths. Returns false, and changes nothing, if memory runs
+ * out. */
 static bool subtable_resize(struct subtable *subtable)
 {
     uint32_t homes = subtable->count / 3 * 5 + SPARE_ENTRIES;

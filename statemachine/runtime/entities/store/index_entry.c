@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* index_entry.c - see index_entry.h.
+/* index_entry.c - encodes values and keys so that memcmp() sorts them in the order in which they are listed.
  *
  *   a number   0x80 + n, or 0x7f - n if the number is negative · its last n bytes, the highest first
  *   a text     its bytes · 0
@@ -21,7 +21,8 @@ uint8_t *index_entry_write_number(uint8_t *to, uint64_t number, bool is_negative
     return to;
 }
 
-/* The bits of a double without its sign rise with its magnitude. -0.0 and 0.0 become the same number. */
+/* Encode a double as an integer with the same order. Without the sign bit, the IEEE 754 bit pattern increases with
+ * the magnitude, so it is enough to negate the pattern for negative values. -0.0 and 0.0 encode alike. */
 uint8_t *index_entry_write_double(uint8_t *to, double number)
 {
     uint64_t bits;
@@ -81,7 +82,8 @@ static struct word key_last_part(struct word key)
     return slash != NULL ? word_between(slash + 1, key.text + key.bytes) : key;
 }
 
-/* A range for each count of digits, and then the range of the texts. */
+/* If the prefix ends in a number, its matches are not adjacent: "4" matches 4, 40 to 49, 400 to 499, and also "4a".
+ * There is one range for each possible count of digits, and a last range for the texts. */
 unsigned index_entry_count_ranges(struct word prefix)
 {
     struct word last = key_last_part(prefix);

@@ -1,10 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* indexes.c - reads the indexes that a behaviour declares, and keeps them equal to the rows.
- * Owns: a tree for each index, with an entry (index_entry.h) for each entity of its type.
+/* indexes.c - secondary indexes, which let clients list entities in the order of a key, a phase or a field.
  *
- * - An index is not state. Only its size counts, in the usage, and that size is a sum over the entries.
- * - No list is read during a dry run. So a dry run changes only the size, and leaves the trees alone.
- * Rule, defined in README.md: Y37 index-equals-scan. */
+ * A type declares its indexes as a text such as "key, phase+total". Each index is a tree with one entry per entity
+ * of that type, encoded by index_entry.c. indexes_update() replaces the entries whenever an entity changes.
+ *
+ * Indexes are neither hashed nor written to snapshots. A restore rebuilds them from the rows, so an upgrade may add
+ * or drop any (Y37). They do count against the quota. Their size is computed from the entries and not from the
+ * tree's actual memory, because the tree's shape differs between replicas.
+ *
+ * A dry run, which tests whether a command would grow the state, never lists anything. It therefore updates only the
+ * size, and the trees need no undo. */
 #include <endian.h>
 #include <stdlib.h>
 #include <sys/param.h>
@@ -53,7 +58,8 @@ static bool index_find_field(const struct lockstep_layout *layout, struct word p
     return true;
 }
 
-/* Read one item of the list. */
+/* Parse one index declaration: "key", "phase", FIELD or "phase+FIELD". Returns false, with the reason in `why`, if
+ * it is invalid. */
 static bool index_read(const struct lockstep_layout *layout, struct word item, struct index *ret, char *why)
 {
     struct word first = word_before(item, '+'), by = item;
@@ -151,7 +157,7 @@ static void index_end_entry(struct index_entry *entry, struct word key)
     entry->bytes = (size_t)(index_entry_write_key(entry->at + entry->bytes, key) - entry->at);
 }
 
-/* NULL = out of memory, which is fatal. */
+/* Copy an entry into a new pair for the tree. If memory runs out, this marks the runtime as failed and returns NULL. */
 static struct pair *index_allocate_entry(struct entities *e, const struct index_entry *entry)
 {
     struct pair *pair = pair_allocate(entry->bytes, 0);
@@ -160,7 +166,7 @@ static struct pair *index_allocate_entry(struct entities *e, const struct index_
     return pair;
 }
 
-/* Accepts NULL. */
+/* Insert a pair and take ownership of it. NULL stands for a failed allocation, and is ignored. */
 static void index_insert(struct entities *e, const struct index *index, struct pair *pair)
 {
     struct pair *old = NULL;
@@ -229,7 +235,7 @@ struct index_build {
 
 /* Report progress. The snapshot has been read by now, and the node would otherwise mistake a long build for a hang
  * (X9). */
-static void index_build_progresses(const struct index_build *build)
+static void index_build_report_progress(const struct index_build *build)
 {
     build->e->host->progress(build->e->host->context);
 }
@@ -237,12 +243,12 @@ static void index_build_progresses(const struct index_build *build)
 static int sorted_entry_compare(const void *left, const void *right, void *build)
 {
     const struct sorted_entry *a = left, *b = right;
-    index_build_progresses(build);
+    index_build_report_progress(build);
     return (a->head > b->head) - (a->head < b->head);
 }
 
-/* Sort entries whose bytes before `depth` are equal. No entry ends with a 0, so entries differ also when filled up
- * with zeros. */
+/* Sort entries that are equal in their first `depth` bytes, 8 bytes at a time. Short entries are padded with zeros.
+ * No entry ends with a zero byte, so padding never makes two entries equal, and the recursion terminates. */
 static void index_build_sort(struct index_build *build, struct sorted_entry *entries, size_t count, size_t depth)
 {
     for (struct sorted_entry *entry = entries; entry < entries + count; entry++) {
@@ -272,9 +278,10 @@ static void index_build_visit(void *context, const struct row *row)
 
     struct pair *pair = index_allocate_entry(build->e, &entry);
     if (pair != NULL) build->entries[build->count++].pair = pair;
-    index_build_progresses(build);
+    index_build_report_progress(build);
 }
 
+/* Fill an empty index from the rows of its type. Returns false if memory runs out. */
 static bool index_build(struct entities *e, uint8_t type, const struct index *index)
 {
     enum { PREFETCHED = 16 };
@@ -287,7 +294,7 @@ static bool index_build(struct entities *e, uint8_t type, const struct index *in
     for (size_t i = 0; i < build.count; i++) {
         if (i + PREFETCHED < build.count) __builtin_prefetch(build.entries[i + PREFETCHED].pair);
         index_insert(e, index, build.entries[i].pair);
-        index_build_progresses(&build);
+        index_build_report_progress(&build);
     }
 
     free(build.entries);

@@ -1,11 +1,19 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* rows.c - see rows.h.
- * Owns: the pages, the hash table and the timers.
+/* rows.c - the in-memory store of the entity runtime. See rows.h for the interface.
  *
- * - A timer is only a word in its row. Each size class knows the earliest timer of each page.
- * - During a snapshot, each page is copied once, by the thread that needs the page first: the state machine thread
- *   before a change, or the writer thread. The writer writes and frees the copies. A lock is held only for the time
- *   of one copy. */
+ * A row is a head, a key and a record in one piece of memory. Rows of the same rounded size form a "size class": an
+ * array without gaps, allocated in "pages" of 4 or 64 rows. A row's "place" is its size class and its index there,
+ * and the hash table maps a type and key to that place. Removing a row moves the last row of its class into the
+ * hole, so no pointer to a row survives a change.
+ *
+ * A timer is only a word in its row. To find the earliest, one tournament tree (timers.h) selects the size class, a
+ * second selects the page, and the page is scanned.
+ *
+ * A snapshot "freezes" the rows by recording the count of each size class. From then on each page is copied once, by
+ * whichever thread needs it first: the state machine thread before a change, or the snapshot writer. The writer
+ * sends and frees the copies. A lock is held only during one copy, so commands never wait for the writer's I/O.
+ *
+ * Owns: the pages, the hash table and the timers. */
 #include "statemachine/runtime/entities/store/rows.h"
 
 #include <assert.h>
@@ -67,13 +75,14 @@ struct rows {
     struct buffer undo; /* for each change: the key, the record, and a struct undo */
     struct lockstep_hash hash;
     struct lockstep_hash unwritten; /* the hash of the frozen rows that rows_write() has not passed yet */
-    bool failed;
-    uint64_t snapshot; /* counts the calls of rows_freeze() */
-    bool is_written;
-    pthread_mutex_t locks[LOCKS]; /* by the page's number */
+    bool failed;                    /* memory has run out, and all further changes are ignored */
+    uint64_t snapshot;              /* counts the calls of rows_freeze() */
+    bool is_written;                /* the current snapshot has written and freed all its copies */
+    pthread_mutex_t locks[LOCKS];   /* by the page's number */
     uint64_t phase_counts[ROW_TYPES][ROW_PHASES];
 };
 
+/* The trailer of an undo record: the row's previous head, or just its type and key size if the row did not exist. */
 struct undo {
     struct row head;
     uint64_t existed;
@@ -81,7 +90,8 @@ struct undo {
 
 /* --- sizes and places --- */
 
-/* Sizes rise by 8 bytes up to 128, and then in eight steps for each doubling. */
+/* Return log2 of the granularity to which a row of this size is rounded up. Sizes grow by 8 bytes up to 128, and
+ * then in eight steps per doubling, so rounding adds at most an eighth to a larger row. */
 static uint32_t size_step_bits(uint32_t bytes)
 {
     return bytes <= 128 ? 3 : 28 - (uint32_t)__builtin_clz(bytes - 1);
@@ -129,7 +139,8 @@ static size_t page_bytes(const struct size_class *size_class, uint32_t page, uin
     return count > first ? (size_t)(MIN(count, end) - first) * size_class->row_bytes : 0;
 }
 
-/* The state's hash is the sum of the rows' hashes (Y23). sign: 1 or -1. */
+/* Add a row to a hash (sign 1), or subtract it (sign -1). The state's hash is a sum, so a change only needs to
+ * rehash the row that it touches (Y23). */
 static void row_hash_add(struct lockstep_hash *sum, const struct row *row, int sign)
 {
     XXH128_hash_t hash = XXH3_128bits(row, sizeof *row + row->key_bytes + row->record_bytes);
@@ -154,7 +165,7 @@ static struct page_copy *page_copy_once(const struct rows *rows, struct size_cla
 
 /* Return a writable row, after saving its page for a snapshot in progress. Every change to a row must go through
  * here (Y22). */
-static struct row *rows_unfreeze(struct rows *rows, uint64_t place)
+static struct row *rows_make_writable(struct rows *rows, uint64_t place)
 {
     struct size_class *size_class = &rows->size_classes[place >> NUMBER_BITS];
     uint32_t number = place_number(place);
@@ -178,6 +189,8 @@ uint64_t rows_freeze(struct rows *rows)
     return rows->total;
 }
 
+/* Write the copy of a page, and subtract its rows from rows->unwritten. Each row's size is checked first, because
+ * hashing a row with a corrupt length could read beyond the copy. */
 static int page_write(struct rows *rows, const struct size_class *size_class, const uint8_t *copy, size_t bytes,
                       struct lockstep_writer *writer)
 {
@@ -248,7 +261,7 @@ static const struct row *page_earliest(const struct size_class *size_class, uint
     return earliest;
 }
 
-/* Change the timer of a row that is not frozen. */
+/* Change a row's timer, and update the minimum of its page and size class. `row` is from rows_make_writable(). */
 static void rows_set_due(struct rows *rows, uint64_t place, struct row *row, uint64_t due_ns)
 {
     if (row->due_ns == due_ns) return;
@@ -285,7 +298,7 @@ void rows_change_all(struct rows *rows, uint64_t (*change)(void *context, const 
     for (uint64_t size_class = 0; size_class < SIZE_CLASSES && !rows->failed; size_class++)
         for (uint32_t number = 0; number < rows->size_classes[size_class].count; number++) {
             uint64_t place = size_class << NUMBER_BITS | number;
-            struct row *row = rows_unfreeze(rows, place);
+            struct row *row = rows_make_writable(rows, place);
             row_hash_add(&rows->hash, row, -1);
             rows_set_due(rows, place, row, change(context, row, (char *)(row + 1) + row->key_bytes));
             row_hash_add(&rows->hash, row, 1);
@@ -381,7 +394,9 @@ void rows_sample(const struct rows *rows, uint32_t bucket, uint32_t count,
     hash_table_sample(&rows->table, bucket, count, sampling_visit, &(struct sampling){rows, visit, context});
 }
 
-/* A secret permutation of the numbers with 2 * CURSOR_HALF_BITS bits, or its inverse: a Feistel network. */
+/* Encrypt or decrypt a number of 2 * CURSOR_HALF_BITS bits with a Feistel network. A listing's cursor is a position
+ * in hash order, and is given to clients. Without encryption it would reveal the hashes of keys, which helps an
+ * attacker to find keys that collide. */
 static uint64_t cursor_permute(const struct rows *rows, uint64_t number, bool is_inverse)
 {
     const uint64_t mask = (1u << CURSOR_HALF_BITS) - 1;
@@ -396,12 +411,14 @@ static uint64_t cursor_permute(const struct rows *rows, uint64_t number, bool is
     return halves[1] << CURSOR_HALF_BITS | halves[0];
 }
 
-/* The cursor 0 stands for the hash 0. */
+/* Turn a hash into a cursor. The XOR makes cursor 0 stand for hash 0, so that 0 means "from the beginning" whatever
+ * the secret is. */
 static uint64_t cursor_of_hash(const struct rows *rows, uint64_t hash)
 {
     return cursor_permute(rows, hash, false) ^ cursor_permute(rows, 0, false);
 }
 
+/* The inverse of cursor_of_hash(). A cursor that is out of range gives UINT64_MAX, which lies after every row. */
 static uint64_t cursor_to_hash(const struct rows *rows, uint64_t cursor)
 {
     if (cursor >> 2 * CURSOR_HALF_BITS != 0) return UINT64_MAX;
@@ -439,6 +456,7 @@ uint64_t rows_walk(const struct rows *rows, uint64_t from, uint32_t end,
 
 /* --- changing --- */
 
+/* Add a row to the hash and to the counts by phase (sign 1), or take it out of them (sign -1). */
 static void rows_account(struct rows *rows, const struct row *row, int sign)
 {
     row_hash_add(&rows->hash, row, sign);
@@ -454,7 +472,7 @@ static void rows_account_size(struct rows *rows, uint8_t type, uint32_t bytes, i
     rows->used_bytes += (uint64_t)sign * (bytes + HASH_TABLE_BYTES);
 }
 
-/* Call this before the row at this slot changes. */
+/* Append the current content of a slot to the undo log. Call this before the row changes. */
 static void rows_keep_undo(struct rows *rows, const struct slot *slot)
 {
     struct undo undo = {{.type = slot->type, .key_bytes = slot->key_bytes}, slot->row != NULL};
@@ -467,7 +485,8 @@ static void rows_keep_undo(struct rows *rows, const struct slot *slot)
     if (!is_saved) rows->failed = true;
 }
 
-/* Double the capacity for pages. The writer thread uses the lists, so they move only under all locks. */
+/* Double the number of pages that a size class can hold. The snapshot writer reads both arrays under any one of the
+ * locks, so all locks are held while realloc() moves them. */
 static bool size_class_grow(struct rows *rows, struct size_class *size_class)
 {
     uint32_t before = size_class->timers.capacity;
@@ -504,7 +523,7 @@ static uint64_t rows_append(struct rows *rows, uint32_t bytes)
     }
 
     uint64_t place = (uint64_t)size_class_number(bytes) << NUMBER_BITS | size_class->count++;
-    rows_unfreeze(rows, place)->due_ns = NEVER;
+    rows_make_writable(rows, place)->due_ns = NEVER;
     return place;
 }
 
@@ -515,8 +534,8 @@ void rows_remove(struct rows *rows, const struct slot *slot)
 
     struct size_class *size_class = &rows->size_classes[slot->place >> NUMBER_BITS];
     uint64_t last_place = slot->place - place_number(slot->place) + size_class->count - 1;
-    struct row *row = rows_unfreeze(rows, slot->place);
-    struct row *last = rows_unfreeze(rows, last_place);
+    struct row *row = rows_make_writable(rows, slot->place);
+    struct row *last = rows_make_writable(rows, last_place);
 
     rows_account(rows, row, -1);
     rows_account_size(rows, row->type, size_class->row_bytes, -1);
@@ -536,9 +555,10 @@ void rows_remove(struct rows *rows, const struct slot *slot)
         free(size_class->pages[size_class->count >> size_class->page_shift]);
 }
 
+/* Write a row's content to its place. The caller has already taken any previous content out of the hash. */
 static void rows_fill(struct rows *rows, uint64_t place, struct row head, const char *key, const void *record)
 {
-    struct row *row = rows_unfreeze(rows, place);
+    struct row *row = rows_make_writable(rows, place);
     rows_set_due(rows, place, row, head.due_ns);
     *row = head;
 
@@ -624,6 +644,8 @@ void rows_undo(struct rows *rows)
     struct undo undo;
     rows->keeps_undo = false;
 
+    /* Undo the newest change first, so that a row that changed several times ends up with its original content. Rows
+     * are looked up by key, because they may have moved. */
     for (size_t end = buffer_count(&rows->undo); end > 0 && !rows->failed;) {
         memcpy(&undo, buffer_bytes(&rows->undo) + end - sizeof undo, sizeof undo);
         end -= sizeof undo + undo.head.key_bytes + undo.head.record_bytes;

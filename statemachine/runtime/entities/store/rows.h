@@ -4,7 +4,7 @@
  *
  * Rows of one size lie in a size class without gaps: the last row fills the place of a removed row. A size class
  * consists of pages.
- * Rules, defined in README.md: Y22 only-rows-are-state; Y23 equal-snapshots. */
+ * Rules, defined in ../README.md: Y22 only-rows-are-state; Y23 equal-snapshots. */
 #ifndef LOCKSTEP_STATEMACHINE_RUNTIME_ENTITIES_STORE_ROWS_H
 #define LOCKSTEP_STATEMACHINE_RUNTIME_ENTITIES_STORE_ROWS_H
 

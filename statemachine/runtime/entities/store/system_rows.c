@@ -1,5 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* system_rows.c - keeps the system rows of statemachine/runtime/background/ in the store of the entities. */
+/* system_rows.c - keeps the system rows of statemachine/runtime/background/ in the store of the entities.
+ *
+ * A system row holds the runtime's own data, such as a job, a dead letter or a message for another shard. Storing
+ * these like entities gives them hashing, snapshots, timers and undo without further code. */
 #include <sys/param.h>
 
 #include "statemachine/runtime/entities/store/store.h"
@@ -22,6 +25,8 @@ static uint32_t bucket_of_address_text(const char *text, size_t bytes)
     return slash != NULL ? bucket_of_key(slash + 1, (size_t)(text + bytes - slash - 1)) : BUCKET_NONE;
 }
 
+/* Derive from a system row's key the bucket with which the row moves to another shard. BUCKET_NONE means that the
+ * row stays with the shard or, like a waiting message, is found through a list when its bucket moves. */
 uint32_t system_row_bucket(uint8_t type, const char *key, size_t key_bytes)
 {
     uint64_t number;

@@ -1,10 +1,17 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* types.c - checks an author's behaviours, and finds types and rules in them, and describes the types for snapshots. */
+/* types.c - validates the entity types that a plugin defines, and finds the rule for a message.
+ *
+ * A "behaviour" is the author's definition of a type: the layout of its record, its "phases" (the states that an
+ * entity can be in), and its rules. A "rule" names the handler and the next phase for one kind of message in one
+ * phase. entities_check() validates all of this when the plugin is loaded, so that turns can rely on it.
+ *
+ * Each snapshot also stores a description of the types, from which a later version converts the records. */
 #include <xxhash.h>
 
 #include "base/text.h"
 #include "statemachine/runtime/entities/store/store.h"
 
+/* Count the phases. The result is LOCKSTEP_PHASES_MAX + 1 if the list is too long. */
 static uint32_t behaviour_phase_count(const struct lockstep_behaviour *behaviour)
 {
     uint32_t count = 0;
@@ -17,6 +24,8 @@ static bool rule_has_message(const struct lockstep_rule *rule)
     return rule->kind == LOCKSTEP_MESSAGE || rule->kind == LOCKSTEP_RETURN || rule->kind == LOCKSTEP_QUERY;
 }
 
+/* Whether a rule handles this kind and message, in whatever phase. Messages match by name, because sender and
+ * receiver may define their layouts in different source files. */
 static bool rule_is_for(const struct lockstep_rule *rule, uint32_t kind, const struct lockstep_layout *layout)
 {
     return rule->kind == kind &&
@@ -99,7 +108,8 @@ static size_t behaviours_find(const struct lockstep_behaviour *const *all, const
     return i;
 }
 
-/* The chain of supervisors has an end, and each supervisor can be told of a fault (Y13). */
+/* Check that a fault can be escalated: each supervisor exists and has a rule for faults, and the chain has no cycle.
+ * A chain that is longer than the maximum number of types must repeat one (Y13). */
 static bool supervisors_check(const struct lockstep_behaviour *const *all, const struct lockstep_behaviour *behaviour,
                               char *why)
 {

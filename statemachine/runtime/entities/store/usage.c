@@ -1,6 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* usage.c - the size of the state, its quota, and the other limits that an operator can set.
- * Rules, defined in README.md: Y26 quota; Y40 three-levels; Y41 runaway-cause. */
+ *
+ * "Usage" is a byte count that is computed from the rows and the indexes. It is not the memory of the process,
+ * because all replicas must reject the same commands.
+ *
+ * Growth stops in three stages, so that accepted work can finish after new work is rejected. Above the quota,
+ * commands of clients may no longer grow the state. Above twice the quota, timers and waiting messages are held
+ * back. Above three times the quota, messages from other shards may no longer grow the state.
+ *
+ * Rules, defined in ../README.md: Y26 quota; Y40 three-levels; Y41 runaway-cause. */
 #include <inttypes.h>
 #include <sys/param.h>
 
