@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* address.c - see address.h. */
+/* address.c - validates entity keys, and converts addresses (TYPE/KEY) to and from their percent-encoded form. A key
+ * may contain spaces, so an address must be encoded wherever it is one word in a line of text. See address.h. */
 #include "statemachine/records/address.h"
 
 #include <assert.h>

@@ -1,5 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* conversion.c - see conversion.h. */
+/* conversion.c - converts a record from one layout to another by matching the names of fields.
+ *
+ * An upgrade converts many records of the same type, so the work has two stages. conversion_plan() compares the
+ * layouts once, and rejects a change that could lose data, such as a narrower integer. conversion_run() then copies
+ * one record by that plan, and leaves new fields zero.
+ *
+ * The author can list old fields as `renamed` or `dropped`. An old field that has no successor and is not listed is
+ * "forgotten". That may be a mistake, so the conversion fails for any record in which the field is not zero. */
 #include "statemachine/records/conversion.h"
 
 /* --- the lists `renamed` and `dropped` --- */
@@ -77,6 +84,8 @@ static const struct lockstep_field *planner_source(const struct planner *planner
     return source;
 }
 
+/* Append the plan for one struct, followed by the plans for its nested structs. Returns false, with the reason in
+ * planner->why, if a field could lose data. */
 static bool planner_add(const struct planner *planner, const struct lockstep_layout *from,
                         const struct lockstep_layout *to, const struct path *parent)
 {
@@ -140,6 +149,8 @@ static void item_convert(const struct lockstep_field *source, const char *from, 
         item_write(item, field->item_bytes, field_item(source, from, index));
 }
 
+/* Convert one struct into zeroed memory. Returns false, with the field's path in *ret_lost, if a forgotten field
+ * holds data. */
 static bool struct_convert(const struct conversion *conversion, const struct struct_conversion *plan, const char *from,
                            char *to, const struct path *parent, struct path_text *ret_lost)
 {

@@ -22,8 +22,8 @@ struct conversion {
     uint8_t count;
 };
 
-/* renamed, dropped  those of a behaviour; may be NULL
- * Returns false if a field of `to` cannot hold every value of its source. */
+/* Plan the conversion from one layout to another. `renamed` and `dropped` are the lists from the entity's behaviour,
+ * and may be NULL. Returns false if a field of `to` cannot hold every value of its source. */
 bool conversion_plan(const struct lockstep_layout *from, const struct lockstep_layout *to, const char *renamed,
                      const char *dropped, struct conversion *ret, char *why);
 

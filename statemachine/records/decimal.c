@@ -1,6 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* decimal.c - see decimal.h. The C library does the rounding. Only its decimal point depends on the locale, so
- * strtod() is never given a decimal point, and the one that snprintf() writes is skipped. */
+/* decimal.c - parses and formats JSON numbers exactly, and independently of the locale.
+ *
+ * The results enter replicated state and replies, so every replica must get the same bits and the same text.
+ * Integers never pass through a double, which would round them above 2^53. A double is written with the fewest
+ * digits that parse back to it.
+ *
+ * The C library does the rounding. Only its decimal point depends on the locale, so strtod() is never given one, and
+ * the one that snprintf() writes is skipped. */
 #include "statemachine/records/decimal.h"
 
 #include <float.h>
@@ -107,6 +113,7 @@ static bool scaled_is(struct scaled scaled, double number)
     return strtod(text, NULL) == number;
 }
 
+/* Round a non-negative number to `digit_count` significant decimal digits. */
 static struct scaled scaled_round(double number, int digit_count)
 {
     char text[48], *at = text;

@@ -1,5 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* json.c - see json.h. */
+/* json.c - converts between JSON and records, which are C structs that a layout describes.
+ *
+ * The parser builds no tree and allocates nothing. It follows the layout, and writes each value directly into its
+ * field. A "scan" is the position in the text, and a "target" is the field or list item that the next value is for.
+ * On an error the functions return false, most with a message for the client in scan->why.
+ *
+ * A string is accepted in place of any other value, and its content is then parsed as that value. This serves values
+ * from URLs and command lines, and 64-bit integers that JavaScript would round.
+ *
+ * The writer checks no bounds, because layout_check() has limited the longest text that a layout can produce. */
 #include "statemachine/records/json.h"
 
 #include <inttypes.h>
@@ -97,7 +106,9 @@ static const char *scan_character(struct scan *scan, char ret[4], size_t *ret_by
     return NULL;
 }
 
-/* ret_flaw  what is wrong inside the string; stays unchanged if the string is missing or too long */
+/* Decode a quoted string into `to`, with a terminating zero, or only skip it if `to` is NULL. On failure, *ret_flaw
+ * describes invalid content. The caller initializes it to NULL, which then means that the string is missing or too
+ * long. */
 static bool scan_characters(struct scan *scan, char *to, uint32_t capacity, const char **ret_flaw)
 {
     size_t used = 0, count;
@@ -245,7 +256,7 @@ static bool scan_text(struct scan *scan, const struct target *target, char *to, 
                         : scan_fail_value(scan, target);
 }
 
-/* A bool, a double or an integer. Gives no reason. */
+/* Parse a bool, a double or an integer, and check its range. This sets no error message; the caller does. */
 static bool scan_scalar(struct scan *scan, const struct lockstep_field *field, char *to)
 {
     struct decimal decimal;
@@ -292,7 +303,7 @@ static inline bool scan_digits(struct scan *scan, const struct lockstep_field *f
 static bool scan_value(struct scan *scan, const struct target *target);
 static bool scan_fields(struct scan *scan, const struct lockstep_layout *layout, char *record, const struct path *path);
 
-/* An item of the list of texts `red,green`. */
+/* Read one unquoted item of a list of texts such as `red,green`, up to the next comma. */
 static bool scan_bare_text(struct scan *scan, const struct target *target)
 {
     struct word text = word_before(word_between(scan->at, scan->end), ',');
@@ -302,7 +313,8 @@ static bool scan_bare_text(struct scan *scan, const struct target *target)
     return true;
 }
 
-/* Inside a string, a list needs no brackets, and then its texts have no quotes. */
+/* Parse a list and set its count. A list that is given as a string may be "bare": without brackets, and then without
+ * quotes around its texts. */
 static bool scan_list(struct scan *scan, const struct target *list)
 {
     struct target item = *list;
@@ -324,7 +336,8 @@ static bool scan_list(struct scan *scan, const struct target *list)
     return true;
 }
 
-/* A string in place of another value. Not inlined, so that only such a value needs the large stack frame. */
+/* Decode a string, and parse its content as the target's value. QUOTES_MAX bounds the recursion. Not inlined, so
+ * that other values do not pay for the large stack frame. */
 __attribute__((noinline)) static bool scan_quoted_value(struct scan *scan, const struct target *target)
 {
     char content[LINE_BYTES_MAX];

@@ -1,5 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* notation.c - see notation.h. docs/builtin-commands.md describes the notation. */
+/* notation.c - translates between the runtimes' protobuf methods and a one-line text form for people.
+ *
+ * A request begins with an entity's address, as in `order/42 place {"cents":5}`, or with a "verb" from the table
+ * below, as in `.show order/42`. The state machine itself never sees this notation. docs/builtin-commands.md
+ * describes it for users. */
 #include "statemachine/records/notation.h"
 
 #include <inttypes.h>
@@ -9,7 +13,8 @@
 #include "statemachine/records/address.h"
 #include "statemachine/records/pb_json.h"
 
-/* `first` is the field that the word after the verb gives. With `second`, that word is FIRST/SECOND. */
+/* The verbs and their methods. The word after a verb sets the request field named by `first`. If the verb also has a
+ * `second`, the word is split at its first slash to set both fields. */
 static const struct verb {
     const char *name;
     enum pb_kind kind;

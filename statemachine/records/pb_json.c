@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* pb_json.c - see pb_json.h. */
+/* pb_json.c - builds the protobuf request of a runtime method from named values or from a JSON object, and writes a
+ * message as JSON. Only fields that are neither repeated nor messages can be set. See pb_json.h. */
 #include "statemachine/records/pb_json.h"
 
 #include <stdlib.h>

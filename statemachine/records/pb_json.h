@@ -18,7 +18,8 @@ struct pb_builder {
     uint32_t given;
 };
 
-/* value  a text, a decimal number, true or false. An unknown name, and a second value for a field, are rejected. */
+/* Set a field from a text, a decimal number, "true" or "false". Returns false for an unknown name, an invalid value,
+ * or a field that is already set. */
 bool pb_builder_put(struct pb_builder *builder, struct word name, struct word value);
 
 /* The same for the members of a JSON object. The text may also be empty. A value may be a string, and null is like

@@ -1,5 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* record.c - see record.h. Like all formats of lockstep, this file needs a little-endian CPU. */
+/* record.c - validates layouts, and brings records into their canonical form.
+ *
+ * A "record" is a C struct of the plugin's author, and its "layout" gives the name, kind and offset of each field.
+ * Layouts come from plugins and snapshots, so layout_check() validates them before any offset is used.
+ *
+ * Records are hashed and compared as bytes. A handler can leave arbitrary bytes in padding, after the end of a text
+ * or in unused list items, and these could differ between replicas. To "clean" a record is to zero those bytes, and
+ * to reject values that JSON cannot express.
+ *
+ * Like all of lockstep's formats, this file assumes a little-endian CPU. */
 #include "statemachine/records/record.h"
 
 #include <math.h>
@@ -38,7 +47,8 @@ static bool field_is_sound(const struct lockstep_field *field)
     }
 }
 
-/* `nested` counts the nested layouts. The limit on that count also stops a cycle of layouts. */
+/* Check that the fields have valid and distinct names, lie within the struct, and do not overlap. *nested counts the
+ * nested layouts; its limit also stops the recursion if a layout contains itself. */
 static bool layout_check_fields(const struct lockstep_layout *layout, uint32_t *nested, char *why)
 {
     if (layout == NULL || layout->field_count > LOCKSTEP_FIELDS_MAX || (layout->field_count == 0 && layout->bytes != 0))
@@ -173,6 +183,7 @@ static bool item_clean(const struct lockstep_field *field, char *record, uint32_
     return length < field->item_bytes || why_say(why, "the text %s does not end with a 0", path_format(path).text);
 }
 
+/* Clean a struct and everything nested in it. Returns false, with the reason in `why`, at the first invalid value. */
 static bool struct_clean(const struct lockstep_layout *layout, char *record, const struct path *parent, char *why)
 {
     uint32_t end = 0; /* of the bytes that are clean */
