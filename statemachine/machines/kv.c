@@ -142,7 +142,7 @@ static int read_end(struct text *text)
     return text->at == text->end ? 0 : REJECT_SYNTAX;
 }
 
-/* Read the V of put, create and append. */
+/* Read the value of put, create or append: a quoted word, or else the rest of the command with its spaces. */
 static int read_rest(struct text *text, struct lockstep_bytes *ret)
 {
     if (text->at == text->end) return REJECT_SYNTAX;
@@ -217,6 +217,7 @@ static struct lockstep_bytes kv_quote(struct lockstep_state *state, struct locks
 
 /* --- the commands; each function returns 0 or a REJECT code --- */
 
+/* Store a value, and emit an event under the key's name for its watchers. */
 static int kv_set(struct lockstep_state *state, struct lockstep_bytes key, struct lockstep_bytes value)
 {
     lockstep_put(state, key, value);
@@ -391,7 +392,8 @@ static int kv_end_page(struct lockstep_state *state, const struct kv_page *page)
     return page->has_values ? lockstep_printf(state, " values") : 0;
 }
 
-/* A line for each key. A value that does not fit even at the top of a page is left out. */
+/* List one page, with a line for each key. A value that is too large even for an empty page is left out, but its key
+ * is listed, so that the next page can move past it. */
 static int kv_list(struct lockstep_state *state, struct text *text)
 {
     struct kv_page page;
@@ -462,8 +464,8 @@ static int kv_run(struct lockstep_state *state, struct lockstep_bytes request, b
         return lockstep_reject(state, REJECT_SYNTAX,
                                "syntax: get K | list [PREFIX] | count [PREFIX] (only these are queries)");
 
-    /* Listing a page can take milliseconds. Commands are interleaved with queries, but would have to wait for every
-     * `list` that precedes them in the log. */
+    /* Allow `list` only as a query, because a page can take milliseconds. The runner lets commands overtake slow
+     * queries, but a command would have to wait for every `list` before it in the log. */
     if (!is_query && verb != NULL && verb->run == kv_list)
         return lockstep_reject(state, REJECT_SYNTAX, "syntax: list is a query; use `lockstep query`");
     if (verb == NULL)

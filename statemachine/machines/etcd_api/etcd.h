@@ -295,7 +295,8 @@ bool etcd_walk_next(struct etcd *etcd, struct etcd_walk *walk);
 
 bool etcd_key_is_allowed(struct etcd *etcd, struct lockstep_bytes key);
 
-/* Make a version its key's newest, without a change in the history. old_lease  of the version that it replaces, or 0 */
+/* Store a version as its key's newest, without adding a change to the history. `old_lease` is the lease of the
+ * version that it replaces, or 0. */
 void etcd_version_store(struct etcd *etcd, const struct etcd_version *version, int64_t old_lease);
 
 /* Change keys, in the open revision. The key must be allowed, and the lease must exist or be 0.

@@ -1,6 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* head.c - the prologue and epilogue of every call, and the state in the head: the lease clock, compaction and the
  * timer.
+ *
+ * The "head" is one record in the map with the store's counters, such as the current revision. etcd_run() loads it,
+ * runs the method, and after a command enforces the space limits and stores it again. A "tick" is a call of the
+ * state machine's only timer, which expires leases and frees compacted history.
+ *
+ * "Live data" is the current keys and leases, and the "history" is the past changes and the versions that they
+ * replaced. Both share the quota, and the history gives way as live data grows.
+ *
  * Rules, defined in README.md: ET5 compaction-with-grace; ET6 bounded; ET7 lease-clock; ET9 another-incarnation. */
 #include "etcd.h"
 
@@ -15,7 +23,7 @@
 static const uint8_t head_table = ETCD_HEAD;
 static const struct lockstep_bytes head_key = {&head_table, 1}, timer_name = {"clock", 5};
 
-/* false = no command or tick has come yet. */
+/* Load the head. Returns false, with the head of an empty store, if none has been stored yet. */
 static bool etcd_head_read(struct lockstep_state *state, struct etcd_head *ret)
 {
     struct lockstep_bytes stored;
@@ -26,6 +34,8 @@ static bool etcd_head_read(struct lockstep_state *state, struct etcd_head *ret)
     return true;
 }
 
+/* Map a time to a revision, at JUMP_REVISIONS_MIN per second since JUMP_EPOCH_NS. A restored store cannot know which
+ * revisions were handed out after its backup, so it uses the time to pick a higher one (ET9). */
 static int64_t etcd_revision_of_time(uint64_t time_ns)
 {
     return (int64_t)((MAX(time_ns, JUMP_EPOCH_NS) - JUMP_EPOCH_NS) / (ETCD_SECOND_NS / JUMP_REVISIONS_MIN));
@@ -102,8 +112,8 @@ static bool etcd_history_is_too_long(const struct etcd *etcd)
     return etcd->head.history_bytes > MIN(etcd_history_bytes_max(etcd), etcd_free_bytes(etcd) / 2);
 }
 
-/* Free a little of a history that is too long (ET5, ET6). false = all the rest may stay for now.
- * is_over_quota  lockstep would reject the command (MS6) */
+/* Free one change or one old version. Returns false if the rest of the history may stay for now. `is_over_quota`
+ * says that the runtime would reject the command as things stand; only then are recent changes given up (ET5, ET6). */
 static bool etcd_history_shorten(struct etcd *etcd, bool is_over_quota)
 {
     const uint64_t free_bytes = etcd_free_bytes(etcd);
@@ -119,7 +129,7 @@ static bool etcd_history_shorten(struct etcd *etcd, bool is_over_quota)
 /* Enforce the limits on live data and history (ET6). Once the history is empty, a command that adds no live data has
  * not raised the usage, so the runtime accepts the command (MS6). After an operator lowers the quota, each command
  * frees only a bounded part of the excess. */
-static void etcd_keep_limits(struct etcd *etcd)
+static void etcd_enforce_limits(struct etcd *etcd)
 {
     const struct lockstep_usage *before = &etcd->before;
     const bool has_grown = etcd_live_bytes(etcd) > before->bytes - etcd->history_bytes_before;
@@ -182,7 +192,7 @@ int etcd_run(struct lockstep_state *state, struct lockstep_bytes request,
     }
 
     if (etcd.status == 0) function(&etcd, request);
-    if (etcd.status == 0 && is_command) etcd_keep_limits(&etcd);
+    if (etcd.status == 0 && is_command) etcd_enforce_limits(&etcd);
     if (etcd.status != 0) return lockstep_reject(state, etcd.status, etcd.why);
 
     if (is_command) etcd_end(&etcd);
@@ -204,10 +214,13 @@ void etcd_serve_compact(struct etcd *etcd, struct lockstep_bytes bytes)
         return;
     }
 
+    /* Only move the boundary for reads. Ticks free the history later, so a large compaction does not block commands,
+     * and a watch that lags slightly is not cancelled (ET5). */
     head->compacted = revision;
     etcd_write_header(etcd, head->revision, 0);
 }
 
+/* Free a bounded number of changes that are both compacted and past their grace period. */
 static void etcd_free_compacted(struct etcd *etcd)
 {
     const int64_t revision_max = MIN(etcd->head.compacted - 1, etcd->head.aged);
@@ -235,7 +248,7 @@ int etcd_on_timer(struct lockstep_state *state, struct lockstep_bytes name, stru
     if (!etcd_is_importing(&etcd.head)) {
         etcd_leases_expire(&etcd);
         etcd_free_compacted(&etcd);
-        etcd_keep_limits(&etcd);
+        etcd_enforce_limits(&etcd);
     }
     etcd_end(&etcd);
     return 0;

@@ -1,6 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* import.c - the service Import, through which `lockstep import etcd` fills a new store. Every step may come twice.
  *
+ * An import is too large for one command, so it is sent as many "steps". They carry the id of their "run", which is
+ * one invocation of the tool. A new run discards the data of an incomplete one, and clients are rejected until the
+ * last step.
+ *
  *   NONE ──begin──> CLEARING ──the map is empty──> COPYING ──finish──> COMPLETE
  *                       ^─── begin of another run ────┘
  *
@@ -13,6 +17,8 @@ enum { HEADER_CLUSTER_ID = 1, HEADER_REVISION = 3 };
 enum { LEASE_ID = 2, LEASE_TTL, LEASE_GRANTED_TTL };
 enum { CLEARED_PAIRS_MAX = 16384 }; /* in a step */
 
+/* Start a run. `bytes` is the ResponseHeader of the source etcd. The store must be unused or hold an incomplete
+ * import, because the next phase deletes everything in it. */
 static bool etcd_import_begin(struct etcd *etcd, uint64_t run, struct lockstep_bytes bytes)
 {
     struct etcd_head *head = &etcd->head;

@@ -1,6 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* lease.c - the service Lease, with the tables ETCD_LEASES and ETCD_DEADLINES. store.c keeps ETCD_ATTACHED up to
  * date.
+ *
+ * A lease has a time to live, and the keys that are attached to it are deleted when it expires. Deadlines are
+ * measured by the lease clock in the head, which stops while the cluster is unavailable. By wall-clock time, an
+ * outage would expire the lease of every client, although none of them could have renewed it.
+ *
  * Rule, defined in README.md: ET7 lease-clock. */
 #include "etcd.h"
 
@@ -59,6 +64,7 @@ bool etcd_lease_exists(struct etcd *etcd, int64_t id)
     return etcd_lease_find(etcd, id, &lease);
 }
 
+/* Store a lease with a deadline `remaining_s` from now, and move its entry in ETCD_DEADLINES. */
 static void etcd_lease_renew(struct etcd *etcd, struct etcd_lease *lease, int64_t remaining_s)
 {
     struct etcd_key key;
@@ -90,6 +96,7 @@ static bool etcd_lease_end(struct etcd *etcd, int64_t id)
     (void)lockstep_delete(etcd->state, etcd_key_deadline(&key, &lease));
     (void)lockstep_delete(etcd->state, etcd_key_of_lease(&key, ETCD_LEASES, id));
 
+    /* Start a new revision at the first deletion. A tick can expire several leases, and each gets its own revision. */
     etcd->change_count = 0;
     struct lockstep_range keys = {.prefix = etcd_key_of_lease(&key, ETCD_ATTACHED, id)};
     while (lockstep_next(etcd->state, &keys))

@@ -1,7 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* range.c - the method Range. In the order of the keys, a Range visits only the keys that it returns or filters out.
- * Any other order keeps the first `limit` versions in a heap. Versions that compare equal stay in the order of their
- * keys. Rules, defined in README.md: ET11 small-pages; ET12 lists-in-parts. */
+/* range.c - the Range method, which reads the keys of a span at a revision.
+ *
+ * In key order, versions are written as the scan finds them. Any other order keeps the best `limit` versions in a
+ * heap, with ties in key order.
+ *
+ * Large results are bounded in two ways. With a limit, the response ends at PAGE_BYTES and sets `more`, because such
+ * a client can ask for the next page (ET11). Without a limit the client expects everything, so a result in key order
+ * is written in "parts": several steps that read the same revision and together form one gRPC message, with commands
+ * running in between (ET12). */
 #include "etcd.h"
 
 enum {
@@ -69,10 +75,13 @@ static void etcd_heap_replace_root(struct etcd_heap *heap, struct etcd_sorted el
     elements[at] = element;
 }
 
-/* An element costs a few comparisons for each level of the heap, now and in etcd_heap_sort(). */
+/* Add an element to the heap. A full heap keeps the element only if it sorts before the root, which it then evicts. */
 static void etcd_heap_offer(struct etcd *etcd, struct etcd_heap *heap, struct etcd_sorted element)
 {
     struct etcd_sorted *elements = heap->elements;
+
+    /* Charge the comparisons for this element, including those of the final sort. The limit keeps one huge sort from
+     * blocking all commands. */
     const uint64_t levels = 64 - (unsigned)__builtin_clzll(heap->capacity);
     etcd->sort_work += levels * (1 + element.text.count / SORT_WORK_BYTES);
     if (etcd->sort_work > SORT_WORK_MAX) (void)etcd_refuse(etcd, ETCD_TOO_MUCH_SORTING);
@@ -248,7 +257,9 @@ static void etcd_list_write_part(struct etcd *etcd, struct lockstep_bytes cursor
 
 /* --- the response --- */
 
-/* These two write the versions and `more`, and return the count that is left to write. */
+/* Write the versions in key order, and `more`. Returns the value for the response's `count`: the number of keys in
+ * the span, regardless of limit and filters. Returns 0 if the response continues in parts, because `count` has then
+ * been written already. */
 static int64_t etcd_range_by_key(struct etcd *etcd, const int64_t *options, struct etcd_span span, int64_t revision,
                                  int64_t limit)
 {
@@ -276,6 +287,7 @@ static int64_t etcd_range_by_key(struct etcd *etcd, const int64_t *options, stru
     return count;
 }
 
+/* Like etcd_range_by_key(), but sorted by another target, and never in parts. */
 static int64_t etcd_range_sorted(struct etcd *etcd, const int64_t *options, struct etcd_span span, int64_t revision,
                                  int64_t limit)
 {

@@ -1,8 +1,17 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* store.c - the keys and their history: the tables ETCD_KEYS, ETCD_CHANGES, ETCD_OLD and ETCD_ATTACHED. A change and
- * the old version that it has replaced are written together, and the old version is freed no later than the change.
- * So the history is a queue, and freeing it never touches a newest version.
- * Rules, defined in README.md: ET2 versions-in-the-map; ET6 bounded. */
+/* store.c - etcd's multi-version key-value store, on top of lockstep's ordered map.
+ *
+ * An etcd client can read at a past revision, and can watch from one. So the store has three main tables:
+ *   - ETCD_KEYS holds the newest "version" of each key, which is its KeyValue.
+ *   - ETCD_CHANGES lists every put and deletion by "position": its revision and its index within that revision.
+ *   - ETCD_OLD holds each replaced version, under its key and the position of the change that replaced it.
+ *
+ * A "span" is etcd's key and range_end. A "scan" returns the versions of a span at one revision in key order, for
+ * Range. A "walk" returns changes in the order in which they happened, for Watch.
+ *
+ * History is freed from its oldest end, which never touches a newest version. "Thinning" frees a change's old
+ * version but keeps the change, so that watches of other keys can still pass it. This file also maintains
+ * ETCD_ATTACHED, the keys of each lease. README.md has the layout and the ET rules. */
 #include "etcd.h"
 
 enum {
@@ -53,8 +62,10 @@ static struct lockstep_bytes etcd_key_attached(struct etcd_key *key, int64_t lea
     return etcd_key_add(key, name);
 }
 
-/* The prefix of a name's old versions. A zero byte becomes 00 ff, and 00 00 ends the name. So the old versions are
- * in the order of their names, although a position follows. With is_after, the key comes just after those versions. */
+/* Build the prefix of a key's old versions or, with `is_after`, a bound just after them.
+ *
+ * A position follows the name, so plain concatenation could mix the versions of "a" with those of longer names. The
+ * name therefore ends with 00 00, and a zero byte within it becomes 00 ff, which preserves the order of names. */
 static struct lockstep_bytes etcd_key_old(struct etcd_key *key, struct lockstep_bytes name, bool is_after)
 {
     const uint8_t *bytes = name.at;
@@ -86,6 +97,8 @@ bool etcd_key_is_allowed(struct etcd *etcd, struct lockstep_bytes key)
     return count <= ETCD_KEY_BYTES_MAX || etcd_refuse(etcd, ETCD_KEY_TOO_LONG);
 }
 
+/* Translate a span into a range of ETCD_KEYS. The result points into `bounds`. A single key becomes the range up to
+ * that key plus a zero byte, and an endless span ends where the next table begins. */
 static struct lockstep_range etcd_range_live(struct etcd_span span, struct etcd_key bounds[2])
 {
     struct lockstep_range range = {.from = etcd_key_live(&bounds[0], span.key)};
@@ -111,7 +124,8 @@ static struct lockstep_range etcd_range_changes(struct etcd_key *from, struct et
 
 /* --- reading --- */
 
-/* A query reads each pair a few times at most. A Txn may repeat its reads thousands of times, so it has a limit. */
+/* Count a read, and return false if the call has been rejected. Only commands have a limit: a query reads each pair
+ * a few times at most, but a short Txn can scan the same range thousands of times and stall every replica. */
 static bool etcd_visit(struct etcd *etcd, size_t bytes)
 {
     etcd->visits += 1 + bytes / VISIT_BYTES;
@@ -333,7 +347,8 @@ static void etcd_history_add(struct etcd *etcd, struct lockstep_bytes key, struc
     etcd->revision_bytes += etcd_pair_bytes(key, value);
 }
 
-/* Add a change to the history, wake its watches, and return its position. */
+/* Add a change to the history, and return its position. The first change of a command starts a new revision, and the
+ * others share it. */
 static struct etcd_position etcd_record(struct etcd *etcd, enum etcd_change_kind kind, struct lockstep_bytes name,
                                         const struct etcd_version *old)
 {
@@ -356,6 +371,8 @@ static struct etcd_position etcd_record(struct etcd *etcd, enum etcd_change_kind
     else if (old != NULL)
         etcd_history_add(etcd, etcd_key_old_until(&key, name, position), old->stored);
 
+    /* The event only wakes the streams that watch this key. It needs no content, because they read the change from
+     * the history. */
     name.count = MIN(name.count, LOCKSTEP_EVENT_NAME_BYTES_MAX);
     lockstep_emit(etcd->state, name, (struct lockstep_bytes){0});
     return position;

@@ -1,8 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* txn.c - the method Txn. Its steps come in etcd's order, because the first error is the answer (ET1): read and
- * check both branches, look for keys that are written twice, decide all comparisons, check the chosen operations,
- * and run them. Each level of nesting uses up at least one of BRANCH_OPERATIONS_MAX operations, which bounds every
- * recursion here. */
+/* txn.c - the Txn method, which evaluates comparisons and then runs one of two lists of operations atomically.
+ *
+ * A request can be wrong in several ways at once, and the client must get the error that etcd would report. So the
+ * passes follow etcd's order: parse and validate both branches, look for keys that are written twice, evaluate all
+ * comparisons, check the chosen operations, and run them (ET1 in README.md). There is no undo code, because the
+ * managed runtime rolls a rejected command back.
+ *
+ * A Txn can contain Txns. Each level uses up at least one of BRANCH_OPERATIONS_MAX, which bounds every recursion
+ * here. */
 #include "etcd.h"
 
 enum {
@@ -96,6 +101,8 @@ static bool etcd_operation_read(struct etcd *etcd, struct etcd_operations *unuse
     return true;
 }
 
+/* Parse and validate a Txn, and lay the operations of both branches out after it, taking them from `unused`. No list
+ * may be longer than `width_max`, which shrinks at each level of nesting. */
 static bool etcd_txn_read(struct etcd *etcd, struct etcd_operations *unused, struct etcd_operation *txn,
                           size_t width_max)
 {
@@ -123,7 +130,8 @@ static bool etcd_txn_read(struct etcd *etcd, struct etcd_operations *unused, str
 
 /* --- keys that are written twice --- */
 
-/* etcd takes a range_end of one zero byte literally here, so such a deletion overlaps nothing. */
+/* Whether `put` is a Put whose key `operation` also writes or deletes. In this check etcd takes a range_end of one
+ * zero byte literally, and not as "all further keys", so such a deletion overlaps nothing. */
 static bool etcd_overwrites(const struct etcd_operation *operation, const struct etcd_operation *put)
 {
     return put->kind == ETCD_PUT && (operation->kind == ETCD_PUT || operation->kind == ETCD_DELETE_RANGE) &&
@@ -218,6 +226,7 @@ static void etcd_txn_decide(struct etcd *etcd, struct etcd_operation *txn)
 
 /* --- running --- */
 
+/* Call `check` for each operation of this kind in the branches that will run. */
 static void etcd_txn_check(struct etcd *etcd, struct etcd_operation *txn, enum etcd_operation_kind kind,
                            void (*check)(struct etcd *etcd, struct lockstep_bytes bytes))
 {

@@ -1,7 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* watch.c - the method Watch. A step reads the stream's watches from the cursor, handles the client's request, sends
- * each watch the changes that it lacks, and writes the next cursor. The map holds nothing about a watch.
- * Rules, defined in README.md: ET3 watch-from-the-history; ET4 progress-after-events; ET5 compaction-with-grace. */
+/* watch.c - the Watch method, which streams the changes of keys to a client.
+ *
+ * One gRPC stream carries many watches. The state machine keeps nothing about them. Instead the server calls it
+ * repeatedly, and each call, a "step", gets the "cursor" that the previous step returned. The cursor lists the
+ * stream's watches, each with the first revision that it has not been sent.
+ *
+ * A step decodes the cursor, handles the client's request if there is one, sends each watch its missing changes from
+ * the history, and encodes the next cursor. Past and new events thus take the same path, and no event can fall
+ * between catching up and following. A watch whose changes have been freed is cancelled as compacted (ET3 to ET5 in
+ * README.md). */
 #include <stdlib.h>
 
 #include "etcd.h"
@@ -86,6 +93,7 @@ struct etcd_stream {
 
 /* --- the cursor --- */
 
+/* Decode the stream's watches from the cursor, which is empty in the first step. Returns false if memory runs out. */
 static bool etcd_stream_read(struct etcd *etcd, struct etcd_stream *ret)
 {
     const struct lockstep_bytes bytes = etcd->state->call->cursor;
@@ -187,7 +195,8 @@ static int64_t etcd_watch_start_min(const struct etcd_head *head)
     return head->freed == 0 ? head->compacted : MAX(head->compacted, head->freed + 1);
 }
 
-/* Clients answer this response by listing the keys again. In etcd, its header has no revision. */
+/* Cancel a watch with etcd's "compacted" response, on which clients list the keys again. `revision` is the first at
+ * which they can watch. As in etcd, the header has no revision. */
 static void etcd_watch_end_compacted(struct etcd *etcd, struct etcd_watch *watch, int64_t revision)
 {
     watch->options |= WATCH_ENDED;
@@ -210,7 +219,8 @@ static uint32_t etcd_watch_filter(uint64_t filter)
     return filter <= FILTER_NO_DELETE ? 1u << filter : 0;
 }
 
-/* The filters may be packed or not. */
+/* Collect a create request's options as enum etcd_watch_option. Protobuf allows the repeated `filters` to be packed
+ * or not, so both encodings are accepted. */
 static uint32_t etcd_watch_options(struct etcd *etcd, struct lockstep_bytes bytes, const struct etcd_message *request)
 {
     uint32_t options = (request->numbers[CREATE_PROGRESS] != 0 ? WATCH_PROGRESS : 0) |
@@ -228,6 +238,7 @@ static uint32_t etcd_watch_options(struct etcd *etcd, struct lockstep_bytes byte
     return options;
 }
 
+/* Add a watch to the stream, and acknowledge it. A start revision of 0 means the next change. */
 static void etcd_watch_create(struct etcd_stream *stream, struct lockstep_bytes bytes)
 {
     struct etcd *etcd = stream->etcd;
@@ -305,7 +316,8 @@ struct etcd_event {
     size_t bytes; /* in a response, at most; above REVISION_BYTES_MAX if a version was freed */
 };
 
-/* The watch's event for the change at which the walk is. false = the watch does not want the change. */
+/* Build the event for the walk's current change. Returns false if the change is outside the watch's span, or is
+ * filtered out. */
 static bool etcd_event_find(struct etcd *etcd, const struct etcd_watch *watch, const struct etcd_walk *walk,
                             struct etcd_event *ret)
 {
@@ -393,6 +405,8 @@ static void etcd_watch_send_events(struct etcd *etcd, struct etcd_watch *watch)
         entered = revision;
         if (!etcd_event_find(etcd, watch, &walk, &event)) continue;
 
+        /* Measure a revision before writing its first event. If it is too large or incomplete, cancel the watch,
+         * rather than show the client half of a transaction. */
         if (measured != revision) fits = etcd_revision_fits(etcd, watch, &walk);
         if (!fits) break;
         measured = revision;
@@ -460,8 +474,9 @@ static bool etcd_span_has_any(struct etcd_span span, const struct lockstep_bytes
     return low < count && etcd_span_has(span, sorted_keys[low]);
 }
 
-/* Read the changes since the previous step once for the whole stream, and move the watches past changes of other
- * keys. */
+/* Advance the watches that none of the new changes concern. The changed keys are read and sorted once, and each
+ * watch then costs a binary search. Otherwise a stream with thousands of idle watches would walk the history once
+ * for each. */
 static void etcd_stream_skip_changes(struct etcd_stream *stream)
 {
     struct etcd *etcd = stream->etcd;
