@@ -1,5 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* descriptors.c - see descriptors.h. */
+/* descriptors.c - looks up files and symbols in an encoded FileDescriptorSet.
+ *
+ * A descriptor is a protobuf message that describes a .proto file, or an element of one such as a service or a
+ * message. Descriptors nest like the declarations, so a symbol such as "bank.v1.Bank.Deposit" is resolved from left
+ * to right, descending one level per name. */
 #include "proto/descriptors.h"
 
 bool descriptor_next(struct lockstep_wire *wire, uint32_t number, struct word *ret)
@@ -38,8 +42,8 @@ bool descriptors_find_file(struct word set, struct word name, struct word *ret)
     return false;
 }
 
-/* If `symbol` begins with the whole word `name`, remove the word and the dot after it from `symbol`. Returns whether
- * the word was there. */
+/* Remove `name` and the following dot from the start of `symbol`. Returns false unless whole components match:
+ * "Bank" is not a prefix of "Banker". */
 static bool symbol_take_name(struct word *symbol, struct word name)
 {
     if (symbol->bytes < name.bytes || memcmp(symbol->text, name.text, name.bytes) != 0) return false;
@@ -51,8 +55,8 @@ static bool symbol_take_name(struct word *symbol, struct word name)
     return true;
 }
 
-/* Replace *element by the element in its fields `number` whose name `symbol` begins with, and remove that name from
- * `symbol`. false = there is none. */
+/* Descend one level. Among the children of *element in field `number`, find the one that `symbol` names next. On
+ * success, that child replaces *element, and the name is removed from `symbol`. */
 static bool symbol_descend(struct word *symbol, struct word *element, uint32_t number)
 {
     struct lockstep_wire wire = lockstep_wire_of(element->text, element->bytes);

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* json.c - see json.h. */
+/* json.c - writes protobuf-c messages as JSON, by walking the descriptors that protobuf-c generates. The brief form,
+ * used for the audit log, truncates long values and omits repeated fields. */
 #include "proto/json.h"
 
 #include <string.h>
@@ -78,6 +79,7 @@ static void json_field(struct json *json, const ProtobufCMessage *message, const
     if (field->label != PROTOBUF_C_LABEL_REPEATED) {
         json_field_value(json, field->name, field, member, 0, is_brief);
     } else if (!is_brief) {
+        /* protobuf-c stores a repeated field as a pointer to an array, with the count in a separate member. */
         const size_t *count = (const void *)((const char *)message + field->quantifier_offset);
         json_array(json, field->name);
         for (size_t i = 0; i < *count; i++) json_field_value(json, NULL, field, *(void *const *)member, i, false);
@@ -90,6 +92,7 @@ static void json_fields(struct json *json, const char *key, const ProtobufCMessa
     if (message == NULL) {
         json_null(json, key);
     } else if (strcmp(message->descriptor->short_name, "Json") == 0) {
+        /* A message named Json wraps text that is already JSON, and must not be quoted again. */
         const ProtobufCBinaryData *text = (const void *)((const char *)message + message->descriptor->fields->offset);
         json_verbatim(json, key, (const char *)text->data, text->len);
     } else {

@@ -1,5 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* own_socket.c - see own_socket.h. Source: unix(7): abstract names, SO_PEERCRED; sock_diag(7). */
+/* own_socket.c - binds and dials the Unix socket that accompanies a node's client port.
+ *
+ * Unlike TCP, a Unix socket tells each end the user id of the other, so a node can trust its own user without
+ * certificates. The socket has the abstract name "lockstep/client/HOST:PORT". Abstract names have no file
+ * permissions, so another user could bind the name first. A client therefore checks that the listener is the
+ * expected user, which can be the owner of the TCP port.
+ * Source: unix(7): abstract names, SO_PEERCRED; sock_diag(7). */
 #include "proto/own_socket.h"
 
 #include <linux/inet_diag.h>
@@ -55,7 +61,7 @@ int own_socket_bind(int tcp_socket)
 
 /* Whether the address belongs to this host. For a local destination, the kernel chooses the same address as the
  * source. Connecting a datagram socket reveals that choice without sending anything. */
-static bool address_is_of_this_computer(const struct sockaddr *address, socklen_t address_bytes, const char *host)
+static bool address_is_of_this_host(const struct sockaddr *address, socklen_t address_bytes, const char *host)
 {
     struct sockaddr_storage source;
     struct numeric_address text;
@@ -122,7 +128,9 @@ int own_socket_dial(const struct sockaddr *address, socklen_t address_bytes, uid
     struct numeric_address text;
     if (!numeric_address_of(address, address_bytes, &text)) return -1;
 
-    bool is_here = address_is_of_this_computer(address, address_bytes, text.host);
+    bool is_here = address_is_of_this_host(address, address_bytes, text.host);
+
+    /* If the port's owner cannot be determined, trust only our own user. */
     if (user == OWN_SOCKET_PORT_OWNER && !(is_here && listener_owner_find(address, &user))) user = geteuid();
 
     int fd = own_socket_dial_name(text.host, text.port, user);

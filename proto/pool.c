@@ -1,6 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* pool.c - free lists by size. Each block begins with 16 bytes that hold its size, so that giving back needs no
- * search. */
+/* pool.c - an allocator with size classes and nested limits.
+ *
+ * Each allocation, called a block, is charged at up to three levels: to a budget, which typically belongs to one
+ * connection; to a part, which is a shared limit for several budgets, such as those of one client; and to the whole
+ * pool. Only the whole pool owns memory. A block begins with a 16-byte header that holds its size, so freeing needs
+ * no search.
+ *
+ * Freed blocks are cached in three generations: young, old and stale. pool_age() shifts the generations, and
+ * allocation prefers the youngest block. Blocks that the current load does not need thus become stale, and
+ * pool_release() frees them. */
 #include "proto/pool.h"
 
 #include <stdlib.h>
@@ -176,6 +184,7 @@ void *pool_resize(struct pool_budget *budget, void *bytes, size_t count)
 {
     if (bytes == NULL) return pool_take(budget, count);
 
+    /* Rounding up to a size class may have left enough space in the block. */
     size_t held = ((struct pool_block *)bytes - 1)->bytes - sizeof(struct pool_block);
     if (count <= held) return bytes;
 

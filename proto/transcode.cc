@@ -123,6 +123,7 @@ static std::string transcode_url(transcode_bytes type)
     return TYPE_URL_PREFIX + ("/" + transcode_text(type));
 }
 
+/* Hand a result to the C caller. The transcoder owns the bytes until the next call. */
 static void transcode_return(transcoder *transcoder, std::string &result, transcode_bytes *ret)
 {
     transcoder->result.swap(result);
@@ -180,7 +181,7 @@ static int transcode_to_protobuf(transcoder *transcoder, transcode_bytes type, t
     });
 }
 
-/* Keeps the printer's output up to a limit. */
+/* Collects the printer's output up to a limit. Further bytes are only counted, and the caller then reports ETOOBIG. */
 struct transcode_output : protobuf::io::CopyingOutputStream {
     std::string text;
     size_t bytes_max = 0, bytes = 0;

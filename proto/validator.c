@@ -1,6 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* validator.c - see validator.h. A type is known by the hash of its full name. The fields of all types are in one array,
- * sorted by type and number, so the fields of a type are a range of that array. */
+/* validator.c - checks the encoding of a protobuf message against its descriptors.
+ *
+ * The wire format does not say whether a length-delimited field holds a string, a nested message or packed numbers.
+ * The first half of this file extracts that from the descriptors, once. The second half walks a message with the
+ * result.
+ *
+ * A type is identified by the hash of its full name. The fields of all types are in one array, sorted by type and
+ * number, so the fields of one type are a range of that array. */
 #include "proto/validator.h"
 
 #include <stdlib.h>
@@ -10,6 +16,7 @@
 
 enum { WIRE_GROUP_BEGIN = 3, WIRE_GROUP_END = 4 };
 
+/* The format of a field's bytes. CONTENT_ANY needs no check; the last three are packed repeated fields. */
 enum content {
     CONTENT_ANY,
     CONTENT_TEXT,
@@ -96,7 +103,7 @@ static void validator_add_types(struct validator_maker *maker, struct word paren
     }
 }
 
-/* Returns the number of fields. to  NULL: only count */
+/* Collect the fields of all files in `to`, and return their number. If `to` is NULL, they are only counted. */
 static size_t validator_add_files(struct word set, struct validator_field *to)
 {
     struct validator_maker maker = {.fields = to};
@@ -161,6 +168,7 @@ struct validator validator_of_type(struct validator whole, struct word name)
 
 #define BROKEN "is not in protobuf's wire format"
 
+/* Find a field by number. An unknown number gives a placeholder that accepts any content, never NULL. */
 static const struct validator_field *validator_find(struct validator type, uint64_t number)
 {
     static const struct validator_field unknown = {.content = CONTENT_ANY};
@@ -189,14 +197,16 @@ static const char *validator_check_content(const struct validator_field *field, 
     }
 }
 
-/* protobuf's library reads at most five bytes of a tag or a length. */
+/* Read a tag or a length. The protobuf library allows only five bytes for these, so a longer varint must be rejected
+ * here too. */
 static bool validator_take_short(struct lockstep_wire *wire, uint64_t *ret)
 {
     const uint8_t *begin = wire->at;
     return lockstep_wire_take_varint(wire, ret) && wire->at - begin <= 5 && *ret <= UINT32_MAX;
 }
 
-/* Check a message up to its end, or the group with this number up to its last tag. *ret_name is empty at first. */
+/* Check the fields of a message if `group` is 0, and otherwise those of the proto2 group with that field number, up
+ * to the end tag. On an error, *ret_name, which must start empty, names the field. */
 static const char *validator_check_fields(struct validator type, struct lockstep_wire *wire, uint64_t group,
                                           unsigned depth, struct word *ret_name)
 {
@@ -230,6 +240,8 @@ static const char *validator_check_fields(struct validator type, struct lockstep
         if (ret_name->bytes == 0) *ret_name = field->name;
         return mistake;
     }
+
+    /* The input must not end inside a group. */
     return group == 0 ? NULL : BROKEN;
 }
 

@@ -1,5 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* methods.c - see methods.h. Rule in statemachine/runtime/entities/README.md: Y29 one-reader. */
+/* methods.c - the table of the runtime's methods for entities, jobs and shards.
+ *
+ * A method's kind is the number that identifies the method in a command or query. Each row says whether the method
+ * is a query, which extra permission is needed, and whether a node may forward the call to another shard.
+ *
+ * A request's target is the entity, type, queue or job that the request names. Permission checks and routing find
+ * the target with the same decoder that the state machine uses, so a crafted request cannot name one target for the
+ * check and another for the execution (Y29 in statemachine/runtime/entities/README.md). */
 #include "proto/api/methods.h"
 
 #include "base/bucket.h"
@@ -88,7 +95,8 @@ enum pb_kind pb_method_kind(const struct pb_method *method)
     return (enum pb_kind)(method - methods);
 }
 
-/* A job's id ends with a '-' and the bucket. */
+/* Extract the bucket from a job id, which ends with a '-' and the bucket's number. Returns BUCKET_NONE if there is
+ * no dash. */
 static uint32_t bucket_of_job(struct word id)
 {
     const char *dash = memrchr(id.text, '-', id.bytes);
@@ -100,6 +108,8 @@ struct target target_of_request(uint32_t kind, struct word bytes)
     const struct pb_method *method = pb_method_of(kind);
     struct target target = {TARGET_STATE, {"", 0}, BUCKET_NONE};
     union pb_any request;
+
+    /* A request that cannot be decoded is treated as targeting the whole state, which no limited permission covers. */
     if (method == NULL || method->target == TARGET_STATE || !pb_read_as(method->request, bytes, &request))
         return target;
 
@@ -132,6 +142,7 @@ struct pb_error pb_error_of(int32_t code, struct word reply)
 {
     struct pb_error error;
     if (!pb_read(reply, &error) || error.message.bytes == 0) {
+        /* Decoding an empty message resets any fields that the failed attempt has set. */
         (void)pb_read(word_of(""), &error);
         error.message = word_of("the reason is no longer kept, or cannot be read");
     }

@@ -1,7 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* pb.c - see pb.h. No message type is recursive, so the tables bound the depth of recursion.
- * Three functions interpret the table of any message. For frequent messages, the compiler inlines them with the
- * constant table and unrolls their loops, which yields the equivalent of hand-written code. */
+/* pb.c - a table-driven protobuf codec that never allocates.
+ *
+ * Each message type has a C struct and a generated table of its fields. Decoded strings and lists point into the
+ * input. No message type is recursive, so the tables bound the depth of recursion.
+ *
+ * Three generic functions read, measure and write any message by interpreting the table. For frequent messages,
+ * PB_SPECIALIZE makes the compiler inline them with the constant table and unroll their loops, which yields the
+ * equivalent of hand-written code. */
 #include "proto/api/pb.h"
 
 #include <assert.h>
@@ -69,6 +74,8 @@ static bool pb_read_field(const struct pb_field *field, const struct lockstep_wi
     return true;
 }
 
+/* Decode a message, skipping unknown fields. Unlike standard protobuf, a singular field that occurs twice is an
+ * error. */
 static bool read_pb_any(const struct pb_type *type, struct word bytes, void *ret)
 {
     struct lockstep_wire wire = lockstep_wire_of(bytes.text, bytes.bytes), before = wire;
@@ -124,6 +131,7 @@ static size_t pb_put_word(bool counts, uint8_t *to, size_t at, uint32_t number, 
 
 static size_t pb_put_nested(bool counts, uint8_t *to, size_t at, const struct pb_field *field, const void *message)
 {
+    /* A nested message is preceded by its length, so measure first. An empty item of a list must still be written. */
     const struct pb_type *type = field->message;
     const size_t count = type->count(type, message);
     if (count == 0 && !field->is_repeated) return at;

@@ -1,5 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* shard_map.c - see shard_map.h. */
+/* shard_map.c - encodes, decodes and merges shard maps.
+ *
+ * Keys are hashed into a fixed number of buckets. A shard map lists the shards with their addresses, and gives the
+ * owner of each bucket. A bucket's epoch grows whenever the bucket moves.
+ *
+ * There is no master copy: shards and clients each keep a map, and merge in the maps that they receive. Every merged
+ * field has a rule for which value is newer, so receiving an outdated map never undoes a change. */
 #include "proto/api/shard_map.h"
 
 bool shard_endpoints_are_valid(const char *text, size_t bytes)
@@ -89,8 +95,8 @@ char *shard_map_write(char *to, const struct shard_map *map)
     return to;
 }
 
-/* A status normally only advances. Cancelling a removal moves it back and increments `returns`, so a higher count
- * wins. A completed removal is final (SH16). */
+/* Whether the status in `one` supersedes that in `other`. A status normally only advances. Cancelling a removal
+ * moves the status back and increments `returns`, so a higher count wins. A completed removal is final (SH16). */
 static bool shard_status_is_later(const struct shard *one, const struct shard *other)
 {
     if (one->status == SHARD_STATUS_REMOVED || other->status == SHARD_STATUS_REMOVED || one->returns == other->returns)

@@ -42,7 +42,8 @@ struct grpc_client {
     LIST_HEAD(, grpc_client_call) calls; /* includes ended calls */
     uint32_t call_count;                 /* calls that have not ended */
     uint32_t stream_count;               /* length of the list `calls` */
-    bool greeted, draining;
+    bool has_settings;                   /* the server's SETTINGS have arrived */
+    bool draining;                       /* no new calls may start */
     char authority[272];
 };
 
@@ -54,7 +55,7 @@ enum {
 /* ---- the end of a call ---- */
 
 /* Mark the call as ended for the owner. */
-static void client_call_let_go(struct grpc_client_call *call)
+static void client_call_mark_ended(struct grpc_client_call *call)
 {
     lk_assert(!call->ended);
     lk_assert(call->client->call_count > 0);
@@ -64,17 +65,20 @@ static void client_call_let_go(struct grpc_client_call *call)
 
 static void end_call(struct grpc_client_call *call, const struct grpc_client_result *result)
 {
-    client_call_let_go(call);
+    client_call_mark_ended(call);
     call->client->ops.call_end(call->client->owner, call, result);
 }
 
+/* End a call with a status that this side has chosen. `untouched` means that the server certainly did not process
+ * the request, so a retry is safe. */
 static void end_locally(struct grpc_client_call *call, int status, const char *message, bool untouched)
 {
     struct grpc_client_result result = {.status = status, .message = grpc_text(message), .untouched = untouched};
     end_call(call, &result);
 }
 
-/* The server has ended its side without an error. */
+/* End a call after the server has closed its side of the stream normally. The response may still turn out not to be
+ * valid gRPC. */
 static void end_by_server(struct grpc_client_call *call)
 {
     if (call->status == STATUS_NONE && call->http_status != 200) {
@@ -95,6 +99,8 @@ static void end_by_server(struct grpc_client_call *call)
     }
 }
 
+/* End a call after the stream was reset. Only REFUSED_STREAM guarantees that the request was not processed (RFC
+ * 9113, 8.7). */
 static void end_by_reset(struct grpc_client_call *call, uint32_t error)
 {
     switch (error) {
@@ -177,6 +183,8 @@ static int client_on_header(nghttp2_session *session, const nghttp2_frame *frame
     return 0;
 }
 
+/* Handle a complete frame. Messages are delivered by client_on_data(); this notices the end of a response or of the
+ * connection. */
 static int client_on_frame(nghttp2_session *session, const nghttp2_frame *frame, void *user)
 {
     (void)session;
@@ -186,7 +194,7 @@ static int client_on_frame(nghttp2_session *session, const nghttp2_frame *frame,
         client->draining = true;
         return 0;
     }
-    if (frame->hd.type == NGHTTP2_SETTINGS) client->greeted = true;
+    if (frame->hd.type == NGHTTP2_SETTINGS) client->has_settings = true;
 
     if (frame->hd.type != NGHTTP2_HEADERS && frame->hd.type != NGHTTP2_DATA) return 0;
     if ((frame->hd.flags & NGHTTP2_FLAG_END_STREAM) == 0) return 0;
@@ -210,13 +218,15 @@ static void answer_refused(struct grpc_client_call *call, int error)
     client_call_reset(call);
 }
 
+/* Split received data into messages, and deliver them. The owner may cancel the call from the callback. */
 static int client_on_data(nghttp2_session *session, uint8_t flags, int32_t stream, const uint8_t *bytes, size_t n,
                           void *user)
 {
     (void)flags;
     struct grpc_client *client = user;
 
-    /* Return the connection's credit immediately. Only the stream's credit waits for the owner. */
+    /* Return the connection's credit immediately, so that one unread call cannot block the others. Only the stream's
+     * credit waits for the owner. */
     int rc = nghttp2_session_consume_connection(session, n);
     if (rc != 0) return NGHTTP2_ERR_CALLBACK_FAILURE;
 
@@ -242,6 +252,7 @@ static int client_on_data(nghttp2_session *session, uint8_t flags, int32_t strea
     return rc == 0 ? 0 : NGHTTP2_ERR_CALLBACK_FAILURE;
 }
 
+/* Record that a request's headers have left. From then on, a lost connection means an unknown outcome. */
 static int client_on_frame_sent(nghttp2_session *session, const nghttp2_frame *frame, void *user)
 {
     (void)session;
@@ -274,6 +285,7 @@ static int client_on_close(nghttp2_session *session, int32_t stream, uint32_t er
 
 /* ---- sending ---- */
 
+/* Called by nghttp2 to fill a DATA frame from the call's queued messages. */
 static ssize_t read_messages(nghttp2_session *session, int32_t stream, uint8_t *to, size_t capacity, uint32_t *flags,
                              nghttp2_data_source *source, void *user)
 {
@@ -389,7 +401,7 @@ void grpc_client_consumed(struct grpc_client_call *call, size_t n)
 
 void grpc_client_cancel(struct grpc_client_call *call)
 {
-    client_call_let_go(call);
+    client_call_mark_ended(call);
     client_call_reset(call);
 }
 
@@ -479,7 +491,7 @@ bool grpc_client_wants_write(const struct grpc_client *client)
 
 bool grpc_client_greeted(const struct grpc_client *client)
 {
-    return client->greeted;
+    return client->has_settings;
 }
 
 bool grpc_client_finished(const struct grpc_client *client)

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* grpc.c - the text forms of gRPC, see grpc.h. */
+/* grpc.c - conversions that the gRPC protocol defines: status names, the percent-encoding of grpc-message, the
+ * grpc-timeout header, and the mapping to and from HTTP statuses. */
 #include "proto/grpc/grpc.h"
 
 #include "base/text.h"
@@ -42,6 +43,8 @@ size_t grpc_percent_decode(struct grpc_text text, char *to, size_t capacity)
     size_t used = 0;
     for (size_t i = 0; i < text.bytes && used < capacity; i++) {
         uint8_t byte;
+
+        /* An invalid escape is kept as it is, because a decoder must not fail on a status message. */
         if (text.at[i] == '%' && text.bytes - i > 2 && text_parse_hex(text.at + i + 1, 2, &byte)) {
             to[used++] = (char)byte;
             i += 2;
@@ -63,6 +66,7 @@ static const struct {
 
 int grpc_timeout_parse(struct grpc_text text, uint64_t *ret_ns)
 {
+    /* A timeout has one to eight digits, followed by a unit. */
     if (text.bytes < 2 || text.bytes > 9) return LOCKSTEP_EINVAL;
 
     uint64_t value = 0;

@@ -1,5 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* message.c - messages with a prefix of five bytes, see message.h. */
+/* message.c - the framing of gRPC messages within an HTTP/2 stream.
+ *
+ * Each message has a five-byte prefix: a compression flag, and the length in big-endian order. Message boundaries
+ * are unrelated to frame boundaries. An inbox reassembles received messages, and copies only those that are split
+ * across inputs. An outbox queues framed messages in a linked list of chunks, so that a whole queue can be handed
+ * over without copying. */
 #include "proto/grpc/message.h"
 
 #include <string.h>
@@ -13,6 +18,8 @@ uint32_t grpc_prefix_length(const uint8_t prefix[GRPC_PREFIX_BYTES])
     return (uint32_t)prefix[1] << 24 | (uint32_t)prefix[2] << 16 | (uint32_t)prefix[3] << 8 | prefix[4];
 }
 
+/* Consume bytes of the prefix, which may itself be split. Returns 0 also if more bytes are needed; EINVAL if a flag
+ * is set; or ETOOBIG. */
 static int prefix_take(struct grpc_inbox *inbox, size_t message_bytes_max, const uint8_t **at, size_t *n)
 {
     size_t count = MIN(GRPC_PREFIX_BYTES - (size_t)inbox->prefix_bytes, *n);
@@ -29,6 +36,7 @@ static int prefix_take(struct grpc_inbox *inbox, size_t message_bytes_max, const
 
 enum { ASSEMBLY_BYTES_MIN = 1024 };
 
+/* Append input to the partly received message. Returns 0 or ENOMEM. */
 static int body_hold(struct grpc_inbox *inbox, struct pool_budget *budget, const uint8_t **at, size_t *n)
 {
     size_t count = MIN(inbox->length - inbox->held, *n);
@@ -52,6 +60,7 @@ static int body_hold(struct grpc_inbox *inbox, struct pool_budget *budget, const
 int grpc_inbox_next(struct grpc_inbox *inbox, struct pool_budget *budget, size_t message_bytes_max, const uint8_t **at,
                     size_t *n, const uint8_t **message, size_t *message_bytes)
 {
+    /* The previous message was returned from our buffer, which had to stay valid until this call. */
     if (inbox->delivered) grpc_inbox_close(inbox, budget);
 
     if (inbox->prefix_bytes < GRPC_PREFIX_BYTES) {
@@ -101,15 +110,17 @@ void grpc_inbox_close(struct grpc_inbox *inbox, struct pool_budget *budget)
 
 struct grpc_chunk {
     struct grpc_chunk *next;
-    struct pool_budget *budget;
-    uint32_t begin, end; /* the waiting bytes */
+    struct pool_budget *budget; /* recorded per chunk, because chunks move between outboxes */
+    uint32_t begin, end;        /* the waiting bytes */
     uint32_t capacity;
     uint8_t bytes[];
 };
 
 /* The first chunk has the size of its message, because most calls send a single small message. Later chunks have
  * space for more messages. */
-enum { CHUNK_CAPACITY = 4096 - 16 - sizeof(struct grpc_chunk) };
+enum {
+    CHUNK_CAPACITY = 4096 - 16 - sizeof(struct grpc_chunk)
+}; /* with both headers, exactly one 4 KiB block of the pool */
 
 /* Get space at the end of the last chunk. NULL = there is no memory. */
 static uint8_t *outbox_reserve(struct grpc_outbox *outbox, struct pool_budget *budget, size_t needed)

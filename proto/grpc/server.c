@@ -56,12 +56,14 @@ struct grpc_call {
     TAILQ_ENTRY(grpc_call) ready_link;
     void *user;
     enum call_answer answer;
-    bool opened;      /* between call_open and finish or cancel */
-    bool finished;    /* no callbacks follow; received data is dropped */
-    bool half_closed; /* the client sends no more messages */
-    bool was_full;    /* the owner waits for call_writable */
-    bool is_paced;    /* the owner asks grpc_call_is_full(), so a few replies need no space in the connection */
-    bool takes_turns; /* frames are interleaved with those of other calls */
+    bool opened;         /* between call_open and finish or cancel */
+    bool finished;       /* no callbacks follow; received data is dropped */
+    bool half_closed;    /* the client sends no more messages */
+    bool was_full;       /* the owner waits for call_writable */
+    bool is_paced;       /* the owner asks grpc_call_is_full(), so a few replies need no space in the connection */
+    bool is_interleaved; /* frames are interleaved with those of other calls */
+
+    /* Findings from the request's headers, evaluated by request_complete(). */
     bool is_post, is_grpc, timeout_bad, path_long, has_key, has_bad_header;
     bool delivered; /* the owner has received a message */
     uint8_t path_bytes, encoding_bytes, key_bytes;
@@ -95,8 +97,8 @@ struct grpc_conn {
     size_t queued_bytes;
     size_t headers_bytes_left; /* decompressed headers that may still arrive */
     struct incoming_frame incoming;
-    bool call_full; /* a call waits for call_writable */
-    bool begun;     /* a message may be incomplete */
+    bool call_full;           /* a call waits for call_writable */
+    bool has_partial_message; /* a message may be incomplete */
 };
 
 /* ---- the end of an answer ---- */
@@ -117,6 +119,7 @@ static size_t nv_add_trailers(nghttp2_nv *nv, size_t count, enum grpc_status sta
     return count;
 }
 
+/* Answer a call that has no replies, with one HEADERS frame. gRPC calls this a Trailers-Only response. */
 static void submit_only_trailers(struct grpc_call *call, enum grpc_status status, const struct grpc_pairs *pairs)
 {
     nghttp2_nv nv[NV_MAX];
@@ -147,6 +150,7 @@ static void server_call_refuse(struct grpc_call *call, const char *http_status)
                            nghttp2_submit_response(call->conn->session.http2, call->stream.id, &nv, 1, NULL));
 }
 
+/* Send the status and the trailers, after any replies that are still queued. */
 static void end_answer(struct grpc_call *call, enum grpc_status status, const struct grpc_pairs *pairs)
 {
     struct grpc_conn *conn = call->conn;
@@ -176,7 +180,7 @@ static void end_answer(struct grpc_call *call, enum grpc_status status, const st
 }
 
 /* End the call for the owner. */
-static void server_call_let_go(struct grpc_call *call)
+static void server_call_detach_owner(struct grpc_call *call)
 {
     lk_assert(call->opened);
     lk_assert(call->conn->call_count > 0);
@@ -184,10 +188,11 @@ static void server_call_let_go(struct grpc_call *call)
     call->conn->call_count--;
 }
 
+/* Tell the owner that a call has ended without grpc_call_finish(). Does nothing if the owner does not hold the call. */
 static void server_call_cancel(struct grpc_call *call)
 {
     if (!call->opened) return;
-    server_call_let_go(call);
+    server_call_detach_owner(call);
     call->conn->ops.call_cancel(call->conn->owner, call);
 }
 
@@ -207,6 +212,8 @@ static void end_by_codec(struct grpc_call *call, enum grpc_status status, const 
 
     grpc_pairs_add_message(&pairs, grpc_text(message));
     if (status == GRPC_UNIMPLEMENTED) grpc_pairs_add(&pairs, grpc_text("grpc-accept-encoding"), grpc_text("identity"));
+
+    /* If no message has reached the owner, add the trailer that tells the client that a retry is safe. */
     struct grpc_pair untouched = call->conn->limits.untouched;
     if (!call->delivered && untouched.name.bytes > 0) grpc_pairs_add(&pairs, untouched.name, untouched.value);
     end_answer(call, status, &pairs);
@@ -242,6 +249,7 @@ static bool content_type_is_grpc(struct grpc_text value)
     return rest.bytes == 0 || rest.text[0] == ';' || rest.text[0] == ' ';
 }
 
+/* Record one request header. Problems are only noted here, and reported once all headers have arrived. */
 static int server_on_header(nghttp2_session *session, const nghttp2_frame *frame, const uint8_t *name_bytes,
                             size_t name_count, const uint8_t *value_bytes, size_t value_count, uint8_t flags,
                             void *user)
@@ -363,6 +371,7 @@ static int server_on_frame(nghttp2_session *session, const nghttp2_frame *frame,
     return 0;
 }
 
+/* End a call because grpc_inbox_next() has rejected a message with this error. */
 static void request_refused(struct grpc_call *call, int error)
 {
     struct grpc_text encoding = {call->encoding, call->encoding_bytes};
@@ -379,13 +388,15 @@ static void request_refused(struct grpc_call *call, int error)
         end_by_codec(call, GRPC_UNIMPLEMENTED, "compressed messages are not supported; send identity");
 }
 
+/* Split received data into messages, and deliver them. The owner may finish the call from the callback. */
 static int server_on_data(nghttp2_session *session, uint8_t flags, int32_t stream, const uint8_t *bytes, size_t n,
                           void *user)
 {
     (void)flags;
     struct grpc_conn *conn = user;
 
-    /* Return the connection's credit immediately, so that incomplete messages cannot deadlock each other. */
+    /* Return the connection's credit immediately. Otherwise several incomplete messages could fill the connection's
+     * window, and none of them could ever be completed. */
     int rc = nghttp2_session_consume_connection(session, n);
     if (rc != 0) return NGHTTP2_ERR_CALLBACK_FAILURE;
 
@@ -406,7 +417,7 @@ static int server_on_data(nghttp2_session *session, uint8_t flags, int32_t strea
     }
     if (call->finished) return 0;
 
-    if (!grpc_inbox_idle(&call->stream.inbox)) conn->begun = true;
+    if (!grpc_inbox_idle(&call->stream.inbox)) conn->has_partial_message = true;
     rc = grpc_stream_fit_window(&conn->session, &call->stream);
     return rc == 0 ? 0 : NGHTTP2_ERR_CALLBACK_FAILURE;
 }
@@ -448,6 +459,7 @@ static int server_on_close(nghttp2_session *session, int32_t stream, uint32_t er
 
 /* ---- sending ---- */
 
+/* Called by nghttp2 to fill a DATA frame from the call's queued replies. */
 static ssize_t read_replies(nghttp2_session *session, int32_t stream, uint8_t *to, size_t capacity, uint32_t *flags,
                             nghttp2_data_source *source, void *user)
 {
@@ -466,6 +478,7 @@ static ssize_t read_replies(nghttp2_session *session, int32_t stream, uint8_t *t
         return nghttp2_is_fatal(rc) ? NGHTTP2_ERR_CALLBACK_FAILURE : (ssize_t)used;
     }
 
+    /* With nothing to send, suspend the stream until the next reply or the status is queued. */
     if (used > 0) return (ssize_t)used;
     call->stream.deferred = true;
     return NGHTTP2_ERR_DEFERRED;
@@ -503,8 +516,8 @@ static bool server_reply_fits(const struct grpc_call *call, size_t bytes)
     return server_waiting_bytes(call) == 0 || server_waiting_bytes(call) + all <= conn->limits.conn_send_bytes_max;
 }
 
-/* If the reply does not fit, the owner gets call_writable later. */
-static bool server_reply_may_wait(struct grpc_call *call, size_t bytes)
+/* Return whether a reply of this size may be queued now. If not, arrange for the owner to get call_writable later. */
+static bool server_request_reply_space(struct grpc_call *call, size_t bytes)
 {
     lk_assert(call->opened);
     if (server_reply_fits(call, bytes)) return true;
@@ -514,7 +527,8 @@ static bool server_reply_may_wait(struct grpc_call *call, size_t bytes)
     return false;
 }
 
-/* One large reply fills the connection. That must not stop the other streams, which may renew leases. */
+/* Whether the call's own queue is nearly empty. Such a stream may continue even if the connection is full. Otherwise
+ * one large reply would stall all other streams, including those that renew leases. */
 static bool server_has_few_replies(const struct grpc_call *call)
 {
     return call->stream.outbox.bytes < call->conn->limits.call_send_bytes_max / 8;
@@ -523,32 +537,34 @@ static bool server_has_few_replies(const struct grpc_call *call)
 bool grpc_call_is_full(struct grpc_call *call)
 {
     call->is_paced = true;
-    return !server_has_few_replies(call) && !server_reply_may_wait(call, 0);
+    return !server_has_few_replies(call) && !server_request_reply_space(call, 0);
 }
 
 int grpc_call_claim(struct grpc_call *call, size_t bytes_max, uint8_t **ret)
 {
-    if (!server_reply_may_wait(call, bytes_max)) return LOCKSTEP_EFULL;
+    if (!server_request_reply_space(call, bytes_max)) return LOCKSTEP_EFULL;
     return grpc_outbox_claim(&call->stream.outbox, &call->conn->session.messages, bytes_max, ret);
 }
 
-/* By default, nghttp2 sends all that one stream has before it moves to the next stream (RFC 9218, 4.2). */
-static void server_call_take_turns(struct grpc_call *call)
+/* Interleave this call's frames with those of other calls. By default, nghttp2 sends all of a stream's data before
+ * moving on, so a large reply would delay the small ones (RFC 9218, 4.2). */
+static void server_call_enable_interleaving(struct grpc_call *call)
 {
     static const nghttp2_extpri incremental = {.urgency = NGHTTP2_EXTPRI_DEFAULT_URGENCY, .inc = 1};
     struct grpc_session *session = &call->conn->session;
-    call->takes_turns = true;
+    call->is_interleaved = true;
     grpc_session_submitted(
         session, nghttp2_session_change_extpri_stream_priority(session->http2, call->stream.id, &incremental, 1));
 }
 
-/* So many bytes were added to the call's outbox. */
+/* Account for bytes that were added to the call's outbox, and schedule the call for sending. */
 static void server_call_queued(struct grpc_call *call, size_t bytes)
 {
     struct grpc_conn *conn = call->conn;
     lk_assert(call->opened);
     conn->queued_bytes += bytes;
-    if (call->stream.outbox.bytes > DATA_FRAME_BYTES_MAX && !call->takes_turns) server_call_take_turns(call);
+    if (call->stream.outbox.bytes > DATA_FRAME_BYTES_MAX && !call->is_interleaved)
+        server_call_enable_interleaving(call);
 
     if (call->answer == ANSWER_NONE) {
         call->answer = ANSWER_READY;
@@ -586,7 +602,7 @@ void grpc_call_finish(struct grpc_call *call, enum grpc_status status, struct gr
 {
     struct grpc_pairs all;
     lk_assert(pair_count <= GRPC_PAIRS_MAX);
-    server_call_let_go(call);
+    server_call_detach_owner(call);
 
     grpc_pairs_init(&all);
     if (message.bytes > 0) grpc_pairs_add_message(&all, message);
@@ -688,9 +704,12 @@ static size_t frame_payload_bytes(const uint8_t *header)
     return (size_t)(header[0] << 16 | header[1] << 8 | header[2]);
 }
 
-/* gRPC's C core (Python, C++, Ruby) may reset a call whose headers it never sent, if the call is cancelled or its
- * deadline passes immediately (grpc/grpc#19655). RFC 9113, 6.4 makes that an error of the connection, so nghttp2 would end
- * all other calls of the client, with unknown outcomes. nghttp2 has no option for this, so the frame is left out. */
+/* Decide from a complete frame header whether to hide the frame from nghttp2.
+ *
+ * gRPC's C core, used by Python, C++ and Ruby, may reset a stream without ever having sent the headers, if the call
+ * is cancelled or expires immediately (grpc/grpc#19655). RFC 9113, 6.4 makes that a connection error, so nghttp2
+ * would end all other calls of the client, with unknown outcomes. nghttp2 has no option to tolerate such a reset, so
+ * we drop the frame. */
 static void incoming_frame_begin(struct grpc_conn *conn)
 {
     struct incoming_frame *frame = &conn->incoming;
@@ -755,8 +774,9 @@ int grpc_conn_receive(struct grpc_conn *conn, const uint8_t *bytes, size_t n)
     return rc == NGHTTP2_ERR_NOMEM || rc == NGHTTP2_ERR_CALLBACK_FAILURE ? LOCKSTEP_ENOMEM : LOCKSTEP_EPROTO;
 }
 
-/* The callback may finish calls. The list stays valid, because calls are freed only inside nghttp2. */
-static void server_tell_writable(struct grpc_conn *conn)
+/* Call call_writable for the blocked calls that have space again. The callback may finish calls; the list stays
+ * valid, because calls are freed only inside nghttp2. */
+static void server_notify_writable(struct grpc_conn *conn)
 {
     if (!conn->call_full) return;
 
@@ -791,19 +811,19 @@ size_t grpc_conn_send(struct grpc_conn *conn, uint8_t *to, size_t capacity)
     } while (!TAILQ_EMPTY(&conn->ready));
 
     if (conn->session.failed) server_calls_cancel(conn);
-    if (used > 0) server_tell_writable(conn);
+    if (used > 0) server_notify_writable(conn);
     return used;
 }
 
 void grpc_conn_second(struct grpc_conn *conn)
 {
-    if (!conn->begun) return;
-    conn->begun = false;
+    if (!conn->has_partial_message) return;
+    conn->has_partial_message = false;
 
     /* No call is freed in this loop. */
     for (struct grpc_call *call = LIST_FIRST(&conn->calls); call != NULL; call = LIST_NEXT(call, link)) {
         if (call->finished || grpc_inbox_idle(&call->stream.inbox)) continue;
-        conn->begun = true;
+        conn->has_partial_message = true;
 
         /* While the window is full, the client cannot send more. The time then counts against the owner, not the
          * client. */

@@ -1,5 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* session.c - see session.h. */
+/* session.c - the code that the gRPC client and server share for driving nghttp2.
+ *
+ * A session is one HTTP/2 connection, and a stream carries one call. A session has two memory budgets: `protocol`
+ * for nghttp2's allocations and the state of calls, and `messages` for message contents. nghttp2 allocates through
+ * the functions below, so a peer cannot make the library use unbounded memory. */
 #include "proto/grpc/session.h"
 
 #include <string.h>
@@ -67,6 +71,8 @@ size_t grpc_session_send(struct grpc_session *session, uint8_t *to, size_t capac
 {
     size_t used = 0;
     while (used < capacity) {
+        /* nghttp2 returns output in pieces of its own choosing. A piece that did not fit last time must be finished
+         * before the next is requested. */
         if (session->rest_bytes == 0) {
             ssize_t made = nghttp2_session_mem_send(session->http2, &session->rest);
             if (made < 0) session->failed = true;
@@ -86,6 +92,7 @@ size_t grpc_session_send(struct grpc_session *session, uint8_t *to, size_t capac
 int grpc_stream_keep_header(struct grpc_session *session, struct grpc_stream *stream, struct grpc_text name,
                             struct grpc_text value)
 {
+    /* Keep only lockstep's own metadata. Most calls have none, so the table is allocated on first use. */
     if (!word_take(&(struct word){name.at, name.bytes}, "lockstep-")) return 0;
 
     if (stream->metadata == NULL) {
@@ -99,6 +106,8 @@ int grpc_stream_keep_header(struct grpc_session *session, struct grpc_stream *st
 
 int grpc_stream_fit_window(struct grpc_session *session, struct grpc_stream *stream)
 {
+    /* A stream's credit is returned only for complete messages, so a message larger than the window would never
+     * finish arriving. */
     size_t needed = 2 * grpc_inbox_expected(&stream->inbox);
     if (needed <= stream->window) return 0;
 
@@ -130,6 +139,7 @@ static char *pairs_append_text(struct grpc_pairs *pairs, struct grpc_text text)
 
 void grpc_pairs_add(struct grpc_pairs *pairs, struct grpc_text name, struct grpc_text value)
 {
+    /* A pair that does not fit is dropped. */
     if (pairs->count == sizeof pairs->pair / sizeof pairs->pair[0]) return;
     size_t capacity = sizeof pairs->text - pairs->bytes;
     if (name.bytes > capacity || value.bytes > capacity - name.bytes) return;

@@ -1,7 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* http1.c - see http1.h. llhttp receives a copy of the complete head, and then the body as it arrives.
- * llhttp 8.1 accepts some bare CRs and LFs, and folded lines (CVE-2023-30589, CVE-2024-27982). This file therefore
- * checks all line endings, so that the result does not depend on the library's version. */
+/* http1.c - a strict reader of HTTP/1.1 requests, built on llhttp, and the writer of response heads.
+ *
+ * The head of a request is the request line with the headers. The reader waits for the complete head and parses a
+ * copy, so that no header is split across callbacks. The body is then parsed as it arrives.
+ *
+ * If a proxy and this server disagreed about where a request ends, an attacker could smuggle a second request past
+ * the proxy. llhttp 8.1 accepts some bare CRs and LFs, and folded lines (CVE-2023-30589, CVE-2024-27982). This file
+ * therefore checks all line endings, so that the result does not depend on the library's version. */
 #include "proto/http/http1.h"
 
 #include <stdio.h>
@@ -123,7 +128,7 @@ static int http1_on_target(llhttp_t *parser, const char *at, size_t bytes)
     return 0;
 }
 
-/* The name of a trailer may come in several parts. */
+/* Collect a header's name. A trailer follows the body, and so may arrive in several parts. */
 static int http1_on_name(llhttp_t *parser, const char *at, size_t bytes)
 {
     struct http1_message *message = parser->data;
@@ -142,6 +147,8 @@ static int http1_on_value(llhttp_t *parser, const char *at, size_t bytes)
     return 0;
 }
 
+/* Store the value of a known header, and ignore any other. A duplicate is rejected, because a proxy may have acted
+ * on the other copy. */
 static int http1_on_header(llhttp_t *parser)
 {
     struct http1_message *message = parser->data;
@@ -159,7 +166,7 @@ static int http1_on_header(llhttp_t *parser)
     return 0;
 }
 
-/* RFC 3986: a name or an address, and a port. */
+/* Whether the text has only characters that RFC 3986 allows in a host and a port. */
 static bool http1_host_is_valid(struct word host)
 {
     for (const char *c = host.text; c < host.text + host.bytes; c++) {
@@ -224,6 +231,7 @@ static int http1_check_headers(struct http1_message *message)
          message->values[HEADER_CONTENT_LENGTH].text != NULL))
         return http1_refuse(message, 400, "send the body with Content-Length, or in the chunks of HTTP/1.1");
 
+    /* Reject a value that this server does not implement, instead of ignoring the header. */
     for (unsigned i = 0; i < HEADERS; i++) {
         const char *const *served = http1_headers[i].values;
         const struct word value = message->values[i];
@@ -249,6 +257,7 @@ static enum http1_method http1_method_of(const llhttp_t *parser)
     }
 }
 
+/* All headers are parsed. Fill in the request, and validate the head before any of the body is read. */
 static int http1_on_head(llhttp_t *parser)
 {
     struct http1_message *message = parser->data;
@@ -278,7 +287,8 @@ static int http1_on_head(llhttp_t *parser)
 
 /* --- the body --- */
 
-/* The memory grows with the bytes that have come, not with those that are announced. */
+/* Append data to the body. The buffer grows with the bytes received, so that a client cannot reserve memory just by
+ * announcing a large body. */
 static int http1_on_data(llhttp_t *parser, const char *at, size_t bytes)
 {
     struct http1_message *message = parser->data;
@@ -341,7 +351,8 @@ static size_t http1_feed(struct http1_message *message, const char *bytes, size_
     return n;
 }
 
-/* Create the reader's message once the head is complete. Returns 0, or an error status. */
+/* Create the reader's message once the head is complete. Returns an HTTP error status, or 0. If the head is still
+ * incomplete, no message is created and nothing is consumed. */
 static int http1_read_head(struct http1_reader *reader, const char *bytes, size_t n, size_t *used)
 {
     struct word rest = {bytes, MIN(n, HTTP1_HEAD_BYTES_MAX)};

@@ -1,8 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* entry.c - see entry.h. Pure functions; any thread.
- * All input may come from a peer or a disk, so headers are copied before they are checked and used. The header has
- * its own checksum, so that it can be validated before the body arrives. That checksum covers the body's checksum,
- * and therefore identifies the whole entry. */
+/* entry.c - writes and validates log entries. entry.h describes the format. Pure functions; any thread.
+ *
+ * An entry is validated in three stages: the header, the body, and the link to the previous entry. The header has
+ * its own checksum, so that the length can be trusted before the body arrives. That checksum covers the body's
+ * checksum, and therefore identifies the whole entry. Each header also contains the previous header's checksum, so
+ * an entry from a different history does not pass as the successor.
+ *
+ * All input may come from a peer or a disk, so headers are copied before they are checked and used. */
 #include "proto/log/entry.h"
 
 #include <string.h>
@@ -138,6 +142,8 @@ int entry_chain_check(const struct entry_base *base, const struct entry_header *
     if (next->previous_crc != base->crc) return LOCKSTEP_ECORRUPT;
     if (next->first_position != base->next_position) return LOCKSTEP_ECORRUPT;
     if (next->term == 0 || next->term < base->term) return LOCKSTEP_ECORRUPT;
+
+    /* Log time never decreases, except in an entry that rewinds the time explicitly. */
     if (next->time_ns < base->time_ns && (next->flags & ENTRY_REWINDS) == 0) return LOCKSTEP_ECORRUPT;
     return 0;
 }
@@ -161,6 +167,7 @@ struct entry_cursor entry_cursor(const uint8_t *entry, const struct entry_header
 
 struct call_view call_view_of(const uint8_t *payload, size_t payload_bytes)
 {
+    /* The payload of a service call is the method's path, a zero byte, and the request. */
     const uint8_t *zero = payload_bytes > 0 ? memchr(payload, 0, payload_bytes) : NULL;
     if (zero == NULL) return (struct call_view){"", 0, (const uint8_t *)"", 0};
 

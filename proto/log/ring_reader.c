@@ -1,7 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* ring_reader.c - reads the ring of another process, see ring_reader.h. The segment's sizes are copied and checked
- * once, and never read again. With them every position leads to a place inside the mapping, even if the other
- * process writes wrong values. */
+/* ring_reader.c - reads log entries from the shared-memory ring of another process.
+ *
+ * The writer never waits for readers, so reads are optimistic. A reader first takes a view, which is a snapshot of
+ * the ring's header. The reader then copies entries, and afterwards checks two things. If the head has passed the
+ * copied bytes, the writer may have overwritten them: the reader was "lapped". If the epoch has changed, the writer
+ * has changed term or role, or truncated the log, and the view is obsolete.
+ *
+ * The other process is not trusted. The segment's sizes are copied and checked once, and never read again, so every
+ * position maps to an address inside the mapping. */
 #include "proto/log/ring_reader.h"
 
 #include <fcntl.h>
@@ -18,16 +24,16 @@ enum {
     /* File system of memfds with normal pages. A memfd with huge pages is rejected, because access to a hole may be a
      * SIGBUS. */
     FILESYSTEM_TMPFS = 0x01021994,
-    LOOKS_MAX = 8, /* attempts while the epoch is odd or changes */
+    VIEW_ATTEMPTS_MAX = 8, /* attempts while the epoch is odd or changes */
 };
 
 struct ring_reader {
     uint8_t *mapping;
     size_t mapping_bytes;
     const struct ring_segment *segment;
-    const struct ring_map_slot *slots;
-    const uint8_t *bytes_at;
-    uint64_t bytes;
+    const struct ring_map_slot *slots; /* the index map, which locates an entry by its index */
+    const uint8_t *bytes_at;           /* start of the entries */
+    uint64_t bytes;                    /* capacity of the ring */
     uint32_t slot_count;
     struct ring_identity identity;
 };
@@ -47,6 +53,7 @@ static int64_t sealed_bytes(int fd, int seals_wanted)
     return file.st_size;
 }
 
+/* Check that the sizes in the segment's header agree with each other and with the size of the file. */
 static int geometry_check(const struct ring_segment *segment, uint64_t file_bytes)
 {
     if (segment->magic != RING_SEGMENT_MAGIC) return LOCKSTEP_EINVAL;
@@ -116,15 +123,16 @@ static bool view_is_sane(const struct ring_view *view)
 int ring_reader_look(const struct ring_reader *reader, struct ring_view *ret)
 {
     const struct ring_segment *segment = reader->segment;
-    for (int tries = 0; tries < LOOKS_MAX; tries++) {
+    for (int tries = 0; tries < VIEW_ATTEMPTS_MAX; tries++) {
         /* The epoch works like a seqlock: odd while the writer changes term or role, or truncates (S2, S3). */
         struct ring_view view = {.epoch = ring_word_load(&segment->epoch)};
         if (view.epoch % 2 == 1) continue;
         view.term = ring_word_load(&segment->term);
         view.leads = ring_word_load(&segment->leads) != 0;
 
-        /* Loaded in the reverse order of the writer's stores, so that a later value is never older than an earlier
-         * value. */
+        /* Load the fields in the reverse order of the writer's stores. The writer keeps appending meanwhile, and
+         * this order ensures that, for example, last_index is at least as recent as commit, and so is never below
+         * it. */
         view.beat = ring_word_load(&segment->beat);
         view.round = ring_word_load(&segment->round);
         view.commit = ring_word_load(&segment->commit);
@@ -143,7 +151,8 @@ int ring_reader_look(const struct ring_reader *reader, struct ring_view *ret)
 bool ring_reader_moved(const struct ring_reader *reader, const struct ring_view *view)
 {
     const struct ring_segment *segment = reader->segment;
-    /* The tail is not compared: the view may hold the tail of an entry whose last_index was stored later. */
+    /* Do not compare the tail. The writer stores the tail before last_index, so a view can have a new entry's tail
+     * without the index. An unchanged tail therefore does not prove that there is nothing new. */
     return ring_word_load(&segment->epoch) != view->epoch || ring_word_load(&segment->last_index) != view->last_index ||
            ring_word_load(&segment->commit) != view->commit || ring_word_load(&segment->beat) != view->beat;
 }

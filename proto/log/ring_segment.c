@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* ring_segment.c - makes and maps the memory of ring_segment.h, for the writer and for readers.
- *     the whole segment | the entries once more
- * Why the entries are mapped twice: every range of entries is contiguous, also across the end of the ring. No padding
- * is needed, and a range takes a single iovec for the socket or disk, and a single copy. */
+/* ring_segment.c - creates and maps the shared memory of a ring, for the writer and for readers.
+ *
+ * The area of the entries is mapped a second time, directly after the segment. A range of entries that wraps around
+ * the end of the ring is therefore contiguous in memory. No padding is needed, and any range takes a single copy, or
+ * a single iovec for a socket or a disk. */
 #include "proto/log/ring_segment.h"
 
 #include <errno.h>
@@ -24,6 +25,8 @@ int ring_segment_make(const char *name, uint64_t bytes)
     if (fd < 0 && errno == EINVAL) fd = memfd_create(name, flags);
     if (fd < 0) return -1;
 
+    /* Allocate all pages now. A lack of memory is then an error at startup instead of a signal later, and readers
+     * reject files with holes. */
     int error = ftruncate(fd, (off_t)bytes) == 0 ? 0 : errno;
     for (uint64_t at = 0; at < bytes && error == 0;) {
         uint64_t count = bytes - at < RESERVE_BYTES ? bytes - at : RESERVE_BYTES;

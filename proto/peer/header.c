@@ -1,5 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* header.c - writes and checks the header of messages between nodes. */
+/* header.c - writes and checks the header of messages between nodes.
+ *
+ * A message consists of the header, the fields of the message's type, and an optional body. One checksum covers the
+ * header and the fields, and a second covers the body, so that the length can be verified before a large body has
+ * arrived. When reading, EINVAL means that more bytes are needed. */
 #include "proto/peer/header.h"
 
 #include <string.h>

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* local_dial.c - see local_dial.h. */
+/* local_dial.c - the reader's side of the shared-memory handshake. The reader connects to the node's Unix socket and
+ * sends one packet. The node replies with a rejection, or with the file descriptors of the shared memory. */
 #include "proto/peer/local_dial.h"
 
 #include <errno.h>
@@ -38,10 +39,10 @@ int local_greeted(int socket, struct local_reply *ret, int ret_fds[LOCAL_FDS])
     struct local_reply reply;
 
     /* A rejection brings no descriptors, so the packet must be examined before the descriptors are received. */
-    ssize_t there = recv(socket, packet, sizeof packet, MSG_PEEK | MSG_DONTWAIT);
-    if (there < 0 && (errno == EAGAIN || errno == EINTR)) return LOCKSTEP_EUNAVAILABLE;
-    if (there <= 0) return LOCKSTEP_ECLOSED;
-    int rc = local_reply_read(packet, (size_t)there, &reply);
+    ssize_t peeked_bytes = recv(socket, packet, sizeof packet, MSG_PEEK | MSG_DONTWAIT);
+    if (peeked_bytes < 0 && (errno == EAGAIN || errno == EINTR)) return LOCKSTEP_EUNAVAILABLE;
+    if (peeked_bytes <= 0) return LOCKSTEP_ECLOSED;
+    int rc = local_reply_read(packet, (size_t)peeked_bytes, &reply);
     if (rc != 0) return rc;
 
     ssize_t got = fds_receive(socket, packet, sizeof packet, ret_fds, reply.error == 0 ? LOCAL_FDS : 0);

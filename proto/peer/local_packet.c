@@ -1,5 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* local_packet.c - see local_packet.h. */
+/* local_packet.c - encodes and validates the packets on the Unix socket between a node and a local reader of the
+ * node's ring.
+ *
+ * There are two exchanges. A handshake and the reply set up the shared memory. An ask and the answer fetch entries
+ * that are no longer in the ring. Both ends run on one host, so the packets are plain structs in native byte order. */
 #include "proto/peer/local_packet.h"
 
 #include <assert.h>
@@ -20,7 +24,7 @@ enum {
 /* The layout of the packets. */
 struct handshake_packet {
     uint32_t magic, version;
-    struct local_handshake is;
+    struct local_handshake content;
     uint64_t zero;
 };
 static_assert(sizeof(struct handshake_packet) == LOCAL_HANDSHAKE_BYTES,
@@ -38,13 +42,13 @@ static_assert(sizeof(struct reply_packet) == LOCAL_REPLY_BYTES, "the packet must
 
 struct ask_packet {
     uint32_t magic, version;
-    struct local_ask is;
+    struct local_ask content;
 };
 static_assert(sizeof(struct ask_packet) == LOCAL_ASK_BYTES, "the packet must have no padding");
 
 struct answer_packet {
     uint32_t magic, version;
-    struct local_answer is;
+    struct local_answer content;
     uint64_t zero;
 };
 static_assert(sizeof(struct answer_packet) == LOCAL_ANSWER_BYTES, "the packet must have no padding");
@@ -64,7 +68,7 @@ socklen_t local_address(uint64_t cluster_id, raft_member member_id, struct socka
 void local_handshake_write(const struct local_handshake *handshake, uint8_t to[LOCAL_HANDSHAKE_BYTES])
 {
     const struct handshake_packet p = {
-        .magic = HANDSHAKE_MAGIC, .version = FORMAT_WRITTEN(LOCAL_PACKET, FORMAT_LEVEL_MIN), .is = *handshake};
+        .magic = HANDSHAKE_MAGIC, .version = FORMAT_WRITTEN(LOCAL_PACKET, FORMAT_LEVEL_MIN), .content = *handshake};
     memcpy(to, &p, sizeof p);
 }
 
@@ -91,9 +95,9 @@ int local_handshake_read(const uint8_t *at, size_t bytes, struct local_handshake
     int rc = local_packet_copy(at, bytes, HANDSHAKE_MAGIC, &p, sizeof p);
     if (rc != 0) return rc;
 
-    if (p.is.kind != LOCAL_FOLLOWER && p.is.kind != LOCAL_OBSERVER) return LOCKSTEP_EPROTO;
+    if (p.content.kind != LOCAL_FOLLOWER && p.content.kind != LOCAL_OBSERVER) return LOCKSTEP_EPROTO;
     if (p.zero != 0) return LOCKSTEP_EPROTO;
-    *ret = p.is;
+    *ret = p.content;
     return 0;
 }
 
@@ -132,7 +136,7 @@ int local_reply_read(const uint8_t *at, size_t bytes, struct local_reply *ret)
 void local_ask_write(const struct local_ask *ask, uint8_t to[LOCAL_ASK_BYTES])
 {
     const struct ask_packet p = {
-        .magic = ASK_MAGIC, .version = FORMAT_WRITTEN(LOCAL_PACKET, FORMAT_LEVEL_MIN), .is = *ask};
+        .magic = ASK_MAGIC, .version = FORMAT_WRITTEN(LOCAL_PACKET, FORMAT_LEVEL_MIN), .content = *ask};
     memcpy(to, &p, sizeof p);
 }
 
@@ -142,17 +146,18 @@ int local_ask_read(const uint8_t *at, size_t bytes, struct local_ask *ret)
     int rc = local_packet_copy(at, bytes, ASK_MAGIC, &p, sizeof p);
     if (rc != 0) return rc;
 
-    bool by_position = p.is.position != 0 && p.is.index == 0 && p.is.offset == 0;
-    bool by_index = p.is.position == 0 && p.is.index != 0;
-    if (p.is.zero != 0 || !(by_position || by_index)) return LOCKSTEP_EPROTO;
-    *ret = p.is;
+    /* A request identifies the start either by a command's position or by an entry's index, never by both. */
+    bool by_position = p.content.position != 0 && p.content.index == 0 && p.content.offset == 0;
+    bool by_index = p.content.position == 0 && p.content.index != 0;
+    if (p.content.zero != 0 || !(by_position || by_index)) return LOCKSTEP_EPROTO;
+    *ret = p.content;
     return 0;
 }
 
 void local_answer_write(const struct local_answer *answer, uint8_t to[LOCAL_ANSWER_BYTES])
 {
     const struct answer_packet p = {
-        .magic = ANSWER_MAGIC, .version = FORMAT_WRITTEN(LOCAL_PACKET, FORMAT_LEVEL_MIN), .is = *answer};
+        .magic = ANSWER_MAGIC, .version = FORMAT_WRITTEN(LOCAL_PACKET, FORMAT_LEVEL_MIN), .content = *answer};
     memcpy(to, &p, sizeof p);
 }
 
@@ -163,8 +168,9 @@ int local_answer_read(const uint8_t *at, size_t bytes, struct local_answer *ret)
     int rc = local_packet_copy(at, bytes < sizeof p ? bytes : sizeof p, ANSWER_MAGIC, &p, sizeof p);
     if (rc != 0) return rc;
 
+    /* Entries follow the fixed part exactly if the answer reports success. */
     const bool has_entries = bytes > sizeof p;
-    if (p.zero != 0 || p.is.error > 0 || (p.is.error == 0) != has_entries) return LOCKSTEP_EPROTO;
-    *ret = p.is;
+    if (p.zero != 0 || p.content.error > 0 || (p.content.error == 0) != has_entries) return LOCKSTEP_EPROTO;
+    *ret = p.content;
     return 0;
 }

@@ -1,7 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* certificate.c - reads certificates and keys, and explains verification errors. Any thread.
  * Even a validly signed certificate is untrusted input, so names are validated or sanitized before they leave this
- * file. */
+ * file.
+ *
+ * A certificate's holder is the node, client or CA that the certificate identifies. lockstep's own certificates name
+ * the holder in a URI of the form lockstep://CLUSTER/KIND/NAME. certificate_map.c handles certificates from other
+ * issuers. */
 #include "proto/tls/certificate.h"
 
 #include <arpa/inet.h>
@@ -26,6 +30,9 @@ int tls_explain(char *why, int error, const char *format, ...)
     va_start(arguments, format);
     (void)vsnprintf(why, TLS_WHY_BYTES_MAX, format, arguments);
     va_end(arguments);
+
+    /* OpenSSL keeps a per-thread queue of errors. Clear the queue, so that a later failure is not attributed to this
+     * cause. */
     ERR_clear_error();
     return error;
 }
@@ -91,6 +98,7 @@ static struct holder x509_holder(const X509 *x509)
     return count == 1 ? holder : (struct holder){0};
 }
 
+/* List the certificate's DNS names and IP addresses, separated by commas. */
 static void x509_hosts(const X509 *x509, char ret[CERTIFICATE_HOSTS_BYTES_MAX])
 {
     GENERAL_NAMES *names = X509_get_ext_d2i(x509, NID_subject_alt_name, NULL, NULL);
@@ -152,6 +160,8 @@ struct certificate_text certificate_date(int64_t time_s)
 
 int64_t certificate_warn_s(int64_t begins_s, int64_t expires_s)
 {
+    /* Warn during the last sixth of the lifetime, and for at most 14 days. With a fixed period, short-lived
+     * certificates would cause a permanent warning (F9). */
     return expires_s - MIN(14 * CERTIFICATE_DAY_S, (expires_s - begins_s) / 6);
 }
 
@@ -163,6 +173,8 @@ int x509_explain_expired(const struct certificate *certificate, char *why)
                        certificate_title(certificate).text, certificate_date(certificate->expires_s).text);
 }
 
+/* Turn OpenSSL's verification error into a message with advice. The certificate at fault may be a CA rather than the
+ * leaf. */
 static int x509_explain_fault(X509_STORE_CTX *store, char *why)
 {
     const X509 *faulty = X509_STORE_CTX_get_current_cert(store);
@@ -209,7 +221,7 @@ int x509_verify(X509_STORE_CTX *store, int64_t *ret_ca_expires_s, char *why)
 
 /* --- files --- */
 
-/* O_NONBLOCK keeps a named pipe from blocking the caller. */
+/* Open a PEM file, or return NULL with the reason in `why`. O_NONBLOCK keeps a named pipe from blocking the caller. */
 FILE *pem_open(const char *path, bool is_secret, char *why)
 {
     struct stat about;

@@ -121,6 +121,7 @@ static int issued_append(const char *folder, const X509 *x509, char *why)
     return rc;
 }
 
+/* Load ca.pem and ca.key, and find the CA certificate that matches the key. */
 static int authority_read(struct pem_pair *ca, char *why)
 {
     if (access(ca->key_path, F_OK) != 0 && errno == ENOENT)
@@ -169,6 +170,7 @@ static int alternative_names_add(char names[CERTIFICATE_HOSTS_BYTES_MAX], const 
     return 0;
 }
 
+/* Build the subjectAltName extension from the requested hosts and the URI that identifies the holder. */
 static int alternative_names_write(const struct certificate_request *request, char *names, char *why)
 {
     int rc = alternative_names_add(names, request->hosts, why);
@@ -206,9 +208,12 @@ static bool x509_serial_choose(X509 *x509)
     return good;
 }
 
+/* Set all fields and extensions of a new certificate, except the key and the signature. */
 static bool x509_fill(X509 *x509, X509 *issuer, const struct certificate_request *request, const char *names)
 {
     const struct profile *profile = &profiles[request->kind];
+
+    /* Backdate the certificate, so that a host with a slightly slow clock accepts it immediately. */
     time_t begins = request->begins_s != 0 ? request->begins_s : time(NULL) - BACKDATE_S;
     time_t expires = request->expires_s != 0 ? request->expires_s : time(NULL) + profile->valid_s;
 
@@ -280,6 +285,8 @@ static int old_key_keep(const char *folder, char *why)
     return rc;
 }
 
+/* Create the directory's first CA, or with request.new_key, begin a rotation. The old CAs stay in ca.pem, so that
+ * their certificates remain valid. */
 static int authority_make(struct pem_pair *ca, struct certificate_request request, char *why)
 {
     struct holder before = {0};
@@ -306,7 +313,8 @@ static int authority_make(struct pem_pair *ca, struct certificate_request reques
     return pem_pair_issue(ca, ca, &request, why);
 }
 
-/* Nodes, clients and the CA share the directory, so a name may be taken by another kind. */
+/* Reject a request that would overwrite the certificate of another kind of holder. Nodes, clients and the CA share
+ * one directory, so their file names can collide. */
 static int renewal_check(const char *path, enum holder_kind kind, char *why)
 {
     struct certificate_file file;
@@ -315,7 +323,7 @@ static int renewal_check(const char *path, enum holder_kind kind, char *why)
                        certificate_title(&file.certificates[0]).text);
 }
 
-/* A missing file has no lists. */
+/* Read ca.crl. A missing file means that nothing is revoked. */
 static int folder_crls_read(const char *folder, struct crl_list *crls, char *why)
 {
     const struct folder_path path = folder_path_of(folder, "ca.crl");
@@ -335,6 +343,7 @@ static int renewal_avoid_revoked_key(const char *path, struct certificate_reques
     return rc;
 }
 
+/* Issue or renew the certificate of a node or a client. */
 static int authority_sign(struct pem_pair *ca, struct certificate_request request, char *why)
 {
     int rc = authority_read(ca, why);
@@ -390,12 +399,13 @@ int certificate_retire(const char *folder, char why[TLS_WHY_BYTES_MAX])
 struct revocation {
     const struct revocation_request *request;
     struct pem_pair ca;
-    struct x509_list given;
+    struct x509_list given; /* the certificate file that the user has named */
     struct crl_list crls;
-    unsigned count;
+    unsigned count; /* certificates newly revoked */
 };
 
-/* The list is valid as long as its CA, so nobody has to sign it again. Its number grows with its entries. */
+/* Sign a revocation list. The list is valid as long as the CA, so nobody has to renew it periodically. The CRL
+ * number must increase with each version, and the number of entries serves for that. */
 static bool crl_sign(X509_CRL *crl, X509 *ca, EVP_PKEY *key)
 {
     X509V3_CTX context = {0};
@@ -438,7 +448,8 @@ static X509 *revocation_issuer(const struct revocation *r, X509 *x509)
     return NULL;
 }
 
-/* Drop the lists of retired CAs. Afterwards there is a place for a list of each CA. */
+/* Drop the lists of retired CAs. At most one list per current CA remains, so adding a list for another CA cannot
+ * overflow the array. */
 static void revocation_prune(struct revocation *r)
 {
     struct crl_list kept = {0};
@@ -452,6 +463,8 @@ static void revocation_prune(struct revocation *r)
     r->crls = kept;
 }
 
+/* Whether to revoke this certificate. Certificates with the same key as the given one are revoked unless the request
+ * keeps that key. Others are revoked only if the request names their holder. */
 static bool revocation_selects(const struct revocation *r, const X509 *x509)
 {
     if (EVP_PKEY_eq(X509_get0_pubkey(x509), X509_get0_pubkey(r->given.at[0])) == 1) return !r->request->keeps_key;
@@ -523,7 +536,8 @@ static int revocation_run(struct revocation *r, char *why)
     const struct folder_path path = folder_path_of(folder, "ca.issued");
     FILE *issued = fopen(path.text, "a+e");
 
-    /* With the lock, two revocations at the same time both reach the list. */
+    /* Lock before reading ca.crl. Otherwise two concurrent revocations would start from the same list, and the
+     * second would overwrite the first. */
     bool is_locked = issued != NULL && flock(fileno(issued), LOCK_EX) == 0 && fseek(issued, 0, SEEK_SET) == 0;
     int rc = is_locked ? folder_crls_read(folder, &r->crls, why)
                        : tls_explain(why, LOCKSTEP_EIO, "%s cannot be opened: %s", path.text, strerror(errno));

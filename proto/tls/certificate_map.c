@@ -1,7 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* certificate_map.c - identifies a certificate's holder, by a node's map (TL7) or a client's expectation (K5).
- * A corporate CA signs for many services, so a valid signature alone proves nothing. Names must match exactly,
- * including their kind. An ambiguous certificate has no holder. */
+/* certificate_map.c - decides which node or client a certificate from an external CA belongs to.
+ *
+ * A corporate CA signs for many services, so a valid signature alone proves nothing. The operator therefore gives
+ * each node and client a certificate_name, such as "DNS:n1.example.org". The map is the sorted table of these names.
+ * Names must match exactly, including the prefix, and a certificate that matches two holders is rejected (TL7).
+ *
+ * Clients have no map. They check that the node's certificate contains the expected host or URI (K5). */
 #include <arpa/inet.h>
 #include <ctype.h>
 #include <string.h>
@@ -31,6 +35,7 @@ static bool mapping_name_write(char ret[CERTIFICATE_MAPPING_BYTES_MAX], enum nam
 
 /* --- the map --- */
 
+/* Validate a configured certificate_name, and store the normalized form in row->from. */
 static int mapping_parse(const char *from, struct certificate_mapping *row, char *why)
 {
     enum name_kind kind = 0;
@@ -93,7 +98,8 @@ static bool mapping_is_for(const struct certificate_mapping *row, enum holder_ki
 
 typedef void x509_name_visitor(void *context, const char *name);
 
-/* A subject with several common names has none, because libraries disagree on which of them counts. */
+/* Visit the subject's common name. If there are several, visit none, because libraries disagree on which of them
+ * counts. */
 static void x509_common_name_visit(const X509 *x509, x509_name_visitor *visit, void *context)
 {
     char text[CERTIFICATE_MAPPING_BYTES_MAX];
@@ -155,6 +161,7 @@ static int mapping_compare(const void *one, const void *other)
     return strcmp(one, other);
 }
 
+/* Look up one of the certificate's names, and record a conflict with an earlier match. */
 static void mapping_search_name(void *context, const char *name)
 {
     struct mapping_search *search = context;
@@ -166,7 +173,8 @@ static void mapping_search_name(void *context, const char *name)
     if (!mapping_is_for(row, search->found->kind, search->found->name)) search->second = row;
 }
 
-/* Once a holder has a certificate_name, the holder's lockstep:// URI alone is no longer accepted (TL7). */
+/* Check a certificate that matches no row. Once a holder has a certificate_name, the holder's lockstep:// URI alone
+ * is no longer accepted (TL7). */
 static int mapping_check_unmapped(const struct certificate_map *map, const struct certificate *certificate, char *why)
 {
     const struct holder *holder = &certificate->holder;
@@ -237,6 +245,7 @@ bool x509_has_host(X509 *x509, const char *host)
     if (inet_pton(AF_INET, host, &address) == 1 || inet_pton(AF_INET6, host, &address) == 1)
         return X509_check_ip_asc(x509, host, 0) == 1;
 
+    /* Fall back to the common name only if the certificate has no alternative names at all. */
     unsigned flags = X509_CHECK_FLAG_NO_PARTIAL_WILDCARDS;
     if (X509_get_ext_by_NID(x509, NID_subject_alt_name, -1) >= 0) flags |= X509_CHECK_FLAG_NEVER_CHECK_SUBJECT;
     size_t bytes = strlen(host);

@@ -1,6 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* context.c - turns the files into OpenSSL's settings for all roles. Thread: the owner's.
- * Only the CA file is trusted, never the system's CAs. Sessions are not resumed, so each connection shows a certificate. */
+ * Only the CA file is trusted, never the system's CAs. Sessions are not resumed, so each connection shows a certificate.
+ *
+ * A context is one loaded set of CAs, certificate, key and revocation lists. A reload creates a new context.
+ * Contexts are reference-counted, because open connections keep using the one with which they began. */
 #include <string.h>
 
 #include "base/text.h"
@@ -8,6 +11,7 @@
 
 enum { CHAIN_BYTES_MAX = 16384, INTERMEDIATES_MAX = 3 };
 
+/* Create the SSL_CTX with the protocol settings and the trusted CAs. */
 static bool tls_context_configure(struct tls_context *context)
 {
     SSL_CTX *ssl = SSL_CTX_new(TLS_method());
@@ -33,6 +37,7 @@ static bool tls_context_configure(struct tls_context *context)
            SSL_CTX_set_ciphersuites(ssl, "TLS_AES_128_GCM_SHA256:TLS_AES_256_GCM_SHA384:TLS_CHACHA20_POLY1305_SHA256");
 }
 
+/* Install our own certificate, any intermediate CAs that follow in the same file, and the private key. */
 static int tls_context_use(struct tls_context *context, const struct tls_files *files, EVP_PKEY *key, char *why)
 {
     const struct x509_list *chain = &context->chain;
@@ -140,6 +145,8 @@ void tls_context_use_secret(struct tls_context *context, const void *secret, siz
     uint8_t digest[EVP_MAX_MD_SIZE];
     if (context->pass[0] != 0) return; /* the secret never changes */
 
+    /* The pass appears unencrypted in a connection's first bytes. Derive it with an HMAC, so that it does not reveal
+     * the secret. */
     if (EVP_Q_mac(NULL, "HMAC", NULL, "SHA256", NULL, secret, bytes, (const uint8_t *)purpose, sizeof purpose, digest,
                   sizeof digest, NULL) == NULL) {
         ERR_clear_error();
@@ -167,6 +174,7 @@ bool tls_context_equals(const struct tls_context *one, const struct tls_context 
            crl_list_equals(&one->crls, &other->crls);
 }
 
+/* Verify our own certificate as the other end would, for use as a server or as a client. */
 static int tls_context_verify(const struct tls_context *context, int purpose, int64_t *ret_ca_expires_s, char *why)
 {
     STACK_OF(X509) *intermediates = NULL;
@@ -184,6 +192,7 @@ static int tls_context_verify(const struct tls_context *context, int purpose, in
 
 int64_t tls_context_warn_s(const struct tls_context *context, int64_t expires_s)
 {
+    /* The warning period depends on the lifetime, so find the certificate that expires at this time. */
     const struct x509_list *lists[] = {&context->chain, &context->authorities};
     for (size_t list = 0; list < sizeof lists / sizeof *lists; list++)
         for (unsigned i = 0; i < lists[list]->count; i++) {

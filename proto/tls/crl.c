@@ -66,7 +66,8 @@ bool crl_is_signed_by(X509_CRL *crl, const X509 *ca)
     return is_signed;
 }
 
-/* A CA may get a new key and keep its name, so only the key id tells which CA a list claims to be from. */
+/* Whether the list claims to be signed with this CA's key. A CA may get a new key and keep its name, so the name
+ * alone does not tell. */
 static bool crl_names_key(const X509_CRL *crl, X509 *ca)
 {
     AUTHORITY_KEYID *claimed = X509_CRL_get_ext_d2i(crl, NID_authority_key_identifier, NULL, NULL);
@@ -84,7 +85,7 @@ enum crl_signature {
     CRL_UNKNOWN_ISSUER, /* from a retired CA, or an intermediate CA that only a peer's chain contains */
 };
 
-static enum crl_signature crl_signature_judge(const struct tls_context *context, X509_CRL *crl)
+static enum crl_signature crl_signature_classify(const struct tls_context *context, X509_CRL *crl)
 {
     const struct x509_list *const known[] = {&context->authorities, &context->chain};
     enum crl_signature result = CRL_UNKNOWN_ISSUER;
@@ -106,7 +107,7 @@ int crl_list_load(struct tls_context *context, const char *path, char *why)
     int rc = path != NULL ? crl_list_read(path, &context->crls, why) : 0;
     for (unsigned i = 0; rc == 0 && i < context->crls.count; i++) {
         X509_CRL *crl = context->crls.at[i];
-        enum crl_signature result = crl_signature_judge(context, crl);
+        enum crl_signature result = crl_signature_classify(context, crl);
         if (result == CRL_FORGED)
             return tls_explain(why, LOCKSTEP_EINVAL, "%s has a list that its CA has not signed; get the file again",
                                path);
@@ -115,6 +116,7 @@ int crl_list_load(struct tls_context *context, const char *path, char *why)
         const ASN1_TIME *next = X509_CRL_get0_nextUpdate(crl);
         if (next != NULL && result == CRL_VERIFIED) summary->outdated_s = MIN(summary->outdated_s, x509_seconds(next));
 
+        /* Sum the hashes of the serial numbers, so that nodes can compare their revocations regardless of order. */
         const STACK_OF(X509_REVOKED) *entries = X509_CRL_get_REVOKED(crl);
         for (int k = 0; k < sk_X509_REVOKED_num(entries); k++) {
             const ASN1_INTEGER *serial = X509_REVOKED_get0_serialNumber(sk_X509_REVOKED_value(entries, k));
@@ -152,7 +154,7 @@ int crl_chain_check(const struct tls_context *context, const STACK_OF(X509) * ch
             /* The list counts only if signed by the certificate's issuer, or by a CA that we know. */
             const X509 *issuer = sk_X509_value(chain, i + 1); /* NULL after the last certificate */
             const bool is_from_issuer = issuer != NULL && crl_is_signed_by(crl, issuer);
-            if (!is_from_issuer && crl_signature_judge(context, crl) != CRL_VERIFIED) continue;
+            if (!is_from_issuer && crl_signature_classify(context, crl) != CRL_VERIFIED) continue;
 
             const struct certificate revoked = x509_describe(sk_X509_value(chain, i));
             return tls_explain(why, LOCKSTEP_EHANDSHAKE,

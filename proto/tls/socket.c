@@ -1,6 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* socket.c - moves records between a socket and the TLS codec, many in each system call. Thread: the owner's.
- * No close_notify is sent: peer messages and HTTP/2 frames have lengths, so a truncated stream is noticed. */
+ * No close_notify is sent: peer messages and HTTP/2 frames have lengths, so a truncated stream is noticed.
+ *
+ * The functions behave like send() and recv() on a non-blocking socket, with or without TLS, so callers need only
+ * one code path. A TLS failure appears as EPROTO, and tls_socket_error() gives the reason. */
 #include "proto/tls/socket.h"
 
 #include <errno.h>
@@ -51,6 +54,8 @@ int tls_socket_dial(struct tls_socket *socket, int fd, struct tls_context *conte
 int tls_socket_accept(struct tls_socket *socket, int fd, const struct tls_policy *policy)
 {
     int rc = tls_socket_open(socket, fd, policy != NULL ? policy->context : NULL, TLS_PEER_PORT, NULL);
+
+    /* Unless TLS is required, the first received byte decides between TLS and plaintext. */
     socket->undecided = policy == NULL || policy->peers != TLS_REQUIRE;
     return rc;
 }
@@ -73,7 +78,7 @@ static size_t tls_socket_encrypt(struct tls_socket *socket, const struct iovec *
     return taken;
 }
 
-/* Returns false if the socket is broken. */
+/* Send pending encrypted output until the socket is full. Returns false only if the connection is broken. */
 static bool tls_socket_write(struct tls_socket *socket)
 {
     while (tls_socket_has_output(socket)) {
@@ -90,7 +95,7 @@ static bool tls_socket_write(struct tls_socket *socket)
 
 /* Handle a failed write. If the other end rejected us and closed, the reason is still in the socket, and is more
  * useful than EPIPE. */
-static int tls_socket_broke(struct tls_socket *socket)
+static int tls_socket_fail_write(struct tls_socket *socket)
 {
     int error = errno;
     uint8_t answer[sizeof TLS_ANSWER_TO_PLAIN];
@@ -101,9 +106,11 @@ static int tls_socket_broke(struct tls_socket *socket)
 
 int tls_socket_flush(struct tls_socket *socket)
 {
-    return tls_socket_write(socket) ? 0 : tls_socket_broke(socket);
+    return tls_socket_write(socket) ? 0 : tls_socket_fail_write(socket);
 }
 
+/* Encrypt and send. Returns the plaintext bytes accepted, some of which may still wait in the output buffer, or -1
+ * with errno. */
 static ssize_t tls_socket_send_records(struct tls_socket *socket, const struct iovec *parts, size_t count)
 {
     size_t total = 0, offset = 0; /* offset: bytes of parts[0] that are taken */
@@ -136,13 +143,13 @@ ssize_t tls_socket_send(struct tls_socket *socket, const struct iovec *parts, si
 
     const struct msghdr message = {.msg_iov = (struct iovec *)parts, .msg_iovlen = count};
     ssize_t sent = sendmsg(socket->fd, &message, MSG_NOSIGNAL);
-    return sent >= 0 ? sent : tls_socket_broke(socket);
+    return sent >= 0 ? sent : tls_socket_fail_write(socket);
 }
 
 /* --- receiving --- */
 
 /* Choose TLS or plain text by the first byte. Returns 1, or the result for the caller. */
-static ssize_t tls_socket_decide(struct tls_socket *socket)
+static ssize_t tls_socket_detect_tls(struct tls_socket *socket)
 {
     uint8_t first;
     ssize_t got = recv(socket->fd, &first, 1, MSG_PEEK);
@@ -170,6 +177,7 @@ static ssize_t tls_socket_receive_plain(struct tls_socket *socket, void *to, siz
     return tls_socket_fail(EPROTO);
 }
 
+/* Read and decrypt. Input that yields no plaintext, such as a handshake message or part of a record, gives EAGAIN. */
 static ssize_t tls_socket_receive_records(struct tls_socket *socket, void *to, size_t capacity)
 {
     if (!tls_socket_has_input(socket)) {
@@ -192,7 +200,7 @@ static ssize_t tls_socket_receive_records(struct tls_socket *socket, void *to, s
 ssize_t tls_socket_receive(struct tls_socket *socket, void *to, size_t capacity)
 {
     if (tls_socket_why(socket) != NULL) return tls_socket_fail(EPROTO);
-    ssize_t got = socket->undecided ? tls_socket_decide(socket) : 1;
+    ssize_t got = socket->undecided ? tls_socket_detect_tls(socket) : 1;
     if (got <= 0) return got;
 
     got = socket->tls != NULL ? tls_socket_receive_records(socket, to, capacity)

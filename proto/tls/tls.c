@@ -15,11 +15,13 @@
 #include "base/text.h"
 #include "proto/tls/internal.h"
 
-/* A key update is cheap to send but expensive to process, so the other end must earn updates with traffic (TL3). */
+/* A key update is cheap to send but expensive to process, so a flood of them could monopolize the loop. The other
+ * end gets a few for free, and one more for each MiB of traffic (TL3). */
 enum { LATE_MESSAGES_FREE = 16, LATE_MESSAGE_PRICE_BYTES = 1 << 20 };
 
 static const struct role {
-    bool dials, needs_node;
+    bool dials;            /* this end opens the connection */
+    bool needs_node;       /* the other end must present a node's certificate */
     const char *protocols; /* ALPN: a length before each name */
 } roles[] = {
     [TLS_CLIENT_DIALS] = {true, true, "\002h2"},
@@ -41,14 +43,14 @@ struct tls {
     uint64_t received_bytes, sent_bytes;
     uint64_t late_messages; /* handshake messages after the handshake */
 
-    struct certificate other; /* only a claim until `established` */
+    struct certificate other; /* the other end's certificate; only a claim until `established` */
     const X509 *authority;    /* the context's CA that vouches for `other`; NULL = no certificate */
     int64_t ca_expires_s;
 
     uint64_t map_generation; /* of the map by which `other` was last checked */
     bool lost_holder;        /* that map no longer gives `other` its holder */
 
-    bool established, heard_goodbye, met_plain;
+    bool established, got_close_notify, met_plain;
     int error;
     char why[TLS_WHY_BYTES_MAX];
     char node[]; /* see tls_open(); "" = any */
@@ -115,9 +117,12 @@ static int tls_explain_alert(const struct certificate *own, int alert, char *why
     }
 }
 
+/* Turn OpenSSL's latest error into a message in tls->why, and return our error code. */
 static int tls_explain_library(struct tls *tls)
 {
     int reason = ERR_GET_REASON(ERR_peek_last_error());
+
+    /* OpenSSL reports a received alert as the alert's number plus a fixed offset. */
     if (reason > SSL_AD_REASON_OFFSET && reason <= SSL_AD_REASON_OFFSET + UINT8_MAX)
         return tls_explain_alert(&tls->context->own, reason - SSL_AD_REASON_OFFSET, tls->why);
 
@@ -131,13 +136,13 @@ static int tls_explain_library(struct tls *tls)
                        tls_library_reason());
 }
 
-/* Find out why a call of OpenSSL made no progress. */
-static void tls_stalled(struct tls *tls, int result)
+/* Record why a call into OpenSSL made no progress. Needing more input is normal, and records nothing. */
+static void tls_record_stall(struct tls *tls, int result)
 {
     int cause = SSL_get_error(tls->ssl, result);
     if (cause == SSL_ERROR_WANT_READ) return;
     if (cause == SSL_ERROR_ZERO_RETURN)
-        tls->heard_goodbye = true;
+        tls->got_close_notify = true;
     else if (tls->error == 0)
         tls->error = tls_explain_library(tls);
     ERR_clear_error();
@@ -145,10 +150,13 @@ static void tls_stalled(struct tls *tls, int result)
 
 /* --- OpenSSL's callbacks --- */
 
+/* Called by OpenSSL to read ciphertext, which comes from the input of the running tls_decrypt(). */
 static int tls_wire_read(BIO *wire, char *to, size_t capacity, size_t *ret)
 {
     struct tls *tls = BIO_get_data(wire);
     size_t bytes = MIN(capacity, tls->input.left);
+
+    /* The other end is not authenticated yet, so limit how much work the handshake can cause. */
     if (!tls->established && tls->received_bytes + bytes > TLS_HANDSHAKE_BYTES_MAX)
         tls_fail(tls, LOCKSTEP_EHANDSHAKE,
                  "the other end's handshake is over 32 KiB; use fewer or smaller certificates");
@@ -206,6 +214,8 @@ static void tls_on_message(int is_ours, int version, int type, const void *bytes
         tls_fail(tls, LOCKSTEP_EPROTO, "the other end updates its TLS keys too often; once a MiB is the limit");
 }
 
+/* Select the application protocol (ALPN), in our order of preference. The client port and the peer port have no
+ * protocol in common, so dialling the wrong port fails here with a clear message. */
 static int tls_on_protocols(SSL *ssl, const uint8_t **ret, uint8_t *ret_bytes, const uint8_t *offered, unsigned bytes,
                             void *unused)
 {
@@ -261,6 +271,7 @@ static int tls_holder_check(struct tls *tls, X509 *x509)
             title.text, names);
     }
 
+    /* Several clusters may share one CA, so a valid signature does not prove that the other end belongs to ours. */
     if (own->kind != HOLDER_NOBODY && strcmp(own->cluster, other->cluster) != 0)
         return tls_explain(tls->why, X509_V_ERR_APPLICATION_VERIFICATION,
                            "the other end is %s, but our certificate is for cluster %s; check the address and the "
@@ -286,6 +297,8 @@ static const X509 *tls_authority_find(const struct tls_context *context, const X
     return NULL;
 }
 
+/* Called by OpenSSL to verify the other end's certificate: first the chain, then the revocation lists, and then the
+ * name. Returns 1 to accept. */
 static int tls_on_certificate(X509_STORE_CTX *store, void *unused)
 {
     (void)unused;
@@ -345,9 +358,10 @@ static void tls_handshake(struct tls *tls)
     if (tls->established)
         (void)SSL_free_buffers(tls->ssl); /* OpenSSL would keep the write buffer until the first write */
     else
-        tls_stalled(tls, result);
+        tls_record_stall(tls, result);
 }
 
+/* Create the OpenSSL state. The dialling end also produces the ClientHello. Returns false if out of memory. */
 static bool tls_begin(struct tls *tls)
 {
     const struct role *role = tls->role;
@@ -366,6 +380,9 @@ static bool tls_begin(struct tls *tls)
     }
 
     SSL_set_connect_state(tls->ssl);
+
+    /* A member offers the pass as an extra ALPN name. The peer port can then recognise members by their first
+     * packet, even during a flood of handshakes (P3). */
     const char *pass = tls->context->pass;
     char offered[64] = "";
     text_append(offered, sizeof offered, "%s", role->protocols);
@@ -419,7 +436,7 @@ int tls_decrypt(struct tls *tls, struct tls_input *input, uint8_t *to, size_t ca
 
     while (tls_is_ready(tls) && filled < capacity && (tls->input.left > 0 || tls_has_input(tls))) {
         if (!SSL_read_ex(tls->ssl, to + filled, capacity - filled, &bytes)) {
-            tls_stalled(tls, 0);
+            tls_record_stall(tls, 0);
             break;
         }
         filled += bytes;
@@ -428,9 +445,10 @@ int tls_decrypt(struct tls *tls, struct tls_input *input, uint8_t *to, size_t ca
     *input = tls->input;
     tls->input = (struct tls_input){0};
     *ret_bytes = filled;
-    return tls->error == 0 && tls->heard_goodbye ? LOCKSTEP_ECLOSED : tls->error;
+    return tls->error == 0 && tls->got_close_notify ? LOCKSTEP_ECLOSED : tls->error;
 }
 
+/* Move buffered output, such as handshake messages and alerts, to the caller's buffer. */
 static void tls_output_emit(struct tls *tls)
 {
     size_t bytes = MIN(buffer_count(&tls->output), tls->capacity);
@@ -579,6 +597,7 @@ bool tls_is_valid(struct tls *tls, const struct tls_context *current, int64_t no
                     "'lockstep cert'",
                     certificate_title(other).text, other->issuer);
     else
-        return !tls_is_old(tls, current) || crl_chain_check(current, SSL_get0_verified_chain(tls->ssl), why) == 0;
+        return !tls_is_old(tls, current) || crl_chain_check(current, SSL_get0_verified_chain(tls->ssl), why) ==
+                                                0; /* only a reload can have revoked the certificate */
     return false;
 }
