@@ -1,7 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* api.c - wires the layers of the API server together, and drives them: startup, the node's callbacks, the
  * per-iteration flush, the periodic tick, and shutdown.
- * Thread: loop. Owns: struct api, including the pool for all client memory. */
+ * Thread: loop. Owns: struct api, including the pool for all client memory.
+ *
+ * Three things drive the server besides socket events. The node's callbacks deliver outcomes, each with a tag that
+ * identifies the waiting call. They run inside the node and must not submit new requests, so follow-up work is
+ * queued. api_flush() does that work once per loop iteration, and then writes the connections. A periodic timer, the
+ * tick, handles deadlines, retries and housekeeping. */
 #include "server/api/api.h"
 
 #include <malloc.h>
@@ -62,6 +67,7 @@ static void on_tick(uv_timer_t *timer)
 
 /* ---- callbacks of the node: record outcomes and queue the answers ---- */
 
+/* Look up the pending request that the node is answering. The tag is an index into api->works. */
 static struct work *work_of(struct api *api, uint64_t tag)
 {
     lk_assert(tag < api->work_count);
@@ -135,6 +141,7 @@ struct node_owner api_node_owner(struct api *api)
 
 /* ---- open, iteration, stop, close ---- */
 
+/* Free the server. This runs once the last libuv handle has closed, which is some time after api_close(). */
 static void api_free(struct api *api)
 {
     lk_assert(api->closing);
@@ -214,6 +221,7 @@ int api_open(const struct api_options *options, struct api **ret, char *why, siz
     pool_open(&api->pool, api->options.clients_bytes_max);
     backlogs_open(api);
 
+    /* Reserve a slot for every request that the node can hold, so that the table never has to grow. */
     api->work_count = options->proposals_max + options->queries_max + ADMIN_WORKS;
     api->works = calloc(api->work_count, sizeof *api->works);
     if (api->works == NULL || !arena_open(&api->unpack, API_UNPACK_BYTES_MAX)) {
@@ -230,7 +238,7 @@ int api_open(const struct api_options *options, struct api **ret, char *why, siz
     uv_timer_init(options->loop, &api->tick);
     uv_idle_init(options->loop, &api->busy);
     api->tick.data = api->busy.data = api;
-    api->handles = PORTS + 2;
+    api->handles = PORTS + 2; /* the listeners, `tick` and `busy` */
 
     int rc = ports_bind(api, why, why_capacity);
     if (rc != 0) {
@@ -296,8 +304,8 @@ void api_stop(struct api *api)
 {
     if (api->stopping) return;
     api->stopping = true;
-    api->watchers.epoch++;
-    api->changed = true; /* tell watchers that this node stops serving */
+    api->watchers.epoch++; /* makes every watcher due for a visit, which ends the watch */
+    api->changed = true;   /* tell watchers that this node stops serving */
 
     for (struct port *port = api->ports; port < api->ports + PORTS; port++)
         uv_close((uv_handle_t *)&port->listener, on_api_handle_closed);

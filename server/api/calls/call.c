@@ -1,5 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* call.c - the lifecycle of a call: deadline, responses and completion. Thread: loop. Owns: the calls.
+ *
+ * A call is one invocation of an RPC. The router creates the call, and the method's handler ends the call with one
+ * of the call_finish(), call_fail() or call_respond() functions. All of them free the struct, so the handler must
+ * return without touching the call again. Responses go to the gRPC codec, or for HTTP/1.1 to the call's carrier.
+ *
+ * Deadlines are kept in a timing wheel: a circular array with one list of calls per tick. Adding and removing a
+ * deadline therefore takes constant time.
+ *
  * When a call ends early, a query that is still queued in the node is cancelled. Other requests cannot be cancelled,
  * and their answers are dropped. */
 #include <string.h>
@@ -9,11 +17,12 @@
 /* ---- the lifecycle of a call ---- */
 
 /* The timing wheel's slot for a deadline. Deadlines that are API_TICKS_AHEAD_MAX ticks apart share a slot. */
-static struct call_list *tick_of(struct api *api, uint64_t deadline_ns)
+static struct call_list *deadline_wheel_slot(struct api *api, uint64_t deadline_ns)
 {
     return &api->calls[deadline_ns / API_TICK_NS % API_TICKS_AHEAD_MAX];
 }
 
+/* Convert the client's timeout, which is 0 if the client set none, to a deadline. UINT64_MAX means no deadline. */
 static uint64_t deadline_of(const struct api *api, bool unary, uint64_t timeout_ns)
 {
     static const uint64_t default_ns = (uint64_t)API_DEADLINE_DEFAULT_MS * API_MS;
@@ -42,7 +51,8 @@ struct call *call_begin(const struct call *first, uint64_t timeout_ns)
 
     call->has_default_deadline = call->unary && timeout_ns == 0;
     call->deadline_ns = deadline_of(connection->api, call->unary, timeout_ns);
-    if (call->deadline_ns != UINT64_MAX) LIST_INSERT_HEAD(tick_of(connection->api, call->deadline_ns), call, tick_link);
+    if (call->deadline_ns != UINT64_MAX)
+        LIST_INSERT_HEAD(deadline_wheel_slot(connection->api, call->deadline_ns), call, tick_link);
 
     connection->api->call_count++;
     if (call->grpc != NULL)
@@ -63,7 +73,7 @@ void call_move_deadline(struct call *call, uint64_t deadline_ns)
     call->has_default_deadline = false;
     call->deadline_ns = deadline_ns;
     LIST_REMOVE(call, tick_link);
-    LIST_INSERT_HEAD(tick_of(call->connection->api, deadline_ns), call, tick_link);
+    LIST_INSERT_HEAD(deadline_wheel_slot(call->connection->api, deadline_ns), call, tick_link);
 }
 
 void call_lift_default_deadline(struct call *call)
@@ -94,6 +104,7 @@ void calls_retry(struct api *api)
     while (!TAILQ_EMPTY(&api->methods.delayed)) call_enqueue(TAILQ_FIRST(&api->methods.delayed), &api->methods.ready);
 }
 
+/* Detach an ended call from all queues and counters, and free the call. `status` is only used for the metrics. */
 static void call_release(struct call *call, enum grpc_status status)
 {
     struct api *api = call->connection->api;
@@ -122,18 +133,19 @@ void call_cancel(struct call *call)
 void call_finish_with(struct call *call, enum grpc_status status, const char *message, const struct grpc_pair *pairs,
                       size_t pair_count)
 {
-    struct grpc_pair told[GRPC_PAIRS_MAX];
+    struct grpc_pair trailers[GRPC_PAIRS_MAX];
     size_t count = 0;
 
-    /* If an earlier attempt may have been applied, drop "not-appended", which describes only the last attempt (HE2). */
+    /* The trailer "not-appended" describes only the last attempt, so drop that trailer if an earlier attempt may
+     * have been applied. Otherwise the client would consider a retry safe, and could apply the command twice (HE2). */
     for (size_t i = 0; i < pair_count; i++)
-        if (!call->may_be_applied || !grpc_text_equals(pairs[i].value, "not-appended")) told[count++] = pairs[i];
+        if (!call->may_be_applied || !grpc_text_equals(pairs[i].value, "not-appended")) trailers[count++] = pairs[i];
 
     audit_outcome(&call->audit, status, message, NULL);
     if (call->grpc != NULL)
-        grpc_call_finish(call->grpc, status, grpc_text(message), told, count);
+        grpc_call_finish(call->grpc, status, grpc_text(message), trailers, count);
     else
-        call->carrier->finish(call->connection, status, message, told, count);
+        call->carrier->finish(call->connection, status, message, trailers, count);
     call_release(call, status);
 }
 
@@ -157,6 +169,8 @@ const void *call_request(struct call *call, const ProtobufCMessageDescriptor *ty
     const ProtobufCMessage *request = unpack(arena, type, bytes, n);
     if (request != NULL && audit_request(&call->audit, request)) return request;
 
+    /* A valid request is also rejected if the audit line cannot be queued, because no operator call may run
+     * unrecorded (F7). */
     if (request == NULL)
         call_fail(call, LOCKSTEP_EINVAL, "the request");
     else
@@ -270,8 +284,10 @@ void calls_expire(struct api *api, uint64_t now_ns)
 
     /* Start with the tick checked last, because part of that tick was still in the future. */
     for (uint64_t tick = api->ticked; tick <= now; tick++)
-        for (struct call *call = LIST_FIRST(tick_of(api, tick * API_TICK_NS)); call != NULL; call = next) {
+        for (struct call *call = LIST_FIRST(deadline_wheel_slot(api, tick * API_TICK_NS)); call != NULL; call = next) {
             next = LIST_NEXT(call, tick_link);
+
+            /* The slot also holds calls that expire in a later turn of the wheel. */
             if (call->deadline_ns <= now_ns) call_deadline_passed(call);
         }
     api->ticked = now;

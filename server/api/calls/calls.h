@@ -1,6 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* calls.h - code common to all calls: lifecycle, deadlines, permissions, requests to the node, responses and errors.
- * This layer sees a handler only as a struct method, and HTTP/1.1 only as a struct call_carrier. Thread: loop. */
+ * This layer sees a handler only as a struct method, and HTTP/1.1 only as a struct call_carrier. Thread: loop.
+ *
+ * Terms used throughout the API server:
+ * - A call is one invocation of an RPC, either unary or streaming.
+ * - A method is the table of callbacks that handles one kind of call.
+ * - A work is the record of a request that was submitted to the node and is not answered yet.
+ * - A carrier takes the place of the gRPC codec for a call that arrived over HTTP/1.1.
+ *
+ * Labels such as F5 and SV4 refer to the rules in server/api/README.md. */
 #ifndef LOCKSTEP_SERVER_API_CALLS_CALLS_H
 #define LOCKSTEP_SERVER_API_CALLS_CALLS_H
 
@@ -16,7 +24,7 @@ enum work_kind { WORK_FREE, WORK_COMMAND, WORK_QUERY, WORK_BATCH };
 struct work {
     enum work_kind kind;
     uint32_t next_free;
-    uint32_t place;    /* the query's place in the node */
+    uint32_t place;    /* the query's slot in the node, for node_query_cancel() */
     size_t bytes;      /* counted in the client's quota */
     struct call *call; /* NULL: the call has ended, and the outcome is dropped */
     /* The connection that asked; stays allocated until its requests in the node are finished. */
@@ -61,12 +69,16 @@ struct call {
 
     uint32_t work;     /* slot in api->works, of a unary call or a service call */
     struct key_id key; /* the idempotency key (SV11); zero: none */
-    bool unary, has_default_deadline, key_is_brief, may_forward, may_wait;
-    bool may_retry;      /* false: the client retries, and wants each error immediately */
-    bool asked;          /* the first message has arrived */
-    bool half_closed;    /* the last message has arrived */
-    bool may_be_applied; /* an earlier attempt, or an earlier unanswered command, may be in the log */
-    bool asks_again;     /* the next command is a retry, which has already been audited */
+    bool unary;
+    bool has_default_deadline; /* the client set no deadline, so the server may extend the default */
+    bool key_is_brief;         /* the client asked for a short-lived key with `lockstep-key-minutes: 1` */
+    bool may_forward;          /* a follower may pass the request on to the leader */
+    bool may_wait;             /* the call may stay open until a deferred reply or a job arrives */
+    bool may_retry;            /* false: the client retries, and wants each error immediately */
+    bool asked;                /* the first message has arrived */
+    bool half_closed;          /* the last message has arrived */
+    bool may_be_applied;       /* an earlier attempt, or an earlier unanswered command, may be in the log */
+    bool asks_again;           /* the next command is a retry, which has already been audited */
 
     struct retry retry;
     struct audit_entry audit;

@@ -1,6 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* errors.c - maps the node's errors to a gRPC status, a message and trailers. Thread: loop.
- * Only the trailer `lockstep-outcome: not-appended` proves that a command is in no log. */
+ *
+ * After a failure, a client must know whether sending the command again is safe. The gRPC status cannot tell,
+ * because UNAVAILABLE may occur both before and after the command reaches the log. Only the trailer
+ * `lockstep-outcome: not-appended` proves that a command is in no log. Other trailers name the leader or suggest a
+ * back-off. The message is for people, and no client should parse the wording. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
@@ -22,6 +26,7 @@ bool error_is_not_appended(int error)
     }
 }
 
+/* Classify the fate of a command. Any error that does not prove the fate counts as unknown, the safe default. */
 static enum pb_outcome error_outcome(int error)
 {
     switch (error) {
@@ -40,7 +45,8 @@ static const struct node_member_options *leader_of(const struct api *api)
     return peer < options->member_count ? &options->members[peer] : NULL;
 }
 
-/* The effective size limit may come from another member, so say where to look. */
+/* Write the message for an oversized request. The effective limit may be another member's setting, so the message
+ * says where the limit comes from. */
 static const char *error_too_big_text(struct api *api, const char *what, char scratch[API_ERROR_TEXT_BYTES_MAX])
 {
     const struct node_options *options = node_options_of(api->node);
@@ -105,9 +111,13 @@ static const char *error_text(struct api *api, int error, const char *what, char
     }
 }
 
-/* On a shard, a discarded reply may have been a redirect, in which case the command had no effect. Report an unknown
- * outcome, because neither "applied" nor "try again" would be safe (SH8). */
-static const struct reply *reply_as_told(const struct api *api, const struct reply *reply)
+/* Return the reply to report to the client, which is normally `reply` itself.
+ *
+ * The exception is EREPLIED on a shard. That error means that an earlier copy of the command was applied, and that
+ * the reply has since been discarded. The discarded reply may have been a redirect to another shard, in which case
+ * the command had no effect. Neither "applied" nor "try again" would be safe, so the outcome is reported as unknown
+ * (SH8). */
+static const struct reply *reply_for_client(const struct api *api, const struct reply *reply)
 {
     static const struct reply unknown = {.error = LOCKSTEP_EWINDOW, .code = LOCKSTEP_MOVED};
     if (reply->error != LOCKSTEP_EREPLIED || node_shards(api->node) == 0) return reply;
@@ -134,6 +144,7 @@ static const char *reply_error_text(struct api *api, const struct reply *reply, 
         return scratch;
     }
 
+    /* Only a skipped command and a failed query carry a description of the fault in the body. */
     if (reply->body_bytes == 0 || (reply->error != LOCKSTEP_ESKIPPED && reply->error != LOCKSTEP_EMACHINE))
         return error_text(api, reply->error, what, scratch);
 
@@ -162,9 +173,10 @@ static enum grpc_status error_status(const struct api *api, int error)
 struct pb_propose_result outcome_result(struct api *api, const struct reply *outcome,
                                         char scratch[API_ERROR_TEXT_BYTES_MAX])
 {
-    outcome = reply_as_told(api, outcome);
+    outcome = reply_for_client(api, outcome);
     struct pb_propose_result result = {.outcome = error_outcome(outcome->error)};
 
+    /* A skipped command has a position in the log like an applied one, but no reply. */
     if (outcome->error == 0 || outcome->error == LOCKSTEP_ESKIPPED)
         result.response = (struct pb_propose_response){.reply = outcome->error == 0 ? reply_body(outcome) : word_of(""),
                                                        .code = outcome->code,
@@ -189,7 +201,7 @@ void call_fail(struct call *call, int error, const char *what)
 void call_fail_reply(struct call *call, const struct reply *reply, const char *what)
 {
     struct api *api = call->connection->api;
-    reply = reply_as_told(api, reply);
+    reply = reply_for_client(api, reply);
     int error = reply->error;
 
     char text[API_ERROR_TEXT_BYTES_MAX], retry[16], position[24];
@@ -269,6 +281,8 @@ void call_fail_full(struct call *call, const char *message)
 void call_fail_quota(struct call *call, enum quota_kind kind)
 {
     char retry[16];
+
+    /* Streams and sessions are long-lived, so an immediate retry would only hit the same limit again. */
     bool empties_slowly = kind == QUOTA_STREAMS || kind == QUOTA_SESSIONS;
     snprintf(retry, sizeof retry, "%u", empties_slowly ? 1000 : node_retry_after_ms(call->connection->api->node));
     const struct grpc_pair pairs[] = {{grpc_text("lockstep-retry-after-ms"), grpc_text(retry)}, call_not_appended};

@@ -1,6 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* forward.c - see forward.h. Owns: the forwarders, each with a C client, two libuv handles, and watches on job
- * queues. */
+/* forward.c - sends requests to other shards on behalf of this node's clients. Thread: loop. Owns: the forwarders.
+ *
+ * A forwarder wraps one instance of the C client library, and acts for one client name. Forwarders are opened on
+ * demand, and closed after a minute without use. A poll handle and a timer drive the library from the node's event
+ * loop. A forward is a single request in flight through a forwarder.
+ *
+ * A forwarder also keeps queue watches, which count the events of a job queue across all shards. They let a waiting
+ * Take notice a new job before the next poll. */
 #include "server/api/calls/forward.h"
 
 #include <stdio.h>
@@ -27,8 +33,10 @@ struct forwarder {
     struct pool_budget budget; /* accounts for the C client's copies of requests */
     uv_poll_t poll;
     uv_timer_t timer;
-    unsigned handles, holders, watches;
-    uint64_t used_ns;
+    unsigned handles; /* libuv handles that have not finished closing */
+    unsigned holders; /* calls that use this forwarder, and keep it open */
+    unsigned watches; /* how many of those calls are watches */
+    uint64_t used_ns; /* time of the last use */
     struct queue_watch {
         struct forwarder *forwarder;
         struct lockstep_watch *watch; /* NULL = the slot is free */
@@ -42,8 +50,8 @@ struct forward {
     struct call *call; /* NULL = the call has ended */
     struct forwarder *forwarder;
     forward_callback *callback;
-    uint64_t *outage_ns;
-    struct forward **holder;
+    uint64_t *outage_ns;     /* receives the time if the shard does not answer; may be NULL */
+    struct forward **holder; /* the call's pointer to this struct, cleared on completion */
 };
 
 /* --- forwarders --- */
@@ -59,6 +67,7 @@ static void forwarder_handle_closed(uv_handle_t *handle)
     api_handle_closed(api);
 }
 
+/* Begin closing an unused forwarder. The memory is freed once libuv has closed both handles. */
 static void forwarder_close(struct forwarder *forwarder)
 {
     lk_assert(forwarder->holders == 0);
@@ -166,6 +175,7 @@ static struct forwarder *forwarder_open(struct api *api, const char *name, char 
 /* Find or open a forwarder for this client name. At the limit, the least recently used idle forwarder is replaced. */
 static struct forwarder *forwarder_find(struct api *api, const char *name, bool for_watch, char *why)
 {
+    /* A C client supports a limited number of watches, so a client with many watches gets several forwarders. */
     struct forwarder *forwarder, *idlest = NULL;
     unsigned count = 0;
     for (forwarder = LIST_FIRST(&api->forwarders); forwarder != NULL; forwarder = LIST_NEXT(forwarder, link), count++) {
@@ -173,7 +183,7 @@ static struct forwarder *forwarder_find(struct api *api, const char *name, bool 
         if (forwarder->holders == 0 && (idlest == NULL || forwarder->used_ns < idlest->used_ns)) idlest = forwarder;
     }
 
-    /* A forwarder may connect to each member of each shard. */
+    /* Budget file descriptors for the worst case, in which every forwarder connects to each member of each shard. */
     const uint64_t files_each = 2 + RAFT_MEMBERS_MAX * (uint64_t)node_shards(api->node);
     const bool is_full = forwarder == NULL && count >= MIN(api->options.forward_files / files_each, FORWARDERS_MAX);
     if (is_full && idlest == NULL) {
@@ -216,6 +226,7 @@ void forwarder_release(struct forwarder *forwarder, bool for_watch)
 
 /* --- requests --- */
 
+/* Handle the result of a forwarded request. This also runs if the call has ended in the meantime. */
 static void forward_ended(void *context, const struct lockstep_result *result)
 {
     const struct forward forward = *(struct forward *)context;
@@ -265,6 +276,7 @@ static void queue_watch_woken(void *context, const struct lockstep_event *event)
     calls_retry(queue->forwarder->api);
 }
 
+/* Mark the watch for forwarder_poll() to close. A watch cannot be closed from its own callback. */
 static void queue_watch_ended(void *context, const struct lockstep_result *result)
 {
     (void)result;

@@ -1,5 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* permissions.c - checks each request against the permissions of its client (F3, F5, F7, F10). Thread: loop. */
+/* permissions.c - checks each request against the permissions of its client. Thread: loop.
+ *
+ * The router makes a coarse check when a call opens, before any message is read. This file makes the second check,
+ * once the request is known (F3). An unlimited permission such as "write" covers every request. A limited permission
+ * such as "write:order" covers only one entity type, job queue or service method, so the request's target has to be
+ * decoded and compared (F10).
+ *
+ * Administrative requests need a further permission, and are recorded in the audit log before they run (F7). The
+ * rules are in server/api/README.md. */
 #include <stdio.h>
 
 #include "base/text.h"
@@ -15,6 +23,7 @@ static int admission_denial_keep(struct call *call, struct admission_denial deni
     return LOCKSTEP_EDENIED;
 }
 
+/* Record that the client lacks the permission named `word`. Always returns EDENIED. */
 static int admission_deny_request(struct call *call, const char *word, const char *reason)
 {
     return admission_denial_keep(call, admission_deny_named(call->connection, call->path, word, reason));
@@ -45,13 +54,14 @@ static int admission_check_scope(struct call *call, enum permission permission, 
     if (target.kind == TARGET_STATE || !name_is_valid(name) || strlen(name) != target.name.bytes)
         return admission_deny_request(call, word, ", and the request is not limited to one TYPE/ or queue");
 
+    /* Reading and writing a queue are both covered by one permission, "work:QUEUE". */
     if (target.kind == TARGET_QUEUE || target.kind == TARGET_JOB) word = "work";
     if (access_row_has(admission_row(connection), word, name)) return 0;
     snprintf(limited, sizeof limited, "%s:%s", word, name);
     return admission_deny_request(call, limited, "");
 }
 
-static int admission_need(struct call *call, enum permission permission)
+static int admission_require_permission(struct call *call, enum permission permission)
 {
     if ((admission_permissions(call->connection) & permission) != 0) return 0;
     return admission_deny_request(call, access_permission_name(permission), "");
@@ -60,10 +70,12 @@ static int admission_need(struct call *call, enum permission permission)
 int admission_grant_audited(struct call *call, enum permission permission, const char *noun, const uint8_t *request,
                             size_t bytes)
 {
-    if (admission_need(call, permission) != 0) return LOCKSTEP_EDENIED;
+    if (admission_require_permission(call, permission) != 0) return LOCKSTEP_EDENIED;
 
     static const struct admission_denial too_long = {
         GRPC_PERMISSION_DENIED, "this operator's request is too long for the audit log; send at most 256 KiB"};
+
+    /* A server-side retry passes through here again, but the audit log already has the first attempt. */
     int rc = call->asks_again ? 0 : audit_operation(call->connection, call->path, noun, request, bytes);
     return rc == LOCKSTEP_ETOOBIG ? admission_denial_keep(call, too_long) : rc;
 }
@@ -77,7 +89,7 @@ static int admission_grant_method(struct call *call, const struct pb_method *met
 
     /* A relay's requests are routine and not audited, except for Fence, which takes a shard out of service. */
     if (method->permission == PERMISSION_SHARD && pb_method_kind(method) != KIND_FENCE)
-        return admission_need(call, PERMISSION_SHARD);
+        return admission_require_permission(call, PERMISSION_SHARD);
 
     if (!pb_read_as(method->request, request, &message)) return LOCKSTEP_EINVAL;
     buffer_clear(text);
@@ -111,7 +123,7 @@ int admission_check_request(struct call *call, uint32_t kind, struct word reques
 
     if (method != NULL && method->permission == PERMISSION_BACKUP) {
         call->audit.is_written = true; /* not audited: backup marks arrive every second, and read no data */
-        return admission_need(call, PERMISSION_BACKUP);
+        return admission_require_permission(call, PERMISSION_BACKUP);
     }
 
     int rc = method != NULL && method->permission != 0 ? admission_grant_method(call, method, request) : 0;

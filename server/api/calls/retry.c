@@ -1,6 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* retry.c - retries requests on behalf of clients that have no retry logic. Thread: loop.
- * Rules: SV4 wait-for-a-leader, in README.md; SV11 once-by-key, in statemachine/README.md. */
+ *
+ * Without this, a user of curl or of a generated stub would see an error at every election. Instead, a failed call
+ * waits in a queue until the next tick or change of leader, and is attempted again for up to RETRY_WAIT_MS (SV4 in
+ * server/api/README.md).
+ *
+ * Each attempt submits another copy of the command. That is safe in two cases: the earlier copies certainly had no
+ * effect, or the command has a session or an idempotency key, so that the cluster applies at most one copy (SV11 in
+ * statemachine/README.md). */
 #include <string.h>
 #include <sys/param.h>
 
@@ -24,15 +31,18 @@ bool retry_may_propose(struct call *call)
     return true;
 }
 
+/* Whether another attempt after this error is both safe and likely to succeed. */
 static bool retry_can_help(const struct call *call, const struct reply *reply)
 {
     switch (reply->error) {
     case LOCKSTEP_ENOTLEADER:
     case LOCKSTEP_EUNAVAILABLE: return true;
     case LOCKSTEP_EUNKNOWN: return retry_may_repeat(call);
-    /* A full table of keys is noticed only after the log, so further copies would add to the load. */
+    /* A full table of idempotency keys is detected only when the command is applied. Every retry would be appended
+     * and replicated just to fail again, so do not retry in that case. */
     case LOCKSTEP_EFULL: return reply->code != SESSIONS_CODE_KEY;
-    /* One leader may have been restarted. After two, the query itself may be what crashes them. */
+    /* The leader disconnected while running the query. Once may be an ordinary restart. If a second leader is lost
+     * too, the query itself may be crashing them, so stop before the third. */
     case LOCKSTEP_ECLOSED: return call->retry.leaders_lost < 2;
     default: return false;
     }
@@ -90,8 +100,9 @@ bool retry_handles(struct call *call, const struct reply *reply)
     /* These methods pass back-pressure on to the client, which is told how long to back off. */
     if (reply->error != LOCKSTEP_EFULL && retry_later(call, reply, &call_api(call)->methods.delayed)) return true;
 
-    /* Most errors describe only the last copy. After "no such session", for example, the client would send a command
-     * that is already applied again in a new session. */
+    /* If an earlier copy may have been applied, report an unknown outcome instead of the last copy's error. Suppose
+     * that the first copy was applied, the session then expired, and the second copy got "no such session". Given
+     * that error, the client would open a new session and apply the command twice. */
     bool covers_all_copies = reply->error == LOCKSTEP_EREPLIED || reply->error == LOCKSTEP_ESKIPPED;
     if (!call->retry.may_be_applied || covers_all_copies) return false;
     call_fail(call, LOCKSTEP_EUNKNOWN, "the request");

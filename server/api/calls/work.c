@@ -1,15 +1,22 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* work.c - the requests that wait for the node, and their share of the clients' quotas. Thread: loop. Owns: api.works. */
+/* work.c - tracks the requests that wait for the node. Thread: loop. Owns: api.works.
+ *
+ * Each such request occupies a slot in a fixed table, called a work. The slot's index is passed to the node as a
+ * tag, and comes back with the answer. The indirection lets a call end at any time: the work stays, and the late
+ * answer is dropped.
+ *
+ * A work is charged to the connection and to the client's quota until the node has answered. A client therefore
+ * cannot evade the limits by cancelling calls or by reconnecting (Z1). */
 #include "server/api/calls/calls.h"
 
-static bool connection_has_its_commands(const struct connection *connection)
+static bool connection_is_at_command_limit(const struct connection *connection)
 {
     return connection->asked >= connection->api->options.proposals_max / API_CONN_SHARE;
 }
 
 bool has_reached_limit(const struct connection *connection)
 {
-    return connection_has_its_commands(connection) || quota_holds_streams(connection);
+    return connection_is_at_command_limit(connection) || quota_holds_streams(connection);
 }
 
 uint32_t work_take(struct api *api, enum work_kind kind, struct call *call)
@@ -24,7 +31,7 @@ uint32_t work_take(struct api *api, enum work_kind kind, struct call *call)
         connection->asked_queries++;
         connection->quota->used[QUOTA_QUERIES]++;
     } else if (kind != WORK_BATCH) {
-        if (connection_has_its_commands(connection)) return WORK_NONE;
+        if (connection_is_at_command_limit(connection)) return WORK_NONE;
         connection->asked++;
         connection->quota->used[QUOTA_COMMANDS]++;
     }
@@ -42,6 +49,7 @@ uint32_t work_take(struct api *api, enum work_kind kind, struct call *call)
     return work;
 }
 
+/* The quota counter to which this work's bytes are charged. */
 static uint64_t *work_bytes_used(const struct work *work)
 {
     return &work->connection->quota->used[work->kind == WORK_QUERY ? QUOTA_QUERY_BYTES : QUOTA_COMMAND_BYTES];
@@ -67,6 +75,7 @@ uint32_t work_admit(struct call *call, enum work_kind kind, size_t bytes)
         return work;
     }
 
+    /* Tell the client whether the limit was the client's own quota or the capacity of the node. */
     enum quota_kind reached = quota_reached(call->connection, kind == WORK_QUERY, bytes);
     if (reached != QUOTA_NONE)
         call_fail_quota(call, reached);

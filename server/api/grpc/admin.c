@@ -73,11 +73,14 @@ static void locate_message(struct call *call, const uint8_t *bytes, size_t n)
         call_fail(call, LOCKSTEP_EFULL, "the request");
 }
 
+/* Visitor for the calls of a connection. Clears *is_serving if the call waits for an unreachable shard. */
 static void ping_check_call(struct call *call, void *is_serving)
 {
     if (method_call_misses_shard(call)) *(bool *)is_serving = false;
 }
 
+/* Answer a client that is deciding whether to keep waiting for this node. OK means that switching to another node
+ * would not help. */
 static void ping_message(struct call *call, const uint8_t *bytes, size_t n)
 {
     (void)bytes, (void)n; /* PingRequest has no fields */
@@ -121,7 +124,8 @@ static void init_cluster_message(struct call *call, const uint8_t *bytes, size_t
     call_respond(call, &response.base);
 }
 
-/* `named` says whether the request specified a target. */
+/* End a failed leadership transfer with advice for the operator. `named` says whether the request specified a
+ * target. */
 static void transfer_fail(struct call *call, int error, bool named)
 {
     if (error == LOCKSTEP_ENOTFOUND)
@@ -181,6 +185,7 @@ static void rewind_answered(struct call *call, const struct reply *outcome)
         call_fail_reply(call, outcome, "the rewind");
 }
 
+/* Rewind log time by proposing a special tick, so that all replicas rewind at the same position. */
 static void rewind_message(struct call *call, const uint8_t *bytes, size_t n)
 {
     struct api *api = call->connection->api;

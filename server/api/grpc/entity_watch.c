@@ -1,13 +1,19 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* entity_watch.c - Entities.Watch. Thread: loop. Owns: the state of these calls.
+/* entity_watch.c - Entities.Watch, which streams the changes of one entity or of all entities of a type. Thread:
+ * loop. Owns: the state of these calls.
  *
- *   Show ─> for one entity, its present state ─> events, from this node's watcher or from a watch of forward.h
- *     ^───────────── the entity has moved ─────────┘
+ * A watch begins with a Show query, which returns the entity's current state and the log position of that state.
+ * Events follow from the next position. They come from a local watcher if this node has them all, and otherwise from
+ * an upstream watch, which the C client runs against other shards. If the entity moves to another shard, the watch
+ * starts over with Show (SV19 in server/api/README.md).
  *
- * A bookmark is a comma-separated list with one place, CLUSTER_ID-POSITION-NUMBER, per shard. A watch on a single entity
- * needs only the place on the entity's shard. There, the bucket's epoch is added to the cluster id, so that the bookmark
- * no longer matches if the entity has moved away and back. A leading x means that the client already knows that the
- * entity does not exist, so a move need not report that again. See SV19 in ../README.md. */
+ * Each response has a bookmark from which the client can resume. A bookmark is a comma-separated list with one place
+ * per shard, written as CLUSTER_ID-POSITION-NUMBER, where NUMBER counts the events of one command.
+ *
+ * A watch on a single entity needs only the place on the entity's shard. The epoch of the entity's bucket, which
+ * grows with each move, is added to the cluster id. If the entity moves away and back, the old bookmark no longer
+ * matches, so the client gets the current state instead of silently missing the changes made elsewhere. A leading x
+ * means that the client already knows that the entity does not exist, so a move need not report that again. */
 #include <inttypes.h>
 #include <stdio.h>
 
@@ -27,22 +33,22 @@ struct entity_watch {
         WATCH_BLOCKED,   /* the client is not reading, so the upstream watch is closed */
         WATCH_ENDING,    /* the upstream watch has failed */
     } state;
-    uint64_t epoch;   /* of the entity's bucket */
-    uint64_t told_ns; /* time of the last response */
+    uint64_t epoch;           /* of the entity's bucket */
+    uint64_t responded_at_ns; /* time of the last response */
 
     struct forwarder *forwarder;
-    struct forward *forward;
+    struct forward *forward; /* the Show in flight to another shard, or NULL */
     struct lockstep_watch *upstream;
     bool has_all_places;            /* false until every shard has reported a starting position */
     struct lockstep_result failure; /* of the upstream watch */
     char failure_text[LOCKSTEP_TEXT_BYTES_MAX];
     uint32_t place_count;
-    struct lockstep_bookmark *places; /* memory of the pool */
+    struct lockstep_bookmark *places; /* the current bookmark; allocated from the pool */
 };
 
 /* Change the state, and leave the rest to entity_watch_advance(): a C client watch cannot be closed from its own
  * callback. */
-static void entity_watch_change(struct call *call, enum entity_watch_state state)
+static void entity_watch_set_state(struct call *call, enum entity_watch_state state)
 {
     call->entity_watch->state = state;
     call_enqueue(call, &call_api(call)->methods.ready);
@@ -51,9 +57,11 @@ static void entity_watch_change(struct call *call, enum entity_watch_state state
 /* --- bookmarks --- */
 
 /* Update one shard's place in the bookmark. Returns false if out of memory. */
-static bool entity_watch_note(struct call *call, struct lockstep_bookmark place)
+static bool entity_watch_store_place(struct call *call, struct lockstep_bookmark place)
 {
     struct entity_watch *watch = call->entity_watch;
+
+    /* A single entity has only one place, which is overwritten even if the shard has changed. */
     uint32_t i = 0;
     while (i < watch->place_count && !watch->has_key && watch->places[i].cluster_id != place.cluster_id) i++;
 
@@ -86,6 +94,8 @@ static bool entity_watch_parse_place(struct word text, struct lockstep_bookmark 
     return word_is(number, "0") || (place->number != 0 && place->number == word_to_number(number));
 }
 
+/* Parse the bookmark of a resuming client; an empty text is valid. Returns false if the text is malformed, or if out
+ * of memory. */
 static bool entity_watch_read_bookmark(struct call *call, struct word text)
 {
     if (text.bytes > SHARDS_MAX * PLACE_TEXT_BYTES) return false;
@@ -94,7 +104,7 @@ static bool entity_watch_read_bookmark(struct call *call, struct word text)
     while (text.bytes > 0) {
         struct lockstep_bookmark place;
         if (!entity_watch_parse_place(word_split(&text, ','), &place)) return false;
-        if (!entity_watch_note(call, place)) return false;
+        if (!entity_watch_store_place(call, place)) return false;
     }
     return true;
 }
@@ -118,7 +128,7 @@ static bool entity_watch_send(struct call *call, struct pb_watch_entities_respon
 
     struct buffer *bytes = &call_api(call)->methods.scratch;
     buffer_clear(bytes);
-    watch->told_ns = api_now_ns(call_api(call));
+    watch->responded_at_ns = api_now_ns(call_api(call));
     return pb_append(bytes, &response) && call_reply(call, word_of_buffer(bytes));
 }
 
@@ -130,7 +140,7 @@ static bool entity_watch_send_event(struct call *call, struct lockstep_bookmark 
 
     /* The bookmark points to the next event, so that resuming does not repeat this one. */
     at.number++;
-    return entity_watch_note(call, at) && entity_watch_send(call, response);
+    return entity_watch_store_place(call, at) && entity_watch_send(call, response);
 }
 
 /* --- events of this node --- */
@@ -144,9 +154,13 @@ static bool entity_watch_needs_other_shards(const struct call *call, const struc
 
     /* Follow a moved entity only after all local events have been sent. */
     if (response->events.count > 0) return false;
+
+    /* The served epoch is offset by one, because 0 means that this shard does not serve the bucket. */
     return node_bucket_served_epoch(call_api(call)->node, address_bucket(&watch->address)) != watch->epoch + 1;
 }
 
+/* Translate a batch of events from the local watcher into responses. After EFULL, the watcher keeps the events for a
+ * later visit. */
 static int entity_watch_take_response(struct call *call, const struct pb_watch_response *response)
 {
     struct entity_watch *watch = call->entity_watch;
@@ -160,11 +174,12 @@ static int entity_watch_take_response(struct call *call, const struct pb_watch_r
             entity_watch_send_event(call, (struct lockstep_bookmark){next->cluster_id, event->position, event->number},
                                     event->name, event->data);
 
-    if (entity_watch_needs_other_shards(call, response)) entity_watch_change(call, WATCH_SHOWING);
+    if (entity_watch_needs_other_shards(call, response)) entity_watch_set_state(call, WATCH_SHOWING);
 
     /* Without events, still pass on the bookmark, which shows the client that the watch is alive (W6). */
     if (response->events.count == 0)
-        is_sent = entity_watch_note(call, (struct lockstep_bookmark){next->cluster_id, next->position, next->number}) &&
+        is_sent = entity_watch_store_place(
+                      call, (struct lockstep_bookmark){next->cluster_id, next->position, next->number}) &&
                   entity_watch_send(call, (struct pb_watch_entities_response){0});
     return is_sent ? 0 : LOCKSTEP_ENOMEM;
 }
@@ -181,16 +196,18 @@ static void entity_watch_upstream_ended(void *context, const struct lockstep_res
 
     /* The entity may have moved off the unresponsive shard, so look again. Otherwise Show fails, and ends the call. */
     const bool is_silent = result->error != LOCKSTEP_EFULL && !forward_error_is_final(result->error, true);
-    entity_watch_change(call, watch->has_key && is_silent ? WATCH_SHOWING : WATCH_ENDING);
+    entity_watch_set_state(call, watch->has_key && is_silent ? WATCH_SHOWING : WATCH_ENDING);
 }
 
+/* Apply back-pressure after sending an upstream event. If the client is not reading, the upstream watch is closed
+ * and later reopened from the bookmark, so that events do not pile up in this node. */
 static void entity_watch_check_output(struct call *call, bool is_sent)
 {
     if (!is_sent)
         entity_watch_upstream_ended(
             call, &(struct lockstep_result){.error = LOCKSTEP_EFULL, .text = "this client has used up its memory"});
     else if (call_is_full(call))
-        entity_watch_change(call, WATCH_BLOCKED);
+        entity_watch_set_state(call, WATCH_BLOCKED);
 }
 
 /* A watch begins only when every shard has a place. Earlier events are dropped, because their bookmarks would be
@@ -204,6 +221,7 @@ static void entity_watch_upstream_event(void *context, const struct lockstep_eve
                                                                 word_of_bytes(event->data, event->data_bytes)));
 }
 
+/* Record that a shard has delivered all events before `next`. */
 static void entity_watch_upstream_progress(void *context, const struct lockstep_bookmark *next)
 {
     struct call *call = context;
@@ -213,13 +231,13 @@ static void entity_watch_upstream_progress(void *context, const struct lockstep_
     if (watch->state != WATCH_FOLLOWING) return;
 
     /* Removed shards count too, because they also have a place in the bookmark (SH15). */
-    bool is_noted = entity_watch_note(call, *next);
+    bool is_noted = entity_watch_store_place(call, *next);
     for (uint32_t number = 1; map != NULL && number <= map->last; number++)
         if (map->shards[number].status != SHARD_STATUS_UNKNOWN) shards++;
     watch->has_all_places |= watch->place_count >= shards;
 
     /* Every shard reports progress, so limit how often bookmarks go to the client. */
-    const bool is_due = api_now_ns(call_api(call)) >= watch->told_ns + (uint64_t)BOOKMARK_MS * API_MS / 2;
+    const bool is_due = api_now_ns(call_api(call)) >= watch->responded_at_ns + (uint64_t)BOOKMARK_MS * API_MS / 2;
     if (!is_noted)
         entity_watch_check_output(call, false);
     else if (watch->has_all_places && is_due)
@@ -228,7 +246,7 @@ static void entity_watch_upstream_progress(void *context, const struct lockstep_
     /* A newer epoch means that the entity's bucket has moved. */
     if (watch->state == WATCH_FOLLOWING && watch->has_key && map != NULL &&
         map->owners[address_bucket(&watch->address)].epoch > watch->epoch)
-        entity_watch_change(call, WATCH_SHOWING);
+        entity_watch_set_state(call, WATCH_SHOWING);
 }
 
 /* --- steps --- */
@@ -320,8 +338,8 @@ static void entity_watch_shown(struct call *call, const struct reply *answer, ui
     }
 
     /* Resume from the bookmark only if the entity is still on the same shard, in the same epoch. */
-    const uint64_t marked_id = watch->place_count > 0 ? watch->places->cluster_id + watch->epoch : 0;
-    const bool has_moved = watch->has_key && is_shard && marked_id != cluster_id + shown.epoch;
+    const uint64_t bookmark_id = watch->place_count > 0 ? watch->places->cluster_id + watch->epoch : 0;
+    const bool has_moved = watch->has_key && is_shard && bookmark_id != cluster_id + shown.epoch;
     const bool begins = watch->place_count == 0 || has_moved;
     bool is_sent = true;
     call->retry = (struct retry){0};
@@ -332,14 +350,14 @@ static void entity_watch_shown(struct call *call, const struct reply *answer, ui
 
     /* Send the current state, and watch from the next position, so that no change is missed or repeated (SV19). */
     if (begins && (watch->has_key || !is_shard))
-        is_sent = entity_watch_note(call, (struct lockstep_bookmark){cluster_id, shown.position + 1, 0});
+        is_sent = entity_watch_store_place(call, (struct lockstep_bookmark){cluster_id, shown.position + 1, 0});
     if (is_sent && begins && watch->has_key)
         is_sent = entity_watch_send(
             call, (struct pb_watch_entities_response){.entity = shown.entity,
                                                       .absent = shown.entity.address.bytes == 0 && !watch->is_absent});
 
     if (is_sent)
-        entity_watch_change(call, WATCH_FOLLOWING);
+        entity_watch_set_state(call, WATCH_FOLLOWING);
     else
         call_fail_quota(call, QUOTA_MEMORY);
 }
@@ -354,6 +372,7 @@ static void entity_watch_forwarded(struct call *call, const struct lockstep_resu
             result->cluster_id);
 }
 
+/* Handle this node's answer to Show. */
 static void entity_watch_answered(struct call *call, const struct reply *answer)
 {
     struct api *api = call_api(call);
@@ -376,6 +395,7 @@ static void entity_watch_show(struct call *call)
     snprintf(address, sizeof address, "%s%s", watch->address.text, watch->has_key ? "" : "-");
     const struct word request = word_between(bytes, pb_write(bytes, &(struct pb_show_request){word_of(address), true}));
 
+    /* If another shard serves the entity's bucket, forward the query there. */
     if (node_shards(api->node) != 0 &&
         node_bucket_served_epoch(api->node, target_of_request(KIND_SHOW, request).bucket) == 0) {
         if (!entity_watch_hold_forwarder(call)) return;
@@ -399,6 +419,7 @@ static void entity_watch_show(struct call *call)
     if (!work_await(call, work, rc)) entity_watch_answered(call, &(struct reply){.error = rc});
 }
 
+/* Carry out the state change that entity_watch_set_state() has queued. May end the call. */
 static void entity_watch_advance(struct call *call)
 {
     struct entity_watch *watch = call->entity_watch;
@@ -467,8 +488,10 @@ static void entity_watch_message(struct call *call, const uint8_t *bytes, size_t
 static void entity_watch_writable(struct call *call)
 {
     if (call->watcher != NULL) watcher_writable(call);
+
+    /* Setting the same state queues the call, and entity_watch_advance() then reopens the upstream watch. */
     if (call->entity_watch != NULL && call->entity_watch->state == WATCH_BLOCKED)
-        entity_watch_change(call, WATCH_BLOCKED);
+        entity_watch_set_state(call, WATCH_BLOCKED);
 }
 
 static void entity_watch_end(struct call *call)

@@ -6,6 +6,7 @@
 
 #include "server/api/grpc/handlers.h"
 
+/* Make one attempt to propose the command. Both the outcome and an immediate error go to propose_answered(). */
 static void propose_message(struct call *call, const uint8_t *bytes, size_t n)
 {
     struct api *api = call->connection->api;
@@ -98,6 +99,7 @@ static void query_forget_other_shard(const struct node *node, struct pb_query_re
     if (request->consistency != CONSISTENCY_LINEARIZABLE) request->consistency = CONSISTENCY_FOLLOWER;
 }
 
+/* Make one attempt at the query, with the consistency level that the client has chosen. */
 static void query_message(struct call *call, const uint8_t *bytes, size_t n)
 {
     struct api *api = call->connection->api;
@@ -107,6 +109,7 @@ static void query_message(struct call *call, const uint8_t *bytes, size_t n)
         return;
     }
 
+    /* Only a query for a deferred reply can be kept open until there is something to return. */
     call->may_wait &= request.kind == KIND_AWAIT_REPLY;
     int rc = admission_check_request(call, request.kind, request.query, true);
     if (rc != 0) {
@@ -138,6 +141,7 @@ static void query_message(struct call *call, const uint8_t *bytes, size_t n)
         call_fail(call, rc, "the query");
 }
 
+/* Continue a queued query, which was either waiting for a deferred reply or delayed for a retry. */
 static void query_resume(struct call *call)
 {
     if (call->method_call != NULL)

@@ -29,6 +29,7 @@ static const struct machine_action {
                                                                  NULL},
 };
 
+/* End a call that lacks the permission for the action, and tell the operator how to get access. */
 static void change_machine_deny(struct call *call, const struct machine_action *action)
 {
     struct connection *connection = call->connection;
@@ -160,6 +161,7 @@ static char *description_add_id(struct machine_description *d, const struct vers
     return hex->text;
 }
 
+/* Convert a version for the response. Returns NULL for the zero id, so that the field is omitted. */
 static Lockstep__V1__MachineVersion *description_add_version(struct machine_description *d,
                                                              struct machine_version *from)
 {

@@ -7,7 +7,17 @@
  *
  * The state machine's reply is already the encoded response. The node's callbacks must not submit new requests, so they
  * only queue the call for method_calls_serve(). A Query for KIND_AWAIT_REPLY also waits here.
- * Rules in ../README.md: SV7 events-wake; SV16 calls-wait-for-replies; SV17 applied-stays-applied; SV18 any-shard. */
+ * Rules in ../README.md: SV7 events-wake; SV16 calls-wait-for-replies; SV17 applied-stays-applied; SV18 any-shard.
+ *
+ * Most calls end after one request. Two kinds may have to wait, and hold no slot in the node while they sleep:
+ *
+ * An entity can defer its reply to a command. The call then replaces the stored request by an AwaitReply query,
+ * sleeps until the reply's event, and runs the query. From then on the command is known to be applied, and no error
+ * may suggest otherwise.
+ *
+ * Take leases jobs from a queue, and waits if there are none. Each attempt has two steps: a query checks whether any
+ * jobs are waiting, and only then is the Take command proposed. With sharding, a round makes this attempt on one
+ * shard after another. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <sys/param.h>
@@ -23,23 +33,23 @@ enum {
     WAIT_FAILING_MS = 5000, /* how long a waiting call tolerates errors; longer than an election */
     WAIT_STALENESS_MS = 2000,
     FORWARD_DEADLINE_MS = 10000,
-    TAKE_LOOK_MS = 1000,   /* interval between rounds over the shards, and timeout for checking one shard */
+    TAKE_CHECK_MS = 1000,  /* interval between rounds over the shards, and timeout for checking one shard */
     TAKE_ANSWER_MS = 1000, /* an unsuccessful Take returns at most this long before the deadline */
 };
 
 struct method_call {
     enum pb_kind kind; /* KIND_AWAIT_REPLY once the reply is pending */
     struct word request;
-    char *memory; /* of the request */
-    char key[KEY_TEXT_BYTES_MAX + 1];
-    struct forwarder *forwarder;
-    struct forward *forward;
-    bool is_redirected; /* this shard has answered MOVED, although the node expected to own the bucket */
-    bool is_waiting;    /* the call counts as a stream */
-    bool is_repeated;
-    uint64_t woken_ns;
-    raft_index index; /* min_index for queries: older states do not know the awaited reply */
-    uint64_t cluster_id;
+    char *memory;                     /* of the request */
+    char key[KEY_TEXT_BYTES_MAX + 1]; /* the idempotency key as text, for forwarding */
+    struct forwarder *forwarder;      /* NULL until the call is first forwarded */
+    struct forward *forward;          /* the request in flight to another shard, or NULL */
+    bool is_redirected;               /* this shard has answered MOVED, although the node expected to own the bucket */
+    bool is_waiting;                  /* the call has begun to wait for a reply or a job, and counts as a stream */
+    bool is_repeated;                 /* the answer was replayed for the idempotency key */
+    uint64_t woken_at_ns;             /* errors are tolerated for WAIT_FAILING_MS from this time */
+    raft_index index;                 /* min_index for queries: older states do not know the awaited reply */
+    uint64_t cluster_id;              /* the cluster to which `index` belongs */
 
     /* Take first checks the queue with a query, so that idle workers add nothing to the log. */
     struct {
@@ -47,8 +57,9 @@ struct method_call {
         bool has_seen_queue;       /* at least one shard has answered */
         bool is_late;              /* too close to the deadline to keep waiting */
         uint32_t nth, shards_left; /* position in the current round over the shards */
-        uint64_t round_ns, events; /* the next round begins at this time, or when the number of events differs */
-        uint64_t deadline_ns;      /* the client's */
+        uint64_t next_round_at_ns,
+            events;           /* the next round begins at this time, or when the number of events differs */
+        uint64_t deadline_ns; /* the client's */
     } take;
 };
 
@@ -66,13 +77,16 @@ static bool method_call_keep_request(struct call *call, enum pb_kind kind, struc
     return true;
 }
 
-/* Job methods ignore the idempotency key: they are safe to repeat, and an empty Take must not be replayed. */
+/* The idempotency key to propose the command with, or zero for none. Job methods ignore the client's key: they are
+ * safe to repeat, and a retried Take must look for new jobs instead of replaying an empty result. */
 static struct key_id method_call_key(const struct call *call)
 {
     const enum pb_kind kind = call->method_call->kind;
     return kind != KIND_ASK && pb_method_of(kind)->is_routed ? (struct key_id){0, 0} : call_key(call, kind);
 }
 
+/* Whether this node may forward the call to another shard. Callers of the raw Query RPC follow redirects themselves,
+ * and a request that another node has forwarded must not make a second hop (SV18). */
 static bool method_call_may_forward(const struct call *call)
 {
     return pb_method_of(call->method_call->kind)->is_routed && call->method != &method_query &&
@@ -81,6 +95,7 @@ static bool method_call_may_forward(const struct call *call)
 
 /* --- the end of the call --- */
 
+/* Map a rejection code of the runtime to a gRPC status. The application's own codes become FAILED_PRECONDITION. */
 static enum grpc_status method_status_of(int32_t code)
 {
     switch (code) {
@@ -134,6 +149,7 @@ void call_refuse_as_machine(struct call *call, const struct reply *reply)
                            reply->is_repeated);
 }
 
+/* End the call with the state machine's reply, which is either the response or a rejection. */
 static void method_call_respond(struct call *call, struct reply reply)
 {
     reply.is_repeated |= call->method_call->is_repeated;
@@ -180,11 +196,13 @@ static void method_call_failed(struct call *call, const struct reply *reply)
         return;
     }
 
+    /* A waiting call may be minutes old, so errors are tolerated for a period that starts at the last wake-up. This
+     * lets the call survive an election. */
     call->may_be_applied |= reply->error == LOCKSTEP_EUNKNOWN;
     if (reply->error == LOCKSTEP_ENOTFOUND) /* NOT_FOUND would make a client send the command again in a new session */
         call_finish(call, GRPC_UNAVAILABLE,
                     "the cluster was restored or recovered while the reply was pending; the outcome is unknown");
-    else if (!api->stopping && api_now_ns(api) - m->woken_ns < (uint64_t)WAIT_FAILING_MS * API_MS)
+    else if (!api->stopping && api_now_ns(api) - m->woken_at_ns < (uint64_t)WAIT_FAILING_MS * API_MS)
         call_enqueue(call, &api->methods.delayed);
     else if (api->stopping)
         method_call_give_up(call, GRPC_UNAVAILABLE, "this node is stopping");
@@ -213,10 +231,11 @@ static bool method_call_begin_to_wait(struct call *call)
     return false;
 }
 
+/* Stop sleeping, and queue the call so that method_call_resume() submits the next request. */
 static void method_call_wake(struct call *call)
 {
     watcher_end(call);
-    call->method_call->woken_ns = api_now_ns(call_api(call));
+    call->method_call->woken_at_ns = api_now_ns(call_api(call));
     call_enqueue(call, &call_api(call)->methods.ready);
 }
 
@@ -282,6 +301,8 @@ static void take_found_nothing(struct call *call, log_position position)
     m->take.nth++;
     if (m->take.shards_left > 0) m->take.shards_left--;
 
+    /* Finish the round before waiting. A local Take can then sleep on the queue's event. A sharded Take goes to the
+     * delayed queue, and take_choose_shard() decides when the next round starts. */
     if (m->take.shards_left > 0)
         method_call_wake(call);
     else if (!m->take.has_seen_queue)
@@ -299,14 +320,15 @@ static void take_answered(struct call *call, const struct reply *answer)
 {
     struct method_call *m = call->method_call;
     struct pb_queue queue;
-    const bool was_look = !m->take.sees_jobs;
+    const bool was_check = !m->take.sees_jobs;
     m->take.has_seen_queue = true;
-    m->take.sees_jobs = was_look && pb_read(reply_body(answer), &queue) && queue.waiting > 0;
-    if (!was_look && m->forwarder == NULL) m->index = answer->index;
+    m->take.sees_jobs = was_check && pb_read(reply_body(answer), &queue) && queue.waiting > 0;
+    if (!was_check && m->forwarder == NULL) m->index = answer->index;
 
-    /* If another worker was faster, check again, which yields the position to sleep from. */
-    const bool checks_again = !was_look && m->forwarder == NULL && call->may_wait && !m->take.is_late;
-    if (!was_look && answer->body_bytes > 0)
+    /* The command returns no jobs if another worker leased them after our check. Check the queue again in that case,
+     * because the query's answer provides the position from which to watch for new jobs. */
+    const bool checks_again = !was_check && m->forwarder == NULL && call->may_wait && !m->take.is_late;
+    if (!was_check && answer->body_bytes > 0)
         method_call_respond(call, *answer);
     else if (m->take.sees_jobs || checks_again)
         method_call_wake(call);
@@ -341,13 +363,13 @@ static struct lockstep_client *take_choose_shard(struct call *call, struct locks
     /* Start a new round when a job has arrived, or when the polling interval has passed. */
     if (m->take.shards_left == 0) {
         const uint64_t events = m->is_waiting ? forwarder_queue_events(m->forwarder, take_queue(m)) : UINT64_MAX;
-        if (events == m->take.events && api_now_ns(api) < m->take.round_ns) {
+        if (events == m->take.events && api_now_ns(api) < m->take.next_round_at_ns) {
             call_enqueue(call, &api->methods.delayed);
             return NULL;
         }
 
         m->take.events = events;
-        m->take.round_ns = api_now_ns(api) + (uint64_t)TAKE_LOOK_MS * API_MS;
+        m->take.next_round_at_ns = api_now_ns(api) + (uint64_t)TAKE_CHECK_MS * API_MS;
         m->take.shards_left = count;
         m->take.nth = api->methods.take_turn++; /* rotate the first shard, so that no shard starves */
     }
@@ -365,12 +387,15 @@ static struct lockstep_client *take_choose_shard(struct call *call, struct locks
 
 /* --- answers --- */
 
-static void method_call_conclude(struct call *call, const struct reply *answer, bool is_local)
+/* Decide how the call continues after the state machine has answered. `is_local` is false if the answer came from
+ * another shard. */
+static void method_call_handle_answer(struct call *call, const struct reply *answer, bool is_local)
 {
     struct method_call *m = call->method_call;
     if (answer->code == LOCKSTEP_PENDING) {
         method_call_await_reply(call, answer, is_local);
     } else if (answer->code == LOCKSTEP_MOVED && is_local && method_call_may_forward(call)) {
+        /* The bucket has left this shard since the request was routed. Ask again through a forwarder. */
         m->is_redirected = true;
         method_call_wake(call);
     } else if (answer->code >= LOCKSTEP_MOVED && call->may_be_applied && m->kind == KIND_AWAIT_REPLY &&
@@ -391,9 +416,10 @@ void method_call_answered(struct call *call, const struct reply *answer)
     if (answer->error != 0)
         method_call_failed(call, answer);
     else
-        method_call_conclude(call, answer, true);
+        method_call_handle_answer(call, answer, true);
 }
 
+/* Handle the result of a request that was forwarded to another shard. */
 static void method_call_forwarded(struct call *call, const struct lockstep_result *result)
 {
     struct method_call *m = call->method_call;
@@ -403,12 +429,12 @@ static void method_call_forwarded(struct call *call, const struct lockstep_resul
         call->may_be_applied |= result->fate == LOCKSTEP_UNKNOWN;
         take_found_nothing(call, 0);
     } else if (result->error == 0 || result->code == LOCKSTEP_PENDING) {
-        method_call_conclude(call,
-                             &(struct reply){.code = result->code,
-                                             .body = result->reply,
-                                             .body_bytes = result->reply_bytes,
-                                             .is_repeated = result->repeated && method_call_key(call).seq != 0},
-                             false);
+        method_call_handle_answer(call,
+                                  &(struct reply){.code = result->code,
+                                                  .body = result->reply,
+                                                  .body_bytes = result->reply_bytes,
+                                                  .is_repeated = result->repeated && method_call_key(call).seq != 0},
+                                  false);
     } else if (m->kind == KIND_AWAIT_REPLY && is_outage) {
         method_call_give_up(call, GRPC_UNAVAILABLE, "its shard does not answer");
     } else {
@@ -435,19 +461,20 @@ static int method_call_forward(struct call *call, struct method_request request)
     if (m->kind == KIND_TAKE) client = take_choose_shard(call, client);
     if (client == NULL) return 0;
 
-    /* A waiting call must expire before the forwarded request. For any other call, the request must expire first,
-     * because only its result tells whether the command was appended. */
+    /* Choose which deadline expires first. A waiting call must expire before the forwarded request, so that the
+     * timeout is not mistaken for an outage of the shard. For any other call, the request must expire first, because
+     * only the request's result tells whether the command was appended. */
     const uint64_t left_ms = m->is_waiting ? call_left_ns(call, 0) / API_MS + 4 * API_TICK_MS
                                            : call_left_ns(call, 2 * API_TICK_MS) / API_MS + 1;
     if (request.kind == KIND_GET_QUEUE)
-        request.deadline_ms = TAKE_LOOK_MS;
+        request.deadline_ms = TAKE_CHECK_MS;
     else if (m->kind == KIND_TAKE)
         request.deadline_ms = FORWARD_DEADLINE_MS;
     else
         request.deadline_ms = (uint32_t)MIN(left_ms, FORWARD_DEADLINE_MS);
 
-    /* FORWARD_DEADLINE_MS limits only the search for a serving node. If a slow request timed out too, the client
-     * would retry it (C11). */
+    /* FORWARD_DEADLINE_MS limits only the search for a serving node. A request that is merely slow gets the call's
+     * whole remaining time. Otherwise the client would see a timeout, and submit the slow request again (C11). */
     if (request.kind != KIND_GET_QUEUE && request.kind != KIND_AWAIT_REPLY) request.deadline_ms_max = (uint32_t)left_ms;
 
     request.idempotency_key = call->key.seq != 0 && m->kind == KIND_ASK ? m->key : NULL;
@@ -502,7 +529,7 @@ static int method_call_ask_node(struct call *call, struct method_request request
 }
 
 /* Whether to forward the request. Routing first keeps other shards' commands out of this shard's log (SV18). */
-static bool method_call_is_for_others(const struct call *call)
+static bool method_call_needs_forwarding(const struct call *call)
 {
     const struct method_call *m = call->method_call;
     const struct node *node = call_api(call)->node;
@@ -516,15 +543,16 @@ static bool method_call_is_for_others(const struct call *call)
                                  : m->kind == KIND_LIST || m->kind == KIND_TAKE;
 }
 
+/* Submit the stored request to this node or to another shard. Every attempt starts here. May end the call. */
 void method_call_resume(struct call *call)
 {
     struct method_call *m = call->method_call;
     struct method_request request = {.kind = m->kind, .bytes = m->request};
-    const bool is_for_others = method_call_is_for_others(call);
+    const bool needs_forwarding = method_call_needs_forwarding(call);
     char look[LOCKSTEP_WORD_BYTES + 8];
 
     /* Take skips the check if it is local and does not wait, or if the queue name would not fit into `look`. */
-    if (m->kind == KIND_TAKE && (take_queue(m).bytes >= LOCKSTEP_WORD_BYTES || (!call->may_wait && !is_for_others)))
+    if (m->kind == KIND_TAKE && (take_queue(m).bytes >= LOCKSTEP_WORD_BYTES || (!call->may_wait && !needs_forwarding)))
         m->take.sees_jobs = true;
     if (m->kind == KIND_TAKE && !m->take.sees_jobs)
         request = (struct method_request){
@@ -536,7 +564,7 @@ void method_call_resume(struct call *call)
         rc = LOCKSTEP_EUNAVAILABLE;
     else if (!m->is_waiting && !retry_may_propose(call))
         rc = LOCKSTEP_EUNKNOWN;
-    else if (is_for_others)
+    else if (needs_forwarding)
         rc = method_call_forward(call, request);
     else
         rc = method_call_ask_node(call, request);
@@ -557,7 +585,8 @@ void method_calls_serve(struct api *api)
     }
 }
 
-/* Local waits are woken by the shutdown, but a wait on another shard is not. A Take command in flight may finish. */
+/* End a call that waits on another shard when this node shuts down. Local waits need no handling here, because the
+ * shutdown wakes their watchers. A Take command in flight may finish, so that the leased jobs reach the worker. */
 void method_call_stop(struct call *call)
 {
     const struct method_call *m = call->method_call;
@@ -580,7 +609,7 @@ bool method_call_open(struct call *call, enum pb_kind kind, struct grpc_text key
 }
 
 /* Check the permissions. Take also queries the queue, and so needs that permission too. */
-static int method_call_check(struct call *call, struct word request)
+static int method_call_check_permissions(struct call *call, struct word request)
 {
     const enum pb_kind kind = call->method_call->kind;
     int rc = kind == KIND_TAKE ? admission_check_request(call, KIND_GET_QUEUE, request, true) : 0;
@@ -592,7 +621,7 @@ static void method_call_message(struct call *call, const uint8_t *bytes, size_t 
     struct method_call *m = call->method_call;
     const struct word request = word_of_bytes(bytes, n);
     struct pb_ask_request ask;
-    int rc = method_call_check(call, request);
+    int rc = method_call_check_permissions(call, request);
 
     /* Only a streaming client can handle the redirect that below_epoch causes. A forwarding node would follow it in
      * a loop. */
@@ -636,6 +665,7 @@ bool method_call_misses_shard(const struct call *call)
     return lockstep_client_trouble(forwarder_root(m->forwarder))[0] != 0;
 }
 
+/* Handle a passed deadline. Returns false to ask for the default DEADLINE_EXCEEDED response. */
 bool method_call_expire(struct call *call)
 {
     struct method_call *m = call->method_call;
@@ -654,10 +684,11 @@ bool method_call_expire(struct call *call)
     return true;
 }
 
+/* End a waiting call if a reload of [access] has removed the client's permission (F5). */
 void method_call_review(struct call *call)
 {
     const struct method_call *m = call->method_call;
-    if (method_call_waits(call) && method_call_check(call, m->request) == LOCKSTEP_EDENIED)
+    if (method_call_waits(call) && method_call_check_permissions(call, m->request) == LOCKSTEP_EDENIED)
         call_finish(call, GRPC_PERMISSION_DENIED, call->denial != NULL ? call->denial->text : "");
 }
 

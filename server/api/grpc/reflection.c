@@ -46,6 +46,7 @@ static bool reflection_find_file(const struct reflection *r, struct word name, s
     return descriptors_find_file(r->machine, name, ret) || descriptors_find_file(r->own, name, ret);
 }
 
+/* Find the .proto file that defines a fully qualified symbol. Returns false if no visible file does. */
 static bool reflection_find_symbol(const struct reflection *r, struct word symbol, struct word *ret)
 {
     struct descriptor found = descriptors_find_symbol(r->own, symbol);
@@ -117,6 +118,7 @@ static void write_nested(struct writer *w, uint32_t number, const struct word *s
     for (size_t i = 0; i < count; i++) reflection_write_span(w, 1, spans[i]);
 }
 
+/* Write the list of services: first lockstep's own, and then the state machine's. */
 static void write_services(struct writer *w, const struct reflection *r)
 {
     struct lockstep_wire set = lockstep_wire_of(r->own.text, r->own.bytes);
@@ -171,6 +173,7 @@ static void write_answer(struct writer *w, const struct reflection *r)
             write_error(w, GRPC_NOT_FOUND, "no such type");
         return;
     case ASK_SERVICES:
+        /* A nested message is preceded by its length, so measure the list before writing. */
         write_services(&services, r);
         reflection_write_head(w, TELL_SERVICES, services.bytes);
         write_services(w, r);

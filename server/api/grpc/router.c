@@ -1,5 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* router.c - dispatches new calls to their handlers, and implements the gRPC codec's callbacks. Thread: loop. */
+/* router.c - dispatches new calls to their handlers, and implements the gRPC codec's callbacks. Thread: loop.
+ *
+ * Every call, over gRPC or HTTP/1.1, enters through call_open() when the headers have arrived. The path selects the
+ * handler, and the metadata set the call's options. The call is then checked against the cluster id, the client's
+ * permissions and the quotas. The callbacks at the end of this file pass later events on to the handler. */
 #include "base/text.h"
 #include "server/api/grpc/handlers.h"
 
@@ -8,7 +12,7 @@ static const struct method *const methods[] = {RPCS(METHOD)};
 #undef METHOD
 
 /* Whether the call's metadata contain `name: value`. */
-static bool request_says(const struct grpc_request *request, const char *name, const char *value)
+static bool request_has_metadata(const struct grpc_request *request, const char *name, const char *value)
 {
     for (size_t i = 0; i < request->pair_count; i++)
         if (grpc_text_equals(request->pairs[i].name, name) && grpc_text_equals(request->pairs[i].value, value))
@@ -17,7 +21,7 @@ static bool request_says(const struct grpc_request *request, const char *name, c
 }
 
 /* Whether the call is addressed to a different shard, for example by a map from before a restore (SH14). */
-static bool request_is_for_others(const struct api *api, const struct grpc_request *request)
+static bool request_targets_other_cluster(const struct api *api, const struct grpc_request *request)
 {
     char own[17];
     for (size_t i = 0; i < request->pair_count; i++) {
@@ -106,12 +110,12 @@ static struct route route_of(const struct api *api, struct grpc_text path)
                           .of_service = method};
 }
 
-/* Reject a call before call_begin(). `is_for_others` adds a trailer saying that the client reached the wrong cluster
+/* Reject a call before call_begin(). `is_wrong_cluster` adds a trailer saying that the client reached the wrong cluster
  * (SH14). */
-static void call_refuse(const struct call *first, enum grpc_status status, const char *why, bool is_for_others)
+static void call_refuse(const struct call *first, enum grpc_status status, const char *why, bool is_wrong_cluster)
 {
     const struct grpc_pair pairs[] = {call_not_appended, {grpc_text("lockstep-cause"), grpc_text("cluster")}};
-    const size_t pair_count = is_for_others ? 2 : 1;
+    const size_t pair_count = is_wrong_cluster ? 2 : 1;
 
     if (first->counts != NULL) first->counts->ends[status]++;
     if (first->grpc != NULL)
@@ -128,7 +132,7 @@ static struct call *call_begin_checked(const struct call *first, const struct gr
         call_refuse(first, GRPC_UNIMPLEMENTED, call_unserved_text(connection->api, request->path), false);
         return NULL;
     }
-    if (request_is_for_others(connection->api, request)) {
+    if (request_targets_other_cluster(connection->api, request)) {
         call_refuse(first, GRPC_UNAVAILABLE,
                     "this node is starting, or is not a member of the shard that the map names here; after a restore "
                     "or a recovery, run `lockstep shard rejoin`",
@@ -163,11 +167,11 @@ void call_open(struct connection *connection, struct grpc_call *grpc, const stru
                          .permission = route.permission,
                          .unlimited_permissions = admission_unlimited_permissions(connection),
                          .unary = route.is_unary,
-                         .key_is_brief = request_says(request, "lockstep-key-minutes", "1"),
-                         .may_forward = route.is_unary ? !request_says(request, "lockstep-forward", "no")
-                                                       : request_says(request, "lockstep-forward", "yes"),
-                         .may_retry = !request_says(request, "lockstep-retry", "no"),
-                         .may_wait = !request_says(request, "lockstep-wait", "no")};
+                         .key_is_brief = request_has_metadata(request, "lockstep-key-minutes", "1"),
+                         .may_forward = route.is_unary ? !request_has_metadata(request, "lockstep-forward", "no")
+                                                       : request_has_metadata(request, "lockstep-forward", "yes"),
+                         .may_retry = !request_has_metadata(request, "lockstep-retry", "no"),
+                         .may_wait = !request_has_metadata(request, "lockstep-wait", "no")};
 
     connection->api->counters.calls++;
     if (route.of_service != NULL) first.counts = method_counts_begin_call(connection->api, route.of_service);

@@ -12,7 +12,15 @@
  *
  * The node's callbacks must not submit new requests, so they only queue the call for service_calls_serve().
  * Rules in ../README.md: SV3 any-node; SV4 wait-for-a-leader; SV5 statuses-for-strangers; SV7 events-wake;
- * SV10 streams-of-commands; SV11 once-by-key; SV22 responses-in-parts; SV25 well-formed-requests. */
+ * SV10 streams-of-commands; SV11 once-by-key; SV22 responses-in-parts; SV25 well-formed-requests.
+ *
+ * A step is one run of a query's handler. The cursor is opaque data in which the handler records where to continue,
+ * and is stored here between steps. The output of a step arrives from the state machine process in chunks, which are
+ * collected until the step is complete. A unary response can also span several steps; each of those steps yields one
+ * part of the response.
+ *
+ * A pipelined command stream proposes later messages while the first is still unanswered. Those later messages are
+ * said to be "ahead". */
 #include <inttypes.h>
 #include <stdio.h>
 #include <sys/param.h>
@@ -34,9 +42,9 @@ static_assert((int)STEP_PREFIX_BYTES == GRPC_PREFIX_BYTES, "the responses of a s
 struct service_call_message {
     STAILQ_ENTRY(service_call_message) link;
     size_t request_bytes;
-    uint64_t came_ns;    /* by uv_hrtime(), because the loop's clock has only milliseconds */
-    uint32_t work;       /* of a command that is ahead; else WORK_NONE */
-    bool is_well_formed; /* false also before the check */
+    uint64_t received_at_ns; /* by uv_hrtime(), because the loop's clock has only milliseconds */
+    uint32_t work;           /* of a command that is ahead; else WORK_NONE */
+    bool is_well_formed;     /* false also before the check */
     uint8_t bytes[];
 };
 
@@ -82,6 +90,7 @@ static bool service_call_is_unary(const struct service_call *service_call)
     return !service_call->streams_requests && !service_call->streams_responses;
 }
 
+/* Queue the call for service_calls_serve(). A call that is delayed for a retry stays delayed. */
 static void service_call_make_ready(struct service_call *service_call)
 {
     if (service_call->call->queue == NULL)
@@ -139,9 +148,11 @@ static void service_call_refuse(struct call *call, int32_t code, struct lockstep
 static void service_call_fail(struct service_call *service_call, const struct reply *reply)
 {
     struct call *call = service_call->call;
-    struct reply told = *reply;
+    struct reply reported = *reply;
 
-    if (told.error == LOCKSTEP_EUNKNOWN || (call->retry.may_be_applied && error_is_not_appended(told.error))) {
+    /* A "not appended" error describes only the last attempt. If an earlier attempt may have been applied, the
+     * outcome is still unknown. */
+    if (reported.error == LOCKSTEP_EUNKNOWN || (call->retry.may_be_applied && error_is_not_appended(reported.error))) {
         call_finish(call, GRPC_UNAVAILABLE,
                     "the leader was lost, and the call may have been applied; repeat it only if it has an "
                     "idempotency-key, or is safe to apply twice");
@@ -150,10 +161,10 @@ static void service_call_fail(struct service_call *service_call, const struct re
 
     /* Generated clients reconnect and resume only after UNAVAILABLE (SV5). */
     bool is_streams_end =
-        service_call->streams_responses && (told.error == LOCKSTEP_EFULL || told.error == LOCKSTEP_ETIMEDOUT);
-    if (is_streams_end || told.error == LOCKSTEP_ENOTLEADER || told.error == LOCKSTEP_ECLOSED)
-        told.error = LOCKSTEP_EUNAVAILABLE;
-    call_fail_reply(call, &told, "the request");
+        service_call->streams_responses && (reported.error == LOCKSTEP_EFULL || reported.error == LOCKSTEP_ETIMEDOUT);
+    if (is_streams_end || reported.error == LOCKSTEP_ENOTLEADER || reported.error == LOCKSTEP_ECLOSED)
+        reported.error = LOCKSTEP_EUNAVAILABLE;
+    call_fail_reply(call, &reported, "the request");
 }
 
 /* End a pipelined call. The failed command cannot be retried, because the retry would follow later commands (SV10). */
@@ -187,7 +198,7 @@ static void service_call_fail_malformed(struct call *call, struct validator_mist
 }
 
 /* Retry later if that is safe and may help (SV4). Otherwise end the call. */
-static void service_call_delay(struct service_call *service_call, const struct reply *reply)
+static void service_call_retry_or_fail(struct service_call *service_call, const struct reply *reply)
 {
     if (!retry_later(service_call->call, reply, &service_call_api(service_call)->service_calls.delayed))
         service_call_fail(service_call, reply);
@@ -216,6 +227,7 @@ static bool service_call_validate(const struct service_call *service_call, struc
     return message->is_well_formed;
 }
 
+/* Propose one message as a command. Returns 0 and sets call->work, or returns an error without ending the call. */
 static int service_call_propose(struct service_call *service_call, const struct service_call_message *message)
 {
     struct call *call = service_call->call;
@@ -303,8 +315,9 @@ static int service_call_ask_step(struct service_call *service_call, const struct
     uint32_t work = step_write(&step, bytes) ? work_try(call, WORK_QUERY, buffer_count(bytes)) : WORK_NONE;
     if (work == WORK_NONE) return LOCKSTEP_EFULL;
 
-    /* A new request needs a linearizable read (SV3). A continued stream only has to move forward, which min_index
- * ensures (SV8). No cluster id is passed, because the runner checks that as part of `origin`. */
+    /* A new request needs a linearizable read (SV3). A later step of a stream only must not see older state than the
+     * previous step, which min_index ensures without a round trip to the leader (SV8). No cluster id is passed,
+     * because the runner checks the id as part of `origin`. */
     enum node_consistency consistency = message != NULL ? NODE_FOLLOWER : NODE_BOUNDED_STALE;
     if (service_call->kind == LOCKSTEP_METHOD_NODE_QUERY || service_call->rest_bytes > 0) consistency = NODE_LOCAL;
 
@@ -322,6 +335,8 @@ static int service_call_ask_step(struct service_call *service_call, const struct
     return rc;
 }
 
+/* Copy the method's properties into the call, because an upgrade may replace the service table while the call is
+ * open. */
 static void service_call_set_method(struct service_call *service_call, const struct service_method *method)
 {
     service_call->kind = method->kind;
@@ -347,7 +362,7 @@ static bool service_call_resolve(struct service_call *service_call)
     if (method != NULL) service_call_set_method(service_call, method);
     call->counts = method_counts_begin_call(call_api(call), method);
     int rc = method != NULL ? admission_check_method(call) : LOCKSTEP_EUNAVAILABLE;
-    if (rc != 0) service_call_delay(service_call, &(struct reply){.error = rc});
+    if (rc != 0) service_call_retry_or_fail(service_call, &(struct reply){.error = rc});
     return rc == 0;
 }
 
@@ -365,6 +380,7 @@ static size_t service_call_advance(struct service_call *service_call)
         return 0;
     }
 
+    /* The remaining parts of a response continue from the cursor, so the request is not submitted again. */
     const bool is_in_parts = service_call->rest_bytes > 0;
     struct service_call_message *message = is_in_parts ? NULL : STAILQ_FIRST(&service_call->messages);
     if (!service_call->streams_requests &&
@@ -406,7 +422,7 @@ static size_t service_call_advance(struct service_call *service_call)
         rc = service_call_ask_step(service_call, message);
 
     if (rc == 0) return bytes + service_call_propose_ahead(service_call);
-    service_call_delay(service_call, &(struct reply){.error = rc});
+    service_call_retry_or_fail(service_call, &(struct reply){.error = rc});
     return bytes;
 }
 
@@ -423,11 +439,12 @@ void service_calls_serve(struct api *api)
 
 /* --- the node's answers --- */
 
+/* Free the oldest message, and record its latency in the method's metrics. */
 static void service_call_drop_message(struct service_call *service_call)
 {
     struct service_call_message *message = STAILQ_FIRST(&service_call->messages);
     struct method_counts *counts = service_call->call->counts;
-    if (counts != NULL) histogram_add(&counts->durations, uv_hrtime() - message->came_ns, 1);
+    if (counts != NULL) histogram_add(&counts->durations, uv_hrtime() - message->received_at_ns, 1);
 
     STAILQ_REMOVE_HEAD(&service_call->messages, link);
     if (message->work != WORK_NONE) work_abandon(service_call_api(service_call), message->work);
@@ -442,6 +459,8 @@ static void service_call_continue(struct service_call *service_call)
         return;
     }
 
+    /* Return the flow-control credit only now that the message is answered. A client that sends faster than the
+     * state machine answers is thereby slowed down, instead of filling this node's memory. */
     if (service_call->has_asked_message) {
         call_consumed(service_call->call, STAILQ_FIRST(&service_call->messages)->request_bytes);
         connection_touch(service_call->call->connection); /* the credit must go out, also without a response */
@@ -456,7 +475,7 @@ static void service_call_continue(struct service_call *service_call)
         service_call->ahead_count--;
     }
 
-    service_call->call->retry.until_ns = 0;
+    service_call->call->retry.until_ns = 0; /* the next request gets a full retry period */
     service_call_make_ready(service_call);
 }
 
@@ -465,10 +484,13 @@ void service_call_expect(struct call *call, uint32_t work)
     if (work != call->work) service_call_fail_pipeline(call);
 }
 
+/* Handle the outcome of the call's oldest command: send or keep the response, retry, or end the call. */
 static void service_call_applied(struct call *call, const struct reply *outcome)
 {
     struct service_call *service_call = call->service_call;
     uint8_t *to;
+
+    /* A client-streaming method returns only the last command's response, so discard the previous one. */
     grpc_outbox_close(&service_call->responses);
     service_call->is_repeated = outcome->is_repeated || outcome->error == LOCKSTEP_EREPLIED;
 
@@ -478,7 +500,7 @@ static void service_call_applied(struct call *call, const struct reply *outcome)
     } else if (outcome->error != 0 && service_call->ahead_count > 0) {
         service_call_fail_pipeline(call);
     } else if (outcome->error != 0) {
-        service_call_delay(service_call, outcome);
+        service_call_retry_or_fail(service_call, outcome);
     } else if (outcome->code == GRPC_UNIMPLEMENTED && outcome->body_bytes == 0) { /* the runner sends no text (U12) */
         service_call_refuse(call, outcome->code,
                             lockstep_text("this version of the state machine has no such command"));
@@ -497,8 +519,10 @@ static void service_call_applied(struct call *call, const struct reply *outcome)
     }
 }
 
-/* Collect a chunk of a step's output. Nothing is sent before the last chunk, because the state machine may restart
- * (SV9). */
+/* Collect a chunk of a step's output, and decode the chunk into *ret. Failures are recorded in chunk_error.
+ *
+ * Nothing is sent before the last chunk. The state machine process may restart in the middle of a step, and bytes
+ * that the client has already received could not be taken back (SV9). */
 static void service_call_take_chunk(struct service_call *service_call, const struct reply *answer,
                                     struct step_chunk *ret)
 {
@@ -562,13 +586,14 @@ static void service_call_pass_part(struct service_call *service_call)
     service_call_make_ready(service_call);
 }
 
+/* Handle the last chunk of a step, which says whether the query has failed, is complete, or needs another step. */
 static void service_call_stepped(struct call *call, const struct reply *answer)
 {
     struct service_call *service_call = call->service_call;
     struct step_chunk last = {0};
     if (answer->error != 0) {
         grpc_outbox_close(&service_call->responses);
-        service_call_delay(service_call, answer);
+        service_call_retry_or_fail(service_call, answer);
         return;
     }
 
@@ -588,6 +613,7 @@ static void service_call_stepped(struct call *call, const struct reply *answer)
         return;
     }
 
+    /* The runner has postponed this step because of its size. Submit the same step again later. */
     service_call->is_large = last.next == STEP_NEXT_POSTPONED;
     if (service_call->is_large) {
         call_enqueue(call, &call_api(call)->service_calls.delayed);
@@ -657,7 +683,7 @@ void service_call_open(struct call *call, struct grpc_text path, const struct se
         service_call_make_ready(service_call);
 }
 
-static void service_call_message_came(struct call *call, const uint8_t *bytes, size_t n)
+static void service_call_receive_message(struct call *call, const uint8_t *bytes, size_t n)
 {
     struct service_call *service_call = call->service_call;
     size_t message_bytes = sizeof(struct service_call_message) + service_call->path_bytes + 1 + n;
@@ -671,7 +697,7 @@ static void service_call_message_came(struct call *call, const uint8_t *bytes, s
 
     /* Store the message in the format of a command payload, ready to propose. */
     message->request_bytes = n;
-    message->came_ns = uv_hrtime();
+    message->received_at_ns = uv_hrtime();
     message->work = WORK_NONE;
     message->is_well_formed = false;
     memcpy(message->bytes, service_call->path, service_call->path_bytes + 1);
@@ -682,6 +708,8 @@ static void service_call_message_came(struct call *call, const uint8_t *bytes, s
     (void)service_call_advance(service_call);
 }
 
+/* Let the call continue after the client has read output or closed its side. If a request is in the node, the answer
+ * will do that. */
 static void service_call_unblock(struct call *call)
 {
     if (call->work == WORK_NONE) service_call_make_ready(call->service_call);
@@ -706,7 +734,7 @@ static void service_call_end(struct call *call)
     pool_give(&call->connection->budget, service_call);
 }
 
-const struct method method_service_call = {.message = service_call_message_came,
+const struct method method_service_call = {.message = service_call_receive_message,
                                            .half_close = service_call_unblock,
                                            .applied = service_call_applied,
                                            .queried = service_call_stepped,

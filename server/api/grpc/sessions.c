@@ -5,6 +5,7 @@
 
 #include "server/api/grpc/handlers.h"
 
+/* Propose a change to the session table. `session` is 0 when opening a session. May end the call. */
 static void session_propose(struct call *call, enum command_kind kind, uint64_t session)
 {
     struct api *api = call->connection->api;
@@ -57,6 +58,8 @@ static void session_answered(struct call *call, const struct reply *outcome)
         return;
     }
 
+    /* If a retried CloseSession finds no session, our own earlier attempt has probably closed the session. Report
+     * success. */
     bool was_closed_by_earlier_copy =
         call->method == &method_close_session && call->retry.may_be_applied && outcome->error == LOCKSTEP_ENOTFOUND;
     if (outcome->error != 0 && !was_closed_by_earlier_copy) {

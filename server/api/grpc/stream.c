@@ -64,6 +64,8 @@ struct batch {
 static void batch_free(struct api *api, struct batch *batch)
 {
     lk_assert(batch->outstanding == 0);
+
+    /* A batch can outlive the call. The batch's work then still knows the connection. */
     struct connection *connection = batch->call != NULL ? batch->call->connection : api->works[batch->work].connection;
 
     if (batch->work != WORK_NONE) work_free(api, batch->work);
@@ -73,7 +75,7 @@ static void batch_free(struct api *api, struct batch *batch)
 }
 
 /* Append a result to the batch's response. Returns false if out of memory. */
-static bool result_add(struct batch *batch, struct pb_propose_result *result)
+static bool batch_add_result(struct batch *batch, struct pb_propose_result *result)
 {
     static const char left_out[] =
         "applied, but the reply is left out because the response would exceed 4 MiB: send fewer commands per message";
@@ -108,15 +110,15 @@ static bool result_add(struct batch *batch, struct pb_propose_result *result)
 }
 
 /* Add the result for a command's outcome. Returns false if out of memory. */
-static bool outcome_add(struct batch *batch, const struct reply *outcome)
+static bool batch_add_outcome(struct batch *batch, const struct reply *outcome)
 {
     char scratch[API_ERROR_TEXT_BYTES_MAX];
     struct pb_propose_result result = outcome_result(call_api(batch->call), outcome, scratch);
-    return result_add(batch, &result);
+    return batch_add_result(batch, &result);
 }
 
 /* Reject the stream's commands from here on. Their results follow after those of the appended commands. */
-static void refuse_rest(struct batch *batch, struct pb_list commands, int error)
+static void batch_reject_remaining(struct batch *batch, struct pb_list commands, int error)
 {
     struct pb_propose_request request;
     if (batch->call->stream->ending == 0) batch->call->stream->ending = error;
@@ -125,7 +127,7 @@ static void refuse_rest(struct batch *batch, struct pb_list commands, int error)
 }
 
 /* Add the results of the rejected commands. Returns false if out of memory. */
-static bool refused_add(struct api *api, struct batch *batch)
+static bool batch_add_rejections(struct api *api, struct batch *batch)
 {
     char scratch[API_ERROR_TEXT_BYTES_MAX];
     if (batch->refused_count == 0) return true;
@@ -136,7 +138,7 @@ static bool refused_add(struct api *api, struct batch *batch)
         result.error = word_of(batch->call->denial->text);
 
     for (; batch->refused_count > 0; batch->refused_count--)
-        if (!result_add(batch, &result)) return false;
+        if (!batch_add_result(batch, &result)) return false;
     return true;
 }
 
@@ -147,8 +149,8 @@ static bool stream_has_space(const struct call *call, size_t n)
     return call->stream->proposed_count < STREAM_BATCHES_MAX && call->stream->proposed_bytes + n <= STREAM_BYTES_MAX;
 }
 
-/* Whether the stream has as many commands in the node as allowed. A forwarded command may get lost while a later
- * command arrives, so a stream that is forwarded has a single command in the node. */
+/* Whether the stream has as many commands in the node as allowed. A follower forwards only one command at a time:
+ * with two in flight, the first could be lost on the way to the leader and the second applied, leaving a gap. */
 static bool stream_window_is_full(const struct call *call)
 {
     const struct node *node = call->connection->api->node;
@@ -156,7 +158,9 @@ static bool stream_window_is_full(const struct call *call)
     return call->stream->outstanding >= (forwards ? 1 : STREAM_COMMANDS_MAX);
 }
 
-static int propose_one(struct batch *batch, const struct pb_propose_request *request)
+/* Propose the batch's next command, and charge the client's quota. Returns 0, EFULL if the command has to wait, or
+ * the reason for a rejection. */
+static int batch_propose_command(struct batch *batch, const struct pb_propose_request *request)
 {
     struct api *api = call_api(batch->call);
     int rc = admission_check_command(batch->call, request);
@@ -193,7 +197,8 @@ static int propose_one(struct batch *batch, const struct pb_propose_request *req
     return rc;
 }
 
-/* All commands of the message were proposed or rejected. */
+/* Record that every command of the batch was proposed or rejected, and return the flow-control credit so that the
+ * client can send more. */
 static void batch_complete(struct batch *batch)
 {
     struct call *call = batch->call;
@@ -215,7 +220,9 @@ static bool stream_waits_for_answers(const struct batch *batch, int error)
     /* Results are appended in order, so this one must wait for those before it. */
     if (error == LOCKSTEP_EQUARANTINED) return batch->outstanding > 0;
 
-    /* The rejection could not be sent any sooner, and by then the halted state machine has resumed. */
+    /* The node rejects commands while the state machine is halted. Results are sent in order, so the rejection would
+     * have to wait for the earlier commands' answers anyway. Once those arrive, the state machine is running again,
+     * and the command can be proposed instead of ending the stream. */
     return error == LOCKSTEP_EUNAVAILABLE && call->stream->ending == 0 && call->stream->outstanding > 0 &&
            node_machine_refuses(call_api(call)->node);
 }
@@ -244,7 +251,7 @@ static int stream_propose_batch(struct batch *batch, struct pb_list commands)
     /* stream_message() has validated the encoding, so pb_next() fails only at the end. `rest` includes the current
      * command. */
     for (struct pb_list rest = commands; pb_next(&commands, &request); rest = commands) {
-        int rc = call->stream->ending != 0 ? call->stream->ending : propose_one(batch, &request);
+        int rc = call->stream->ending != 0 ? call->stream->ending : batch_propose_command(batch, &request);
         batch->waits_for_answers = stream_waits_for_answers(batch, rc);
         if (rc == LOCKSTEP_EFULL || batch->waits_for_answers) return batch_postpone(batch, rest.rest);
         if (rc == LOCKSTEP_EUNAVAILABLE && node_hands_over(call_api(call)->node))
@@ -252,9 +259,9 @@ static int stream_propose_batch(struct batch *batch, struct pb_list commands)
 
         call->asks_again = false;
         if (rc == LOCKSTEP_EQUARANTINED) {
-            if (!outcome_add(batch, &(struct reply){.error = rc})) return LOCKSTEP_ENOMEM;
+            if (!batch_add_outcome(batch, &(struct reply){.error = rc})) return LOCKSTEP_ENOMEM;
         } else if (rc != 0) {
-            refuse_rest(batch, rest, rc);
+            batch_reject_remaining(batch, rest, rc);
             break;
         }
     }
@@ -288,7 +295,7 @@ static void stream_answer_due(struct call *call)
         struct batch *batch = call->stream->first;
         if (!batch->complete || batch->outstanding > 0) break;
 
-        int rc = refused_add(api, batch) ? 0 : LOCKSTEP_ENOMEM;
+        int rc = batch_add_rejections(api, batch) ? 0 : LOCKSTEP_ENOMEM;
         if (rc == 0) rc = grpc_call_reply(call->grpc, batch->results, batch->results_bytes);
         if (rc == LOCKSTEP_EFULL) return; /* this runs again when the call is writable */
         if (rc != 0) {
@@ -304,6 +311,8 @@ static void stream_answer_due(struct call *call)
         batch_free(api, batch);
     }
 
+    /* End the call only after every batch is answered, so that the client learns the outcome of each appended
+     * command. */
     if (call->stream->first != NULL) return;
     if (call->stream->ending != 0)
         call_fail(call, stream_final_error(call),
@@ -312,6 +321,7 @@ static void stream_answer_due(struct call *call)
         call_finish(call, GRPC_OK, "");
 }
 
+/* Turn a new message into a batch, and propose as many of the commands as possible. */
 static void stream_message(struct call *call, const uint8_t *bytes, size_t n)
 {
     if (call->stream->ending != 0) return; /* the error that ends the call also covers this message */
@@ -334,7 +344,7 @@ static void stream_message(struct call *call, const uint8_t *bytes, size_t n)
     *batch = (struct batch){.call = call, .work = WORK_NONE, .results_left = count, .message_bytes = n};
 
     /* A new message must not overtake commands that are still waiting. */
-    bool others_first = call->stream->unproposed != NULL || !stream_has_space(call, n);
+    bool must_wait = call->stream->unproposed != NULL || !stream_has_space(call, n);
     if (call->stream->last != NULL)
         call->stream->last->next = batch;
     else
@@ -342,8 +352,7 @@ static void stream_message(struct call *call, const uint8_t *bytes, size_t n)
     call->stream->last = batch;
     if (call->stream->unproposed == NULL) call->stream->unproposed = batch;
 
-    int rc =
-        others_first ? batch_postpone(batch, request.commands.rest) : stream_propose_batch(batch, request.commands);
+    int rc = must_wait ? batch_postpone(batch, request.commands.rest) : stream_propose_batch(batch, request.commands);
     if (rc != 0)
         stream_fail_memory(call);
     else
@@ -386,6 +395,8 @@ static void batch_count_answer(struct work *work)
     work->bytes = 0;
 }
 
+/* Record the outcome of one command. The node answers in order, so the outcome belongs to the batch's oldest
+ * unanswered command. */
 void stream_answered(struct api *api, uint32_t work, const struct reply *outcome)
 {
     struct batch *batch = api->works[work].batch;
@@ -401,12 +412,13 @@ void stream_answered(struct api *api, uint32_t work, const struct reply *outcome
 
     call->stream->outstanding--;
 
-    /* After a lost command, any further command would leave a gap. */
+    /* If this command was not appended, or may not have been, stop proposing. Otherwise the client's later commands
+     * could be applied without this one. */
     bool is_lost = error_is_not_appended(outcome->error) || outcome->error == LOCKSTEP_EUNKNOWN;
     if (is_lost && outcome->error != LOCKSTEP_EQUARANTINED && call->stream->ending == 0)
         call->stream->ending = LOCKSTEP_EUNAVAILABLE;
 
-    if (!outcome_add(batch, outcome)) {
+    if (!batch_add_outcome(batch, outcome)) {
         stream_fail_memory(call);
         return;
     }
@@ -414,7 +426,7 @@ void stream_answered(struct api *api, uint32_t work, const struct reply *outcome
 }
 
 /* Propose a stream's waiting messages. Returns false if the node is full, so that later streams need not try. */
-static bool propose_waiting_of(struct call *call)
+static bool stream_propose_postponed(struct call *call)
 {
     while (call->stream->unproposed != NULL) {
         struct batch *batch = call->stream->unproposed;
@@ -440,7 +452,7 @@ void stream_propose_waiting(struct api *api)
     struct call *last = TAILQ_LAST(&api->waiting, call_queue), *call = TAILQ_FIRST(&api->waiting);
     while (call != NULL) {
         struct call *next = call == last ? NULL : TAILQ_NEXT(call, queue_link);
-        if (!propose_waiting_of(call)) return;
+        if (!stream_propose_postponed(call)) return;
         call = next;
     }
 }

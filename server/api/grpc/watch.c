@@ -1,8 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* watch.c - the Watch RPC, and calls that sleep until an event. Thread: loop. Owns: the watchers.
- * A watcher subscribes to one of the node's topics, and is visited when the topic has new events or a bookmark is
- * due. A visit sends at most one response, and all visits of an iteration share a budget.
- * Rules in server/watch/README.md: W1 once-and-in-order; W5 slows-nobody; W6 progress. */
+ *
+ * A watcher is a cursor into the node's history of events, subscribed to a topic, which is a name or a name prefix.
+ * Events are not queued per watcher. If a client stops reading, only the cursor stays behind, so a slow client
+ * delays nobody else (W5 in server/watch/README.md).
+ *
+ * Serving a watcher once is called a visit, and sends at most one response. A watcher is visited when the topic has
+ * new events. A quiet watcher gets periodic timed visits, which send a bookmark: the position from which the client
+ * can resume on any member (W6). The work per loop iteration is limited by a budget, counted in bytes.
+ *
+ * A sleeping call uses a watcher that sends nothing, and only wakes the call at the first matching event. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
@@ -32,11 +39,11 @@ struct watcher {
     void (*wake)(struct call *call);
     struct lockstep_bytes filter; /* of watcher_sleep() */
     TAILQ_ENTRY(watcher) link;
-    uint64_t cluster_id;
+    uint64_t cluster_id;    /* the cluster to which the cursor belongs; 0 = not known yet */
     uint64_t behind_ms;     /* how long the node has been lagging, summed over timed visits */
     uint64_t due_ns, epoch; /* the next timed visit is at this time, or when watchers.epoch differs */
     uint64_t wake_ns;       /* of watcher_sleep(): earlier timed visits do not wake the call */
-    bool greeted;           /* the first response was queued */
+    bool has_responded;     /* the first response was queued */
     bool blocked;           /* the connection has no space */
     uint8_t prefix[];
 };
@@ -61,6 +68,7 @@ static enum pb_effect watch_effect(int error)
     }
 }
 
+/* Describe a command for a client that tails the log. The result points into `batch` and into the history. */
 static struct pb_command watch_batch_command(struct watch_batch *batch, const struct history_item *item)
 {
     const struct command_record *record = &item->record;
@@ -97,6 +105,7 @@ static int watch_batch_fill(struct watch_batch *batch, const struct node_watch_v
     const struct history_cursor *cursor = &subscriber->cursor;
     batch->why.text[0] = 0;
 
+    /* The batch has storage for only one fault text, so a skipped command ends the batch. */
     for (batch->count = 0; batch->count < WATCH_EVENTS_MAX && batch->why.text[0] == 0; batch->count++) {
         struct history_item item;
         int rc = topics_next(view->topics, subscriber, view->last, budget, &item);
@@ -114,7 +123,7 @@ static int watch_batch_fill(struct watch_batch *batch, const struct node_watch_v
     return 0;
 }
 
-static uint64_t watcher_pause_ms(const struct watcher *watcher)
+static uint64_t watcher_interval_ms(const struct watcher *watcher)
 {
     return watcher->subscriber.cursor.commands ? WATCH_PROGRESS_MS_COMMANDS : WATCH_PROGRESS_MS;
 }
@@ -124,7 +133,7 @@ static uint64_t watcher_pause_ms(const struct watcher *watcher)
 static void watcher_schedule(struct api *api, struct watcher *watcher)
 {
     bool commands = watcher->subscriber.cursor.commands;
-    watcher->due_ns = api_now_ns(api) + watcher_pause_ms(watcher) * API_MS;
+    watcher->due_ns = api_now_ns(api) + watcher_interval_ms(watcher) * API_MS;
     watcher->epoch = api->watchers.epoch;
     TAILQ_REMOVE(&api->watchers.queues[commands], watcher, link);
     TAILQ_INSERT_TAIL(&api->watchers.queues[commands], watcher, link);
@@ -149,7 +158,7 @@ static int watcher_send(struct api *api, struct watcher *watcher, struct watch_b
     connection_touch(watcher->call->connection);
     watcher->behind_ms = 0;
     watcher_schedule(api, watcher);
-    watcher->greeted = true;
+    watcher->has_responded = true;
     return 0;
 }
 
@@ -172,7 +181,7 @@ static int watcher_visit(struct api *api, struct watcher *watcher, const struct 
         if (cursor->position != 0) topics_wait(view->topics, subscriber, view->last);
 
         /* Count visits instead of time, so that a stall of this process does not end the watch. */
-        if (is_timed) watcher->behind_ms += watcher_pause_ms(watcher);
+        if (is_timed) watcher->behind_ms += watcher_interval_ms(watcher);
         return watcher->behind_ms < WATCH_CATCH_UP_MS ? 0 : LOCKSTEP_EUNAVAILABLE;
     }
     if (cursor->position == 0) cursor->position = view->last + 1;
@@ -185,8 +194,8 @@ static int watcher_visit(struct api *api, struct watcher *watcher, const struct 
     *budget -= WATCH_VISIT_BYTES - left;
 
     /* The first response tells the client that this member can serve the bookmark, so wait until that is certain. */
-    bool tells_bookmark = watcher->greeted ? is_timed : !topics_may_have_lost(view->topics, subscriber);
-    if (batch.count > 0 || tells_bookmark) {
+    bool sends_bookmark = watcher->has_responded ? is_timed : !topics_may_have_lost(view->topics, subscriber);
+    if (batch.count > 0 || sends_bookmark) {
         *budget -= WATCH_RESPONSE_BYTES;
         rc = watcher_send(api, watcher, &batch);
         if (rc != 0) {
@@ -201,6 +210,7 @@ static int watcher_visit(struct api *api, struct watcher *watcher, const struct 
     return 0;
 }
 
+/* End the watch with an error. For EGONE, `oldest` tells the client the first position that is still available. */
 static void watcher_fail(struct api *api, struct watcher *watcher, int error, log_position oldest)
 {
     char text[API_ERROR_TEXT_BYTES_MAX], number[24];
@@ -232,7 +242,7 @@ static struct watcher *watchers_first_due(const struct watchers *all)
 }
 
 /* Whether a sleeping call has an event, or may have lost one. */
-static bool watcher_has_news(struct watcher *watcher, const struct node_watch_view *view, int64_t *budget)
+static bool watcher_should_wake(struct watcher *watcher, const struct node_watch_view *view, int64_t *budget)
 {
     struct history_item item;
 
@@ -253,7 +263,7 @@ static void watcher_visit_sleeper(struct api *api, struct watcher *watcher, cons
     if (is_timed)
         is_due = api_now_ns(api) >= watcher->wake_ns || !view->is_current || watcher->epoch != api->watchers.epoch;
     else
-        is_due = watcher_has_news(watcher, view, budget);
+        is_due = watcher_should_wake(watcher, view, budget);
 
     if (is_due || api->stopping)
         watcher->wake(watcher->call);
@@ -279,7 +289,8 @@ static void watcher_serve(struct api *api, struct watcher *watcher, const struct
                  history_oldest(topics_history(view->topics), watcher->subscriber.cursor.commands));
 }
 
-/* Searches, events and bookmarks have a budget each, so that none of them starves. */
+/* Serve the watchers in three phases: advance the topics' searches, deliver new events, and make the timed visits.
+ * Each phase has its own budget, so that a flood of events cannot starve the bookmarks of quiet watchers. */
 void watchers_serve(struct api *api)
 {
     struct watchers *all = &api->watchers;
@@ -319,6 +330,8 @@ static void watcher_review(struct call *call)
     if (rc != 0) call_fail(call, rc, "the watch");
 }
 
+/* Attach a new watcher to the call, with a copy of the cursor's prefix. Returns false at the limit of watchers, or
+ * if out of memory. */
 static bool watcher_open(struct call *call, struct history_cursor cursor)
 {
     struct api *api = call->connection->api;

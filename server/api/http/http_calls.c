@@ -8,7 +8,12 @@
  *   - Responses are transcoded only when the earlier output is written, and a stream gets a step only when no response
  *     waits. So a client that does not read holds the responses of a single step, and a single job's output.
  *   - A response may have over 100 MiB, and consensus shares the thread. So the loop copies a response only in slices.
- * Rules in ../README.md: SV13 json; SV20 served-or-refused. */
+ * Rules in ../README.md: SV13 json; SV20 served-or-refused.
+ *
+ * A struct http_call lives longer than the struct call inside: when the handler ends the call, responses may still
+ * be waiting to be transcoded and written. The outcome is stored until then, and http_call_advance() does the
+ * remaining work one step at a time. A job is one piece of work for the JSON thread, and the head is the HTTP status
+ * line with the headers. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
@@ -37,6 +42,7 @@ static void http_call_free(struct http_call *http_call)
 
 /* --- the end of the call --- */
 
+/* Store the outcome of the call. Nothing is written here, because earlier responses must go out first. */
 static void http_call_finish(struct connection *connection, enum grpc_status status, const char *message,
                              const struct grpc_pair *pairs, size_t pair_count)
 {
@@ -106,6 +112,9 @@ bool http_call_write(struct http_call *http_call, int status, const char *conten
     if (to == NULL) return false;
 
     size_t end = 0;
+
+    /* The length of a stream is unknown. For a client that does not support chunks, closing the connection marks the
+     * end. */
     if (!http_call->has_head) {
         size_t body_bytes = n;
         if (http_call_streams(http_call) && status == 200)
@@ -186,6 +195,7 @@ static void http_call_conclude(struct http_call *http_call)
 
 /* --- jobs --- */
 
+/* Pass the request, now in protobuf form, to the method, or report why the JSON could not be converted. */
 static void http_call_request_transcoded(struct http_call *http_call, const struct buffer *output)
 {
     const struct json_job *job = &http_call->job;
@@ -204,9 +214,12 @@ static void http_call_request_transcoded(struct http_call *http_call, const stru
     }
 }
 
+/* Make the converted responses the connection's output. */
 static void http_call_responses_transcoded(struct http_call *http_call, struct buffer *output)
 {
     const struct json_job *job = &http_call->job;
+
+    /* After an error, a stream still delivers the responses that were converted before the error. */
     size_t n = job->error == 0 || http_call_streams(http_call) ? buffer_count(output) : 0;
     const bool is_written = n > 0 && http_call_write(http_call, 200, HTTP_CALL_JSON, NULL, n);
 
@@ -222,6 +235,7 @@ static void http_call_responses_transcoded(struct http_call *http_call, struct b
         http_call_fail_response(http_call, job->error, job->why);
 }
 
+/* Called on the loop thread when the JSON thread has finished this call's job. */
 static void http_call_job_done(struct json_job *job, struct buffer *output)
 {
     struct http_call *http_call = (struct http_call *)((char *)job - offsetof(struct http_call, job));
@@ -272,6 +286,8 @@ static bool http_call_submit(struct http_call *http_call, bool is_complete)
     return false;
 }
 
+/* Copy the next part of a response into the job's input. The size is limited so that a huge response does not block
+ * consensus. */
 static void http_call_copy_slice(struct http_call *http_call)
 {
     struct json_job *job = &http_call->job;
@@ -319,6 +335,7 @@ static void http_call_complete_job(struct http_call *http_call)
     }
 }
 
+/* Fill the next job with waiting responses, or continue copying a large response that an earlier flush began. */
 static void http_call_submit_responses(struct http_call *http_call)
 {
     struct json_job *job = &http_call->job;
@@ -356,6 +373,7 @@ static bool http_call_is_full(const struct connection *connection)
            (connection->http_call->is_for_entities ? ENTITY_CALL_RESPONSES_BYTES : 0);
 }
 
+/* End /v1/propose or /v1/query with the state machine's raw reply as the body. A rejection gets status 409. */
 static void http_call_reply(struct call *call, const struct reply *reply)
 {
     struct http_call *http_call = call->connection->http_call;
@@ -374,6 +392,7 @@ void http_call_advance(struct connection *connection)
     struct http_call *http_call = connection->http_call;
     if (http_call->is_for_entities) entity_call_advance(http_call);
 
+    /* Do one thing at a time: wait until the current job has finished and the previous output is sent. */
     const bool is_transcoding = http_call->job.input != NULL && http_call->missing_bytes == 0;
     if (is_transcoding || connection->http.bytes != NULL) return;
 
@@ -430,6 +449,8 @@ struct call *http_call_call_open(struct http_call *http_call, const struct http1
                                    .pairs = &cluster,
                                    .pair_count = http->cluster_id.at != NULL ? 1 : 0};
 
+    /* A plaintext connection counts as a client's only from the first call on, and may hit the connection limit
+     * here. */
     if (http->grpc_timeout.at != NULL && grpc_timeout_parse(http->grpc_timeout, &request.timeout_ns) != 0) {
         http_call_fail(http_call, GRPC_INVALID_ARGUMENT, "Grpc-Timeout is malformed; write it like 30S or 500m", true);
     } else if (connection->unidentified.is_listed && admission_permissions(connection) != 0 &&
@@ -440,6 +461,7 @@ struct call *http_call_call_open(struct http_call *http_call, const struct http1
         call_open(connection, NULL, &http_carrier, &request);
     }
 
+    /* call_open() has set running_call, unless the call was rejected. */
     if (connection->running_call != NULL) {
         connection->running_call->may_wait = !http->refuses_to_wait;
         connection->running_call->key_is_brief = http->key_is_brief;
@@ -467,6 +489,8 @@ static void http_call_begin_plain(struct http_call *http_call, const struct http
     pool_give(&http_call->connection->budget, message);
 }
 
+/* Begin a call of a service method, and send the body to the JSON thread. The method runs once the body is
+ * converted. */
 static void http_call_begin_json(struct http_call *http_call, const struct http1_request *request,
                                  const struct service_method *method)
 {
@@ -488,6 +512,7 @@ static void http_call_begin_json(struct http_call *http_call, const struct http1
     if (!http_call_submit(http_call, job->input != NULL)) call_fail(call, LOCKSTEP_EFULL, "the request");
 }
 
+/* Validate the request, and either start the matching kind of call or prepare an error response. */
 static void http_call_begin(struct http_call *http_call, const struct http1_request *request,
                             const struct http_call_target *target)
 {
@@ -551,8 +576,9 @@ struct http_call_target http_call_target_of(const struct api *api, const struct 
     if (method != NULL) return (struct http_call_target){HTTP_CALL_METHOD, method};
     if (entity_call_is_served(api, request)) return (struct http_call_target){HTTP_CALL_ENTITIES, NULL};
 
-    /* A lagging node may still run an older version that lacks the path (SV5). A mistyped GET still gets the list of
-     * paths. */
+    /* A lagging node may still run an older version that lacks the path, so a POST waits instead of getting 404
+     * (SV5). A GET waits only while no state machine has started, so that a mistyped URL still gets the list of
+     * valid paths. */
     bool is_early = request->method == HTTP1_POST ? service_call_find(api, path, &method)
                                                   : node_machine_kind_of(api->node) == NODE_MACHINE_NOT_STARTED;
     if (is_early) return (struct http_call_target){HTTP_CALL_TOO_EARLY, NULL};

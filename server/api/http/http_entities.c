@@ -13,7 +13,7 @@
 #define EVENT_STREAM "text/event-stream"
 #define NO_MEMORY    "this client has used up its memory"
 
-/* Of a fixed width, so that the size can be filled in later. */
+/* The size line of an HTTP chunk. The width is fixed, so that the size can be filled in later. */
 #define CHUNK_HEAD "%08x\r\n"
 enum { CHUNK_HEAD_BYTES = 10 };
 
@@ -28,6 +28,8 @@ int entity_call_read(struct http_call *http_call, const struct http1_request *re
 {
     struct resource *resource = &http_call->entities.resource;
     int status = resource_read(request, resource, entity_call_text(http_call), why);
+
+    /* KIND_PLAIN stands for a watch, the only streamed resource. */
     if (status == 0 && resource->kind == KIND_PLAIN) http_call->form = request->takes_chunks ? JSON_CHUNKS : JSON_LINES;
     return status;
 }
@@ -54,6 +56,8 @@ void entity_call_begin(struct http_call *http_call, const struct http1_request *
     }
 
     http_call->entities.refuses_to_wait = request->refuses_to_wait;
+
+    /* Call the same gRPC method that a gRPC client would call. */
     const char *path = resource->kind != KIND_PLAIN ? pb_method_of(resource->kind)->path : rpc_path(RPC_ENTITY_WATCH);
     struct call *call = http_call_call_open(http_call, request, path);
     if (call == NULL) return;
@@ -64,7 +68,8 @@ void entity_call_begin(struct http_call *http_call, const struct http1_request *
         call_take_request(call, buffer_bytes(bytes), buffer_count(bytes));
 }
 
-/* Add the next response to the text. */
+/* Remove the next response from the outbox, and append its JSON form to `text`. Returns false if the response is
+ * malformed, or if out of memory. */
 static bool entity_call_translate(struct http_call *http_call, struct buffer *text)
 {
     struct buffer *response = &http_call->connection->api->methods.scratch;
@@ -117,6 +122,7 @@ void entity_call_advance(struct http_call *http_call)
 
 /* --- the end of the call --- */
 
+/* Whether the failed call is a command that may have taken effect. */
 static bool entity_call_is_uncertain(const struct http_call *http_call)
 {
     const struct pb_method *method = pb_method_of(http_call->entities.resource.kind);
@@ -124,7 +130,8 @@ static bool entity_call_is_uncertain(const struct http_call *http_call)
            (http_call->outcome[0] == 0 || strcmp(http_call->outcome, "pending") == 0);
 }
 
-/* Choose the HTTP status for an error. A command that may have been applied gets 504, never 503 (HE2). */
+/* Choose the HTTP status for an error. A command that may have been applied gets 504 and never 503, because a client
+ * takes 503 to mean that a retry is safe (HE2). */
 void entity_call_finish(struct http_call *http_call)
 {
     if (http_call->status == GRPC_OK) return;

@@ -1,7 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* json_process.c - see json_process.h. Owns: the child process, and the socket to it.
- * The parent sends one order at a time, and reads the result. Malicious input may have compromised the child, so the
- * parent validates everything that it reads, and enforces the time limit. */
+/* json_process.c - runs the JSON transcoder in a sandboxed child process. Owns: the child, and the socket to the
+ * child.
+ *
+ * Crafted JSON can make the protobuf library crash, or use excessive time or memory. In a separate process, that
+ * fails one call instead of the node (SV14 in server/api/README.md). This file has both sides. The parent sends one
+ * request at a time, called an order, and waits for the result. The first order loads the service's descriptors, and
+ * each later order converts one message.
+ *
+ * Malicious input may have compromised the child, so the parent validates every result, and enforces the time limit. */
 #include "server/api/http/json_process.h"
 
 #include <errno.h>
@@ -32,8 +38,8 @@ enum {
     /* The limit is CPU time, so that a busy host does not cause timeouts. Large inputs get more. */
     JSON_TIME_MS = 500,
     JSON_BYTES_PER_MS = 1024,
-    JSON_LOOK_MS = 20,
-    JSON_LOOKS_MAX = 60000 / JSON_LOOK_MS, /* wall-clock limit, for a child that blocks */
+    JSON_POLL_MS = 20,
+    JSON_POLLS_MAX = 60000 / JSON_POLL_MS, /* wall-clock limit, for a child that blocks */
 };
 
 /* The type's name and the input follow. */
@@ -54,8 +60,8 @@ struct json_process {
     int socket;
     size_t memory_bytes;
     uint64_t limit_ms, began_ms; /* of the current order, in the child's CPU time */
-    unsigned looks;
-    uint8_t *output;
+    unsigned polls;              /* how often poll() has timed out during the current order */
+    uint8_t *output;             /* the last result; valid until the next order */
     size_t descriptors_bytes;
     uint8_t descriptors[];
 };
@@ -87,10 +93,13 @@ static void json_child_answer(int error, struct transcode_bytes output, const ch
     }
 }
 
+/* Limit the child's memory to `memory_bytes` beyond the current usage, and enter the sandbox. */
 static void json_child_confine(size_t memory_bytes)
 {
     char why[256];
     unsigned long pages = 0;
+
+    /* The sixth field of statm is the size of the data and the stack, in pages. */
     FILE *sizes = fopen("/proc/self/statm", "re");
     if (sizes != NULL) (void)!fscanf(sizes, "%*u %*u %*u %*u %*u %lu", &pages);
 
@@ -105,7 +114,8 @@ static void json_child_confine(size_t memory_bytes)
         (void)fclose(score);
     }
 
-    /* If this fails, no state machine starts on this host either, unless the operator has disabled confinement. */
+    /* Ignore a failure. On a host without the sandbox, the state machine runs only if the operator has disabled
+     * confinement. */
     (void)confinement_enter(why, sizeof why);
 }
 
@@ -157,7 +167,7 @@ void json_process_limit_memory(size_t bytes)
     json_memory_bytes_max = bytes;
 }
 
-static void json_process_end(struct json_process *process)
+static void json_process_kill(struct json_process *process)
 {
     if (process->pid == 0) return;
     (void)kill(process->pid, SIGKILL);
@@ -205,22 +215,22 @@ static int json_process_spawn(struct json_process *process)
 /* Wait for the socket. Returns false if the order's time is over. */
 static bool json_process_wait(struct json_process *process, short event)
 {
-    while (poll(&(struct pollfd){.fd = process->socket, .events = event}, 1, JSON_LOOK_MS) <= 0) {
+    while (poll(&(struct pollfd){.fd = process->socket, .events = event}, 1, JSON_POLL_MS) <= 0) {
         clockid_t clock;
         struct timespec used;
         if (clock_getcpuclockid(process->pid, &clock) != 0 || clock_gettime(clock, &used) != 0) return false;
         const uint64_t used_ms = (uint64_t)used.tv_sec * 1000 + (uint64_t)used.tv_nsec / 1000000;
 
         /* Start the clock at the first timeout, so that fast orders need no extra system calls. */
-        if (process->looks++ == 0) process->began_ms = used_ms;
-        if (used_ms - process->began_ms > process->limit_ms || process->looks > JSON_LOOKS_MAX) return false;
+        if (process->polls++ == 0) process->began_ms = used_ms;
+        if (used_ms - process->began_ms > process->limit_ms || process->polls > JSON_POLLS_MAX) return false;
     }
     return true;
 }
 
 /* Send (POLLOUT) or receive (POLLIN) all bytes of `parts`, which is modified. Returns false if the child has exited
  * or timed out. */
-static bool json_process_move(struct json_process *process, short event, struct iovec *parts, size_t count)
+static bool json_process_transfer(struct json_process *process, short event, struct iovec *parts, size_t count)
 {
     for (size_t moved = 0;;) {
         /* Skip the bytes that the previous round has transferred. */
@@ -241,26 +251,29 @@ static bool json_process_move(struct json_process *process, short event, struct 
     }
 }
 
-static int json_process_ask(struct json_process *process, struct json_order order, struct transcode_bytes type,
-                            struct transcode_bytes input, struct transcode_bytes *ret, char why[TRANSCODE_WHY_BYTES])
+/* Send an order, and wait for the result. If the child crashes or times out, the input is blamed: the child is
+ * killed, and the error is EINVAL. */
+static int json_process_exchange(struct json_process *process, struct json_order order, struct transcode_bytes type,
+                                 struct transcode_bytes input, struct transcode_bytes *ret,
+                                 char why[TRANSCODE_WHY_BYTES])
 {
     struct json_result result;
     order.type_bytes = (uint32_t)type.count;
     order.input_bytes = input.count;
     struct iovec parts[] = {
         {&order, sizeof order}, {(void *)(uintptr_t)type.at, type.count}, {(void *)(uintptr_t)input.at, input.count}};
-    process->looks = 0;
+    process->polls = 0;
     process->limit_ms = JSON_TIME_MS + input.count / JSON_BYTES_PER_MS;
 
-    bool has_answered = json_process_move(process, POLLOUT, parts, 3) &&
-                        json_process_move(process, POLLIN, &(struct iovec){&result, sizeof result}, 1) &&
+    bool has_answered = json_process_transfer(process, POLLOUT, parts, 3) &&
+                        json_process_transfer(process, POLLIN, &(struct iovec){&result, sizeof result}, 1) &&
                         result.bytes <= JSON_BYTES_MAX;
 
     uint8_t *output = has_answered ? malloc(result.bytes + 1) : NULL;
     free(process->output);
     process->output = output;
-    if (output == NULL || !json_process_move(process, POLLIN, &(struct iovec){output, result.bytes}, 1)) {
-        json_process_end(process);
+    if (output == NULL || !json_process_transfer(process, POLLIN, &(struct iovec){output, result.bytes}, 1)) {
+        json_process_kill(process);
         return text_fail(LOCKSTEP_EINVAL, why, TRANSCODE_WHY_BYTES, "converting it takes too much time or memory");
     }
 
@@ -284,16 +297,16 @@ static int json_process_prepare(struct json_process *process, size_t input_bytes
         poll(&(struct pollfd){.fd = process->socket, .events = POLLIN}, 1, 0) == 0)
         return 0;
 
-    json_process_end(process);
+    json_process_kill(process);
     process->memory_bytes = memory_bytes;
     int error = json_process_spawn(process);
     if (error != 0)
         return text_fail(LOCKSTEP_ENOMEM, why, TRANSCODE_WHY_BYTES, "no process can be started: %s", strerror(error));
 
     struct transcode_bytes none = {NULL, 0}, descriptors = {process->descriptors, process->descriptors_bytes};
-    int rc = json_process_ask(process, (struct json_order){.kind = ORDER_OPEN}, none, descriptors, &none, why);
+    int rc = json_process_exchange(process, (struct json_order){.kind = ORDER_OPEN}, none, descriptors, &none, why);
     if (rc != 0 && process->pid == 0) return LOCKSTEP_ENOMEM; /* no answer: the descriptors may be fine */
-    if (rc != 0) json_process_end(process);
+    if (rc != 0) json_process_kill(process);
     return rc;
 }
 
@@ -301,7 +314,7 @@ static void json_process_close(struct transcoder *transcoder)
 {
     struct json_process *process = (struct json_process *)transcoder;
     if (process == NULL) return;
-    json_process_end(process);
+    json_process_kill(process);
     free(process->output);
     free(process);
 }
@@ -327,7 +340,7 @@ static int json_process_convert(struct transcoder *transcoder, struct json_order
 {
     struct json_process *process = (struct json_process *)transcoder;
     if (json_process_prepare(process, input.count, why) != 0) return LOCKSTEP_ENOMEM;
-    return json_process_ask(process, order, type, input, ret, why);
+    return json_process_exchange(process, order, type, input, ret, why);
 }
 
 static int json_process_to_protobuf(struct transcoder *transcoder, struct transcode_bytes type,

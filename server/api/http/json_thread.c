@@ -1,6 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* json_thread.c - see json_thread.h. The loop hands the thread a batch of jobs, and gets the whole batch back; so no
- * list is shared. A batch has the jobs of the clients that have had the least time, and ends after JSON_TURN_NS.
+/* json_thread.c - schedules JSON conversions, and waits for them off the loop thread.
+ *
+ * A conversion blocks until the transcoder process answers, so a helper thread does the waiting. The loop hands the
+ * thread a batch of jobs, and later gets the whole batch back. The flag is_working says which side owns the batch,
+ * so no list needs a lock.
+ *
+ * Each client is charged for the time of its jobs, and a batch takes only the jobs of the clients that have had the
+ * least time. A batch ends after JSON_TURN_NS, and jobs that have not run return to the queue. A client with many
+ * expensive requests therefore cannot starve the others.
  * Source: start-time fair queueing (Goyal, Vin and Cheng, SIGCOMM 1996). */
 #include "server/api/http/json_thread.h"
 
@@ -22,6 +29,8 @@ enum { JSON_BATCH_JOBS_MAX = 64, JSON_TURN_NS = 2000000 };
 
 TAILQ_HEAD(json_jobs, json_job);
 
+/* A reference-counted copy of a service's descriptors, so that a call can finish after an upgrade has freed the
+ * originals. */
 struct json_descriptors {
     size_t references;
     uint64_t hash;
@@ -50,7 +59,7 @@ struct json_thread {
 
 /* --- on the thread --- */
 
-/* This also frees the memory of the transcoder's last result. */
+/* Stop the transcoder process, and free the last result. The next job starts a new process. */
 static void json_transcoder_end(struct json_thread *thread)
 {
     json_process_module.close(thread->transcoder);
@@ -68,6 +77,7 @@ static void json_transcoder_replace(struct json_thread *thread, const struct jso
     thread->hash = rc == LOCKSTEP_ENOMEM ? 0 : descriptors->hash;
 }
 
+/* Append one converted response to the job's output, with the framing of the job's form. */
 static int json_line_add(struct json_job *job, struct transcode_bytes json)
 {
     const bool is_stream = job->form != JSON_RESPONSE;
@@ -86,9 +96,12 @@ static int json_line_add(struct json_job *job, struct transcode_bytes json)
     return text_fail(LOCKSTEP_ETOOBIG, job->why, sizeof job->why, "the messages are too large");
 }
 
+/* Convert a job's input. Returns the value for job->error. */
 static int json_job_run(struct json_thread *thread, struct json_job *job)
 {
     struct transcode_bytes input = {job->input, job->input_bytes}, output;
+
+    /* A transcoder knows only one version's descriptors, so a job for another version needs a new process. */
     if (thread->hash != job->method.descriptors->hash) json_transcoder_replace(thread, job->method.descriptors);
     if (thread->transcoder == NULL)
         return text_fail(thread->hash != 0 ? LOCKSTEP_EVERSION : LOCKSTEP_ENOMEM, job->why, sizeof job->why, "%s",
@@ -101,6 +114,7 @@ static int json_job_run(struct json_thread *thread, struct json_job *job)
         return text_fail(LOCKSTEP_ENOMEM, job->why, sizeof job->why, "out of memory");
     }
 
+    /* The input is a sequence of length-prefixed responses. The loop has already checked the lengths. */
     int rc = 0;
     while (rc == 0 && input.count > 0) {
         const struct transcode_bytes message = {input.at + GRPC_PREFIX_BYTES, grpc_prefix_length(input.at)};
@@ -169,6 +183,7 @@ static uint64_t *json_job_account(const struct json_job *job)
     return &job->client->served_ns[job->input_bytes > JSON_SMALL_JOB_BYTES];
 }
 
+/* Hand the next batch to the thread, unless the previous batch has not been returned yet. */
 static void json_batch_start(struct json_thread *thread)
 {
     struct json_job *job, *next;

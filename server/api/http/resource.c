@@ -1,5 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* resource.c - see resource.h. docs/http.md describes the requests. */
+/* resource.c - translates between the REST paths for entities and jobs, and the protobuf API.
+ *
+ * A resource is the thing that a URL names. The start of the path, called the root, selects entities, events, jobs
+ * or the schema. The remaining segments and the HTTP method select one gRPC method; for example, POST
+ * /v1/entities/TYPE/KEY/MESSAGE becomes Ask. Segments, query parameters and the body then become fields of that
+ * method's request. The second half of the file turns responses into JSON.
+ *
+ * The event stream has no enum pb_kind of its own, and is represented by KIND_PLAIN. docs/http.md describes the
+ * requests. */
 #include "server/api/http/resource.h"
 
 #include "base/text.h"
@@ -155,6 +163,7 @@ static int resource_choose_kind(enum root root, const struct resource_path *path
     return REFUSE_REQUEST(404, why, "write /v1/jobs/QUEUE/take, or /v1/jobs/QUEUE/ID/renew, finish or fail");
 }
 
+/* Encode the gRPC request from the path, the parameters and the body. Returns false with the reason in builder->why. */
 static bool resource_build(const struct http1_request *request, const struct resource_path *path,
                            struct resource *resource, struct pb_builder *builder)
 {
@@ -186,6 +195,7 @@ static bool resource_build(const struct http1_request *request, const struct res
         if (!pb_builder_put(builder, word_of(field), word_of(value))) return false;
     }
 
+    /* A query takes its fields from the URL. Any other request accepts no parameters here. */
     if (kind == KIND_READ) return resource_put_query_fields(builder, parameters);
     if (!resource_put_parameters(builder, parameters, "", NULL)) return false;
     return kind == KIND_ASK ? pb_builder_put(builder, word_of("fields"), body) : pb_builder_read(builder, body);
@@ -242,6 +252,8 @@ static bool resource_is_inexact(struct word value)
 /* Copy a JSON record, quoting the integers that JavaScript would round. */
 static void resource_write_record(struct json *json, const char *key, struct word record)
 {
+    /* Everything before `copied` is already in the output. Unchanged text is copied in runs between the quoted
+     * numbers. */
     const char *copied = record.text, *end = record.text + record.bytes;
     json_verbatim(json, key, "", 0); /* writes only the key */
 
@@ -331,6 +343,7 @@ static void resource_write_job(struct json *json, const struct pb_job *job)
     json_end(json);
 }
 
+/* Write the members of the JSON object for a response to Ask, Read, List or Take. */
 static void resource_write_members(enum pb_kind kind, union pb_any *response, struct json *json)
 {
     if (kind == KIND_ASK || kind == KIND_READ) {

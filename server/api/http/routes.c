@@ -145,9 +145,10 @@ static void http_serve(struct connection *connection, struct http1_request *requ
 }
 
 /* Put head and body into the connection's memory. Returns false if there is no space. */
-static bool http_keep(struct connection *connection, const struct http1_request *request,
-                      const struct http_response *response)
+static bool http_queue_response(struct connection *connection, const struct http1_request *request,
+                                const struct http_response *response)
 {
+    /* A response to HEAD announces the length of the body, but omits the body. */
     size_t body_bytes = request->method == HTTP1_HEAD ? 0 : buffer_count(&response->body);
     uint8_t *bytes = pool_take(&connection->budget, HTTP1_RESPONSE_HEAD_BYTES_MAX + body_bytes);
     if (bytes == NULL) return false;
@@ -168,9 +169,9 @@ static void http_continue(struct connection *connection)
     connection->http = (struct http_output){.bytes = bytes, .end = strlen(HTTP1_CONTINUE)};
 }
 
-/* Whether to hold the request back, because the state machine is starting and the valid paths are not known yet
- * (SV4). */
-static bool http_awaits_machine(struct connection *connection, const struct http_call_target *target)
+/* Hold a request back while the state machine is starting, because the valid paths are not known yet (SV4). Returns
+ * true while the request must wait, for at most HTTP_MACHINE_WAIT_MS from the first attempt. */
+static bool http_hold_for_machine(struct connection *connection, const struct http_call_target *target)
 {
     uint64_t now_ns = api_now_ns(connection->api);
     if (connection->awaited_ns == 0) connection->awaited_ns = now_ns;
@@ -180,7 +181,8 @@ static bool http_awaits_machine(struct connection *connection, const struct http
     return connection->awaited_ns != 0;
 }
 
-/* http1_read() within the client's limits. */
+/* Parse input within the client's limits. Returns 0 if more input is needed, 100 if the client expects 100 Continue,
+ * 200 for a complete request, or an HTTP error status. */
 static int http_read(struct connection *connection, const uint8_t *bytes, size_t n, struct http1_request *ret,
                      size_t *ret_used)
 {
@@ -190,6 +192,7 @@ static int http_read(struct connection *connection, const uint8_t *bytes, size_t
     size_t used;
     reader->body_bytes_max = may_call ? connection->api->options.grpc_message_bytes_max : HTTP_SHORT_BODY_BYTES;
 
+    /* Parse in slices, so that the memory checks run while a large body is still arriving. */
     *ret_used = 0;
     do {
         status = http1_read(reader, bytes + *ret_used, MIN(n - *ret_used, HTTP1_HEAD_BYTES_MAX), ret, &used);
@@ -222,7 +225,7 @@ static size_t http_answer(struct connection *connection, const uint8_t *bytes, s
 
     bool is_call = status == 200 && connection->port != PORT_MONITOR && http_route_find(&request) == NULL;
     const struct http_call_target target = is_call ? http_call_target_of(api, &request) : (struct http_call_target){0};
-    if (http_awaits_machine(connection, &target)) return used;
+    if (http_hold_for_machine(connection, &target)) return used;
 
     /* A GET for an unknown path is answered below, with the list of routes. */
     is_call &= target.kind != HTTP_CALL_UNKNOWN || request.method == HTTP1_POST;
@@ -247,10 +250,10 @@ static size_t http_answer(struct connection *connection, const uint8_t *bytes, s
     }
 
     /* Out of memory, either for the call or for the response. */
-    if (is_call || !http_keep(connection, &request, &response)) {
+    if (is_call || !http_queue_response(connection, &request, &response)) {
         request.keep_alive = false;
         http_refuse(&response, 503, "there is no memory for the answer now; try again");
-        (void)http_keep(connection, &request, &response);
+        (void)http_queue_response(connection, &request, &response);
     }
 
     buffer_close(&response.body);
@@ -262,6 +265,8 @@ static size_t http_answer(struct connection *connection, const uint8_t *bytes, s
 size_t http_advance(struct connection *connection, const uint8_t *bytes, size_t n, bool has_request)
 {
     if (connection->http.bytes == NULL && connection->http_call != NULL) http_call_advance(connection);
+
+    /* Responses must be sent in request order, so parse a pipelined request only after the previous response is out. */
     const bool is_free = connection->http.bytes == NULL && connection->http_call == NULL && !connection->last_answer;
     return is_free && has_request ? http_answer(connection, bytes, n) : 0;
 }

@@ -2,7 +2,10 @@
 /* metrics.c - the body of /metrics, in the Prometheus text format. Thread: loop.
  * Values use base units, and counters end in _total. Help texts also appear in the reference manual, so each must
  * make sense on its own. Label cardinality is bounded by the number of members, METRICS_MAX, API_COUNTED_METHODS_MAX
- * and struct application. */
+ * and struct application.
+ *
+ * Nothing is cached: each scrape reads the current values, and api_metrics_write() calls one function per group of
+ * metrics. To add a metric, add a counter() or gauge() line to the matching group. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
@@ -25,14 +28,14 @@ static void line(struct buffer *to, const char *type, const char *name, const ch
     buffer_print(to, "lockstep_%s %" PRIu64 "\n", name, value);
 }
 
-static void line_of_seconds(struct buffer *to, const char *type, const char *name, const char *help, uint64_t ns)
+static void metric_seconds(struct buffer *to, const char *type, const char *name, const char *help, uint64_t ns)
 {
     metric_head(to, type, name, help);
     buffer_print(to, "lockstep_%s %.3f\n", name, (double)ns / 1e9);
 }
 
 /* A value under a metric_head(). `key` is the label's value, and needs no escaping. */
-static void labelled(struct buffer *to, const char *name, const char *label, const char *key, double value)
+static void metric_labelled(struct buffer *to, const char *name, const char *label, const char *key, double value)
 {
     buffer_print(to, "lockstep_%s{%s=\"%s\"} %.15g\n", name, label, key, value);
 }
@@ -78,9 +81,9 @@ static void node_metrics(struct api *api, struct buffer *to)
     gauge(to, "journal_used_bytes", "Bytes of the journal that cannot be reused yet.", s->storage.journal_used_bytes);
     gauge(to, "snapshot_bytes", "Size of the latest snapshot on disk, or 0 if there is none.",
           s->storage.snapshot_bytes);
-    line_of_seconds(to, "gauge", "snapshot_timestamp_seconds",
-                    "Log time of the latest snapshot as a Unix timestamp, or 0 if there is none.",
-                    s->storage.snapshot_ns);
+    metric_seconds(to, "gauge", "snapshot_timestamp_seconds",
+                   "Log time of the latest snapshot as a Unix timestamp, or 0 if there is none.",
+                   s->storage.snapshot_ns);
 
     counter(to, "commands_appended_total", "Commands that this node appended as leader.",
             s->counters.commands_appended);
@@ -107,8 +110,8 @@ static void node_metrics(struct api *api, struct buffer *to)
     counter(to, "commands_repeated_total", "Duplicate commands that were not applied again.", s->runner.repeated);
     metric_head(to, "counter", "commands_traced_total",
                 "Commands in flight when a leader was lost, by the outcome that this node found in its log.");
-    labelled(to, "commands_traced_total", "outcome", "answered", (double)s->counters.doubts_answered);
-    labelled(to, "commands_traced_total", "outcome", "not_appended", (double)s->counters.doubts_not_appended);
+    metric_labelled(to, "commands_traced_total", "outcome", "answered", (double)s->counters.doubts_answered);
+    metric_labelled(to, "commands_traced_total", "outcome", "not_appended", (double)s->counters.doubts_not_appended);
 
     gauge(to, "sessions", "Open client sessions.", s->runner.sessions);
     gauge(to, "idempotency_keys", "Idempotency keys currently remembered, out of at most 1,048,576.", s->runner.keys);
@@ -161,15 +164,15 @@ static void overview_metrics(const struct overview *o, struct buffer *to)
     gauge(to, "voters", "Number of voting members.", o->voters);
     gauge(to, "nodes_may_fail", "Number of additional voter failures that the cluster can tolerate.", o->may_fail);
     counter(to, "leader_changes_total", "Leader changes seen by this node.", o->leader_changes);
-    line_of_seconds(to, "gauge", "apply_lag_seconds",
-                    "How long the oldest unapplied log entry has been waiting on this node.",
-                    o->self < o->node_count ? o->nodes[o->self].figures.apply_lag_us * 1000 : 0);
+    metric_seconds(to, "gauge", "apply_lag_seconds",
+                   "How long the oldest unapplied log entry has been waiting on this node.",
+                   o->self < o->node_count ? o->nodes[o->self].figures.apply_lag_us * 1000 : 0);
 
     problem_metrics(o, to);
     metric_head(to, "gauge", "peer_heard", "1 if this node is receiving the peer's status reports, otherwise 0.");
     for (unsigned i = 0; i < o->node_count; i++)
         if (i != o->self && o->nodes[i].member != 0)
-            labelled(to, "peer_heard", "peer", label_of(o->nodes[i].listed.name).text, o->nodes[i].is_heard);
+            metric_labelled(to, "peer_heard", "peer", label_of(o->nodes[i].listed.name).text, o->nodes[i].is_heard);
 }
 
 static void machine_metrics(const struct api *api, struct buffer *to)
@@ -196,6 +199,8 @@ static void machine_metrics(const struct api *api, struct buffer *to)
     gauge(to, "format_level", "The format level that the cluster currently writes.", s->format_level);
 }
 
+/* Write the HELP and TYPE lines of an application metric. By Prometheus convention, a name that ends in _total is a
+ * counter. */
 static void app_metric_head(struct buffer *to, const char *name)
 {
     const char *last_word = strrchr(name, '_');
@@ -211,6 +216,8 @@ static void app_metrics(const struct api *api, struct buffer *to)
     size_t count = node_machine_metrics(api->node, metrics);
     for (size_t i = 0; i < count; i++) {
         const struct metric_key *key = &metrics[i].key;
+
+        /* Series with the same name are adjacent, and must share one header. */
         if (i == 0 || strcmp(key->name, metrics[i - 1].key.name) != 0) app_metric_head(to, key->name);
         buffer_print(to, "lockstep_app_%s", key->name);
         if (key->type[0] != 0) buffer_print(to, "{type=\"%s\"}", key->type);
@@ -228,11 +235,11 @@ static void entity_metrics(const struct application *figures, struct buffer *to)
                          type->phases[i].name, type->phases[i].entities);
     metric_head(to, "gauge", "app_stopped_entities", "Entities that are stopped after a fault.");
     for (type = figures->types; type < end; type++)
-        labelled(to, "app_stopped_entities", "type", type->name, (double)type->stopped);
+        metric_labelled(to, "app_stopped_entities", "type", type->name, (double)type->stopped);
     metric_head(to, "counter", "app_faults_total",
                 "Faults in entity handlers since the state machine process started.");
     for (type = figures->types; type < end; type++)
-        labelled(to, "app_faults_total", "type", type->name, (double)type->faults);
+        metric_labelled(to, "app_faults_total", "type", type->name, (double)type->faults);
 }
 
 static void job_queue_metrics(const struct overview_application *application, struct buffer *to)
@@ -245,6 +252,7 @@ static void job_queue_metrics(const struct overview_application *application, st
         {"queue_stuck", "1 if the queue's oldest unfinished job is older than runner.stuck_after, otherwise 0."},
     };
 
+    /* Prometheus requires all series of a metric to be adjacent, so the outer loop is over the metrics. */
     for (size_t column = 0; column < sizeof columns / sizeof *columns; column++) {
         metric_head(to, "gauge", columns[column][0], columns[column][1]);
         for (size_t i = 0; i < application->figures->totals.queue_count; i++) {
@@ -253,7 +261,7 @@ static void job_queue_metrics(const struct overview_application *application, st
                                      (double)application->queues[i].age_ms / 1000, application->queues[i].is_stuck};
             static_assert(sizeof values / sizeof *values == sizeof columns / sizeof *columns,
                           "a value for each column");
-            labelled(to, columns[column][0], "queue", queue->name, values[column]);
+            metric_labelled(to, columns[column][0], "queue", queue->name, values[column]);
         }
     }
 }
@@ -276,17 +284,17 @@ static void shard_metrics(const struct overview_application *application, struct
           shard->mode == SHARD_MODE_FENCED);
 
     gauge(to, "shard_moves", "Buckets being moved to or from this shard.", shard->moves);
-    line_of_seconds(to, "gauge", "shard_move_seconds",
-                    "How long the oldest bucket move has been waiting, or 0 if there is none.",
-                    application->move.age_ms * API_MS);
+    metric_seconds(to, "gauge", "shard_move_seconds",
+                   "How long the oldest bucket move has been waiting, or 0 if there is none.",
+                   application->move.age_ms * API_MS);
 
     gauge(to, "shard_outbox_messages", "Messages to other shards that are not yet acknowledged.",
           shard->outbox_messages);
     gauge(to, "shard_outbox_bytes", "Size of the messages to other shards that are not yet acknowledged.",
           shard->outbox_bytes);
-    line_of_seconds(to, "gauge", "shard_outbox_stalled_seconds",
-                    "Longest time for which a destination bucket has acknowledged no message, or 0 if none is pending.",
-                    application->outbox.age_ms * API_MS);
+    metric_seconds(to, "gauge", "shard_outbox_stalled_seconds",
+                   "Longest time for which a destination bucket has acknowledged no message, or 0 if none is pending.",
+                   application->outbox.age_ms * API_MS);
 }
 
 /* The metrics of the entity and managed runtimes (O8). Only entities use the prefix app_ here. Entities never call
@@ -313,9 +321,9 @@ static void application_metrics(const struct overview_application *application, 
 
     gauge(to, "app_waiting_messages", "Messages between entities that are waiting for delivery at the next tick.",
           totals->waiting_messages);
-    line_of_seconds(to, "gauge", "app_oldest_message_seconds",
-                    "Age of the oldest undelivered message between entities, or 0 if there is none.",
-                    application->messages.age_ms * API_MS);
+    metric_seconds(to, "gauge", "app_oldest_message_seconds",
+                   "Age of the oldest undelivered message between entities, or 0 if there is none.",
+                   application->messages.age_ms * API_MS);
     gauge(to, "app_pending_replies", "Deferred replies that entities have not sent yet.", totals->pending_replies);
     shard_metrics(application, to);
     entity_metrics(application->figures, to);
@@ -328,6 +336,7 @@ static void name_metrics(const struct node_options *options, struct buffer *to)
                  label_of(options->members[options->self].name).text);
 }
 
+/* Write one series for each other member. `values` is indexed by peer number. */
 static void peer_metric(struct api *api, struct buffer *to, const char *type, const char *name, const char *help,
                         const uint64_t values[RAFT_MEMBERS_MAX])
 {
@@ -351,11 +360,11 @@ static void ring_metrics(struct api *api, struct buffer *to)
     metric_head(to, "gauge", "ring_held_bytes",
                 "Bytes of the ring that cannot be reused, by the component that still needs them.");
     for (unsigned i = 0; i < NODE_HOLDERS; i++)
-        labelled(to, "ring_held_bytes", "by", holders[i], (double)s->holds[i].bytes);
+        metric_labelled(to, "ring_held_bytes", "by", holders[i], (double)s->holds[i].bytes);
     metric_head(to, "gauge", "ring_held_seconds",
                 "How long a component has been holding the same oldest entry in the ring.");
     for (unsigned i = 0; i < NODE_HOLDERS; i++)
-        labelled(to, "ring_held_seconds", "by", holders[i], (double)s->holds[i].held_ns / 1e9);
+        metric_labelled(to, "ring_held_seconds", "by", holders[i], (double)s->holds[i].held_ns / 1e9);
 }
 
 static void link_metrics(struct api *api, struct buffer *to)
@@ -453,8 +462,8 @@ static void tls_metrics(const struct api *api, struct buffer *to)
           seconds_until(tls->ca_expires_s));
     metric_head(to, "gauge", "certificate_expiry_timestamp_seconds",
                 "Unix time at which this node's certificate or its CA expires.");
-    labelled(to, "certificate_expiry_timestamp_seconds", "role", "node", (double)tls->expires_s);
-    labelled(to, "certificate_expiry_timestamp_seconds", "role", "ca", (double)tls->ca_expires_s);
+    metric_labelled(to, "certificate_expiry_timestamp_seconds", "role", "node", (double)tls->expires_s);
+    metric_labelled(to, "certificate_expiry_timestamp_seconds", "role", "ca", (double)tls->ca_expires_s);
 
     gauge(to, "client_plain_connections", "Open gRPC connections without TLS.", plain);
     gauge(to, "client_handshakes_running", "TLS handshakes with clients in progress.", api->admission.handshakes);
@@ -464,7 +473,7 @@ static void tls_metrics(const struct api *api, struct buffer *to)
     counter(to, "client_denied_total", "Requests denied because of a missing permission.", api->counters.denied);
 }
 
-/* label  such as `until="sealed"`, or "" */
+/* Write the buckets, sum and count of a histogram. `label` is an additional label such as `until="sealed"`, or "". */
 static void histogram_lines(struct buffer *to, const char *name, const char *label, const struct histogram *durations)
 {
     static const uint64_t limits_us[] = {50,    100,   250,    500,    1000,    2500,    5000,
@@ -555,22 +564,22 @@ static void queue_metrics(const struct api *api, struct buffer *to)
     metric_head(to, "gauge", "queue_used_ratio",
                 "Utilization of each of the node's internal queues, as a fraction of its limit.");
     for (unsigned i = 0; i < NODE_QUEUES; i++)
-        labelled(to, "queue_used_ratio", "queue", node_queue_names[i], gauges.queues[i].ratio);
-    line_of_seconds(to, "gauge", "machine_call_seconds",
-                    "How long the current call into the state machine has been running, or 0 if there is none.",
-                    gauges.machine_call_ns);
+        metric_labelled(to, "queue_used_ratio", "queue", node_queue_names[i], gauges.queues[i].ratio);
+    metric_seconds(to, "gauge", "machine_call_seconds",
+                   "How long the current call into the state machine has been running, or 0 if there is none.",
+                   gauges.machine_call_ns);
 }
 
 static void disk_metrics(const struct node_host *host, struct buffer *to)
 {
     bool has_data = host->data.size_bytes != 0, has_journal = host->journal.size_bytes != 0;
     metric_head(to, "gauge", "disk_free_bytes", "Free space on the file system of the data or journal directory.");
-    if (has_data) labelled(to, "disk_free_bytes", "use", "data", (double)host->data.free_bytes);
-    if (has_journal) labelled(to, "disk_free_bytes", "use", "journal", (double)host->journal.free_bytes);
+    if (has_data) metric_labelled(to, "disk_free_bytes", "use", "data", (double)host->data.free_bytes);
+    if (has_journal) metric_labelled(to, "disk_free_bytes", "use", "journal", (double)host->journal.free_bytes);
 
     metric_head(to, "gauge", "disk_size_bytes", "Total size of the file system of the data or journal directory.");
-    if (has_data) labelled(to, "disk_size_bytes", "use", "data", (double)host->data.size_bytes);
-    if (has_journal) labelled(to, "disk_size_bytes", "use", "journal", (double)host->journal.size_bytes);
+    if (has_data) metric_labelled(to, "disk_size_bytes", "use", "data", (double)host->data.size_bytes);
+    if (has_journal) metric_labelled(to, "disk_size_bytes", "use", "journal", (double)host->journal.size_bytes);
 }
 
 /* The standard Prometheus process metrics have no lockstep_ prefix. */
@@ -586,8 +595,8 @@ static void process_metrics(const struct node_host *host, const struct node_buil
     buffer_print(to, "lockstep_build_info{version=\"%s\",commit=\"%s\"} 1\n", build->version, build->commit);
     counter(to, "log_lines_dropped_total", "Log lines dropped because stderr was too slow or blocked.",
             host->log_lines_dropped);
-    line_of_seconds(to, "counter", "machine_seconds_total", "CPU time used by state machine processes.",
-                    host->machine_cpu_ns);
+    metric_seconds(to, "counter", "machine_seconds_total", "CPU time used by state machine processes.",
+                   host->machine_cpu_ns);
     gauge(to, "machine_memory_bytes", "Private resident memory of the state machine process.",
           host->machine_memory_bytes);
 

@@ -15,11 +15,12 @@ enum { ANSWER_FRESH_MS = 900, ANSWER_BYTES_MAX = 256 << 10 };
 /* There is one for each of the first APPLICATION_SHARDS_MAX shards. */
 struct shard_answer {
     uint32_t number;
-    bool is_asked;
-    uint64_t asked_ns;
+    bool is_asked;      /* a refresh is in flight */
+    uint64_t asked_ns;  /* when the last refresh was started */
     struct buffer json; /* an overview, or a text that says why there is none; empty = nothing is known */
 };
 
+/* Store a shard's overview in the cache as JSON, or the error message if the request has failed. */
 static void shard_answer_take(void *context, const struct lockstep_result *result)
 {
     struct shard_answer *answer = context;
@@ -42,11 +43,13 @@ static void shard_answer_take(void *context, const struct lockstep_result *resul
     lockstep__v1__overview_response__free_unpacked(whole, NULL);
 }
 
+/* Request a shard's overview, at most once per ANSWER_FRESH_MS regardless of how many dashboards are open. */
 static void shard_answer_refresh(struct shard_answer *answer, struct lockstep_client *shard, uint32_t number,
                                  uint64_t now_ns)
 {
     if (answer->is_asked || now_ns < answer->asked_ns + (uint64_t)ANSWER_FRESH_MS * API_MS) return;
 
+    /* After a change of the map, this slot may stand for a different shard. */
     if (answer->number != number) buffer_clear(&answer->json);
     answer->number = number;
     answer->asked_ns = now_ns;

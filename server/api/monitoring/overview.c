@@ -1,7 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* overview.c - the Overview RPC and GET /status.json. Thread: loop.
  * This file only converts the node's overview; the node evaluates health. The message lives on the stack and points
- * into the node's memory, so it must be serialized before the next call into the node. */
+ * into the node's memory, so it must be serialized before the next call into the node.
+ *
+ * protobuf-c messages consist of pointers, and a repeated field is an array of pointers. A struct view provides the
+ * storage for all of them, so that building the response allocates nothing. Each view_ function fills one section,
+ * and the same message is then encoded for gRPC or written as JSON. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
@@ -71,6 +75,7 @@ const char *member_role_text(unsigned role)
     }
 }
 
+/* Format an id in the view's next free text buffer. The id 0, meaning unknown, gives an empty string. */
 static char *view_id(struct view *view, uint64_t id)
 {
     char *text = view->hex[view->hex_count++];
@@ -167,6 +172,7 @@ static void view_problems(struct view *view)
     }
 }
 
+/* Add an empty note to the response, and return the buffer for the text. */
 static char *view_note(struct view *view)
 {
     size_t i = view->response.n_notes++;
@@ -253,6 +259,7 @@ static char *view_page(const struct view *view, const struct overview_node *node
     const char *client = node->listed.client, *client_port = strrchr(client, ':');
     if (client_port == NULL) return url;
 
+    /* A monitor port on a wildcard address is reachable at the host of the client address. */
     if (monitor_port == NULL || (tcp_address_is_loopback(monitor) && !tcp_address_is_loopback(client)))
         text_append(url, VIEW_URL_BYTES, "%s://%s/", tls != NULL && tls->clients == TLS_REQUIRE ? "https" : "http",
                     client);
@@ -316,8 +323,11 @@ static void view_events(struct view *view)
     }
 }
 
-/* Each process counts its rows from 0. Clients get these numbers plus a base, so that a `since` from another process
- * names no row here. The base is a time in microseconds, which JavaScript can still hold exactly. */
+/* Add the rows of the dashboard's charts, starting at row number `since`.
+ *
+ * The node counts rows from 0 at every start. After a restart, an open dashboard's `since` would name an unrelated
+ * row, so clients see row numbers with a per-process base added. The base is a timestamp in microseconds, which
+ * JavaScript can still represent exactly. */
 static void view_history(struct view *view, uint64_t since)
 {
     const struct overview *from = view->overview;
@@ -477,6 +487,7 @@ static void view_application(struct view *view)
     view_types(&view->application, from->figures);
 }
 
+/* Build the whole response in *ret. The history and the list of clients are included only on request. */
 static void view_fill(struct api *api, const Lockstep__V1__OverviewRequest *request, struct view *ret)
 {
     node_status_read(api->node, &api->status);
@@ -517,12 +528,14 @@ const struct method method_overview = {.message = overview_message};
 int http_status_json(struct api *api, const struct http1_request *http, struct buffer *body)
 {
     Lockstep__V1__OverviewRequest request = LOCKSTEP__V1__OVERVIEW_REQUEST__INIT;
-    request.since = UINT64_MAX;
+    request.since = UINT64_MAX; /* no parameter: omit the history */
 
     struct word since = {http->query, http->query_bytes};
     if (since.bytes > 0) {
         const bool has_key = word_take(&since, "since=");
         request.since = word_to_number(since);
+
+        /* word_to_number() also returns 0 for malformed text. */
         if (!has_key || (request.since == 0 && !word_is(since, "0"))) {
             buffer_print(body, "the only parameter is since, which is 0, or history.next of the previous answer\n");
             return 400;

@@ -32,6 +32,7 @@ static void support_hide_machine_words(struct buffer *log)
     }
 }
 
+/* Collect the contents of all files. Returns false if one is unavailable right now, and the client should retry. */
 static bool support_write_files(struct api *api, struct buffer contents[SUPPORT_FILES])
 {
     const struct api_options *o = &api->options;

@@ -1,5 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* access.c - reads the table [access] and looks names up. Thread: loop. Owns: the rows. */
+/* access.c - reads the table [access] and looks names up. Thread: loop. Owns: the rows.
+ *
+ * Each client name becomes one row. Plain permissions such as "read" are stored as bits, and limited permissions
+ * such as "write:order" as strings. The rows are sorted by name, because calls look up their client when they open.
+ * A reload replaces the whole table and increments the generation, which tells open connections to recheck their
+ * calls. */
 #include "server/api/port/access.h"
 
 #include <assert.h>
@@ -80,6 +85,7 @@ static bool access_limited_add(struct access_row *row, const char *permission)
     return true;
 }
 
+/* Parse one client's list of permissions into a zeroed row. The client's name is the key of the list. */
 static int access_row_read(const struct config *config, const struct config_value *list, struct access_row *row,
                            struct config_error *error)
 {
@@ -237,6 +243,8 @@ bool access_row_has(const struct access_row *row, const char *word, const char *
 bool access_row_has_method(const struct access_row *row, enum permission permission, const char *path)
 {
     const char *word = access_permission_name(permission);
+
+    /* A wildcard for the whole service also grants the method. */
     char service[ACCESS_LIMITED_BYTES];
     snprintf(service, sizeof service, "%.*s/*", (int)(strrchr(path, '/') - path), path);
     return access_row_has(row, word, path) || access_row_has(row, word, service);

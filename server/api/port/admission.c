@@ -1,7 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* admission.c - see admission.h. Thread: loop. Owns: the connections' TLS state.
+/* admission.c - determines who the client of a connection is, and which permissions apply. Thread: loop. Owns: the
+ * connections' TLS state.
+ *
+ * The client is normally the holder of the certificate presented in the TLS handshake. A node of another shard
+ * connects with the relay's certificate, and may then send one line that names the client on whose behalf the
+ * requests are forwarded. Such a connection "works for" that client (F12 in server/api/README.md).
+ *
  * Connections do not cache permissions. Each call looks them up when opening, so a reloaded [access] applies to new
- * calls immediately. admission_review() rechecks the open calls. */
+ * calls immediately. Once per second, admission_review() rechecks the open calls and the certificate. */
 #include "server/api/port/admission.h"
 
 #include <stdio.h>
@@ -19,7 +25,8 @@ enum {
 
 /* --- TLS handshakes --- */
 
-static void admission_move_on(struct connection *connection, enum connection_kind next)
+/* Move the connection to the next stage, restart the timeout, and keep the count of running handshakes up to date. */
+static void admission_set_kind(struct connection *connection, enum connection_kind next)
 {
     struct admission *admission = &connection->api->admission;
     if (connection->kind == CONNECTION_HANDSHAKE) admission->handshakes--;
@@ -32,7 +39,7 @@ static void admission_move_on(struct connection *connection, enum connection_kin
 
 void admission_begin(struct connection *connection)
 {
-    admission_move_on(connection, CONNECTION_HANDSHAKE);
+    admission_set_kind(connection, CONNECTION_HANDSHAKE);
     if (tls_open(connection->api->options.tls->context, TLS_CLIENT_PORT, NULL, &connection->tls) != 0)
         admission_refuse(connection, "this node is out of memory");
 }
@@ -42,7 +49,7 @@ bool admission_welcome(struct connection *connection)
     const struct holder *holder = tls_other(connection->tls);
     int64_t expires_s = tls_expires_s(connection->tls);
 
-    admission_move_on(connection, CONNECTION_SNIFFING);
+    admission_set_kind(connection, CONNECTION_SNIFFING);
     connection->api->counters.handshakes++;
 
     /* Ask the client to reconnect before the certificate expires (F6). Halving the remaining time avoids a reconnect
@@ -93,7 +100,7 @@ void admission_refuse(struct connection *connection, const char *why)
     struct api *api = connection->api;
     char text[TLS_WHY_BYTES_MAX + 128];
 
-    admission_move_on(connection, CONNECTION_REFUSED);
+    admission_set_kind(connection, CONNECTION_REFUSED);
     api->counters.handshakes_failed++;
     audit_refusal(connection, "handshake", GRPC_UNAUTHENTICATED, why);
 
@@ -135,7 +142,7 @@ const struct access_row *admission_row(const struct connection *connection)
 }
 
 /* Whether the connection forwards for a client without having all the permissions that a relay needs (F12). */
-static bool admission_has_false_relay(const struct connection *connection)
+static bool admission_relay_is_unauthorized(const struct connection *connection)
 {
     const unsigned needed = PERMISSION_READ | PERMISSION_WRITE | PERMISSION_SHARD;
     return connection->pass.works_for &&
@@ -146,7 +153,7 @@ static bool admission_has_false_relay(const struct connection *connection)
 static unsigned admission_ceiling(const struct connection *connection)
 {
     if (!connection->pass.works_for) return PERMISSIONS_ALL;
-    if (admission_has_false_relay(connection) || node_shards(connection->api->node) == 0) return 0;
+    if (admission_relay_is_unauthorized(connection) || node_shards(connection->api->node) == 0) return 0;
     return PERMISSION_READ | PERMISSION_WRITE;
 }
 
@@ -180,9 +187,9 @@ struct admission_denial admission_deny_named(struct connection *connection, cons
 {
     const struct holder *holder = admission_holder(connection);
     struct admission_denial denial = {.status = holder != NULL ? GRPC_PERMISSION_DENIED : GRPC_UNAUTHENTICATED};
-    if (admission_has_false_relay(connection)) denial.status = GRPC_UNAVAILABLE; /* the client is not at fault */
+    if (admission_relay_is_unauthorized(connection)) denial.status = GRPC_UNAVAILABLE; /* the client is not at fault */
 
-    if (admission_has_false_relay(connection))
+    if (admission_relay_is_unauthorized(connection))
         snprintf(denial.text, sizeof denial.text,
                  "the relay %s needs the permissions read, write and shard at this shard; grant them under [access]",
                  tls_other(connection->tls)->name);
@@ -227,6 +234,7 @@ struct admission_denial admission_deny(struct connection *connection, const char
 
 /* --- open connections --- */
 
+/* End all calls on a connection because the certificate is no longer valid, and accept no further calls. */
 static void admission_dismiss(struct connection *connection, char *why)
 {
     audit_refusal(connection, "connection", GRPC_UNAUTHENTICATED, why);
@@ -264,6 +272,7 @@ bool admission_review(struct connection *connection)
         admission_refuse(connection, "the other end did not finish the handshake in time");
     if (connection->tls == NULL || !tls_is_ready(connection->tls)) return true;
 
+    /* If [access] was reloaded, long-lived calls such as watches may have lost their permission (F5). */
     if (connection->pass.generation != options->access->generation) {
         connection->pass.generation = options->access->generation;
         connection_visit_calls(connection, connection->api->owner->call_review, NULL);
@@ -273,7 +282,7 @@ bool admission_review(struct connection *connection)
 
 /* --- warnings --- */
 
-/* Returns false if the date is still far away. */
+/* Fill in a warning about an expiring certificate. Returns false, leaving *ret unchanged, before the time warn_s. */
 static bool admission_expiry_warning(const char *what, int64_t warn_s, int64_t expires_s, const char *advice,
                                      struct node_owner_warning *ret)
 {
@@ -324,6 +333,9 @@ void admission_warn(struct api *api)
 {
     struct node_owner_warning warnings[NODE_OWNER_WARNINGS_MAX];
     size_t count = admission_warnings(api, warnings);
+
+    /* Repeat the warnings daily. The time is reset while all is well, so that the next problem is logged
+     * immediately. */
     if (count > 0 && time(NULL) - api->admission.warned_s < CERTIFICATE_DAY_S) return;
     api->admission.warned_s = count > 0 ? time(NULL) : 0;
     for (size_t i = 0; i < count; i++) {

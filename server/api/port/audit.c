@@ -1,9 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* audit.c - see audit.h. Thread: loop; the files are written on libuv's thread pool. Owns: the pending lines.
+/* audit.c - writes the audit log as JSON lines. Thread: loop; the files are written on libuv's thread pool. Owns:
+ * the pending lines.
  *
- * Anyone can cause denials, so they share neither memory nor a file with operator calls. Each batch of lines reopens
- * the file, so an operator can move the file away at any time. A full disk must not prevent repairing the cluster,
- * so lines that cannot be written go to the server log. */
+ * There are three files: audit.log for operator calls, backups.log for backups, and refusals.log for denials. They
+ * share neither buffers nor rotation, because anyone can cause denials, and could otherwise push an operator's
+ * actions out of the record.
+ *
+ * The loop appends lines to a file's `waiting` buffer while a pool thread writes the `writing` buffer, so a slow
+ * disk never blocks the loop. Each write reopens the file, so an operator can move the file away at any time. A full
+ * disk must not prevent repairing the cluster, so lines that cannot be written go to the server log. */
 #include "server/api/port/audit.h"
 
 #include <errno.h>
@@ -48,7 +53,7 @@ static bool audit_file_rotate(const struct audit_file *file)
     return stat(file->path, &about) != 0 || about.st_size < AUDIT_FILE_BYTES_MAX || rename(file->path, older) == 0;
 }
 
-/* Thread: pool. */
+/* Write one batch of lines, and leave the result in file->error. Thread: pool. */
 static void audit_file_write(uv_work_t *work)
 {
     struct audit_file *file = work->data;
@@ -92,6 +97,7 @@ static void audit_file_written(uv_work_t *work, int status)
     api_handle_closed(file->api);
 }
 
+/* Start writing the waiting lines. Only one write per file runs at a time, which keeps the lines in order. */
 static void audit_file_start(struct audit_file *file)
 {
     if (buffer_count(&file->writing) > 0 || buffer_count(&file->waiting) == 0) return;
@@ -186,6 +192,7 @@ static void audit_put_status(struct json *line, enum grpc_status status, const c
 
 /* --- calls --- */
 
+/* Whether the call must be audited and has not been recorded yet. */
 static bool audit_covers(const struct audit_entry *call)
 {
     /* A backup takes many calls. Only the first on each connection is recorded. */

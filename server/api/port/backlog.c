@@ -1,5 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* backlog.c - see backlog.h. */
+/* backlog.c - finds stalled connections, and closes them when memory is short. Thread: loop.
+ *
+ * A backlog is memory that only the client can free, by reading a reply or by completing a request. Much of that
+ * memory is in the kernel's socket buffers, which count against the node's memory limit but are invisible to the
+ * pool. Measuring a socket means asking the kernel how many bytes are buffered. This costs a system call, so it is
+ * done only after enough traffic.
+ *
+ * A connection makes progress when another BACKLOG_STEP_BYTES have reached their receiver. Progress moves the
+ * connection to the tail of the queue of backlogs, so the head has been stalled longest. Memory is "short" above
+ * three quarters of the limit, and "exhausted" above the limit (Z8 in server/api/README.md). */
 #include "server/api/port/backlog.h"
 
 #include <linux/sockios.h>
@@ -8,13 +17,15 @@
 #include "server/api/port/port.h"
 
 enum {
-    /* Less than this is neither progress nor worth measuring. So a client cannot keep its backlog by sending pings. */
+    /* The smallest amount of traffic that counts as progress, or is worth a measurement. With a lower threshold, a
+     * client could hold on to a large backlog just by sending pings. */
     BACKLOG_STEP_BYTES = 16 << 10,
     /* A measurement costs a system call. So the sockets may hold this fraction of the memory without being measured. */
     BACKLOG_UNMEASURED_DIVISOR = 64,
     /* The time that a client gets for its next step while memory is short, but not exhausted. */
     BACKLOG_GRACE_NS = 100 * API_MS,
-    /* The same while the node has memory. A lost packet, a distant client or a garbage collection is no stall. */
+    /* The time that a client gets while the node has enough memory. This is long enough that a lost packet or a
+     * garbage collection in the client is not mistaken for a stall. */
     BACKLOG_LONG_GRACE_NS = 1000 * API_MS,
 };
 
@@ -30,6 +41,7 @@ void backlogs_open(struct api *api)
     backlogs_reserve(api);
 }
 
+/* Replace the connection's share of the total size of the socket buffers. */
 static void backlog_charge(struct connection *connection, size_t send_bytes, size_t receive_bytes)
 {
     struct backlogs *all = &connection->api->backlogs;
@@ -70,6 +82,8 @@ static void backlog_measure(struct connection *connection)
     if (uv_fileno((uv_handle_t *)&connection->tcp, &fd) != 0) return;
 
     (void)ioctl(fd, SIOCOUTQ, &send_bytes);
+
+    /* Input piles up in the socket only while reading is paused. */
     if (connection->paused) (void)ioctl(fd, SIOCINQ, &receive_bytes);
     backlog_charge(connection, (size_t)send_bytes, (size_t)receive_bytes);
     backlog_mark_measured(connection);
@@ -130,6 +144,8 @@ static bool backlog_is_recent(const struct connection *connection, uint64_t grac
     return api_now_ns(connection->api) - connection->backlog.progress_ns < grace_ns;
 }
 
+/* Whether the client is to blame for a lack of progress. A connection that is waiting to be served by this node is
+ * not stalled. */
 static bool backlog_is_stalled(const struct connection *connection, uint64_t grace_ns)
 {
     const bool awaits_node = connection->queue == QUEUE_DIRTY && !connection->writing;
@@ -147,7 +163,8 @@ void backlog_close(struct connection *connection)
     uv_os_fd_t fd;
     if (connection->backlog.send_bytes > 0 || backlog_is_unmeasured(&connection->backlog)) backlog_measure(connection);
 
-    /* After an orderly close, the kernel would keep the unsent data for minutes, at this cgroup's expense. */
+    /* Reset the connection if output is still unsent. After an orderly close, the kernel would keep that data for
+     * minutes, charged to our cgroup, so closing would free nothing. */
     const bool resets = connection->backlog.send_bytes > 0 && !connection->api->stopping;
     if (resets && uv_fileno((uv_handle_t *)&connection->tcp, &fd) == 0)
         (void)setsockopt(fd, SOL_SOCKET, SO_LINGER, &(struct linger){.l_onoff = 1}, sizeof(struct linger));
@@ -169,7 +186,8 @@ static bool backlog_evict(struct connection *connection)
     return true;
 }
 
-/* Whether clients use more than this. The pool's free blocks are released first. */
+/* Whether the pool and the socket buffers together exceed `bytes`. Cached free blocks are released first, so that no
+ * connection is closed because of unused memory. */
 static bool backlogs_exceed(struct api *api, size_t bytes)
 {
     const size_t socket_bytes = api->backlogs.socket_bytes;
@@ -189,6 +207,8 @@ void backlogs_shed(struct api *api)
          c = next) {
         next = TAILQ_NEXT(c, backlog.link);
 
+        /* While memory is only short, clients get a grace period. Once memory is exhausted, any backlog may be
+         * evicted. */
         if (!backlogs_exceed(api, exhausted_bytes)) {
             if (backlog_is_recent(c, BACKLOG_GRACE_NS)) return; /* and so are all later ones */
             if (!backlog_is_stalled(c, BACKLOG_GRACE_NS)) continue;
@@ -206,6 +226,8 @@ bool backlogs_make_way(struct api *api, const struct connection *newcomer)
          c != NULL && !backlog_is_recent(c, BACKLOG_LONG_GRACE_NS); c = next) {
         next = TAILQ_NEXT(c, backlog.link);
 
+        /* Monitor connections and unidentified connections do not count towards the limit, so closing them would not
+         * help. */
         const bool frees_place = c != newcomer && c->port != PORT_MONITOR && !c->quota->is_unidentified;
         if (frees_place && backlog_is_stalled(c, BACKLOG_LONG_GRACE_NS) && backlog_evict(c)) return true;
     }

@@ -88,6 +88,8 @@ void connection_answered(struct connection *connection)
         api_connection_free(connection);
 }
 
+/* libuv has closed the socket. The struct moves to api.closed, and stays there until the node has answered the
+ * connection's last request. */
 static void on_connection_closed(uv_handle_t *handle)
 {
     struct connection *connection = handle->data;
@@ -145,6 +147,7 @@ bool api_iteration_is_over(struct api *api)
 
 /* ---- reading ---- */
 
+/* Handle a violation of HTTP/2. Further input is ignored. */
 static void connection_fail_protocol(struct connection *connection)
 {
     connection->api->counters.protocol_errors++;
@@ -152,6 +155,7 @@ static void connection_fail_protocol(struct connection *connection)
     connection_touch(connection);
 }
 
+/* Start the gRPC codec after the HTTP/2 preface was detected. Returns false to close the connection. */
 static bool grpc_begin(struct connection *connection)
 {
     struct api *api = connection->api;
@@ -168,26 +172,28 @@ static bool grpc_begin(struct connection *connection)
     connection->active_ns = api_now_ns(api);
     if (grpc_conn_open(connection->budget.pool, &limits, api->owner->grpc, connection, &connection->grpc) != 0)
         return false;
+
+    /* A connection that gets this far during shutdown has missed the GOAWAY that api_stop() sent. */
     if (api->stopping) grpc_conn_drain(connection->grpc);
     connection_touch(connection);
     return true;
 }
 
-static size_t in_count(const struct connection *connection)
+static size_t input_buffered_bytes(const struct connection *connection)
 {
     return connection->in_end - connection->in_first;
 }
 
 /* HTTP/1.1: whether a partial or unprocessed request is buffered. */
-static bool in_has_request(const struct connection *connection)
+static bool input_has_request(const struct connection *connection)
 {
-    return in_count(connection) > 0 || connection->http_reader.message != NULL;
+    return input_buffered_bytes(connection) > 0 || connection->http_reader.message != NULL;
 }
 
 /* Buffer input for later. Returns false if out of memory, or if too much input is already buffered. */
-static bool in_keep(struct connection *connection, const uint8_t *bytes, size_t n)
+static bool input_append(struct connection *connection, const uint8_t *bytes, size_t n)
 {
-    size_t count = in_count(connection);
+    size_t count = input_buffered_bytes(connection);
     if (connection->in_first > 0) memmove(connection->in, connection->in + connection->in_first, count);
     connection->in_first = 0;
     connection->in_end = count;
@@ -206,10 +212,10 @@ static bool in_keep(struct connection *connection, const uint8_t *bytes, size_t 
     return true;
 }
 
-static void in_drop(struct connection *connection, size_t n)
+static void input_consume(struct connection *connection, size_t n)
 {
     connection->in_first += n;
-    if (in_count(connection) > 0) return;
+    if (input_buffered_bytes(connection) > 0) return;
 
     /* Idle connections hold no input buffer. */
     pool_give(&connection->budget, connection->in);
@@ -220,18 +226,20 @@ static void in_drop(struct connection *connection, size_t n)
 static void on_read_buffer(uv_handle_t *handle, size_t suggested, uv_buf_t *ret);
 static void on_read(uv_stream_t *stream, ssize_t n, const uv_buf_t *buffer);
 
-static bool in_is_full(const struct connection *connection)
+/* Whether reading must pause until buffered input is processed. A connection that waits for a slot may buffer
+ * nothing. */
+static bool input_is_full(const struct connection *connection)
 {
     if (connection->kind == CONNECTION_WAITING) return true;
 
     /* New gRPC input bypasses the buffer, and would overtake any bytes still waiting there. */
-    return in_count(connection) >= (connection->kind == CONNECTION_GRPC ? 1 : API_HTTP_IN_BYTES_MAX);
+    return input_buffered_bytes(connection) >= (connection->kind == CONNECTION_GRPC ? 1 : API_HTTP_IN_BYTES_MAX);
 }
 
 /* Pause or resume reading, depending on how much input waits in `in`. Returns false to close the connection. */
 static bool reading_adjust(struct connection *connection)
 {
-    bool pause = connection->unread || in_is_full(connection);
+    bool pause = connection->unread || input_is_full(connection);
     if (pause == connection->paused || connection->half_closed) return true;
 
     connection->paused = pause;
@@ -242,7 +250,7 @@ static bool reading_adjust(struct connection *connection)
 
 /* Feed input to the codec in slices until the iteration's time is used up, and buffer the rest. At least one slice
  * is always handled. Returns false to close the connection. */
-static bool grpc_take(struct connection *connection, const uint8_t *bytes, size_t n)
+static bool connection_feed_grpc(struct connection *connection, const uint8_t *bytes, size_t n)
 {
     size_t at = 0;
     connection_touch(connection);
@@ -256,29 +264,30 @@ static bool grpc_take(struct connection *connection, const uint8_t *bytes, size_
     } while (at < n && !api_iteration_is_over(connection->api));
 
     if (at == n) return true;
-    return in_keep(connection, bytes + at, n - at) && reading_adjust(connection);
+    return input_append(connection, bytes + at, n - at) && reading_adjust(connection);
 }
 
 /* Feed the codec one slice of buffered input. Returns false to close the connection. */
-static bool grpc_take_kept(struct connection *connection)
+static bool connection_feed_grpc_buffered(struct connection *connection)
 {
-    size_t slice = in_count(connection) < API_SLICE_BYTES ? in_count(connection) : API_SLICE_BYTES;
+    size_t slice =
+        input_buffered_bytes(connection) < API_SLICE_BYTES ? input_buffered_bytes(connection) : API_SLICE_BYTES;
     if (slice == 0 || connection->last_answer) return true;
 
     if (grpc_conn_receive(connection->grpc, connection->in + connection->in_first, slice) != 0)
         connection_fail_protocol(connection);
-    in_drop(connection, slice);
+    input_consume(connection, slice);
     return reading_adjust(connection);
 }
 
 /* Detect gRPC or HTTP/1.1 from the first bytes. Returns false to close the connection. */
 static bool connection_sniff(struct connection *connection, const uint8_t *bytes, size_t n)
 {
-    if (!in_keep(connection, bytes, n)) return false;
+    if (!input_append(connection, bytes, n)) return false;
 
     /* A relay's first line precedes the protocol. Rejections close the connection here, because returning false
      * would count them as protocol errors. */
-    const int used = admission_read_client(connection, word_of_bytes(connection->in, in_count(connection)));
+    const int used = admission_read_client(connection, word_of_bytes(connection->in, input_buffered_bytes(connection)));
     if (used < 0 && used != LOCKSTEP_EUNAVAILABLE) api_connection_close(connection);
     if (used < 0) return true;
     if (used > 0) {
@@ -286,7 +295,7 @@ static bool connection_sniff(struct connection *connection, const uint8_t *bytes
         memmove(connection->in, connection->in + used, connection->in_end);
     }
 
-    switch (proto_sniff(connection->in, in_count(connection))) {
+    switch (proto_sniff(connection->in, input_buffered_bytes(connection))) {
     case SNIFF_MORE: return true;
     case SNIFF_HTTP1:
         connection->kind = CONNECTION_HTTP1;
@@ -305,15 +314,15 @@ static bool connection_sniff(struct connection *connection, const uint8_t *bytes
 }
 
 /* Handle plaintext or decrypted input. Returns false to close the connection. */
-static bool plain_take(struct connection *connection, const uint8_t *bytes, size_t n)
+static bool connection_receive_plain(struct connection *connection, const uint8_t *bytes, size_t n)
 {
-    if (connection->kind == CONNECTION_GRPC) return grpc_take(connection, bytes, n);
+    if (connection->kind == CONNECTION_GRPC) return connection_feed_grpc(connection, bytes, n);
     if (connection->kind == CONNECTION_SNIFFING) return connection_sniff(connection, bytes, n);
 
     /* HTTP/1.1 is parsed during the flush. The first byte after an idle period starts the request timeout. */
-    if (connection->has_called && !in_has_request(connection)) connection->active_ns = api_now_ns(connection->api);
+    if (connection->has_called && !input_has_request(connection)) connection->active_ns = api_now_ns(connection->api);
     connection_touch(connection);
-    return in_keep(connection, bytes, n) && reading_adjust(connection);
+    return input_append(connection, bytes, n) && reading_adjust(connection);
 }
 
 /* The client sends no more. A client of HTTP/1.1 may still read its answers. */
@@ -327,7 +336,7 @@ static void reading_end(struct connection *connection)
 }
 
 /* Handle TLS input: continue the handshake, or decrypt. Returns false to close the connection. */
-static bool records_take(struct connection *connection, const uint8_t *bytes, size_t n)
+static bool connection_receive_tls(struct connection *connection, const uint8_t *bytes, size_t n)
 {
     struct api *api = connection->api;
     int rc = tls_decrypt(connection->tls, &(struct tls_input){bytes, n}, api->decrypted, sizeof api->decrypted, &n);
@@ -341,26 +350,27 @@ static bool records_take(struct connection *connection, const uint8_t *bytes, si
         if (!admission_welcome(connection)) return false;
     }
 
-    if (why != NULL || (n > 0 && !plain_take(connection, api->decrypted, n))) return false;
+    if (why != NULL || (n > 0 && !connection_receive_plain(connection, api->decrypted, n))) return false;
     if (rc == LOCKSTEP_ECLOSED) reading_end(connection);
     return true;
 }
 
 /* Whether the first TLS record is complete. An incomplete record stays in the socket, and needs no slot (F2). */
-static bool first_record_has_come(struct connection *connection, int fd, const uint8_t *bytes, ssize_t n)
+static bool first_record_is_complete(struct connection *connection, int fd, const uint8_t *bytes, ssize_t n)
 {
+    /* The last two bytes of a TLS record header are the length of the body, in big-endian order. */
     enum { HEADER_BYTES = 5 };
     const int body_bytes = n < HEADER_BYTES ? 0 : MIN(bytes[3] << 8 | bytes[4], TLS_RECORD_BYTES);
     const int awaited = HEADER_BYTES + body_bytes;
 
     /* Being woken again for the same missing bytes means that the socket has ended. Let the handshake report that. */
-    bool has_come = n >= awaited || awaited == connection->unidentified.bytes_awaited;
-    if (has_come && connection->unidentified.bytes_awaited == 0) return true;
+    bool is_complete = n >= awaited || awaited == connection->unidentified.bytes_awaited;
+    if (is_complete && connection->unidentified.bytes_awaited == 0) return true;
 
     /* Raise the low-water mark so that the unread bytes do not keep waking the loop, or restore the default. */
-    connection->unidentified.bytes_awaited = has_come ? 1 : awaited;
+    connection->unidentified.bytes_awaited = is_complete ? 1 : awaited;
     if (setsockopt(fd, SOL_SOCKET, SO_RCVLOWAT, &connection->unidentified.bytes_awaited, sizeof(int)) != 0) return true;
-    return has_come;
+    return is_complete;
 }
 
 /* Distinguish TLS from plaintext (F1). The bytes stay in the socket, so a waiting connection needs no buffer. */
@@ -378,11 +388,12 @@ static void first_bytes_peek(struct connection *connection)
     } else if (connection->unidentified.speaks_tls && connection->api->options.tls == NULL) {
         (void)send(fd, PLAIN_ANSWER_TO_TLS, sizeof PLAIN_ANSWER_TO_TLS - 1, MSG_NOSIGNAL | MSG_DONTWAIT);
         admission_refuse(connection, TLS_WHY_TLS_CAME);
-    } else if (!connection->unidentified.speaks_tls || first_record_has_come(connection, fd, bytes, n)) {
+    } else if (!connection->unidentified.speaks_tls || first_record_is_complete(connection, fd, bytes, n)) {
         unidentified_enqueue(connection);
     }
 }
 
+/* libuv calls this before each read. Besides providing the buffer, this is the place to postpone a read. */
 static void on_read_buffer(uv_handle_t *handle, size_t suggested, uv_buf_t *ret)
 {
     (void)suggested;
@@ -419,13 +430,16 @@ static void on_read(uv_stream_t *stream, ssize_t n, const uv_buf_t *buffer)
         api_connection_close(connection);
         return;
     }
+
+    /* Discard the input of a connection that is about to close. Reading continues in order to notice when the client
+     * closes. */
     if (n == 0 || connection->last_answer || connection->kind == CONNECTION_REFUSED) return;
 
     connection->backlog.traffic_bytes += n;
     const uint8_t *bytes = (const uint8_t *)buffer->base;
-    bool good =
-        connection->tls != NULL ? records_take(connection, bytes, (size_t)n) : plain_take(connection, bytes, (size_t)n);
-    if (!good) {
+    bool keep_open = connection->tls != NULL ? connection_receive_tls(connection, bytes, (size_t)n)
+                                             : connection_receive_plain(connection, bytes, (size_t)n);
+    if (!keep_open) {
         api->counters.protocol_errors++;
         api_connection_close(connection);
     }
@@ -441,7 +455,7 @@ bool connection_begin_reading(struct connection *connection)
 static bool reading_catch_up(struct connection *connection)
 {
     uv_os_fd_t fd;
-    if (!connection->unread || in_is_full(connection)) return true;
+    if (!connection->unread || input_is_full(connection)) return true;
     if (uv_fileno((uv_handle_t *)&connection->tcp, &fd) != 0) return false;
 
     uv_buf_t buffer = uv_buf_init((char *)connection->api->in, API_IN_BYTES);
@@ -463,12 +477,14 @@ static size_t connection_produce(struct connection *connection, uint8_t *to, siz
 
     const struct port_owner *owner = connection->api->owner;
     const uint8_t *input = connection->in != NULL ? connection->in + connection->in_first : (const uint8_t *)"";
-    in_drop(connection, owner->http_advance(connection, input, in_count(connection), in_has_request(connection)));
+    input_consume(connection, owner->http_advance(connection, input, input_buffered_bytes(connection),
+                                                  input_has_request(connection)));
     size_t n = owner->http_send(connection, to, capacity);
 
-    /* An incomplete request does not count as activity: a slow client gets silence_ns_max for the whole request. Nor
-     * do HTTP/2 frames, since a client could send PINGs for ever without a request. Calls count. */
-    if (n > 0 && !in_has_request(connection)) connection->active_ns = api_now_ns(connection->api);
+    /* Restart the timeout only when a response goes out and no request is pending. If every received byte counted as
+     * activity, a client could hold the connection forever by trickling a request. For the same reason, gRPC counts
+     * only calls as activity, and not frames such as PING. */
+    if (n > 0 && !input_has_request(connection)) connection->active_ns = api_now_ns(connection->api);
     return n;
 }
 
@@ -487,6 +503,8 @@ static uv_buf_t connection_output(struct connection *connection)
     size_t n = connection->said_goodbye ? 0 : connection_produce(connection, api->out, sizeof api->out);
     if (connection->tls == NULL) return uv_buf_init((char *)api->out, (unsigned)n);
 
+    /* After the last response, send TLS close_notify, so that the client can tell a complete response from a
+     * truncated one. */
     if (n == 0 && !connection->said_goodbye && connection_is_over(connection)) {
         connection->said_goodbye = true;
         tls_shutdown(connection->tls);
@@ -558,7 +576,7 @@ static bool connection_flush(struct connection *connection)
 {
     struct api *api = connection->api;
     size_t sent = 0, n = 0;
-    if (connection->kind == CONNECTION_GRPC && !grpc_take_kept(connection)) return false;
+    if (connection->kind == CONNECTION_GRPC && !connection_feed_grpc_buffered(connection)) return false;
 
     while (!connection->writing && sent < sizeof api->out) {
         uv_buf_t buffer = connection_output(connection);
@@ -568,6 +586,7 @@ static bool connection_flush(struct connection *connection)
         connection->backlog.traffic_bytes += (int64_t)n;
         connection->moved_ns = api_now_ns(api);
 
+        /* Write directly from the shared buffer. Only bytes that the socket does not accept have to be copied. */
         int taken = uv_try_write((uv_stream_t *)&connection->tcp, &buffer, 1);
         if (taken == UV_EAGAIN) taken = 0;
         if (taken < 0) return false;
@@ -577,7 +596,7 @@ static bool connection_flush(struct connection *connection)
     }
 
     /* If input or output may be left, go to the back of the client's queue. */
-    bool kept = connection->kind == CONNECTION_GRPC && in_count(connection) > 0 && !connection->last_answer;
+    bool kept = connection->kind == CONNECTION_GRPC && input_buffered_bytes(connection) > 0 && !connection->last_answer;
     if (kept || (n > 0 && !connection->writing)) connection_touch(connection);
     if (connection->kind == CONNECTION_HTTP1 && !reading_adjust(connection)) return false;
     backlog_update(connection);
@@ -591,10 +610,12 @@ static bool connection_flush(struct connection *connection)
         return true;
     }
 
+    /* All output is written. A finished connection closes now, unless we are waiting for the client to close first. */
     if (connection->kind == CONNECTION_REFUSED || connection->lingers) connection_linger(connection);
     return !connection_is_over(connection) || (connection->lingers && !connection->half_closed);
 }
 
+/* Whether the connection can be closed to admit another without losing a call or a response. */
 static bool connection_is_idle(const struct connection *connection)
 {
     if (connection->queue == QUEUE_DIRTY || connection_has_output(connection) || connection->http_call != NULL)
@@ -613,11 +634,11 @@ void connections_serve(struct api *api)
         struct connection *connection = quotas_next(&api->quotas);
         if (connection == NULL) break;
 
-        bool good = reading_catch_up(connection);
+        bool keep_open = reading_catch_up(connection);
         quota_enqueue(connection, QUEUE_NONE); /* connection_flush() may queue the connection again */
-        if (!good || !connection_flush(connection))
+        if (!keep_open || !connection_flush(connection))
             api_connection_close(connection);
-        else if (connection->unread && !in_is_full(connection))
+        else if (connection->unread && !input_is_full(connection))
             connection_touch(connection);
         else if (connection_is_idle(connection))
             quota_enqueue(connection, QUEUE_IDLE);
@@ -631,7 +652,8 @@ void connections_serve(struct api *api)
 
 /* ---- admitting ---- */
 
-/* Send GOAWAY first, so that the client knows that calls still in transit were not started. */
+/* Close a connection to admit another. GOAWAY is sent first, so that the client knows that calls still in transit
+ * were not started, and can safely retry them. */
 void connection_evict(struct connection *connection)
 {
     connection->api->counters.replaced++;
@@ -682,12 +704,14 @@ bool connection_admit(struct connection *connection, const char *name)
 /* Whether the client has left output unread for longer than stall_ns_max. */
 static bool connection_is_not_reading(struct connection *connection, uint64_t now_ns)
 {
+    /* Even with nothing left to write, earlier output may sit unread in the socket buffer. */
     if (!connection_has_output(connection)) {
         const struct backlog *backlog = &connection->backlog;
         connection->moved_ns = now_ns;
         return backlog->send_bytes > 0 && now_ns - backlog->progress_ns > connection->api->options.stall_ns_max;
     }
 
+    /* A shrinking write queue shows that the client is reading, however slowly. */
     if (connection->writing) {
         size_t left = uv_stream_get_write_queue_size((uv_stream_t *)&connection->tcp);
         if (left != connection->write_left) connection->moved_ns = now_ns;
@@ -710,14 +734,16 @@ static void connection_check_timeouts(struct connection *connection, uint64_t no
     if (connection_is_not_reading(connection, now_ns) || backlog_starves_client(connection)) {
         api->counters.closed_deaf++;
         api_connection_close(connection);
-    } else if (connection->http_call != NULL && !in_is_full(connection)) {
+    } else if (connection->http_call != NULL && !input_is_full(connection)) {
         /* A running call is activity. With a full input buffer, though, reading is paused and a disconnect would go
          * unnoticed, so the timeout below applies. */
         connection->active_ns = now_ns;
     } else if (connection->awaited_ns != 0) {
+        /* An HTTP request is waiting for the state machine to start. No event announces that, so try the request
+         * again. */
         connection_touch(connection);
     } else if (connection->kind != CONNECTION_GRPC) {
-        bool is_between_calls = connection->has_called && !in_has_request(connection);
+        bool is_between_calls = connection->has_called && !input_has_request(connection);
         if (connection->backlog.send_bytes > 0 && !connection_has_output(connection))
             return; /* the stall timeout applies */
         if (quiet_ns <= (is_between_calls ? idle_ns_max : api->options.silence_ns_max)) return;

@@ -1,5 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* listeners.c - binds the ports, and accepts their connections. Thread: loop. */
+/* listeners.c - binds the ports, and accepts their connections. Thread: loop.
+ *
+ * There are up to three listeners. The client port serves the whole API over TCP. A Unix socket serves the same API
+ * to the node's own user and root. The optional monitor port serves only the dashboard, the metrics and the probes.
+ * They differ in how a new connection is authenticated and counted; connection.c handles everything after that. */
 #include <errno.h>
 #include <netdb.h>
 #include <netinet/tcp.h>
@@ -35,6 +39,8 @@ static bool connection_accept(struct connection *connection, uv_stream_t *listen
     return true;
 }
 
+/* Accept a connection on the client port. The client is not known yet, so the connection starts as unidentified
+ * (F11). */
 static bool connection_accept_client(struct connection *connection, uv_stream_t *listener)
 {
     char network[INET6_ADDRSTRLEN];
@@ -52,8 +58,9 @@ static bool connection_accept_client(struct connection *connection, uv_stream_t 
     return true;
 }
 
-/* When the monitor port is full, close the oldest connection, busy or not, so that nobody can block probes by
- * holding connections (O6). A host or IPv6 /64 with more than a quarter of the connections replaces its own. */
+/* Accept a connection on the monitor port. If the port is full, close the oldest connection, busy or not, so that
+ * nobody can block probes by holding connections open. A host or IPv6 /64 with more than a quarter of the
+ * connections loses one of its own instead, so that a flood does not interrupt other hosts' scrapes (O6). */
 static bool connection_accept_monitor(struct connection *connection, uv_stream_t *listener)
 {
     struct api *api = connection->api;
@@ -160,6 +167,7 @@ static void listener_await_requests(uv_tcp_t *listener)
         (void)setsockopt(fd, IPPROTO_TCP, TCP_DEFER_ACCEPT, &(int){MONITOR_DEFER_SECONDS}, sizeof(int));
 }
 
+/* Resolve the address, which may block, and start listening. Errors are those of api_open(). */
 static int listener_bind(struct api *api, enum port_kind kind, const char *address, char *why, size_t why_capacity)
 {
     const char *name = port_kinds[kind].name;
@@ -192,6 +200,8 @@ static int listener_bind(struct api *api, enum port_kind kind, const char *addre
     return rc == UV_EADDRINUSE ? LOCKSTEP_EEXIST : LOCKSTEP_EIO;
 }
 
+/* Listen on the Unix socket. The socket's name derives from the client port's address, so that port must be bound
+ * first. */
 static int bind_own_socket(struct api *api, char *why, size_t why_capacity)
 {
     uv_tcp_t *listener = &api->ports[PORT_OWN].listener;

@@ -1,5 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* quotas.c - see quotas.h. The table is a balanced tree, so that no choice of addresses makes a search slow. */
+/* quotas.c - keeps one client from using up the node's resources or the loop's time. Thread: loop.
+ *
+ * A struct quota sums the usage of all connections of one client. Each resource is limited to a configured
+ * percentage of the node's capacity. Quotas are kept in a balanced tree rather than a hash table, so that no choice
+ * of addresses can make a lookup slow.
+ *
+ * Time is shared by deficit round robin. A connection with input or output to process is dirty, and a client with a
+ * dirty connection is due. The first due client is served, and charged for the time, until the client's credit runs
+ * out. The client then gets one more quantum of credit, and moves to the back. Opening more connections therefore
+ * gains no time (Z2 in server/api/README.md). */
 #include "server/api/port/quotas.h"
 
 #include <inttypes.h>
@@ -14,7 +23,8 @@
 enum {
     QUOTA_QUANTUM_NS = 250000,       /* the credit that a client receives in each round */
     QUOTA_ASKING_NS = 1000 * API_MS, /* how long streams yield after a unary request (Z6) */
-    /* A longer visit means that the thread was not running, which is not the client's fault. */
+    /* Debt beyond this is forgiven. Serving one connection takes that long only if the thread was descheduled, which
+     * is not the client's fault. */
     QUOTA_DEBT_NS_MAX = 10 * API_MS,
 };
 
@@ -36,8 +46,9 @@ static_assert(sizeof quota_kinds / sizeof *quota_kinds == QUOTA_NONE, "a row for
 
 /* --- limits --- */
 
-/* One client's share of a node-wide limit, rounded up. */
-static uint64_t quota_of(const struct api *api, uint64_t whole)
+/* One client's share of a node-wide limit, rounded up. With a quota of 100 %, returns UINT64_MAX, so that only the
+ * node's own limit applies. */
+static uint64_t quota_share_of(const struct api *api, uint64_t whole)
 {
     uint32_t percent = api->options.quota_percent;
     return percent < 100 ? (whole * percent + 99) / 100 : UINT64_MAX;
@@ -55,7 +66,7 @@ void quotas_open(struct api *api)
         [QUOTA_FORWARDS] = NODE_FORWARDS_MAX,
         [QUOTA_MEMORY] = api->options.clients_bytes_max,
     };
-    for (unsigned kind = 0; kind < QUOTA_SESSIONS; kind++) api->quotas.limits[kind] = quota_of(api, wholes[kind]);
+    for (unsigned kind = 0; kind < QUOTA_SESSIONS; kind++) api->quotas.limits[kind] = quota_share_of(api, wholes[kind]);
     memcpy(api->quotas.wholes, wholes, sizeof wholes);
 
     TAILQ_INIT(&api->quotas.due[false]);
@@ -70,9 +81,10 @@ uint64_t quota_limit(const struct api *api, enum quota_kind kind)
     if (kind != QUOTA_SESSIONS) return api->quotas.limits[kind];
 
     /* The session table is shared by the whole cluster, and the percentage is applied twice. */
-    return quota_of(api, quota_of(api, node_sessions(api->node)->sessions_max));
+    return quota_share_of(api, quota_share_of(api, node_sessions(api->node)->sessions_max));
 }
 
+/* Whether this node is not the leader, and the client has at least `limit` requests pending. */
 static bool quota_forwards_reach(const struct connection *connection, uint64_t limit)
 {
     const struct node *node = connection->api->node;
@@ -97,17 +109,22 @@ enum quota_kind quota_reached(const struct connection *connection, bool is_query
 void quota_note_request(const struct connection *connection)
 {
     struct quotas *all = &connection->api->quotas;
+
+    /* If the previous request came from a different client, that client becomes the most recent "other" one. */
     if (all->asker != connection->quota) all->others_until_ns = all->asker_until_ns;
     all->asker = connection->quota;
     all->asker_until_ns = api_now_ns(connection->api) + QUOTA_ASKING_NS;
 }
 
-static bool quota_others_ask(const struct connection *connection)
+/* Whether a different client has made a unary request within the last QUOTA_ASKING_NS. */
+static bool quota_others_are_active(const struct connection *connection)
 {
     const struct quotas *all = &connection->api->quotas;
     return api_now_ns(connection->api) < (all->asker == connection->quota ? all->others_until_ns : all->asker_until_ns);
 }
 
+/* The part of a limit that streams may use. Streams can wait, so they leave the last eighth to unary calls, which
+ * would be rejected. */
 static uint64_t quota_for_streams(uint64_t limit)
 {
     return limit - limit / 8;
@@ -116,7 +133,7 @@ static uint64_t quota_for_streams(uint64_t limit)
 bool quota_holds_streams(const struct connection *connection)
 {
     const uint64_t *used = connection->quota->used, *limits = connection->api->quotas.limits;
-    if (used[QUOTA_COMMANDS] > limits[QUOTA_COMMANDS] / 4 && quota_others_ask(connection)) return true;
+    if (used[QUOTA_COMMANDS] > limits[QUOTA_COMMANDS] / 4 && quota_others_are_active(connection)) return true;
     return used[QUOTA_COMMANDS] >= quota_for_streams(limits[QUOTA_COMMANDS]) ||
            used[QUOTA_COMMAND_BYTES] >= quota_for_streams(limits[QUOTA_COMMAND_BYTES]) ||
            quota_forwards_reach(connection, quota_for_streams(limits[QUOTA_FORWARDS]));
@@ -212,6 +229,7 @@ void quota_leave(struct connection *connection)
 
 /* --- the largest clients --- */
 
+/* Find the limit that the client is closest to. */
 static struct quota_use quota_use_of(const struct quotas *quotas, const struct quota *quota)
 {
     struct quota_use use = {.quota = quota, .limit = ""};
@@ -282,7 +300,8 @@ void quota_enqueue(struct connection *connection, enum connection_queue queue)
 
     connection->queue = queue;
     if (queue == QUEUE_DIRTY) {
-        /* At the head of the list, so that a client uses its credit up even if its queue is often empty. */
+        /* A client with credit left rejoins at the head of the list. Otherwise a client with a single connection,
+         * which leaves the list each time it is served, would lose the rest of its quantum to busier clients. */
         if (TAILQ_EMPTY(&quota->dirty) && quota->credit_ns > 0)
             TAILQ_INSERT_HEAD(due, quota, link);
         else if (TAILQ_EMPTY(&quota->dirty))
@@ -298,9 +317,9 @@ struct connection *quotas_next(struct quotas *quotas)
 {
     /* While clients are waiting, all unidentified connections together get half of the time, regardless of how many
      * addresses they use (Z2). */
-    bool unidentified_go =
+    bool serves_unidentified =
         TAILQ_EMPTY(&quotas->due[false]) || (!TAILQ_EMPTY(&quotas->due[true]) && quotas->unidentified_lead_ns < 0);
-    struct quota_list *due = &quotas->due[unidentified_go];
+    struct quota_list *due = &quotas->due[serves_unidentified];
 
     /* Rotate the list, adding one quantum to each client, until the first client has credit. */
     for (struct quota *quota = TAILQ_FIRST(due); quota != NULL; quota = TAILQ_FIRST(due)) {

@@ -42,7 +42,7 @@ struct quota {
     bool is_unidentified; /* counts the unidentified connections of the address, apart from its client */
     uint32_t references;  /* connections, including closed connections that wait for the node */
 
-    uint64_t used[QUOTA_FORWARDS];
+    uint64_t used[QUOTA_FORWARDS]; /* current usage by enum quota_kind; later kinds are counted elsewhere */
     struct pool memory;
     struct json_client json;
 

@@ -1,5 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* state.h - the state of the API server and its connections, shared by all layers. Thread: loop. */
+/* state.h - the state of the API server and its connections, shared by all layers. Thread: loop.
+ *
+ * Everything runs on one thread, so nothing here is locked. Durations in the options aside, fields that end in _ns
+ * are points in time on a monotonic clock. Labels such as F5 refer to the rules in server/api/README.md. */
 #ifndef LOCKSTEP_SERVER_API_PORT_STATE_H
 #define LOCKSTEP_SERVER_API_PORT_STATE_H
 
@@ -112,7 +115,7 @@ struct connection {
     char host[INET6_ADDRSTRLEN]; /* names a client without a certificate */
     struct in6_addr network;     /* tcp_network_of() the host */
     struct tls *tls;             /* NULL: plain text */
-    struct admission_state pass;
+    struct admission_state pass; /* the state of the client's authentication */
     struct unidentified unidentified;
     struct backlog backlog;
 
@@ -139,6 +142,7 @@ struct connection {
     size_t write_left;    /* bytes in libuv's queue at moved_ns */
 };
 
+/* Totals since startup. The help texts in monitoring/metrics.c define them. */
 struct api_counters {
     uint64_t accepted, refused, protocol_errors, closed_silent, closed_idle, closed_deaf;
     uint64_t replaced, over_quota;
@@ -165,7 +169,8 @@ struct service_calls {
 /* The calls of proto/api/methods.h, and of Entities.Watch. */
 struct method_calls {
     struct call_queue ready, delayed; /* to resume as soon as possible; after the next tick */
-    uint32_t count, waiting;          /* without the watches; those that wait for a reply or a job */
+    uint32_t count;                   /* open calls, excluding watches */
+    uint32_t waiting;                 /* calls that wait for a deferred reply or a job */
     uint32_t asking;                  /* waiting calls whose request is in the node */
     uint32_t take_turn;               /* rotates the shard at which a Take begins */
     uint64_t outage_ns[SHARDS_MAX];   /* when each shard last failed a Take, to skip that shard for a while */
@@ -195,7 +200,8 @@ struct api {
 
     /* Open libuv handles of the API server and its connections; closing the last handle frees the API server. */
     unsigned handles;
-    bool stopping, closing;
+    bool stopping;     /* api_stop() was called: running calls may finish */
+    bool closing;      /* api_close() was called: the node must not be called any more */
     uv_idle_t busy;    /* active while work is left for the next iteration, so that the loop does not sleep */
     uint64_t begun_ns; /* when this iteration's reading or writing began; 0: not yet */
     struct node *node; /* NULL before api_attach() */
@@ -216,7 +222,8 @@ struct api {
     uint64_t ticked;                             /* the last tick that was checked */
     uint32_t call_count;
     struct work *works;
-    uint32_t work_free, work_count;
+    uint32_t work_free;     /* head of the free list; work_count if no slot is free */
+    uint32_t work_count;    /* capacity of `works` */
     uint32_t works_used;    /* the free list ends here, and the later works are not touched yet */
     uint32_t works_waiting; /* works whose call is still open */
 
@@ -234,7 +241,7 @@ struct api {
     uint64_t health_table_hash;         /* hash of the service table at that time */
     bool changed;                       /* the node's status may have changed: tell the watchers at the next flush */
 
-    uint64_t scanned_ns;
+    uint64_t scanned_ns;      /* when the once-per-second tasks last ran */
     size_t heap_peak_bytes;   /* see api_memory_return() */
     uint64_t history_base;    /* see view_history(); 0: not chosen yet */
     uint64_t support_next_ns; /* rate limit: Support is rejected before this time */

@@ -1,6 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* unidentified.c - see unidentified.h. An unidentified connection can make itself fresher only twice: by its first
- * record or request, and when this node first reads its TLS handshake. Further bytes buy no time. */
+/* unidentified.c - protects clients from connections that never authenticate. Thread: loop.
+ *
+ * Anyone who can reach the port can open connections and leave them silent. Two limits contain this: one on the
+ * number of unidentified connections, and one on the slots, which entitle a connection to memory for a handshake or
+ * a request. At either limit, the stalest connection is closed rather than the newest rejected, so a real client
+ * that completes the handshake promptly still gets in (F2 and F11 in server/api/README.md).
+ *
+ * A connection moves to the back of the eviction order only twice: on getting a slot, and when this node first reads
+ * the TLS handshake. Trickling further bytes therefore buys no time. */
 #include "server/api/port/unidentified.h"
 
 #include "server/api/port/port.h"
@@ -40,8 +47,8 @@ void unidentified_add(struct connection *connection)
 
     if (set->count > 0 && set->count + api->connection_count >= clients_max + API_SPARE(clients_max)) {
         const struct quota *address = connection->quota;
-        bool is_crowd = address->used[QUOTA_CONNECTIONS] - 1 > set->count / 4;
-        connection_evict(TAILQ_FIRST(is_crowd ? &address->unidentified : &set->all));
+        bool is_flooding = address->used[QUOTA_CONNECTIONS] - 1 > set->count / 4;
+        connection_evict(TAILQ_FIRST(is_flooding ? &address->unidentified : &set->all));
     }
 
     connection->unidentified.is_listed = true;
@@ -51,6 +58,7 @@ void unidentified_add(struct connection *connection)
 
 /* --- slots --- */
 
+/* Give the connection a slot, start the grace period, and begin the TLS handshake or the protocol detection. */
 static void unidentified_take_slot(struct connection *connection)
 {
     struct unidentified_set *set = &connection->api->unidentified;
@@ -95,7 +103,7 @@ static bool unidentified_free_slot(struct api *api)
          c = TAILQ_NEXT(c, unidentified.slot_link)) {
         if (api_now_ns(api) - c->unidentified.since_ns < (uint64_t)UNIDENTIFIED_GRACE_MS * API_MS) break;
 
-        /* Unread input means that this node is the slow side. */
+        /* Spare a connection with unread input: the client has answered, and this node is the slow side. */
         if (c->unread && (c->kind == CONNECTION_HANDSHAKE || c->kind == CONNECTION_SNIFFING)) continue;
 
         if (c->kind == CONNECTION_HANDSHAKE)

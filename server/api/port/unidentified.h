@@ -36,7 +36,9 @@ struct unidentified_set {
 struct unidentified {
     TAILQ_ENTRY(connection) link, address_link;
     TAILQ_ENTRY(connection) slot_link; /* in quota.waiting, then in set.in_slots */
-    bool is_listed, waits, has_slot;
+    bool is_listed;                    /* the connection is still unidentified */
+    bool waits;                        /* queued for a slot */
+    bool has_slot;
     bool speaks_tls;
     bool was_read;     /* the TLS handshake has had input */
     int bytes_awaited; /* of the first TLS record */
