@@ -1,9 +1,16 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* history.c - see history.h.
- * Offsets only grow, and count modulo the capacity. A record is never split: one that begins near the end of the ring
- * continues in spare memory after the ring. About a thousand marks point to the first records of commands. A search
- * begins at a mark, and old records are dropped from mark to mark, without being read.
- * A reader sees no difference between a RECORD_COMMAND and a RECORD_OUTCOME, which is completed from the log (W9). */
+/* history.c - a ring buffer of the most recent events and commands, from which watchers read. Thread: loop.
+ *
+ * Records have variable sizes, and are addressed by an offset that only grows and is taken modulo the capacity. A
+ * record is never split: one that begins near the end of the ring continues into spare memory after the ring.
+ *
+ * A mark is an entry of a sparse index, and gives the offset of the first record of one command. About a thousand
+ * marks are spread evenly over the ring. A reader seeks by finding the nearest mark and scanning from there. The
+ * oldest mark is also the start of the history, so dropping that mark frees old records without reading them.
+ *
+ * A command is stored either in full, as a RECORD_COMMAND, or as a RECORD_OUTCOME, which has only the result and a
+ * reference to the Raft log. The second form saves copying the payload. Readers see no difference (W9 in
+ * server/watch/README.md). */
 #include "server/watch/history.h"
 
 #include <stdlib.h>
@@ -18,7 +25,7 @@
 
 enum {
     HISTORY_MARKS = 1024,
-    HISTORY_LOOK_BYTES = 64, /* the cost of looking at a record, besides the bytes that are compared or returned */
+    HISTORY_SCAN_COST_BYTES = 64, /* the cost of looking at a record, besides the bytes that are compared or returned */
 };
 
 struct history_record {
@@ -33,23 +40,26 @@ struct history_mark {
 
 struct history {
     uint8_t *bytes;
-    uint64_t capacity, tail;
+    uint64_t capacity; /* a power of two */
+    uint64_t tail;     /* offset of the next record */
     const struct history_record *last_added;
-    uint64_t edition; /* incremented by a rewind, to invalidate the cursors' offsets */
-    log_position newest;
+    uint64_t edition;                           /* incremented by a rewind, to invalidate the cursors' offsets */
+    log_position newest;                        /* position of the last record's command */
     log_position outcomes_first, outcomes_last; /* only commands in this range need the log; 0, 0 = none */
     struct history_log log;
-    uint64_t marks_first, marks_end;
-    uint64_t marks_due; /* a record that ends before this offset changes no mark */
+    uint64_t marks_first, marks_end; /* the valid marks are [marks_first, marks_end), modulo HISTORY_MARKS */
+    uint64_t marks_due;              /* a record that ends before this offset changes no mark */
     struct history_mark marks[HISTORY_MARKS];
 };
 
+/* The space that a record of `count` bytes takes in the ring, including the framing and 8-byte alignment. */
 static uint64_t history_record_bytes(uint32_t count)
 {
     return offsetof(struct history_record, head) + ((count + UINT64_C(7)) & ~UINT64_C(7));
 }
 
-/* SIZE_MAX = the history has no records of this type. */
+/* The size of the fixed part of a record. An unsupported type gives SIZE_MAX, which fails the size check in
+ * history_add(). */
 static size_t history_head_bytes(const struct history *history, uint32_t type)
 {
     switch (type) {
@@ -65,7 +75,8 @@ static struct history_record *history_at(const struct history *history, uint64_t
     return (struct history_record *)(void *)(history->bytes + (offset & (history->capacity - 1)));
 }
 
-/* After the last mark, this is the place of the next command. */
+/* Return a mark by number. The number marks_end gives a virtual mark for the next command, so that an empty history
+ * needs no special case. */
 static struct history_mark history_mark(const struct history *history, uint64_t mark)
 {
     if (mark == history->marks_end) return (struct history_mark){history->newest + 1, history->tail};
@@ -106,6 +117,7 @@ void history_rewind(struct history *history, log_position position)
 {
     lk_assert(position > 0);
     if (position < history_oldest(history, false) || position > history->newest + 1) {
+        /* The position is outside the stored range. The history must have no gaps, so discard everything. */
         history->marks_end = history->marks_first;
     } else if (position <= history->newest) {
         /* Scan from the nearest mark to the first record to discard. */
@@ -138,6 +150,8 @@ static void history_move_marks(struct history *history, log_position position, u
         history->marks[history->marks_end++ % HISTORY_MARKS] = (struct history_mark){position, history->tail};
     lk_assert(history->marks_end - history->marks_first <= HISTORY_MARKS);
 
+    /* Compute when the oldest mark will be overwritten or a new mark is needed, so that history_add() can skip this
+     * function until then. */
     history->marks_due = MIN(history_mark(history, history->marks_first).offset + history->capacity,
                              history_mark(history, history->marks_end - 1).offset + history->capacity / HISTORY_MARKS);
 }
@@ -168,7 +182,8 @@ bool history_add(struct history *history, const struct mailbox_record *record)
     return true;
 }
 
-/* Read a command from the log, and fill in everything except the reply. */
+/* Read a command from the log, and fill in everything except the reply. Returns false if the entry has been
+ * compacted away, or if the reference is invalid. */
 static bool history_decode_outcome(const struct history *history, const uint8_t *bytes, int64_t *budget,
                                    struct history_item *ret)
 {
@@ -186,6 +201,7 @@ static bool history_decode_outcome(const struct history *history, const uint8_t 
     memcpy(&command, entry + outcome.offset, sizeof command);
     if ((size_t)command.bytes + command.client_bytes > header.bytes - sizeof command - outcome.offset) return false;
 
+    /* outcome.result holds either a negative error of the node, or the state machine's non-negative code. */
     ret->record = (struct command_record){
         .head = {.position = outcome.head.position, .name_bytes = command.bytes},
         .index = header.index,
@@ -203,7 +219,7 @@ static bool history_decode_outcome(const struct history *history, const uint8_t 
     return true;
 }
 
-/* false = the record's command has left the log. */
+/* Decode a stored record into an item. Returns false if the record refers to a command that has left the log. */
 static bool history_decode(const struct history *history, const struct history_record *record, int64_t *budget,
                            struct history_item *ret)
 {
@@ -271,7 +287,7 @@ int history_next(const struct history *history, struct history_cursor *cursor, l
         int rc = history_select(history, cursor, record, budget, ret);
         if (rc < 0) return rc;
         cursor->offset += history_record_bytes(record->count);
-        *budget -= HISTORY_LOOK_BYTES + (int64_t)cursor->prefix.count;
+        *budget -= HISTORY_SCAN_COST_BYTES + (int64_t)cursor->prefix.count;
         if (rc == 0) continue;
 
         *budget -= record->count + (record->type == RECORD_OUTCOME ? (int64_t)ret->name.count : 0);

@@ -1,5 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* name_log.c - see name_log.h.
+/* name_log.c - a compact log of the names of recent events, without their contents. Thread: loop.
+ *
+ * A watcher may resume with a bookmark that is older than the history. If no name since that bookmark matches the
+ * watcher's prefix, nothing was missed, and the watch can continue. This log keeps the names for that check.
+ *
  * The log is a ring of pages, each of which can be decoded independently. A record is four varints and a suffix: the
  * position delta, the event number, the length of the prefix shared with the previous name, and the length of the
  * suffix. */
@@ -22,7 +26,7 @@ struct name_page {
 
 struct name_log {
     struct name_page *pages;
-    uint64_t page_count, first_page;
+    uint64_t page_count, first_page; /* pages are numbered without wrapping; first_page is the oldest */
     struct name_page *last_page;
     struct name_cursor end; /* the newest name */
 };
@@ -32,6 +36,7 @@ static struct name_page *name_page_at(const struct name_log *log, uint64_t page)
     return &log->pages[page % log->page_count];
 }
 
+/* Put a cursor at the start of a page, where decoding needs no previous name. */
 static void name_cursor_enter(const struct name_log *log, uint64_t page, struct name_cursor *ret)
 {
     ret->page = page;
@@ -39,6 +44,7 @@ static void name_cursor_enter(const struct name_log *log, uint64_t page, struct 
     ret->place = name_page_at(log, page)->start;
 }
 
+/* Start an empty page as the end of the log. If the ring is full, the oldest page is overwritten. */
 static void name_page_begin(struct name_log *log, uint64_t page, struct event_place start)
 {
     if (page - log->first_page == log->page_count) log->first_page++;
@@ -48,6 +54,7 @@ static void name_page_begin(struct name_log *log, uint64_t page, struct event_pl
     name_cursor_enter(log, page, &log->end);
 }
 
+/* Decode a varint. No bounds check is needed, because only this file writes the pages. */
 static uint64_t name_number_read(const uint8_t **at)
 {
     uint64_t number = 0;
@@ -112,6 +119,7 @@ struct event_place name_log_oldest(const struct name_log *log)
 
 void name_log_seek(const struct name_log *log, struct event_place place, struct name_cursor *ret)
 {
+    /* Find the last page that starts before the place, by binary search. */
     uint64_t low = log->first_page, high = log->end.page;
     while (low < high) {
         uint64_t middle = high - (high - low) / 2;

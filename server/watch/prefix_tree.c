@@ -1,6 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* prefix_tree.c - see prefix_tree.h. A radix tree with 4-bit digits. Every node has a value or at least two
- * children. */
+/* prefix_tree.c - a radix tree that finds all watched prefixes of an event's name in one walk from the root.
+ *
+ * Keys are read as sequences of 4-bit digits, two per byte, so a node has 16 children. Chains of single children are
+ * collapsed: every node has a value or at least two children. Each node stores the whole prefix from the root, so
+ * splitting or merging an edge never changes another node's key. */
 #include "server/watch/prefix_tree.h"
 
 #include <stdlib.h>
@@ -13,7 +16,7 @@ enum { PREFIX_CHILDREN = 16 };
 struct prefix_node {
     size_t digits; /* length of the prefix of `key` that all keys in this subtree share */
     struct prefix_node *children[PREFIX_CHILDREN];
-    void *value;
+    void *value; /* NULL unless a key ends at this node */
     uint8_t key[];
 };
 
@@ -49,6 +52,7 @@ static void prefix_node_prune(struct prefix_node **link)
 
 bool prefix_tree_insert(struct prefix_node **tree, struct lockstep_payload key, void *value)
 {
+    /* `link` is the pointer to the current node, and `above` the pointer to the parent. */
     struct prefix_node **link = tree, **above = NULL;
 
     for (size_t digits = 2 * key.count, equal = 0; *link != NULL;) {
@@ -98,7 +102,8 @@ void prefix_tree_remove(struct prefix_node **tree, struct lockstep_payload key)
 
 void *prefix_tree_find(const struct prefix_node *tree, struct lockstep_payload key)
 {
-    /* This walk ends at the first byte that differs. Most names do so near the root, whose nodes are in the cache. */
+    /* Walk through the prefixes of the key until one has the full length. The walk stops at the first byte that
+     * differs, which for most names is near the root, where the nodes are in the CPU cache. */
     struct prefix_search search = {tree, 0};
     void *value = prefix_tree_next(&search, key);
     while (value != NULL && search.equal_bytes < key.count) value = prefix_tree_next(&search, key);

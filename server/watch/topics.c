@@ -1,12 +1,22 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* topics.c - see topics.h. A subscriber's cursor is in one of three ranges:
+/* topics.c - delivers events to many subscribers, without making each of them scan all events. Thread: loop.
  *
- *   the log of names   ├────────────────────────────────────┤   proves that nothing was missed, or finds the next event
+ * A topic is a watched name or prefix, shared by all subscribers who watch the same one. A place identifies an event
+ * by the position of its command and its number within that command. Each topic keeps copies of the matching events,
+ * so a quiet topic loses nothing when unrelated events overwrite the history.
+ *
+ * How a subscriber reads depends on how old the cursor is:
+ *
+ *   the name log       ├────────────────────────────────────┤   proves that nothing was missed, or finds the next event
  *   the history                       ├─────────────────────┤   is read record by record
  *   the topic's copies                      first ├─────────┤   are complete from `first` on, however old that is
  *
- * After a member's failure, thousands of subscribers come with bookmarks before `first`. They share one search, which passes
- * over the names once and moves each cursor to its next event. */
+ * When a member fails, thousands of subscribers reconnect here with bookmarks before `first`. Scanning the history once
+ * for each of them would be too slow. They share one search instead, which passes over the name log once, and moves
+ * each cursor to the subscriber's next event.
+ *
+ * A record can be stored before it may be delivered. The parameter `last` is the position of the last visible command.
+ * Labels such as W7 refer to the rules in server/watch/README.md. */
 #include "server/watch/topics.h"
 
 #include <stdlib.h>
@@ -20,14 +30,14 @@
 
 enum {
     TOPIC_SIZE_CLASSES = 32,
-    TOPIC_LOOK_BYTES = 16,    /* the cost of looking at a name or a subscriber, in the unit of history_next() */
-    TOPIC_APPEND_BYTES = 64,  /* the same for giving a copy to a topic */
-    TOPICS_EXPIRED_MAX = 256, /* topics and copies in one call of topics_expire() */
+    TOPIC_SCAN_COST_BYTES = 16, /* the cost of looking at a name or a subscriber, in the unit of history_next() */
+    TOPIC_APPEND_BYTES = 64,    /* the same for giving a copy to a topic */
+    TOPICS_EXPIRED_MAX = 256,   /* topics and copies in one call of topics_expire() */
 };
 
 #define TOPIC_KEEP_NS (TOPIC_KEEP_SECONDS * UINT64_C(1000000000))
 
-/* All matching topics share a copy, and each of them counts its full size. */
+/* A reference-counted copy of a record. All matching topics share one copy, but each topic is charged the full size. */
 struct topic_copy {
     uint32_t references, bytes;
     struct history_item item;
@@ -39,19 +49,19 @@ TAILQ_HEAD(subscriber_queue, subscriber);
 TAILQ_HEAD(topic_queue, topic);
 
 struct topic {
-    struct prefix_node **tree;
+    struct prefix_node **tree; /* the index that contains this topic */
     struct lockstep_payload key;
     struct event_place first;   /* the copies are complete from this place on */
     struct topic_copy **copies; /* those from `begin` to `end`, the oldest first */
     uint32_t begin, end, capacity;
     uint32_t bytes, subscriber_count;
 
-    struct subscriber_list asleep, searched;
-    struct event_place searched_from; /* no subscriber in `searched` wants an earlier event */
-    log_position wake_position;       /* wake the sleepers when this command becomes visible; 0 = not pending */
-    uint64_t aged_ns;                 /* time of the last visit by topics_expire() */
-    log_position aged_position;       /* the newest command at that time */
-    bool was_used;                    /* the topic has had a subscriber since then */
+    struct subscriber_list asleep, searched; /* this topic's subscribers in those two states */
+    struct event_place searched_from;        /* no subscriber in `searched` wants an earlier event */
+    log_position wake_position;              /* wake the sleepers when this command becomes visible; 0 = not pending */
+    uint64_t aged_at_ns;                     /* time of the last visit by topics_expire() */
+    log_position aged_position;              /* the newest command at that time */
+    bool was_used;                           /* the topic has had a subscriber since then */
 
     LIST_ENTRY(topic) size_link, pending_link;
     TAILQ_ENTRY(topic) age_link, unused_link;
@@ -64,14 +74,16 @@ struct topics {
     bool expects_subscribers; /* until set, the history is small, without topics or names (W10) */
     struct name_log *names;
     struct prefix_node *prefixes[2], *whole_names[2]; /* the index, by history_cursor.commands */
-    struct topic_queue by_age, unused;
+    struct topic_queue by_age, unused; /* all topics by aged_at_ns; and the topics without subscribers, oldest first */
     LIST_HEAD(, topic) by_size[TOPIC_SIZE_CLASSES]; /* by the leading zeros of topic.bytes, so the largest come first */
     LIST_HEAD(, topic) pending;                     /* topics with a wake_position */
-    uint64_t bytes, unused_count, now_ns;
+    uint64_t bytes;                                 /* sum of topic.bytes */
+    uint64_t unused_count;
+    uint64_t now_ns;   /* as of the last topics_expire() */
     log_position last; /* of the previous topics_work() */
     struct subscriber_queue ready, queued, searched;
-    struct name_cursor search;
-    log_position search_last;
+    struct name_cursor search; /* how far the running search has read */
+    log_position search_last;  /* the running search ends after this command */
 };
 
 static struct event_place subscriber_place(const struct subscriber *subscriber)
@@ -95,6 +107,7 @@ static struct topic_match topics_match_begin(const struct topics *topics, bool c
     return (struct topic_match){{topics->prefixes[commands], 0}, prefix_tree_find(topics->whole_names[commands], name)};
 }
 
+/* Return the next matching topic, or NULL at the end. The exact match comes first, and then the prefixes by length. */
 static struct topic *topics_match_next(struct topic_match *match, struct lockstep_payload name)
 {
     struct topic *whole = match->whole;
@@ -105,7 +118,7 @@ static struct topic *topics_match_next(struct topic_match *match, struct lockste
 /* --- the states of a subscriber --- */
 
 /* Change the subscriber's state, and move the subscriber to the lists for that state. */
-static void subscriber_enter(struct topics *topics, struct subscriber *subscriber, enum subscriber_state state)
+static void subscriber_set_state(struct topics *topics, struct subscriber *subscriber, enum subscriber_state state)
 {
     struct subscriber_queue *const queues[] = {[SUBSCRIBER_READY] = &topics->ready,
                                                [SUBSCRIBER_QUEUED] = &topics->queued,
@@ -120,6 +133,7 @@ static void subscriber_enter(struct topics *topics, struct subscriber *subscribe
     if (state == SUBSCRIBER_ASLEEP) LIST_INSERT_HEAD(&subscriber->topic->asleep, subscriber, topic_link);
     if (state != SUBSCRIBER_SEARCHED) return;
 
+    /* The new subscriber may want an earlier event than the others, so reset the topic's lower bound. */
     LIST_INSERT_HEAD(&subscriber->topic->searched, subscriber, topic_link);
     subscriber->topic->searched_from = (struct event_place){0, 0};
 }
@@ -138,6 +152,7 @@ static void subscriber_advance(struct subscriber *subscriber, struct event_place
     subscriber->cursor.edition = 0; /* invalidates the cached offset in the history */
 }
 
+/* Arrange to wake the topic's sleeping subscribers when this command becomes visible. The earliest request wins. */
 static void topic_wake_at(struct topics *topics, struct topic *topic, log_position position)
 {
     if (topic->wake_position == 0) LIST_INSERT_HEAD(&topics->pending, topic, pending_link);
@@ -148,11 +163,12 @@ static void topic_wake_now(struct topics *topics, struct topic *topic)
 {
     if (topic->wake_position != 0) LIST_REMOVE(topic, pending_link);
     topic->wake_position = 0;
-    while (!LIST_EMPTY(&topic->asleep)) subscriber_enter(topics, LIST_FIRST(&topic->asleep), SUBSCRIBER_READY);
+    while (!LIST_EMPTY(&topic->asleep)) subscriber_set_state(topics, LIST_FIRST(&topic->asleep), SUBSCRIBER_READY);
 }
 
 /* --- a topic's copies --- */
 
+/* Update the topic's size, the total, and the size class by which eviction finds the largest topics. */
 static void topic_set_bytes(struct topics *topics, struct topic *topic, uint32_t bytes)
 {
     if (topic->bytes != 0) LIST_REMOVE(topic, size_link);
@@ -185,6 +201,7 @@ static void topic_release(struct topics *topics, struct topic *topic, struct top
     if (topic->end - topic->begin < topic->capacity / 8) (void)topic_reallocate(topic);
 }
 
+/* Drop the oldest copy. The copies are then complete only from the following event on. */
 static void topic_drop_oldest(struct topics *topics, struct topic *topic)
 {
     struct topic_copy *copy = topic->copies[topic->begin++];
@@ -272,14 +289,17 @@ static void topic_unlist_unused(struct topics *topics, struct topic *topic)
     topics->unused_count--;
 }
 
+/* Start a new retention period for the topic. */
 static void topic_list_by_age(struct topics *topics, struct topic *topic)
 {
-    topic->aged_ns = topics->now_ns;
+    topic->aged_at_ns = topics->now_ns;
     topic->aged_position = history_newest(topics->history);
     topic->was_used = topic->subscriber_count > 0;
     TAILQ_INSERT_TAIL(&topics->by_age, topic, age_link);
 }
 
+/* Create a topic without subscribers. Copies begin with the next command; earlier events must be read from the
+ * history. */
 static struct topic *topic_open(struct topics *topics, struct prefix_node **tree, struct lockstep_payload key)
 {
     struct topic *topic = malloc(sizeof *topic + key.count);
@@ -310,6 +330,8 @@ static void topic_close(struct topics *topics, struct topic *topic)
 bool topics_expect_subscribers(struct topics *topics)
 {
     if (topics->expects_subscribers) return true;
+
+    /* No names were recorded until now, so the name log must not claim to cover earlier commands. */
     name_log_rewind(topics->names, history_newest(topics->history) + 1, true);
     topics->expects_subscribers = history_grow(topics->history, topics->history_bytes);
     return topics->expects_subscribers;
@@ -330,13 +352,13 @@ bool topics_subscribe(struct topics *topics, struct subscriber *subscriber)
     topic->subscriber_count++;
     topic->was_used = true;
     subscriber->topic = topic;
-    subscriber_enter(topics, subscriber, SUBSCRIBER_READY);
+    subscriber_set_state(topics, subscriber, SUBSCRIBER_READY);
     return true;
 }
 
 void topics_unsubscribe(struct topics *topics, struct subscriber *subscriber)
 {
-    subscriber_enter(topics, subscriber, SUBSCRIBER_TAKEN);
+    subscriber_set_state(topics, subscriber, SUBSCRIBER_TAKEN);
 
     /* An unused topic keeps collecting events for a while, in case the subscriber reconnects (W7). */
     if (--subscriber->topic->subscriber_count == 0) topic_list_unused(topics, subscriber->topic);
@@ -349,7 +371,7 @@ void topics_expire(struct topics *topics, uint64_t now_ns)
     topics->now_ns = now_ns;
     for (unsigned step = 0; step < TOPICS_EXPIRED_MAX; step++) {
         struct topic *topic = TAILQ_FIRST(&topics->by_age);
-        if (topic == NULL || now_ns - topic->aged_ns < TOPIC_KEEP_NS) return;
+        if (topic == NULL || now_ns - topic->aged_at_ns < TOPIC_KEEP_NS) return;
 
         /* First drop the copies that already existed at the previous visit. Then start a new period, or close the
          * topic. */
@@ -370,17 +392,20 @@ void topics_expire(struct topics *topics, uint64_t now_ns)
 static void search_begin(struct topics *topics)
 {
     struct event_place oldest = name_log_oldest(topics->names), from = {UINT64_MAX, 0};
+
+    /* Subscribers join only at the start of a search, because a running search may already have passed their
+     * bookmarks. */
     if (TAILQ_EMPTY(&topics->searched)) {
         topics->search_last = topics->last;
         while (!TAILQ_EMPTY(&topics->queued))
-            subscriber_enter(topics, TAILQ_FIRST(&topics->queued), SUBSCRIBER_SEARCHED);
+            subscriber_set_state(topics, TAILQ_FIRST(&topics->queued), SUBSCRIBER_SEARCHED);
     }
 
     /* Start at the earliest bookmark. The search cannot help subscribers that are older than the name log. */
     for (struct subscriber *next, *s = TAILQ_FIRST(&topics->searched); s != NULL; s = next) {
         next = TAILQ_NEXT(s, link);
         if (event_place_is_before(subscriber_place(s), oldest))
-            subscriber_enter(topics, s, SUBSCRIBER_READY);
+            subscriber_set_state(topics, s, SUBSCRIBER_READY);
         else if (event_place_is_before(subscriber_place(s), from))
             from = subscriber_place(s);
     }
@@ -394,38 +419,42 @@ static void search_end(struct topics *topics, struct event_place place)
     while (!TAILQ_EMPTY(&topics->searched)) {
         struct subscriber *subscriber = TAILQ_FIRST(&topics->searched);
         subscriber_advance(subscriber, place);
-        subscriber_enter(topics, subscriber, SUBSCRIBER_READY);
+        subscriber_set_state(topics, subscriber, SUBSCRIBER_READY);
     }
 }
 
-/* The search has come to an event of this topic. Subscribers with later bookmarks stay in the search. */
+/* The search has reached an event of this topic. Release the subscribers for whom this is the next event.
+ * Subscribers with later bookmarks have already seen the event, and stay in the search. */
 static void search_offer_event(struct topics *topics, struct topic *topic, int64_t *budget)
 {
     if (event_place_is_before(topics->search.place, topic->searched_from)) return;
 
+    /* Recompute the earliest remaining bookmark, so that events before that bookmark need not walk the list. */
     topic->searched_from = (struct event_place){UINT64_MAX, 0};
     for (struct subscriber *next, *s = LIST_FIRST(&topic->searched); s != NULL; s = next) {
         next = LIST_NEXT(s, topic_link);
-        *budget -= TOPIC_LOOK_BYTES;
+        *budget -= TOPIC_SCAN_COST_BYTES;
         if (!event_place_is_before(topics->search.place, subscriber_place(s))) {
             subscriber_advance(s, topics->search.place);
             s->is_at_match = true;
-            subscriber_enter(topics, s, SUBSCRIBER_READY);
+            subscriber_set_state(topics, s, SUBSCRIBER_READY);
         } else if (event_place_is_before(subscriber_place(s), topic->searched_from)) {
             topic->searched_from = subscriber_place(s);
         }
     }
 }
 
+/* Offer the search's current name to every matching topic. */
 static void search_offer_name(struct topics *topics, int64_t *budget)
 {
     const struct lockstep_payload name = {topics->search.name, topics->search.name_bytes};
     struct topic_match match = topics_match_begin(topics, false, name);
-    *budget -= TOPIC_LOOK_BYTES + (int64_t)name.count;
+    *budget -= TOPIC_SCAN_COST_BYTES + (int64_t)name.count;
     for (struct topic *topic = topics_match_next(&match, name); topic != NULL; topic = topics_match_next(&match, name))
         search_offer_event(topics, topic, budget);
 }
 
+/* Advance the shared search within the budget, starting a new search if subscribers are queued. */
 static void search_continue(struct topics *topics, int64_t *budget)
 {
     /* The last visible position has moved back (W3), so the search may have read too far. Abandon it. */
@@ -443,7 +472,8 @@ static void search_continue(struct topics *topics, int64_t *budget)
     }
 }
 
-/* Whether a search can move a cursor that is before its topic's copies. */
+/* Whether a search can advance a cursor that is before the topic's copies. The name log does not cover commands. A
+ * cursor that is already at a match needs the event's content, which only the history has. */
 static bool search_can_help(const struct topics *topics, const struct subscriber *subscriber)
 {
     return !subscriber->cursor.commands && !subscriber->is_at_match &&
@@ -473,7 +503,7 @@ bool topics_are_busy(const struct topics *topics)
 struct subscriber *topics_take_ready(struct topics *topics)
 {
     struct subscriber *subscriber = TAILQ_FIRST(&topics->ready);
-    if (subscriber != NULL) subscriber_enter(topics, subscriber, SUBSCRIBER_TAKEN);
+    if (subscriber != NULL) subscriber_set_state(topics, subscriber, SUBSCRIBER_TAKEN);
     return subscriber;
 }
 
@@ -482,6 +512,7 @@ static bool subscriber_is_before_topic(const struct subscriber *subscriber)
     return event_place_is_before(subscriber_place(subscriber), subscriber->topic->first);
 }
 
+/* Read from the history, up to the command at which the topic's copies begin. Returns like history_next(). */
 static int subscriber_read_history(struct topics *topics, struct subscriber *subscriber, log_position last,
                                    int64_t *budget, struct history_item *ret)
 {
@@ -493,11 +524,13 @@ static int subscriber_read_history(struct topics *topics, struct subscriber *sub
     return rc == LOCKSTEP_EGONE && search_can_help(topics, subscriber) ? 0 : rc;
 }
 
+/* Read from the topic's copies. Returns 1 with an item, or 0 if there is none or the budget is used up. */
 static int subscriber_read_topic(struct subscriber *subscriber, log_position last, int64_t *budget,
                                  struct history_item *ret)
 {
     const struct topic_copy *copy = topic_find_copy(subscriber->topic, subscriber_place(subscriber));
     if (copy == NULL || copy->item.record.head.position > last) {
+        /* The copies are complete, so nothing up to `last` matches. Advancing the cursor keeps the bookmark fresh. */
         subscriber_advance(subscriber, (struct event_place){last + 1, 0});
         return 0;
     }
@@ -540,12 +573,12 @@ void topics_wait(struct topics *topics, struct subscriber *subscriber, log_posit
         /* A subscriber that has just found an event will probably find more, and is faster without the shared
          * search. */
         bool searches = !has_read && subscriber_is_before_topic(subscriber) && search_can_help(topics, subscriber);
-        subscriber_enter(topics, subscriber, searches ? SUBSCRIBER_QUEUED : SUBSCRIBER_READY);
+        subscriber_set_state(topics, subscriber, searches ? SUBSCRIBER_QUEUED : SUBSCRIBER_READY);
         return;
     }
 
     /* topic_append() schedules wake-ups only for future records. Cover those that are stored but not yet visible. */
-    subscriber_enter(topics, subscriber, SUBSCRIBER_ASLEEP);
+    subscriber_set_state(topics, subscriber, SUBSCRIBER_ASLEEP);
     const struct topic_copy *copy = topic_find_copy(subscriber->topic, subscriber_place(subscriber));
     if (subscriber_is_before_topic(subscriber))
         topic_wake_at(topics, subscriber->topic, subscriber->cursor.position);
@@ -555,7 +588,7 @@ void topics_wait(struct topics *topics, struct subscriber *subscriber, log_posit
 
 void topics_wake(struct topics *topics, struct subscriber *subscriber)
 {
-    if (!subscriber_is_in_search(subscriber)) subscriber_enter(topics, subscriber, SUBSCRIBER_READY);
+    if (!subscriber_is_in_search(subscriber)) subscriber_set_state(topics, subscriber, SUBSCRIBER_READY);
 }
 
 /* --- writing --- */
@@ -565,7 +598,9 @@ static bool topics_want_commands(const struct topics *topics)
     return topics->prefixes[true] != NULL || topics->whole_names[true] != NULL;
 }
 
-/* A command left the log before its outcome arrived (W9). Without the payload, any command topic may have matched. */
+/* Handle a command that left the log before its outcome arrived. Without the payload, we cannot tell which topics
+ * match, so every command topic records a gap. Subscribers then get an error instead of silently missing the command
+ * (W9). */
 static void topics_lose_command(struct topics *topics, struct event_place place, size_t *spent_bytes)
 {
     for (struct topic *topic = TAILQ_FIRST(&topics->by_age); topic != NULL; topic = TAILQ_NEXT(topic, age_link)) {
@@ -579,6 +614,8 @@ static void topics_lose_command(struct topics *topics, struct event_place place,
 __attribute__((noinline)) static void topics_distribute(struct topics *topics, bool is_command, size_t *spent_bytes)
 {
     struct history_item item;
+
+    /* Start the budget at zero, so that the negated result is the cost of reading the log. */
     int64_t budget = 0;
     const bool is_known = history_last_added(topics->history, &budget, &item);
     *spent_bytes += (size_t)-budget;
