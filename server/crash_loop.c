@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* crash_loop.c - see crash_loop.h. */
+/* crash_loop.c - counts consecutive starts that did not finish, as one byte each in the file `crashes`. crash_loop.h
+ * explains why. */
 #include "server/crash_loop.h"
 
 #include <stdio.h>
@@ -7,7 +8,7 @@
 #include <unistd.h>
 
 enum { CRASH_LOOP_CRASHES_MAX = 3, CRASH_LOOP_BYTES_MIN = 128 << 20 };
-#define CRASH_LOOP_LOOK_NS  UINT64_C(50000000)
+#define CRASH_LOOP_POLL_NS  UINT64_C(50000000)
 #define CRASH_LOOP_DELAY_NS UINT64_C(60000000000)
 
 uint64_t crash_loop_open(struct crash_loop *crash_loop, const char *directory)
@@ -44,6 +45,6 @@ uint64_t crash_loop_look(struct crash_loop *crash_loop, struct node *node, uint6
         }
     }
 
-    crash_loop->look_ns = now_ns + CRASH_LOOP_LOOK_NS;
+    crash_loop->look_ns = now_ns + CRASH_LOOP_POLL_NS;
     return crash_loop->look_ns;
 }

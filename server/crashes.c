@@ -1,6 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* crashes.c - see crashes.h. The resolver is `lockstep --backtrace-process DATA_DIRECTORY HEX`, where HEX encodes a
- * struct backtrace. One ring of recent backtraces serves as both the work queue and the cache of results. */
+/* crashes.c - turns the raw backtrace of a crashed state machine into function names and line numbers. Thread: loop.
+ *
+ * This means reading the plugin's debug information, which the loop must not wait for. A child process called the
+ * resolver does the work: `lockstep --backtrace-process DATA_DIRECTORY HEX`, where HEX encodes a struct backtrace.
+ *
+ * One ring of recent backtraces serves as both the work queue and the cache. Entries before `resolved` have their
+ * frames, and those from `resolved` to `added` are waiting. Only one resolver runs at a time. */
 #include "server/crashes.h"
 
 #include <fcntl.h>
@@ -27,7 +32,7 @@ struct crashes {
     uint64_t resolved, added;
     struct crash {
         struct backtrace backtrace;
-        bool is_for_log;
+        bool is_for_log; /* log the frames once they are resolved */
         struct frames frames;
     } ring[CRASHES_KEPT];
 };
@@ -60,6 +65,8 @@ static void crashes_log_frames(struct diagnostics *log, const struct frames *fra
 
 static void crashes_start_resolver(struct crashes *all);
 
+/* Collect the resolver's output, and start the next resolver. This waits for the close callback because the handle
+ * is reused. */
 static void crashes_resolver_closed(uv_handle_t *handle)
 {
     struct crashes *all = handle->data;
@@ -83,6 +90,7 @@ static void crashes_resolver_exited(uv_process_t *handle, int64_t status, int si
     uv_close((uv_handle_t *)handle, crashes_resolver_closed);
 }
 
+/* Start a resolver for the oldest unresolved backtrace. */
 static void crashes_start_resolver(struct crashes *all)
 {
     char name[] = "lockstep", flag[] = CRASHES_PROCESS_FLAG, hex[2 * sizeof(struct backtrace) + 1];
@@ -129,6 +137,7 @@ const struct frames *crashes_find_backtrace(struct crashes *all, const char *dir
             return i < all->resolved ? &crash->frames : NULL;
     }
 
+    /* The backtrace is not in the cache. Queue it, so that a later call finds the frames. */
     crashes_add(all, directory, backtrace, false);
     return NULL;
 }

@@ -17,11 +17,12 @@
 #include "lockstep/errors.h"
 #include "transport/tcp/tcp.h"
 
-#define LOOK_NS  UINT64_C(500000000)
-#define RETRY_NS UINT64_C(30000000000)
+#define CREDENTIALS_POLL_NS UINT64_C(500000000)
+#define RETRY_NS            UINT64_C(30000000000)
 
 enum { SOURCES = NODE_RELOADS, SOURCE_FILES_MAX = 4 };
 
+/* The attributes by which a change of a file is detected. All zero for a missing file. */
 struct file_stamp {
     ino_t inode;
     off_t bytes;
@@ -33,13 +34,14 @@ struct outcome_text {
     char lists_why[TLS_WHY_BYTES_MAX]; /* set if everything but the revocation lists was loaded (TL6) */
 };
 
+/* A group of files that are loaded together. */
 struct credentials_source {
     const char *name;
     /* On success, activate the files and describe them. On failure, change nothing and give the reason. */
     bool (*read)(struct credentials *credentials, struct outcome_text *outcome);
     const char *paths[SOURCE_FILES_MAX];
     struct file_stamp stamps[SOURCE_FILES_MAX];
-    uint64_t read_ns;                   /* when to read the files; UINT64_MAX = up to date */
+    uint64_t read_at_ns;                /* when to read the files; UINT64_MAX = up to date */
     char refusal[SERVER_WHY_BYTES_MAX]; /* why the last reload failed; "" = success */
     const char *refused;                /* the kind of file that was rejected */
 };
@@ -50,7 +52,7 @@ struct credentials {
     struct access access;
     struct credentials_source sources[SOURCES];
     struct credentials_source relay; /* only its paths and stamps: the relay reads the files itself */
-    uint64_t look_ns, generation;
+    uint64_t poll_at_ns, generation;
 };
 
 /* The revocation list to load, or NULL. The default file is optional until first loaded: after that, a file that
@@ -83,6 +85,8 @@ static bool credentials_open_context(const struct credentials *credentials, stru
     return true;
 }
 
+/* Load and activate the CAs, the certificate, the key and the revocation lists. On failure, the previous ones stay
+ * in use. */
 static bool credentials_read_certificates(struct credentials *credentials, struct outcome_text *outcome)
 {
     const struct server_options *o = credentials->options;
@@ -94,6 +98,9 @@ static bool credentials_read_certificates(struct credentials *credentials, struc
     char why[TLS_WHY_BYTES_MAX];
 
     if (!credentials_open_context(credentials, files, &context, outcome)) return false;
+
+    /* Check the new certificate as the peers will. Activating one that they reject would cut this node off from the
+     * cluster. */
     tls_context_use_map(context, &credentials->access.map);
     if (tls_context_check_node(context, o->node.cluster, o->node.members[o->node.self].name, &ca_expires_s, why) != 0) {
         text_append(outcome->text, sizeof outcome->text, "%s: %s", files.certificate, why);
@@ -142,6 +149,7 @@ static bool credentials_check_map(const struct credentials *credentials, const s
     return false;
 }
 
+/* Load and activate [access] from the configuration file. Other settings are not reloaded. */
 static bool credentials_read_access(struct credentials *credentials, struct outcome_text *outcome)
 {
     struct config *config = NULL;
@@ -149,13 +157,13 @@ static bool credentials_read_access(struct credentials *credentials, struct outc
     struct access fresh = {.generation = credentials->access.generation};
 
     /* The whole file is checked, because a misspelt table or key would silently drop permissions or names. */
-    bool good = config_read(credentials->options->config_path, &config, &error) == 0 &&
-                server_file_check(config, outcome->text) == 0 && access_read(&fresh, config, &error) == 0;
+    bool is_loaded = config_read(credentials->options->config_path, &config, &error) == 0 &&
+                     server_file_check(config, outcome->text) == 0 && access_read(&fresh, config, &error) == 0;
     config_close(config);
     text_append(outcome->text, sizeof outcome->text, "%s", error.text);
 
     text_append(fresh.map.cluster, sizeof fresh.map.cluster, "%s", credentials->options->node.cluster);
-    if (!good || !credentials_check_map(credentials, &fresh.map, outcome)) {
+    if (!is_loaded || !credentials_check_map(credentials, &fresh.map, outcome)) {
         access_close(&fresh);
         return false;
     }
@@ -166,8 +174,8 @@ static bool credentials_read_access(struct credentials *credentials, struct outc
     return true;
 }
 
-/* Whether a file has changed since the previous call. */
-static bool credentials_source_changed(struct credentials_source *source)
+/* Record the current stamps of the source's files. Returns whether any differs from the previous call. */
+static bool credentials_source_update_stamps(struct credentials_source *source)
 {
     struct file_stamp stamps[SOURCE_FILES_MAX] = {0};
     for (unsigned i = 0; i < SOURCE_FILES_MAX && source->paths[i] != NULL; i++) {
@@ -181,6 +189,8 @@ static bool credentials_source_changed(struct credentials_source *source)
     return changed;
 }
 
+/* Read the validity period of the relay's certificate, for the expiry warning. The times are 0 if the file is
+ * unreadable. */
 static void credentials_read_relay_dates(struct credentials *credentials)
 {
     struct certificate_file file;
@@ -195,33 +205,36 @@ static void credentials_read_relay_dates(struct credentials *credentials)
 uint64_t credentials_look(struct credentials *credentials, struct diagnostics *log, bool forced, uint64_t now_ns)
 {
     if (credentials == NULL) return UINT64_MAX;
-    if (!forced && now_ns < credentials->look_ns) return credentials->look_ns;
+    if (!forced && now_ns < credentials->poll_at_ns) return credentials->poll_at_ns;
 
-    credentials->look_ns = now_ns + LOOK_NS;
-    if (credentials_source_changed(&credentials->relay)) credentials_read_relay_dates(credentials);
+    credentials->poll_at_ns = now_ns + CREDENTIALS_POLL_NS;
+    if (credentials_source_update_stamps(&credentials->relay)) credentials_read_relay_dates(credentials);
 
     for (unsigned i = 0; i < SOURCES; i++) {
         struct credentials_source *source = &credentials->sources[i];
 
-        /* Wait until two consecutive checks find the same files, so that a writer can finish. */
-        if (credentials_source_changed(source)) source->read_ns = credentials->look_ns;
-        if (!forced && now_ns < source->read_ns) continue;
+        /* After a change, postpone the read to the next poll. A renewal writes the certificate and the key
+         * separately, and reading in between would find a pair that does not match. */
+        if (credentials_source_update_stamps(source)) source->read_at_ns = credentials->poll_at_ns;
+        if (!forced && now_ns < source->read_at_ns) continue;
 
         struct outcome_text outcome = {0};
-        bool good = source->read(credentials, &outcome);
-        source->refused = good ? "revocation lists" : source->name;
+        bool is_loaded = source->read(credentials, &outcome);
+
+        /* Even a successful reload may have rejected the revocation lists. */
+        source->refused = is_loaded ? "revocation lists" : source->name;
         source->refusal[0] = 0;
-        text_append(source->refusal, sizeof source->refusal, "%s", good ? outcome.lists_why : outcome.text);
+        text_append(source->refusal, sizeof source->refusal, "%s", is_loaded ? outcome.lists_why : outcome.text);
 
         /* Retry a rejected source periodically: a certificate can become valid without any file changing. */
-        source->read_ns = source->refusal[0] == 0 ? UINT64_MAX : now_ns + RETRY_NS;
+        source->read_at_ns = source->refusal[0] == 0 ? UINT64_MAX : now_ns + RETRY_NS;
 
-        if (good) {
+        if (is_loaded) {
             credentials->generation++;
 
             /* The certificate and certificate_name must match, so this reload may have fixed the other source. */
             struct credentials_source *other = &credentials->sources[(i + 1) % SOURCES];
-            if (other->read_ns != UINT64_MAX) other->read_ns = MIN(other->read_ns, credentials->look_ns);
+            if (other->read_at_ns != UINT64_MAX) other->read_at_ns = MIN(other->read_at_ns, credentials->poll_at_ns);
             diagnostics_format(log, NODE_LOG_INFO, "tls", "%s reloaded: %s", source->name, outcome.text);
         }
 
@@ -229,7 +242,7 @@ uint64_t credentials_look(struct credentials *credentials, struct diagnostics *l
             diagnostics_format(log, NODE_LOG_WARN, "tls", "%s rejected, keeping the previous ones: %s", source->refused,
                                source->refusal);
     }
-    return credentials->look_ns;
+    return credentials->poll_at_ns;
 }
 
 uint64_t credentials_generation(const struct credentials *credentials)
@@ -250,6 +263,7 @@ void credentials_refusals(const struct credentials *credentials, char ret[NODE_R
 /* Without TLS, every port must be bound to loopback, unless `insecure` is set (TL5). */
 static int credentials_check_exposure(const struct server_options *o, char *why, size_t why_capacity)
 {
+    /* Find the first listen address that is not loopback, if there is one. */
     const char *address = tcp_address_is_loopback(o->listen_client) ? o->listen_peer : o->listen_client;
     if (tcp_address_is_loopback(address) && o->listen_monitor[0] != 0) address = o->listen_monitor;
     if (o->insecure || tcp_address_is_loopback(address)) return 0;
@@ -284,8 +298,8 @@ int credentials_open(const struct server_options *options, struct credentials **
         struct outcome_text outcome = {0};
 
         /* Record the stamps before reading, so that a change during the read is noticed later. */
-        (void)credentials_source_changed(source);
-        source->read_ns = UINT64_MAX;
+        (void)credentials_source_update_stamps(source);
+        source->read_at_ns = UINT64_MAX;
         if (source->read(credentials, &outcome)) continue;
 
         /* Certificate errors may be transient: the clock gets set, or an agent delivers or renews the files. */

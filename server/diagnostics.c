@@ -1,5 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* diagnostics.c - see diagnostics.h. Thread: any, and the writer thread.
+/* diagnostics.c - the server log. Thread: any, and the writer thread.
+ *
+ * A write to stderr blocks if the reader is slow, and a blocked leader would stop sending heartbeats. Callers
+ * therefore only format a line and push it into a bounded queue, and a dedicated thread does the writing. That
+ * thread also keeps the most recent lines for support bundles.
+ *
  * O_NONBLOCK cannot replace the thread, because the flag would also affect the shell and other nodes that share the
  * terminal. Nor can poll(): a pipe with several writers may be full again before the write. */
 #include "server/diagnostics.h"
@@ -83,12 +88,14 @@ bool diagnostics_copy_kept(struct diagnostics *log, struct buffer *to)
     return true;
 }
 
-/* journald adds its own timestamp, and takes the level from a syslog priority prefix. */
+/* Write one line. For journald, which adds its own timestamp, the time and level are replaced by a syslog priority
+ * prefix. */
 static void log_line_write(struct diagnostics *log, struct line *line)
 {
     static const char *const prefixes[] = {"<3>", "<4>", "<6>", "<7>"};
     size_t from = 0;
 
+    /* The state machine's output may contain application data, and so stays out of support bundles. */
     if (!line->is_of_machine) log_line_keep(log, line);
     if (log->to_journal) {
         /* Overwrite the end of the time and level with the prefix, and write from there. */
@@ -98,7 +105,8 @@ static void log_line_write(struct diagnostics *log, struct line *line)
     log_write_all(log->fd, line->text + from, line->bytes - from);
 }
 
-/* JOURNAL_STREAM is inherited even if stderr is redirected, so compare the device and inode. */
+/* Whether the descriptor leads to journald. JOURNAL_STREAM is inherited even if stderr is redirected, so compare the
+ * device and inode. */
 static bool log_is_journal(int fd)
 {
     const char *stream = getenv("JOURNAL_STREAM");
@@ -152,6 +160,7 @@ static void *log_thread_run(void *context)
         struct line line;
         while (mpsc_try_pop(&log->lines, &line)) log_line_write(log, &line);
 
+        /* Report dropped lines directly, bypassing the queue that was full. */
         uint64_t dropped = atomic_load_explicit(&log->dropped, memory_order_relaxed);
         if (dropped != reported) {
             char text[64];

@@ -1,5 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* digests.c - see digests.h. A digest is a sum of hashes, and therefore independent of order. Digests detect
+/* digests.c - hashes the settings that must be equal on all nodes. Members exchange these digests in their reports,
+ * so that `status` can warn about a configuration file that was changed on only some of them.
+ *
+ * A digest is a sum of hashes, and therefore independent of the order of keys and list items. Digests detect
  * mistakes, not attacks: members trust each other's reports anyway. */
 #include "server/digests.h"
 
@@ -16,7 +19,7 @@ static uint64_t digest_extend(uint64_t hash, const char *text, size_t bytes)
     return hash;
 }
 
-/* A comma-separated value is hashed as a set. */
+/* Add a setting to each digest that covers the key. A comma-separated value is hashed as a set. */
 static void digests_add_value(void *context, const char *key, const char *value, const char *origin)
 {
     struct setting_digests *digests = context;
@@ -39,8 +42,8 @@ struct setting_digests digests_compute(const struct server_options *options, con
 {
     struct setting_digests ret = {{0}};
 
-    /* A zero digest is not compared. A node without [tls] already differs in tls.peers, so the digests of
-     * credentials stay zero there. */
+    /* Start each digest at 1, because 0 means "do not compare". A node without [tls] leaves the digests of the
+     * credentials at 0: that node already differs in tls.peers, and further warnings would add nothing. */
     for (unsigned i = 0; i < EQUAL_SETTINGS; i++)
         ret.of[i] = credentials != NULL || !equal_setting_kinds[i].is_reloaded;
     server_values_visit(options, credentials_access(credentials), digests_add_value, &ret);

@@ -1,5 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* folders.c - see folders.h. */
+/* folders.c - checks a node's directories before they are used.
+ *
+ * The checks of owners and mounts turn an obscure I/O error during startup into a message that says how to fix the
+ * cause. The checks of writers are for security: the node loads plugins from these directories, so anyone who can
+ * write there can run code as the node (Z5 in server/api/README.md). */
 #include "server/folders.h"
 
 #include <errno.h>
@@ -20,7 +24,7 @@
 #include "base/volume.h"
 #include "lockstep/errors.h"
 
-/* The result is overwritten by the next call. */
+/* The name of a user, or the number if there is no name. The result is overwritten by the next call. */
 static const char *user_name(uid_t id)
 {
     static char number[16];
@@ -73,7 +77,7 @@ static bool group_is_private(const struct stat *about)
            (strcmp(group->gr_name, user_name(about->st_uid)) == 0 || strcmp(group->gr_name, user_name(geteuid())) == 0);
 }
 
-/* A user who may write the node's data or plugins can run code as the node. */
+/* Return EINVAL if another user can write the path. A missing path passes. `what` names the path in the message. */
 static int writers_check(const char *what, const char *path, char *why, size_t why_capacity)
 {
     struct stat about;
@@ -123,6 +127,7 @@ bool folder_is_own(const char *directory)
         struct stat about;
         (void)snprintf(path, sizeof path, "%s%s", directory, names[i]);
 
+        /* Use lstat(), so that a symbolic link planted by another user does not pass as our directory. */
         if (lstat(path, &about) != 0 || !S_ISDIR(about.st_mode)) return false;
         if (about.st_uid != geteuid() || (about.st_mode & (S_IWGRP | S_IWOTH)) != 0) return false;
     }
@@ -132,6 +137,8 @@ bool folder_is_own(const char *directory)
 
 /* --- flushes --- */
 
+/* Create a file without a name, so that an interrupted measurement leaves nothing behind. Returns -1 with errno on
+ * failure. */
 static int nameless_file_open(const char *directory)
 {
     char path[4096 + 16];
@@ -145,6 +152,7 @@ static int nameless_file_open(const char *directory)
     return fd;
 }
 
+/* Time `count` writes of one page, each followed by a flush. Returns false with errno on failure. */
 static bool flushes_run(int fd, uint64_t *took_ns, unsigned count)
 {
     enum { PAGE_BYTES = 4096 };

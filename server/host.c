@@ -1,5 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* host.c - see host.h. */
+/* host.c - samples disk space, file descriptors, memory and CPU time.
+ *
+ * statvfs() can block on a failing disk, and counting descriptors can be slow. A helper thread therefore samples
+ * those values once per second into atomic fields. host_read() combines them with the values that are cheap to read
+ * on the loop thread. */
 #include "server/host.h"
 
 #include <dirent.h>
@@ -33,10 +37,10 @@ struct host {
     /* Written by the thread. */
     struct host_disk data, journal;
     _Atomic uint32_t descriptors;
-    uint32_t looks_unlisted; /* samples since the descriptors were last listed */
+    uint32_t samples_since_listing; /* samples since the descriptors were last listed */
 };
 
-static void host_disk_look(struct host_disk *disk)
+static void host_sample_disk(struct host_disk *disk)
 {
     struct statvfs about;
     if (disk->path[0] == 0 || statvfs(disk->path, &about) != 0) return;
@@ -44,8 +48,9 @@ static void host_disk_look(struct host_disk *disk)
     disk->size_bytes = (uint64_t)about.f_blocks * about.f_frsize;
 }
 
-/* Linux 6.2 and later report the count as the size of /proc/self/fd. On older kernels, list the directory. */
-static void host_descriptors_look(struct host *host)
+/* Count the open descriptors. Linux 6.2 and later report the count as the size of /proc/self/fd. On older kernels,
+ * list the directory. */
+static void host_sample_descriptors(struct host *host)
 {
     struct stat about;
     if (stat("/proc/self/fd", &about) == 0 && about.st_size > 0) {
@@ -54,7 +59,7 @@ static void host_descriptors_look(struct host *host)
     }
 
     /* The more descriptors are open, the less often they are listed. */
-    if (host->looks_unlisted++ < host->descriptors / LISTED_PER_SAMPLE) return;
+    if (host->samples_since_listing++ < host->descriptors / LISTED_PER_SAMPLE) return;
     DIR *folder = opendir("/proc/self/fd");
     if (folder == NULL) return;
 
@@ -64,14 +69,14 @@ static void host_descriptors_look(struct host *host)
     (void)closedir(folder);
 
     host->descriptors = count - 1; /* excluding the descriptor used for the listing */
-    host->looks_unlisted = 0;
+    host->samples_since_listing = 0;
 }
 
-static void host_look(struct host *host)
+static void host_sample(struct host *host)
 {
-    host_descriptors_look(host);
-    host_disk_look(&host->data);
-    host_disk_look(&host->journal);
+    host_sample_descriptors(host);
+    host_sample_disk(&host->data);
+    host_sample_disk(&host->journal);
 }
 
 static void *host_thread_run(void *context)
@@ -79,13 +84,14 @@ static void *host_thread_run(void *context)
     struct host *host = context;
 
     while (!host->closing) {
-        host_look(host);
+        host_sample(host);
         park_sleep(&host->park, HOST_LOOK_NS);
     }
     return NULL;
 }
 
-/* Read once at startup. The node tracks later backups in memory. */
+/* Read the time of the last backup from the marker file. This runs once at startup; the node tracks later backups in
+ * memory. */
 static void host_read_backup_mark(const struct host_disk *data, struct node_host *facts)
 {
     char path[sizeof data->path + sizeof BACKUP_MARK];
@@ -107,7 +113,7 @@ int host_open(const struct node_options *options, struct host **ret)
     host->facts.started_ns = clock_read_ns(CLOCK_REALTIME);
     host_read_backup_mark(&host->data, &host->facts);
     host->facts.memory_bytes_max = system_memory_bytes();
-    host_look(host);
+    host_sample(host);
 
     if (park_thread_start(&host->thread, "ls-host", host_thread_run, host) != 0) {
         free(host);
@@ -125,6 +131,8 @@ void host_close(struct host *host)
     host->closing = true;
     park_wake(&host->park);
 
+    /* Do not let a hung disk block the shutdown. After a timeout the thread may still use the struct, which is
+     * therefore leaked. */
     const struct timespec deadline = {.tv_sec = time(NULL) + 5};
     if (pthread_timedjoin_np(host->thread, NULL, &deadline) == 0) free(host);
 }

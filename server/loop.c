@@ -1,9 +1,16 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* loop.c - see loop.h.
- * Waking the loop costs a system call only while the loop sleeps. The loop sets `asleep`, then reads `woken`, then
- * sleeps. A waking thread sets `woken`, then reads `asleep`, then rings. All four accesses are seq_cst, so at least
- * one side sees the other. On the loop's own thread no ring is needed: the next iteration comes before the next sleep.
- * Source: Redis's beforeSleep; rule S7 of the doorbell, between threads instead of processes. */
+/* loop.c - runs the node on a libuv loop. One iteration of the node runs just before libuv would sleep, as in
+ * Redis's beforeSleep.
+ *
+ * Wake-ups. Another thread wakes the loop by ringing the doorbell, a libuv async handle. That costs a system call,
+ * so it is done only while the loop sleeps. The loop sets `asleep`, then reads `woken`, and then sleeps. A waking
+ * thread sets `woken`, then reads `asleep`, and then rings. All four accesses are seq_cst, so at least one side sees
+ * the other's store, and no wake-up is lost. Shared-memory peers use the same protocol (S7).
+ *
+ * Journal writes. The journal is the write-ahead log. On a fast disk, the loop thread writes the journal between two
+ * iterations, which saves two context switches. If the disk then hung, the node would stop answering peers and
+ * clients. The journal thread therefore acts as a watchdog: after STAND_IN_NS it runs the loop as a "stand-in",
+ * until the write returns. The mutex `running` ensures that only one thread at a time is inside the loop. */
 #include "server/loop.h"
 
 #include <pthread.h>
@@ -80,6 +87,7 @@ static uint64_t env_random(void *context)
     return value;
 }
 
+/* Make one of the node's threads look for work. May be called from any thread. */
 static void env_wake(void *context, enum node_thread thread)
 {
     struct loop *loop = context;
@@ -98,9 +106,13 @@ static void env_wake(void *context, enum node_thread thread)
     /* Every command wakes the loop, so avoid the locked instruction where possible. */
     if (loop == own && loop->woken) return;
     bool was_woken = atomic_exchange(&loop->woken, true);
+
+    /* Only the first waker has to ring. The loop's own thread never rings, because before_sleep() checks `woken`
+     * before sleeping. */
     if (!was_woken && loop != own && atomic_load(&loop->asleep)) (void)uv_async_send(&loop->doorbell);
 }
 
+/* Sleep on a worker thread. Returns false if the threads are shutting down, and the caller should abandon the work. */
 static bool env_pause(void *context, uint64_t ns)
 {
     const struct loop *loop = context;
@@ -186,7 +198,7 @@ static bool loop_stand_in(struct loop *loop)
 
 /* The kernel assigns signals to the main thread, even while that thread waits for a disk. Briefly unblocking them
  * delivers the pending signals to the calling thread instead. */
-static void signals_take(void)
+static void signals_deliver_pending(void)
 {
     sigset_t none, blocked;
     (void)sigemptyset(&none);
@@ -194,6 +206,7 @@ static void signals_take(void)
     (void)pthread_sigmask(SIG_SETMASK, &blocked, NULL);
 }
 
+/* Do one round of a worker thread's work. Returns how long the thread may sleep. */
 static uint64_t loop_thread_work(void *context, enum node_thread which)
 {
     struct loop *loop = context;
@@ -213,11 +226,14 @@ static uint64_t loop_thread_work(void *context, enum node_thread which)
 static void journal_dispatch(struct loop *loop)
 {
     if (loop->is_stand_in) {
-        signals_take();
+        signals_deliver_pending();
         if (loop->writing_since_ns == 0) uv_stop(&loop->uv);
     }
 
     if (!loop->journal_due || loop->threads == NULL) return;
+
+    /* journal_due stays set only if loop_run() is to do the write. A stand-in never writes, because the disk is
+     * already stalled. */
     loop->journal_due =
         !loop->is_stand_in && loop->owner.journal_is_quick != NULL && loop->owner.journal_is_quick(loop->owner.context);
     if (loop->journal_due)
@@ -233,6 +249,7 @@ static void loop_timer_fired(uv_timer_t *timer)
     (void)timer; /* the timer only wakes the loop */
 }
 
+/* Run one iteration of the node, and set the timer that limits libuv's following sleep. */
 static void before_sleep(uv_prepare_t *prepare)
 {
     struct loop *loop = prepare->data;
@@ -355,6 +372,9 @@ void loop_run(struct loop *loop, const struct loop_owner *owner)
     pthread_mutex_lock(&loop->running);
     own = loop;
     loop->ending = false;
+
+    /* uv_run() returns either after loop_end(), or because journal_dispatch() wants this thread to write the
+     * journal. */
     while (!loop->ending) {
         (void)uv_run(&loop->uv, UV_RUN_DEFAULT);
         if (loop->journal_due && loop->threads != NULL) journal_write_here(loop);
@@ -386,6 +406,7 @@ void loop_close(struct loop *loop)
     uv_close((uv_handle_t *)&loop->terminate, NULL);
     uv_close((uv_handle_t *)&loop->interrupt, NULL);
 
+    /* Run the close callbacks, and wait for the killed child processes. */
     (void)uv_run(&loop->uv, UV_RUN_DEFAULT);
     int rc = uv_loop_close(&loop->uv);
     lk_assert(rc == 0); /* fails if a handle was not closed */

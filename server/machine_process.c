@@ -1,7 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* machine_process.c - see machine_process.h. Threads: the state machine, and the snapshot writer.
- * The process runs until the node kills it or dies. It holds none of the node's files or sockets, and shares no
- * memory with the node except the channel and a read-only mapping of the log (J9). */
+/* machine_process.c - the main function of the child process that runs a state machine. Threads: the state machine,
+ * and the snapshot writer.
+ *
+ * The state machine is the user's code, and may crash, hang or leak. In a separate process, it cannot take the node
+ * down (X1 in server/node/apply/README.md). The process maps the shared memory, enters the sandbox, loads the plugin, and
+ * then lets the runner apply commands until the node kills the process or dies.
+ *
+ * The shared memory begins with the page, which holds the wake-up flags. The channel follows, with the queues to and
+ * from the node, and with the board, which holds the setup and the runner's status. Besides these, the process has
+ * only a read-only mapping of the log, and none of the node's files or sockets. */
 #include "server/machine_process.h"
 
 #include <fcntl.h>
@@ -31,6 +38,8 @@ static struct {
     bool was_read; /* since the pages were last unmapped */
 } log_mapping;
 
+/* Wake the node's loop. The system call is needed only if the loop is asleep and nobody has woken it yet; see
+ * loop.c. */
 static void page_wake_node(void *context)
 {
     (void)context;
@@ -70,6 +79,7 @@ static void *writer_run(void *runner)
     return NULL;
 }
 
+/* Leave the reason for a failed start on the board, where the node reads it, and exit. */
 _Noreturn static void machine_process_fail(struct channel_board *board, enum fault_cause cause, int error,
                                            const char *why)
 {
@@ -77,6 +87,7 @@ _Noreturn static void machine_process_fail(struct channel_board *board, enum fau
     _exit(1);
 }
 
+/* Tie this process's lifetime to the node's, and close the descriptors inherited by accident. */
 static void machine_process_isolate(pid_t node)
 {
     (void)prctl(PR_SET_PDEATHSIG, SIGKILL);
@@ -93,7 +104,7 @@ static void machine_process_isolate(pid_t node)
 }
 
 /* Make the OOM killer choose a dry run first, then the active state machine, and the node last. */
-static void machine_process_rank(bool is_dry_run)
+static void machine_process_set_oom_score(bool is_dry_run)
 {
     enum { SCORE_MAX = 1000 };
     int node_score = 0;
@@ -106,6 +117,7 @@ static void machine_process_rank(bool is_dry_run)
     (void)fclose(score);
 }
 
+/* Read the stored plugin, enter the sandbox, and load the plugin. Exits the process on failure. */
 static void machine_process_load(struct channel_board *board, const char *directory, struct plugin *ret)
 {
     const struct runner_setup *setup = &board->setup;
@@ -119,7 +131,8 @@ static void machine_process_load(struct channel_board *board, const char *direct
     if (realpath(directory, path) != NULL)
         text_append(path, sizeof path, "/" VERSION_FOLDER "/%s.so", version_hex(&setup->file).text);
 
-    /* The order matters. The sandbox forbids opening files, and loading the plugin already runs the plugin's code. */
+    /* The order matters. The file was read above because the sandbox forbids opening files. The sandbox is entered
+     * before plugin_load(), because loading already runs the plugin's constructors. */
     if (!setup->is_unconfined) {
         confinement_guard_pipes();
         rc = confinement_enter(why, sizeof why);
@@ -176,7 +189,7 @@ struct memory_limit {
     uint64_t runner_bytes;  /* in use before the state machine was opened */
     uint64_t machine_bytes; /* 0 = no limit */
     uint64_t entry_bytes;   /* in use before the first command of a leaking entry (X14); 0 = not known yet */
-    bool has_reserve;
+    bool has_reserve;       /* the state machine may use a quarter more than its limit */
 };
 
 /* The limit at which malloc() fails, in quarters of runner.memory (X3). A leaking state machine needs a reserve to
@@ -266,8 +279,10 @@ void machine_process_main(int argc, char **argv)
     (void)close(MACHINE_FD_MEMORY);
     struct channel_board *board = page_board();
 
-    machine_process_rank(board->setup.is_dry_run);
+    machine_process_set_oom_score(board->setup.is_dry_run);
     (void)prctl(PR_SET_NAME, board->setup.verifies ? "ls-verifier" : "ls-machine");
+
+    /* Verifying a snapshot is background work, and must not slow down the active state machine. */
     if (board->setup.verifies) (void)!nice(10);
     channel_protect(board);
     if (page->dumps_no_core) (void)setrlimit(RLIMIT_CORE, &(struct rlimit){0, 0});

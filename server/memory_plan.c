@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* memory_plan.c - see memory_plan.h. The sum is:
+/* memory_plan.c - divides the memory limit, so that the node rejects requests before the kernel kills it:
  *
  *   limit = fixed     what the settings reserve: the ring, the watch history, and the queues to the state machine and the peers
  *         + buffers   what clients can make the node hold: half of the remainder, and at most a third of the limit
@@ -32,6 +32,7 @@ static uint64_t memory_resident_bytes(const struct node_options *node)
     return PROCESSES_BYTES + node->ring_bytes + node->ring_bytes / 8;
 }
 
+/* The memory that the settings reserve regardless of the number of clients. */
 static uint64_t memory_fixed_bytes(const struct node_options *node)
 {
     const uint64_t history_bytes = node->events_bytes + node->events_bytes / 4;
@@ -41,6 +42,8 @@ static uint64_t memory_fixed_bytes(const struct node_options *node)
     return memory_resident_bytes(node) + history_bytes + MACHINE_QUEUES_BYTES + reads_bytes + peers_bytes;
 }
 
+/* Divide the buffers among their users. The first five shares add up to the whole; the JSON process is not part of
+ * that sum. */
 static void memory_share_buffers(const struct server_options *options, struct memory_plan *plan)
 {
     const uint64_t bytes = plan->buffers_bytes;
@@ -65,6 +68,8 @@ struct memory_plan memory_plan_make(const struct server_options *options)
     plan.machine_bytes = remainder_bytes - MIN(plan.buffers_bytes, remainder_bytes);
     memory_share_buffers(options, &plan);
 
+    /* A node that cannot sustain ordinary load must not start. One that would run short only with every queue full
+     * starts with a warning. */
     const uint64_t start_bytes = memory_resident_bytes(&options->node) + buffers_bytes_min;
     const uint64_t full_load_bytes = plan.fixed_bytes + 2 * buffers_bytes_min;
     if (limit_bytes < full_load_bytes) {

@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* notify.c - see notify.h. Each periodic message repeats the whole state. So a message that finds the manager's queue
- * full is simply dropped, and the next message makes up for it. */
+/* notify.c - implements systemd's sd_notify protocol, which consists of text datagrams on a Unix socket.
+ *
+ * The socket never blocks, so a message is dropped if systemd's queue is full. That is harmless, because each
+ * periodic message repeats the whole state. */
 #include "server/notify.h"
 
 #include <errno.h>
@@ -15,13 +17,14 @@
 
 enum { NOTIFY_EVERY_US = 1000000, NOTIFY_MESSAGE_BYTES = 2048 };
 
+/* The numeric value of an environment variable, or 0 if the variable is not set. */
 static uint64_t notify_variable(const char *name)
 {
     const char *text = getenv(name);
     return text != NULL ? strtoull(text, NULL, 10) : 0;
 }
 
-/* A name is a path, or begins with "@" for the abstract namespace. Returns 0 or an errno. */
+/* Open the socket for `name`, which is a path, or begins with "@" for the abstract namespace. Returns 0 or an errno. */
 static int notify_socket_open(struct notify *notify, const char *name)
 {
     size_t name_bytes = strlen(name);
@@ -59,7 +62,8 @@ static void notify_send(const struct notify *notify, const char *message)
                  notify->address_bytes);
 }
 
-/* "STATUS=Working normally; n2 follows n1". The texts of an overview have no line breaks. */
+/* Append the line for `systemctl status`, such as "STATUS=Working normally; n2 follows n1". A newline would end the
+ * field, but the overview's texts contain none. */
 static void notify_append_status(const struct overview *o, char message[NOTIFY_MESSAGE_BYTES])
 {
     const struct overview_node *self = &o->nodes[o->self];

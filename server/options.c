@@ -4,7 +4,11 @@
  *
  * For each key, flags override the environment, which overrides the file. Each value remembers its source, so that
  * every error can point to a location. Nothing is created and no host name is resolved here, so an error has no side
- * effects. All nodes use the same file, and relative paths start at the file's directory. */
+ * effects. All nodes use the same file, and relative paths start at the file's directory.
+ *
+ * The table `settings` drives almost everything. Every source converts a value to text and calls setting_apply(),
+ * which parses the text into the row's field of struct server_options. Checks that involve several settings run
+ * afterwards. Start reading at server_options_read(), at the end of the file. */
 #include "base/buffer.h"
 #include "base/dial.h"
 #include "server/api/port/access.h"
@@ -219,6 +223,7 @@ static unsigned setting_number(size_t offset)
 /* Limits that no setting changes. */
 enum { PROPOSALS_MAX = 65536, QUERIES_MAX = CHANNEL_TAGS_MAX, SESSION_REPLIES_BYTES = 64 << 20 };
 
+/* The kinds of sources, in order of increasing precedence. */
 enum origin { ORIGIN_DEFAULT, ORIGIN_FILE, ORIGIN_ENVIRONMENT, ORIGIN_FLAG };
 
 struct source {
@@ -227,12 +232,13 @@ struct source {
     struct config_place place; /* for FILE */
 };
 
+/* The state of one reading of the configuration. */
 struct reader {
     const struct config *config;
     struct server_options *options;
-    struct source sources[SETTINGS];
+    struct source sources[SETTINGS]; /* where each setting's current value came from */
     struct source client[RAFT_MEMBERS_MAX], peer[RAFT_MEMBERS_MAX];
-    const struct config_value *nodes[RAFT_MEMBERS_MAX];
+    const struct config_value *nodes[RAFT_MEMBERS_MAX]; /* each member's [node.NAME] table */
     char *why;
 };
 
@@ -271,7 +277,7 @@ __attribute__((format(printf, 3, 4))) static int complain(struct reader *reader,
 
 static const struct source whole_file = {.origin = ORIGIN_DEFAULT};
 
-static struct source in_file(struct config_place place)
+static struct source source_in_file(struct config_place place)
 {
     return (struct source){.origin = ORIGIN_FILE, .place = place};
 }
@@ -337,6 +343,7 @@ static uint64_t setting_load(const struct setting *setting, const struct server_
     return setting->field_bytes == sizeof(uint32_t) ? *(const uint32_t *)at : *(const uint64_t *)at;
 }
 
+/* Store a number in a field of the setting's width. Always returns 0. */
 static int setting_store(const struct setting *setting, uint64_t number, void *to)
 {
     if (setting->field_bytes == sizeof(bool))
@@ -408,6 +415,7 @@ static void hint_add(struct hint *hint, const char *separator, const char *word)
     (void)snprintf(hint->text + used, sizeof hint->text - used, "%s%s", fits ? separator : hint_more, fits ? word : "");
 }
 
+/* Suggest the valid word that is closest to a misspelt one, or list all valid words if none is close. */
 static struct hint hint_of(const char *word, const char *const *words, size_t count)
 {
     struct hint ret = {""};
@@ -429,6 +437,7 @@ static const char *setting_key_in(const struct setting *setting, const char *tab
     return strlen(table) == bytes && memcmp(table, setting->key, bytes) == 0 ? dot + 1 : NULL;
 }
 
+/* List the keys that are valid in a table, and return their number. */
 static size_t keys_of(const char *table, const char *ret[SETTINGS])
 {
     size_t count = 0;
@@ -454,11 +463,11 @@ static int value_apply(struct reader *reader, unsigned number, const struct conf
         const char *form = setting_is_number(setting) ? kinds[setting->kind].form : "a string";
         if (setting->kind == KIND_COUNT) form = "a whole number without quotes";
         if (setting->kind == KIND_SWITCH) form = "true or false, without quotes";
-        struct source source = in_file(value->place);
+        struct source source = source_in_file(value->place);
         return complain(reader, &source, "%s is %s; write %s", setting->key, config_type_name(value->type), form);
     }
 
-    return setting_apply(reader, number, text, in_file(value->place));
+    return setting_apply(reader, number, text, source_in_file(value->place));
 }
 
 /* Read a key of a table; "" = before the first table. */
@@ -469,9 +478,10 @@ static int key_read(struct reader *reader, const char *table, const struct confi
     for (unsigned i = 0; i < SETTINGS; i++)
         if (!settings[i].is_of_node && strcmp(settings[i].key, key) == 0) return value_apply(reader, i, value);
 
+    /* An unknown key is an error, because a misspelt setting would otherwise be ignored silently. */
     const char *keys[SETTINGS];
     const struct hint hint = hint_of(value->key, keys, keys_of(table, keys));
-    const struct source source = in_file(value->key_place);
+    const struct source source = source_in_file(value->key_place);
     if (table[0] != 0) return complain(reader, &source, "[%s] has no key \"%.64s\"; %s", table, value->key, hint.text);
     return complain(reader, &source, "there is no key \"%.64s\" before the first table; %s", value->key, hint.text);
 }
@@ -481,7 +491,7 @@ static int advertised_address_store(struct reader *reader, const struct config_v
                                     struct source *source)
 {
     const char *address = value->as.string.text;
-    *source = in_file(value->place);
+    *source = source_in_file(value->place);
 
     int rc = address_check(reader, source, value->key, address);
     if (rc != 0) return rc;
@@ -501,7 +511,7 @@ static int options_node_read(struct reader *reader, const struct config_value *t
     size_t key_count = 2 + keys_of("node", keys + 2);
     keys[key_count++] = "certificate_name";
     struct node_options *node = &reader->options->node;
-    struct source source = in_file(table->key_place);
+    struct source source = source_in_file(table->key_place);
 
     if (table->type != CONFIG_TABLE)
         return complain(reader, &source, "[node] has a key \"%.64s\"; a node is a table of its own: [node.NAME]",
@@ -518,17 +528,17 @@ static int options_node_read(struct reader *reader, const struct config_value *t
     for (const struct config_value *value = table->as.children.first; value != NULL; value = value->next) {
         size_t i = 0;
         while (i < key_count && strcmp(keys[i], value->key) != 0) i++;
-        source = in_file(value->key_place);
+        source = source_in_file(value->key_place);
         if (i == key_count)
             return complain(reader, &source, "[node.%s] has no key \"%.64s\"; %s", table->key, value->key,
                             hint_of(value->key, keys, key_count).text);
         if (strcmp(value->key, "certificate_name") == 0) continue; /* access.c reads this key */
 
-        source = in_file(value->place);
+        source = source_in_file(value->place);
         if (value->type != CONFIG_STRING)
             return complain(reader, &source, "%s is %s; write a string", value->key, config_type_name(value->type));
 
-        /* self_find() reads `data` and the listen addresses later, and only for this node. */
+        /* own_member_select() reads `data` and the listen addresses later, and only for this node. */
         int rc = 0;
         if (strcmp(value->key, "client") == 0)
             rc = advertised_address_store(reader, value, member->client, &reader->client[peer]);
@@ -537,7 +547,7 @@ static int options_node_read(struct reader *reader, const struct config_value *t
         if (rc != 0) return rc;
     }
 
-    source = in_file(table->place);
+    source = source_in_file(table->place);
     if (member->client[0] == 0)
         return complain(reader, &source, "[node.%s] has no client; write client = \"HOST:PORT\"", table->key);
     if (member->peer[0] == 0)
@@ -545,6 +555,7 @@ static int options_node_read(struct reader *reader, const struct config_value *t
     return 0;
 }
 
+/* Read one top-level table of the file, or reject an unknown table. */
 static int table_read(struct reader *reader, const struct config_value *table)
 {
     char names[SETTINGS][32];
@@ -559,7 +570,7 @@ static int table_read(struct reader *reader, const struct config_value *table)
     }
     tables[table_count++] = "access";
 
-    const struct source source = in_file(table->key_place);
+    const struct source source = source_in_file(table->key_place);
     size_t i = 0;
     while (i < table_count && strcmp(tables[i], table->key) != 0) i++;
     if (i == table_count && strcmp(table->key, "testing") != 0)
@@ -584,6 +595,7 @@ static int file_read(struct reader *reader)
 
 int server_file_check(const struct config *config, char why[SERVER_WHY_BYTES_MAX])
 {
+    /* Parse into scratch options, so that checking a reloaded file cannot affect the running node. */
     struct reader reader = {.config = config, .options = calloc(1, sizeof *reader.options), .why = why};
     if (reader.options == NULL) return text_fail(LOCKSTEP_ENOMEM, why, SERVER_WHY_BYTES_MAX, "out of memory");
 
@@ -618,6 +630,7 @@ static int environment_read(struct reader *reader, const struct server_override 
     return 0;
 }
 
+/* Apply the command-line flags. */
 static int overrides_read(struct reader *reader, const struct server_override *overrides, size_t count)
 {
     for (size_t o = 0; o < count; o++) {
@@ -648,7 +661,7 @@ static struct hint member_names(const struct node_options *node)
 }
 
 /* Determine which member this process runs, and apply the settings in that member's table. */
-static int self_find(struct reader *reader, const char *name)
+static int own_member_select(struct reader *reader, const char *name)
 {
     struct node_options *node = &reader->options->node;
 
@@ -672,7 +685,7 @@ static int self_find(struct reader *reader, const char *name)
         if (!settings[i].is_of_node) continue;
         const struct config_value *value = config_find(table, settings[i].key);
         if (value != NULL)
-            rc = setting_apply(reader, i, value->as.string.text, in_file(value->place));
+            rc = setting_apply(reader, i, value->as.string.text, source_in_file(value->place));
         else if (i == SETTING(listen_client))
             rc = setting_apply(reader, i, self->client, reader->client[node->self]);
         else if (i == SETTING(listen_peer))
@@ -700,12 +713,13 @@ static int addresses_check(struct reader *reader)
 
 /* Of two conflicting settings, the source to name in the error: the one with the higher precedence, which the user
  * probably set last. */
-static const struct source *blame(const struct reader *reader, unsigned a, unsigned b)
+static const struct source *source_to_blame(const struct reader *reader, unsigned a, unsigned b)
 {
     return reader->sources[a].origin >= reader->sources[b].origin ? &reader->sources[a] : &reader->sources[b];
 }
 
-/* LMDB reserves only address space for the log: 1 TiB, or an eighth of the address space if that is less. */
+/* The size of LMDB's map: 1 TiB, or an eighth of the address space if that is less. The map takes only address
+ * space, not memory or disk space. */
 static uint64_t map_bytes_of_host(void)
 {
     struct rlimit limit;
@@ -731,6 +745,7 @@ static void derived_apply(struct server_options *o)
     if (o->memory_limit_bytes == 0) o->memory_limit_bytes = system_memory_bytes();
 }
 
+/* Check the constraints on sizes that a simple range cannot express. */
 static int sizes_check(struct reader *reader)
 {
     const struct server_options *o = reader->options;
@@ -746,7 +761,7 @@ static int sizes_check(struct reader *reader)
 
     /* Uncommitted entries may fill only a quarter of the ring, and the largest entry must fit (R10). */
     if (n->ring_bytes / 4 < n->entry_bytes_max)
-        return complain(reader, blame(reader, SETTING(node.ring_bytes), SETTING(node.command_bytes_max)),
+        return complain(reader, source_to_blame(reader, SETTING(node.ring_bytes), SETTING(node.command_bytes_max)),
                         "limits.command %s is not below a quarter of limits.ring %s; make the ring larger",
                         text_write_bytes(n->command_bytes_max).text, text_write_bytes(n->ring_bytes).text);
     return 0;
@@ -759,7 +774,7 @@ static int data_default_apply(struct reader *reader)
 {
     const struct source variable = {.origin = ORIGIN_ENVIRONMENT, .key = "STATE_DIRECTORY"};
     const struct config_value *table = reader->nodes[reader->options->node.self];
-    const struct source source = in_file(table->place);
+    const struct source source = source_in_file(table->place);
     const char *folders = getenv(variable.key);
 
     if (reader->sources[SETTING(node.data_directory)].origin != ORIGIN_DEFAULT) return 0;
@@ -775,6 +790,7 @@ static int data_default_apply(struct reader *reader)
     return rc;
 }
 
+/* Prefix a relative path with the configuration file's directory, in place. */
 static int path_join(struct reader *reader, const struct source *source, char *path, size_t capacity)
 {
     char joined[2 * 4096];
@@ -783,6 +799,7 @@ static int path_join(struct reader *reader, const struct source *source, char *p
     return text_store(reader, source, "path", joined, path, capacity);
 }
 
+/* Determine the base directory, and resolve the data and journal directories against it. */
 static int paths_resolve(struct reader *reader, const char *config_path)
 {
     struct server_options *o = reader->options;
@@ -828,6 +845,7 @@ static int tls_path_resolve(struct reader *reader, unsigned number)
     return rc != 0 ? rc : path_join(reader, &reader->sources[number], path, setting->field_bytes);
 }
 
+/* Decide whether TLS is enabled, and resolve the paths of the TLS files. */
 static int tls_options_finish(struct reader *reader)
 {
     struct server_tls_options *tls = &reader->options->tls;
@@ -838,7 +856,7 @@ static int tls_options_finish(struct reader *reader)
     for (unsigned i = 0; i < SETTINGS; i++)
         if (setting_key_in(&settings[i], "tls") != NULL) tls->on |= reader->sources[i].origin != ORIGIN_DEFAULT;
     if (!tls->on && access != NULL) {
-        const struct source source = in_file(access->key_place);
+        const struct source source = source_in_file(access->key_place);
         return complain(reader, &source,
                         "[access] has no effect without certificates that name the clients; add [tls]");
     }
@@ -873,6 +891,7 @@ static struct server_origin origin_of(const struct source *source)
     return ret;
 }
 
+/* Save where each value came from, as text, because the parsed file is about to be freed. */
 static void origins_keep(const struct reader *reader)
 {
     struct server_origins *origins = &reader->options->origins;
@@ -883,7 +902,7 @@ static void origins_keep(const struct reader *reader)
     }
 }
 
-/* The result may be in `scratch`. */
+/* Format a setting's effective value. The result may point into `scratch`. */
 static const char *setting_value(const struct setting *setting, const struct server_options *options,
                                  struct text_bytes *scratch)
 {
@@ -1032,7 +1051,7 @@ int server_options_read(const char *path, const char *node_name, const struct se
         lk_assert(rc == 0);
     }
     rc = file_read(&reader);
-    if (rc == 0) rc = self_find(&reader, node_name);
+    if (rc == 0) rc = own_member_select(&reader, node_name);
     if (rc == 0) rc = environment_read(&reader, overrides, override_count);
     if (rc == 0) rc = overrides_read(&reader, overrides, override_count);
 

@@ -1,5 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* processes.c - see processes.h. */
+/* processes.c - the node's side of state machine processes. Thread: loop.
+ *
+ * Several such processes can run at once: the active state machine, a dry run, and a snapshot verifier. Each gets
+ * its own shared memory, in a memfd. All share one doorbell, an eventfd that wakes the node's loop.
+ *
+ * The node may close a process that is still running, or keep reading the shared memory of one that has exited. The
+ * struct and the mapping are therefore reference-counted, with one reference for the node and one for libuv. */
 #include "server/processes.h"
 
 #include <fcntl.h>
@@ -20,11 +26,11 @@
 #include "statemachine/runner/crash.h"
 
 struct process {
-    struct node_process face; /* must be first: the node gets a pointer to this member */
+    struct node_process base; /* must be first: the node gets a pointer to this member */
     uv_process_t handle;
     struct machine_page *page;
-    size_t bytes;
-    struct version_id file;
+    size_t bytes;           /* size of the shared mapping at `page` */
+    struct version_id file; /* the version of the plugin */
     bool may_dump_core;
     uint64_t cpu_ns;       /* counted so far */
     unsigned owners;       /* the node and libuv; the last of them frees the struct */
@@ -66,12 +72,12 @@ static void process_handle_closed(uv_handle_t *handle)
     process_release(handle->data);
 }
 
-/* The node needs no wake-up here, because an iteration follows every libuv callback. */
+/* Record how the process ended. The node needs no wake-up, because an iteration follows every libuv callback. */
 static void process_exited(uv_process_t *handle, int64_t status, int signal)
 {
     struct process *process = handle->data;
-    process->face.ended = signal != 0 ? CAUSE_SIGNAL : CAUSE_EXIT;
-    process->face.detail = signal != 0 ? signal : (int)status;
+    process->base.ended = signal != 0 ? CAUSE_SIGNAL : CAUSE_EXIT;
+    process->base.detail = signal != 0 ? signal : (int)status;
 
     /* SIGKILL comes from outside, for example from the OOM killer, and leaves no core dump. */
     if (signal != 0 && signal != SIGKILL && process->all != NULL) {
@@ -82,40 +88,43 @@ static void process_exited(uv_process_t *handle, int64_t status, int signal)
     uv_close((uv_handle_t *)handle, process_handle_closed);
 }
 
+/* Remove the process from the list, and kill it unless it has already exited. A second call does nothing. */
 static void process_kill(struct process *process)
 {
     if (process->all == NULL) return;
     LIST_REMOVE(process, link);
     process->all = NULL;
-    if (process->face.ended == CAUSE_NONE) (void)uv_process_kill(&process->handle, SIGKILL);
+    if (process->base.ended == CAUSE_NONE) (void)uv_process_kill(&process->handle, SIGKILL);
 }
 
-static void process_close(struct node_process *face)
+static void process_close(struct node_process *base)
 {
-    process_kill((struct process *)face);
-    process_release((struct process *)face);
+    process_kill((struct process *)base);
+    process_release((struct process *)base);
 }
 
-static void process_wake(struct node_process *face, enum runner_thread thread)
+static void process_wake(struct node_process *base, enum runner_thread thread)
 {
-    park_wake(&((struct process *)face)->page->parks[thread]);
+    park_wake(&((struct process *)base)->page->parks[thread]);
 }
 
-static void process_ask_backtrace(struct node_process *face)
+/* Signal a hung state machine to record a backtrace. */
+static void process_ask_backtrace(struct node_process *base)
 {
-    if (face->ended == CAUSE_NONE) (void)uv_process_kill(&((struct process *)face)->handle, CRASH_SIGNAL_HANG);
+    if (base->ended == CAUSE_NONE) (void)uv_process_kill(&((struct process *)base)->handle, CRASH_SIGNAL_HANG);
 }
 
-static uint64_t process_resident_bytes(struct node_process *face)
+static uint64_t process_resident_bytes(struct node_process *base)
 {
-    return face->ended == CAUSE_NONE ? process_memory_read(((struct process *)face)->handle.pid).resident_bytes : 0;
+    return base->ended == CAUSE_NONE ? process_memory_read(((struct process *)base)->handle.pid).resident_bytes : 0;
 }
 
-static uint64_t process_allocated_bytes(struct node_process *face)
+/* The memory that the state machine has allocated beyond the runner's baseline, or 0 if that is not known. */
+static uint64_t process_allocated_bytes(struct node_process *base)
 {
-    struct process *process = (struct process *)face;
+    struct process *process = (struct process *)base;
     uint64_t runner_bytes = process->page->runner_bytes;
-    if (face->ended != CAUSE_NONE || runner_bytes == 0) return 0;
+    if (base->ended != CAUSE_NONE || runner_bytes == 0) return 0;
 
     uint64_t data_bytes = process_memory_read(process->handle.pid).data_bytes;
     return data_bytes > runner_bytes ? data_bytes - runner_bytes : 0;
@@ -132,8 +141,8 @@ static bool process_map(struct process *process, int fd, const struct runner_set
     if (memory == MAP_FAILED) return false;
 
     process->page = memory;
-    process->face.memory = (uint8_t *)memory + MACHINE_PAGE_BYTES;
-    channel_prepare(process->face.memory, setup);
+    process->base.memory = (uint8_t *)memory + MACHINE_PAGE_BYTES;
+    channel_prepare(process->base.memory, setup);
     return true;
 }
 
@@ -175,7 +184,7 @@ int processes_start(struct processes *all, const char *directory, const struct r
 {
     struct process *process = malloc(sizeof *process);
     if (process == NULL) return LOCKSTEP_ENOMEM;
-    *process = (struct process){.face = {.wake = process_wake,
+    *process = (struct process){.base = {.wake = process_wake,
                                          .resident_bytes = process_resident_bytes,
                                          .allocated_bytes = process_allocated_bytes,
                                          .ask_backtrace = process_ask_backtrace,
@@ -193,7 +202,7 @@ int processes_start(struct processes *all, const char *directory, const struct r
 
     process->all = all;
     LIST_INSERT_HEAD(&all->list, process, link);
-    *ret = &process->face;
+    *ret = &process->base;
     return 0;
 }
 
@@ -221,7 +230,7 @@ uint64_t processes_spent_ns(struct processes *all)
     for (struct process *process = LIST_FIRST(&all->list); process != NULL; process = LIST_NEXT(process, link)) {
         clockid_t clock;
         struct timespec used;
-        if (process->face.ended != CAUSE_NONE) continue; /* another process may have the pid by now */
+        if (process->base.ended != CAUSE_NONE) continue; /* another process may have the pid by now */
         if (clock_getcpuclockid(process->handle.pid, &clock) != 0 || clock_gettime(clock, &used) != 0) continue;
 
         uint64_t cpu_ns = (uint64_t)used.tv_sec * 1000000000 + (uint64_t)used.tv_nsec;
@@ -231,7 +240,8 @@ uint64_t processes_spent_ns(struct processes *all)
     return spent_ns;
 }
 
-static void processes_rung(uv_poll_t *poll, int status, int events)
+/* Reset the eventfd. Waking libuv was the only purpose; the next iteration finds the work. */
+static void processes_drain_doorbell(uv_poll_t *poll, int status, int events)
 {
     eventfd_t count;
     (void)status;
@@ -253,7 +263,7 @@ int processes_open(uv_loop_t *loop, struct diagnostics *log, struct processes **
 
     all->poll.data = all;
     all->log = log;
-    (void)uv_poll_start(&all->poll, UV_READABLE, processes_rung);
+    (void)uv_poll_start(&all->poll, UV_READABLE, processes_drain_doorbell);
     *ret = all;
     return 0;
 }

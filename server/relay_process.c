@@ -1,5 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* relay_process.c - see relay_process.h. Owns: the child process. */
+/* relay_process.c - supervises the relay, the child process that carries messages from this shard to other shards.
+ * Thread: loop. Owns: the child process.
+ *
+ * Only a shard's leader runs a relay. The relay keeps no state of its own, so the node simply kills it on losing
+ * leadership, and restarts it after a crash. To show that it is not hung, the relay writes heartbeats to a pipe. */
 #include "server/relay_process.h"
 
 #include <errno.h>
@@ -11,12 +15,12 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-#define RELAY_LOOK_NS    UINT64_C(100000000)
-#define RELAY_RESTART_NS (100 * RELAY_LOOK_NS) /* a relay that exits on its own is misconfigured, so back off */
+#define RELAY_POLL_NS    UINT64_C(100000000)
+#define RELAY_RESTART_NS (100 * RELAY_POLL_NS) /* a relay that exits on its own is misconfigured, so back off */
 
 /* A relay writes one byte per second. Count checks instead of time, so that a stalled host does not get the relay
  * killed. */
-enum { RELAY_SILENT_LOOKS_MAX = 100 };
+enum { RELAY_SILENT_POLLS_MAX = 100 };
 
 void relay_process_stop(struct relay_process *relay)
 {
@@ -28,14 +32,17 @@ void relay_process_stop(struct relay_process *relay)
     *relay = (struct relay_process){0};
 }
 
+/* Whether the relay connects with TLS. Where plaintext is still allowed, a relay without a certificate uses
+ * plaintext. */
 static bool relay_process_has_tls(const struct server_tls_options *tls)
 {
     return tls->on && (tls->clients == TLS_REQUIRE || access(tls->relay_certificate, F_OK) == 0);
 }
 
-/* A node starts without these files, because its cluster may never become a shard. */
-static bool relay_process_has_files(struct relay_process *relay, const struct server_tls_options *tls,
-                                    struct diagnostics *log)
+/* Return whether the relay's certificate and key are readable or not needed, and log a problem once. This is not
+ * checked at startup, because the cluster may never become a shard. */
+static bool relay_process_check_files(struct relay_process *relay, const struct server_tls_options *tls,
+                                      struct diagnostics *log)
 {
     const char *path = access(tls->relay_certificate, R_OK) != 0 ? tls->relay_certificate : tls->relay_key;
     int error = relay_process_has_tls(tls) && access(path, R_OK) != 0 ? errno : 0;
@@ -50,7 +57,8 @@ static bool relay_process_has_files(struct relay_process *relay, const struct se
     return error == 0;
 }
 
-/* Empty paths keep the client from taking files from the environment. */
+/* Unused paths are "" rather than NULL, because the client library would replace NULL by a path from the
+ * environment. */
 void relay_process_files(const struct server_tls_options *tls, struct lockstep_client_options *ret)
 {
     bool has_tls = relay_process_has_tls(tls);
@@ -102,7 +110,7 @@ static void relay_process_kill_if_hung(struct relay_process *relay, struct diagn
     char bytes[64];
     if (read(relay->heartbeats, bytes, sizeof bytes) > 0) relay->silent_looks = 0;
 
-    if (++relay->silent_looks != RELAY_SILENT_LOOKS_MAX) return;
+    if (++relay->silent_looks != RELAY_SILENT_POLLS_MAX) return;
     diagnostics_line(log, NODE_LOG_WARN, "relay", "the relay has hung for 10 s, and is killed");
     (void)kill(relay->pid, SIGKILL);
 }
@@ -131,12 +139,12 @@ uint64_t relay_process_look(struct relay_process *relay, const struct server_opt
     }
 
     if (now_ns < relay->look_ns) return relay->look_ns;
-    relay->look_ns = now_ns + RELAY_LOOK_NS;
+    relay->look_ns = now_ns + RELAY_POLL_NS;
 
     if (relay->pid != 0) {
         relay_process_kill_if_hung(relay, log);
         relay_process_reap(relay, log, now_ns);
-    } else if (relay_process_has_files(relay, &options->tls, log)) {
+    } else if (relay_process_check_files(relay, &options->tls, log)) {
         int error = relay_process_start(relay, options, node);
         if (error != 0) {
             diagnostics_format(log, NODE_LOG_WARN, "relay", "the relay cannot be started: %s", strerror(error));

@@ -77,8 +77,8 @@ struct server {
 
 /* --- signals and limits of the process --- */
 
-/* A mapped file was truncated or cannot be read. The process cannot continue, and the message shows that this is not
- * a crash of lockstep. */
+/* Handle SIGBUS, which means that a mapped file was truncated or cannot be read. The process cannot continue. The
+ * message points the operator to the disk, because the signal alone would look like a bug in lockstep. */
 static void on_bus_error(int number)
 {
     static const char text[] =
@@ -116,6 +116,8 @@ static void crash_signals_catch(void)
     for (size_t i = 0; i < sizeof numbers / sizeof numbers[0]; i++) {
         struct sigaction before;
         (void)sigaction(numbers[i], &action, &before);
+
+        /* If the handler is already installed, keep the saved action. Chaining to ourselves would loop forever. */
         if (before.sa_sigaction != on_crash_signal) inherited_actions[numbers[i]] = before;
     }
 }
@@ -148,6 +150,7 @@ static void process_prepare(struct server *server)
     (void)mallopt(M_MMAP_THRESHOLD, ENTRY_BYTES_MAX);
     (void)mallopt(M_TRIM_THRESHOLD, 4 * ENTRY_BYTES_MAX);
 
+    /* Raise the soft limit of open files to the hard limit. */
     struct rlimit files;
     (void)getrlimit(RLIMIT_NOFILE, &files); /* fails only for a wrong argument */
     if (setrlimit(RLIMIT_NOFILE, &(struct rlimit){files.rlim_max, files.rlim_max}) == 0)
@@ -185,6 +188,8 @@ static int server_exit_code(int error)
     }
 }
 
+/* Exit after a failure of the running node. Only the log is flushed, because closing the modules could hang on the
+ * disk. */
 _Noreturn static void server_exit_failed(struct server *server, int error, const char *why)
 {
     diagnostics_format(server->log, NODE_LOG_ERROR, "server", "the node is exiting: %s", why);
@@ -193,6 +198,7 @@ _Noreturn static void server_exit_failed(struct server *server, int error, const
     _exit(error == LOCKSTEP_EINVAL ? SERVER_EXIT_FAILED : server_exit_code(error));
 }
 
+/* Start draining. server_iterate() ends the loop when the node and the API server are drained, or after STOP_MS. */
 static void stop_begin(struct server *server, const char *why)
 {
     const struct node_env *env = loop_env(server->loop);
@@ -206,7 +212,7 @@ static void stop_begin(struct server *server, const char *why)
 }
 
 /* Once per second, pass resource usage and settings to the node, for its reports and metrics. */
-static void server_host_tell(struct server *server)
+static void server_report_host(struct server *server)
 {
     const struct node_env *env = loop_env(server->loop);
     struct node_host facts = host_read(server->host, processes_spent_ns(loop_processes(server->loop)));
@@ -219,7 +225,8 @@ static void server_host_tell(struct server *server)
     size_t monitor_bytes = strlen(server->options.listen_monitor) + 1;
     if (monitor_bytes <= sizeof facts.monitor) memcpy(facts.monitor, server->options.listen_monitor, monitor_bytes);
 
-    /* The digests change only when the credentials are reloaded. */
+    /* Recompute the digests only after the credentials were reloaded. Adding 1 makes the first call differ from the
+     * initial 0. */
     uint64_t generation = credentials_generation(server->credentials) + 1;
     if (server->digested != generation) server->digests = digests_compute(&server->options, server->credentials);
     server->digested = generation;
@@ -245,15 +252,16 @@ static uint64_t server_iterate(void *context)
     const struct node_env *env = loop_env(server->loop);
     uint64_t deadline = node_deadline_ns(server->node);
     uint64_t now_ns = env->now_ns(env->context);
-    if (now_ns >= server->host_due_ns) server_host_tell(server);
+    if (now_ns >= server->host_due_ns) server_report_host(server);
 
     /* Each periodic task returns the time at which to run next. */
-    const uint64_t looks_ns[] = {
+    const uint64_t task_deadlines_ns[] = {
         server->host_due_ns, crash_loop_look(&server->crash_loop, server->node, now_ns),
         credentials_look(server->credentials, server->log, atomic_exchange(&reload_asked, false), now_ns),
         notify_look(&server->notify, server->node, now_ns),
         relay_process_look(&server->relay, &server->options, server->node, server->log, now_ns)};
-    for (size_t i = 0; i < sizeof looks_ns / sizeof *looks_ns; i++) deadline = MIN(deadline, looks_ns[i]);
+    for (size_t i = 0; i < sizeof task_deadlines_ns / sizeof *task_deadlines_ns; i++)
+        deadline = MIN(deadline, task_deadlines_ns[i]);
 
     if (!server->stopping && node_removed(server->node)) {
         diagnostics_line(server->log, NODE_LOG_WARN, "server",
@@ -269,6 +277,8 @@ static uint64_t server_iterate(void *context)
     return MIN(deadline, server->stop_deadline_ns);
 }
 
+/* Handle SIGTERM or SIGINT. With --keep-quorum, SIGTERM only records the request, and draining starts once the
+ * remaining members have a quorum without this node (O11). */
 static void server_stop_signal(void *context, int number)
 {
     struct server *server = context;
@@ -322,6 +332,7 @@ static void server_relay_files(void *context, struct lockstep_client_options *re
     relay_process_files(&server->options.tls, ret);
 }
 
+/* Write one of the files of a support bundle; see api_options.file_write. */
 static bool server_file_write(void *context, enum api_file file, struct buffer *to)
 {
     const struct server *server = context;
@@ -423,14 +434,16 @@ static struct node_build server_build(void)
     return ret;
 }
 
+/* Fill in the options that depend on this host and this build, and open the node. */
 static int server_node_start(struct server *server, char *why, size_t why_capacity)
 {
     struct node_options *o = &server->options.node;
     o->plugin = &server->plugin;
     o->build = server_build();
 
-    /* Plugins are accepted only from authenticated peers (U8). Without TLS anyone can pose as a peer, even on loopback.
- * There, the node can instead trust a local data directory that belongs to the same user. */
+    /* Accept plugin files only from authenticated peers, because a plugin is code, and without TLS anyone can pose
+     * as a peer, even on loopback. A loopback-only node may instead take the file from a local data directory that
+     * belongs to the same user (U8). */
     const struct tls_policy *tls = credentials_policy(server->credentials);
     o->names_are_proven = tls != NULL && tls->peers == TLS_REQUIRE;
     o->files_travel = o->names_are_proven;
@@ -448,7 +461,8 @@ static int server_node_start(struct server *server, char *why, size_t why_capaci
     return node_open(o, loop_env(server->loop), &owner, &server->node, why, why_capacity);
 }
 
-/* Peers on the same host read the ring through shared memory; other peers use the transport that is already open. */
+/* Wrap the TCP transport in the shared-memory transport. Peers on the same host then read the ring directly, and all
+ * others still use TCP. */
 static int shared_memory_open(struct server *server, const struct tcp_options *tcp, char *why, size_t why_capacity)
 {
     struct local_options local = {
@@ -494,6 +508,7 @@ static int peer_port_open(struct server *server, char *why, size_t why_capacity)
     return rc == 0 && o->shared_memory ? shared_memory_open(server, &tcp, why, why_capacity) : rc;
 }
 
+/* Open the modules and connect them. After a failure, server_close() closes those that were opened. */
 static int server_modules_open(struct server *server, char *why, size_t why_capacity)
 {
     int rc = loop_open(server->log, &server->loop);
@@ -504,9 +519,11 @@ static int server_modules_open(struct server *server, char *why, size_t why_capa
     if (rc != 0) return rc;
 
     node_attach(server->node, server->transport);
-    server_host_tell(server);
+    server_report_host(server);
     rc = loop_threads_open(server->loop, server_thread_work, server->node);
     if (rc != 0) (void)snprintf(why, why_capacity, "threads: cannot create a thread");
+
+    /* Accept clients last, when everything that serves them is running. */
     if (rc == 0) api_attach(server->api, server->node);
     return rc;
 }
@@ -514,6 +531,7 @@ static int server_modules_open(struct server *server, char *why, size_t why_capa
 /* Close everything, free the server, and return `code`. `why` is the reason for a failed start, or NULL. */
 static int server_close(struct server *server, int code, const char *why)
 {
+    /* Close the node last: the worker threads, the transport and the API server all refer to it. */
     relay_process_stop(&server->relay);
     if (server->loop != NULL) loop_threads_close(server->loop);
     if (server->stopping) node_finish(server->node);

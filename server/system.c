@@ -1,5 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* system.c - see system.h. */
+/* system.c - finds the memory limit of this process, and describes the host for support bundles.
+ *
+ * In a container or under systemd, the effective limit is that of a control group (cgroup), and not the host's
+ * memory. Any ancestor of the process's group may set a limit, in the files of cgroup version 1 or 2, and the lowest
+ * limit applies. */
 #include "server/system.h"
 
 #include <inttypes.h>
@@ -13,6 +17,7 @@
 
 #include "base/text.h"
 
+/* Append a heading and the file's contents, truncated to the space that is left. */
 static void system_add_file(char *text, const char *path)
 {
     FILE *file = fopen(path, "re");
@@ -44,7 +49,7 @@ static FILE *cgroup_file_open(const char *mounts, const char *controller, const 
     return fopen(path, "re");
 }
 
-/* UINT64_MAX = no limit. */
+/* Read one limit of one group. Returns UINT64_MAX if the file is missing or has no number, as with the value "max". */
 static uint64_t cgroup_limit_read(const char *mounts, const struct cgroup_limit *limit, const char *group)
 {
     const size_t key_bytes = strlen(limit->key);
@@ -73,6 +78,8 @@ static uint64_t cgroup_limit_find(const char *mounts, const struct cgroup_limit 
     char group[PATH_MAX] = "";
     uint64_t lowest = UINT64_MAX;
     text_append(group, sizeof group, "%s/", path);
+
+    /* Walk up to the root by removing one path component at a time. */
     for (char *end; (end = strrchr(group, '/')) != NULL;) {
         *end = 0;
         const uint64_t bytes = cgroup_limit_read(mounts, limit, group);

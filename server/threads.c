@@ -1,5 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* threads.c - see threads.h. */
+/* threads.c - the operating system threads behind the node's background work.
+ *
+ * The node creates no threads, so that the simulator can run the same code deterministically. The node only provides
+ * a work function, which each thread here calls in a loop. */
 #include "server/threads.h"
 
 #include <stdatomic.h>
