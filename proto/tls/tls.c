@@ -597,7 +597,6 @@ bool tls_is_valid(struct tls *tls, const struct tls_context *current, int64_t no
                     "'lockstep cert'",
                     certificate_title(other).text, other->issuer);
     else
-        return !tls_is_old(tls, current) || crl_chain_check(current, SSL_get0_verified_chain(tls->ssl), why) ==
-                                                0; /* only a reload can have revoked the certificate */
+        return !tls_is_old(tls, current) || crl_chain_check(current, SSL_get0_verified_chain(tls->ssl), why) == 0;
     return false;
 }

@@ -57,9 +57,9 @@ struct method_call {
         bool has_seen_queue;       /* at least one shard has answered */
         bool is_late;              /* too close to the deadline to keep waiting */
         uint32_t nth, shards_left; /* position in the current round over the shards */
-        uint64_t next_round_at_ns,
-            events;           /* the next round begins at this time, or when the number of events differs */
-        uint64_t deadline_ns; /* the client's */
+        uint64_t next_round_at_ns; /* the next round begins at this time at the latest */
+        uint64_t events;           /* count of queue events; a change starts the next round early */
+        uint64_t deadline_ns;      /* the client's */
     } take;
 };
 
