@@ -2,6 +2,11 @@
 /* election.c - leader election, roles and terms: PreVote, RequestVote, CheckQuorum.
  * Thread: the core's. Owns: role, hard state, leader, election timers.
  *
+ * An election has two rounds. A "precandidate" first asks whether the voters would vote for it, without changing any
+ * term. Only with a majority does it become a candidate, raise its term and ask for real votes. A node that cannot win
+ * therefore disturbs nobody. The term and the vote together are the "hard state". r->hard_state is the current value,
+ * and r->persists.durable is the value on disk, which lags behind because writes are asynchronous.
+ *
  *   FOLLOWER, PRECANDIDATE, CANDIDATE -> PRECANDIDATE: a voter heard no leader for a timeout, or its leader hung up and
  *                                                      sent nothing more [pre_vote_start]
  *   PRECANDIDATE -> CANDIDATE: a majority would vote for this node [raft_campaign]
@@ -47,6 +52,8 @@ static bool has_promised_others(const struct raft *r, raft_member asker)
     return r->now_ns < r->promise_ns && asker != r->last_leader;
 }
 
+/* Whether a failover is in progress. r->failover_ns is the time at which it begins; each message from the leader
+ * pushes that time into the future. */
 static bool is_failover(const struct raft *r)
 {
     return r->failover_ns != 0 && r->now_ns >= r->failover_ns &&
@@ -105,6 +112,8 @@ void raft_election_open(struct raft *r, uint64_t promise_ns)
     r->election_deadline_ns += promise_ns; /* campaigning would break the promise, too */
 }
 
+/* Whether a majority has granted its vote. A grant counts as the value 1, so that the quorum function for indexes
+ * also handles votes, including the two majorities of a joint configuration. */
 static bool is_majority_granted(const struct raft *r)
 {
     uint64_t granted[RAFT_MEMBERS_MAX];
@@ -162,6 +171,7 @@ static void grant_own_vote(struct raft *r)
     if (i < r->configuration.count) r->members[i].vote = VOTE_GRANTED;
 }
 
+/* Enters a higher term, with a vote for `vote` (0 = none yet). The change becomes durable later. */
 static void set_term(struct raft *r, raft_term term, raft_member vote)
 {
     lk_assert(term > r->hard_state.term);
@@ -180,6 +190,7 @@ static void set_term(struct raft *r, raft_term term, raft_member vote)
     r->hard_state_ns = r->now_ns;
 }
 
+/* Changes the role or the known leader (0 = none). The caller must then take the effects before the next event. */
 static void set_role(struct raft *r, enum raft_role role, raft_member leader)
 {
     if (r->role == role && r->leader == leader) return;
@@ -220,12 +231,14 @@ static void become_leader(struct raft *r)
     set_role(r, RAFT_LEADER, r->options.self);
     r->backoff_ns = 0;
 
-    /* R13: the first acks may take as long as the votes did. */
+    /* Postpone the first CheckQuorum by as long as the votes took. On slow disks the first acks take just as long,
+     * and the new leader would otherwise step down before they arrive (R13). */
     uint64_t votes_took_ns = r->now_ns - r->hard_state_ns;
     r->quorum_due_ns = r->now_ns + r->options.election_timeout_ns_min + votes_took_ns;
     raft_lead_start(r);
 }
 
+/* Advances the campaign if it has a majority: from the pre-vote to the election, or from the election to leadership. */
 static void count_votes(struct raft *r)
 {
     if (!is_majority_granted(r)) return;
@@ -321,7 +334,8 @@ static void answer_vote_request(struct raft *r, const struct raft_message *m, en
 /* Handles PreVote (thesis 9.6): tells the sender whether this node would vote for it. */
 void raft_handle_pre_vote(struct raft *r, const struct raft_message *m)
 {
-    /* R13: a node that is still writing its vote takes part in an election, which a new term would abort. */
+    /* Reject while our own vote is still being written. An election is under way then, and on slow disks each new
+     * campaign would abort the previous one before it can finish (R13). */
     bool is_voting = r->hard_state.vote != 0 && !raft_hard_state_is_durable(r);
     bool granted = m->as.vote.campaign_term > r->hard_state.term && is_up_to_date(r, &m->as.vote) &&
                    !has_leader_apart_from(r, m->from) && !r->abstains && !is_voting;
@@ -460,6 +474,8 @@ static void check_quorum(struct raft *r)
         r->quorum_due_ns = quorum_heard_ns + r->options.election_timeout_ns_min;
 }
 
+/* Handles the passage of time: a leader checks its quorum, and any other node starts a campaign or repeats its
+ * requests. */
 void raft_election_time(struct raft *r)
 {
     if (r->role == RAFT_LEADER) {
@@ -468,7 +484,8 @@ void raft_election_time(struct raft *r)
     }
 
     if (r->now_ns >= r->election_deadline_ns) {
-        /* R13: a new campaign would only queue another write behind the one that is still running. */
+        /* Do not campaign while the hard state is being written. That would only queue another write behind the
+         * running one (R13). */
         if (raft_may_campaign(r) && raft_hard_state_is_durable(r)) {
             pre_vote_start(r);
             return;
@@ -504,6 +521,7 @@ static void allow_for_write(struct raft *r, uint64_t write_ns)
     }
 }
 
+/* Continues the part of an election that was waiting for the hard state to become durable. */
 void raft_election_persisted(struct raft *r)
 {
     if (r->leader == 0) allow_for_write(r, r->now_ns - r->hard_state_ns);

@@ -1,5 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* flow.c - see flow.h. */
+/* flow.c - sizes the window of a bulk transfer, which is the number of bytes that may be in flight.
+ *
+ * A window that is too small leaves the link idle. One that is too large builds a queue, in which heartbeats wait as
+ * well. So one message per window is timed, and its round trip is compared with that of the idle link. The
+ * difference is the time spent in the queue, and the window is scaled to keep that time near a target. flow.h has
+ * the contracts. */
 #include "raft/flow.h"
 
 #include <stdbool.h>

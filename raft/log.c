@@ -1,5 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* log.c - see log.h. */
+/* log.c - the core's view of the log: the term of each entry, without its contents.
+ *
+ * Terms change rarely, so they are stored as "runs" of consecutive entries with the same term. For example, entries
+ * 5 to 9 with the terms 2 2 2 4 4 are the runs {first_index 5, term 2} and {first_index 8, term 4}. The "base" is
+ * the last entry that was compacted, here entry 4. Its term is kept because AppendEntries must name the term of the
+ * preceding entry. log.h has the contracts. */
 #include "raft/log.h"
 
 #include <string.h>

@@ -48,6 +48,8 @@ void raft_membership_append(struct raft *r, raft_index index, const struct raft_
     configuration_replace(r, next, index);
 }
 
+/* The entries from `first` on are being removed. If they include the configuration in force, its predecessor
+ * returns. */
 void raft_membership_truncate(struct raft *r, raft_index first)
 {
     if (r->configuration_index < first) return;
@@ -56,8 +58,8 @@ void raft_membership_truncate(struct raft *r, raft_index first)
     struct raft_configuration before = r->configuration_before;
     configuration_replace(r, &before, r->configuration_before_index);
 
-    /* This configuration was replaced before, so it is committed and cannot be truncated. The predecessor is not known
-     * any more. */
+    /* The restored configuration had a successor, which a leader appends only after the commit. So it can never be
+     * truncated, and its own predecessor is not needed. */
     r->configuration_before = (struct raft_configuration){0};
     r->configuration_before_index = r->configuration_index;
 }
@@ -71,6 +73,8 @@ void raft_membership_install(struct raft *r, raft_index index, const struct raft
     r->configuration_before_index = 0;
 }
 
+/* Whether each configuration among the received entries is a legal successor of the one before. This runs before
+ * anything is appended, so that a bad message cannot reach the assertion in raft_membership_append(). */
 bool raft_membership_may_accept(const struct raft *r, const struct raft_entry *entries, uint32_t count)
 {
     /* If the new entries truncate our newest configuration, they must follow its predecessor. */
@@ -97,6 +101,7 @@ void raft_configuration_read(const struct raft *r, bool committed, struct raft_c
     *ret = before ? r->configuration_before : r->configuration;
 }
 
+/* Whether this leader should now append the configuration that ends the joint one. */
 bool raft_membership_leaves_joint(const struct raft *r)
 {
     return raft_lead_established(r) && r->transfer.target == 0 && raft_membership_is_committed(r) &&

@@ -1,5 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* persist.c - see persist.h. */
+/* persist.c - tracks which parts of the log and the hard state have reached the disk.
+ *
+ * The core does not wait for the disk. It hands numbered write requests, "persists", to the caller, who later
+ * reports up to which number they are durable. Each value therefore exists three times: the current one, the one
+ * last "handed" to the caller, and the "durable" one. The queue remembers what each pending persist will make
+ * durable. persist.h has the contracts. */
 #include "raft/persist.h"
 
 #include "base/assert.h"
@@ -37,6 +42,8 @@ void raft_persists_take(struct raft_persists *p, const struct raft_hard_state *c
     ret->persist_hard_state = false;
     ret->persist_first = ret->persist_last = 0;
     if (!has_new_hard_state && !has_new_entries) return;
+
+    /* Nothing is lost if the queue is full: a later persist covers all changes since the last one. */
     if (raft_persists_capacity(p) == 0) return;
 
     ret->persist_seq = ++p->newest_seq;
@@ -84,6 +91,8 @@ void raft_persists_truncate(struct raft_persists *p, raft_index index)
 void raft_persists_reset(struct raft_persists *p, raft_index index)
 {
     p->durable_index = p->handed_index = index;
+
+    /* The writes in flight belong to the replaced log, so their completion must not raise the durable index. */
     for (uint32_t i = 0; i < p->count; i++) queue_at(p, i)->last_index = 0;
 }
 

@@ -1,5 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* progress.c - see progress.h. */
+/* progress.c - the leader's record of one follower's log, and of the AppendEntries that are in flight to that
+ * follower.
+ *
+ * In state PROBE, the leader does not know where the two logs match. It sends one entry at a time, and moves
+ * next_index back after each rejection. In state REPLICATE, the leader sends without waiting, and the "window" lists
+ * the messages that are not yet durable on the follower. Any rejection or loss leads back to PROBE.
+ *
+ * Acks may be late or repeated, so match_index never decreases, and rejections of outdated messages are ignored.
+ * progress.h defines the fields. */
 #include "raft/progress.h"
 
 #include "base/assert.h"
@@ -119,6 +127,7 @@ static void progress_rejected(struct progress *p, const struct raft_append_entri
     to_probe(p, index_max(fits, ack->validated_index) + 1);
 }
 
+/* An AppendEntries did not arrive. Arranges for everything after the peer's validated entries to be sent again. */
 static void progress_lost(struct progress *p, const struct raft_append_entries_response *ack)
 {
     if (p->state == RAFT_PROGRESS_PROBE)
@@ -127,6 +136,7 @@ static void progress_lost(struct progress *p, const struct raft_append_entries_r
         to_probe(p, ack->validated_index + 1);
 }
 
+/* Sends the unacknowledged entries again, without waiting for evidence that they were lost. */
 void raft_progress_again(struct progress *p)
 {
     if (p->state == RAFT_PROGRESS_PROBE)
@@ -150,6 +160,8 @@ static void progress_probe_acked(struct progress *p, const struct raft_append_en
     }
 }
 
+/* Updates the progress from an ack that the caller has validated. First records how far the peer has got, and then
+ * decides whether anything must be sent again. */
 void raft_progress_ack(struct progress *p, const struct raft_append_entries_response *ack, const struct raft_log *log,
                        const struct raft_options *options, uint64_t now_ns)
 {
@@ -166,6 +178,7 @@ void raft_progress_ack(struct progress *p, const struct raft_append_entries_resp
     if (p->match_index < ack->durable_index) p->match_index = ack->durable_index; /* old and repeated acks are normal */
     window_release(p);
 
+    /* After an absence, the measurements of the link are outdated. Start again with the smallest window. */
     if (was_away) p->flow = (struct flow){0};
     if (p->flow.timed_end != 0) {
         /* An ack waits for one flush or for two, so the round trip can double without any queue. */
@@ -178,6 +191,8 @@ void raft_progress_ack(struct progress *p, const struct raft_append_entries_resp
     }
 
     if (p->state == RAFT_PROGRESS_PROBE) progress_probe_acked(p, ack);
+
+    /* Do not send entries that the peer already has, even if they are not durable there yet. */
     p->next_index = index_max(p->next_index, index_max(p->match_index, ack->validated_index) + 1);
 
     if (ack->full) {

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* quorum.c - see quorum.h. */
+/* quorum.c - computes the highest value that a majority of the voters has reached. With the match indexes 9, 7 and
+ * 4, for example, the result is 7. The same computation serves for votes, read rounds and times of last contact. */
 #include "raft/quorum.h"
 
 /* Returns the highest value that a majority of the old, or of the new, voters has reached. */
@@ -25,6 +26,8 @@ uint64_t raft_quorum_reached(const struct raft_configuration *configuration, con
     uint64_t of_old = half_reached(configuration, values, RAFT_OLD);
     if (!raft_configuration_is_joint(configuration)) return of_old;
 
+    /* During a change of voters, a decision needs a majority of the old voters and a majority of the new ones.
+     * Otherwise the two groups could decide independently (paper, section 6). */
     uint64_t of_new = half_reached(configuration, values, RAFT_NEW);
     return of_old < of_new ? of_old : of_new;
 }

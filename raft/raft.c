@@ -1,7 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* raft.c - the public functions of the core: open, step, take, status and checks.
  * Thread: the core's. Owns: struct raft, in the caller's memory.
- * raft_step() passes each event to the file that handles it. raft_take() collects the effects from all files. */
+ *
+ * The core does no I/O and reads no clock, so the same events always give the same results. The caller reports what has
+ * happened with raft_step(): a message, a completed write, the passage of time. It then calls raft_take() for the
+ * "effects": messages to send, entries to write, and the commit index. One take can cover many steps, which is how
+ * messages and writes are batched. This file only dispatches; the algorithm is in the other files. */
 #include <string.h>
 
 #include "raft/internal.h"
@@ -89,6 +93,8 @@ static bool is_sane(const struct raft *r, const struct raft_message *m)
     }
 }
 
+/* Validates a message, and passes it to its handler. A higher term is not adopted here for all types, as it is in
+ * the paper, because a pre-vote or an ignored vote request must leave our term unchanged. */
 static int step_message(struct raft *r, const struct raft_event *event, struct raft_result *ret)
 {
     const struct raft_message *m = event->as.message.message;
@@ -137,7 +143,8 @@ static void step_persisted(struct raft *r, uint64_t seq)
     if (r->role == RAFT_LEADER) raft_advance_commit_index(r);
 }
 
-/* R8: from now on, this node makes no promise that needs the disk. The caller terminates the process. */
+/* Stops the core after a disk error. Pending votes and acks are dropped, because they promise data that the disk may
+ * have lost. The caller terminates the process (R8). */
 static void step_disk_failed(struct raft *r)
 {
     r->disk_failed = true;
@@ -148,8 +155,8 @@ static void step_disk_failed(struct raft *r)
     r->reply_count = 0;
 }
 
-/* J7, J8: this node cannot rely on its log or disk now, and therefore must not lead or vote. A vote that still waits
- * for the disk is withdrawn, which is always safe. */
+/* Starts or ends an abstention. A node that cannot rely on its log or disk must neither lead nor vote (J7, J8). A
+ * vote that still waits for the disk is withdrawn, which is always safe. */
 static void step_abstain(struct raft *r, bool abstains)
 {
     r->abstains = abstains;
@@ -159,8 +166,8 @@ static void step_abstain(struct raft *r, bool abstains)
     r->grant_to = 0;
 }
 
-/* M5: this node cannot apply more entries, and therefore should not lead. Voting is safe. A leader hands over at the
- * next RAFT_EVENT_TIME. */
+/* Records whether this node declines to lead, for example because it cannot apply more entries (M5). The node still
+ * votes. A candidate gives up now, and a leader hands over at the next RAFT_EVENT_TIME. */
 static void step_decline_leadership(struct raft *r, bool declines_leadership)
 {
     r->declines_leadership = declines_leadership;
@@ -355,6 +362,7 @@ raft_index raft_acked_index(const struct raft *r, raft_member id)
     uint32_t i = raft_configuration_find(&r->configuration, id);
     if (i == r->configuration.count) return 0;
 
+    /* Count only committed entries. A later leader may legitimately remove the others from the member's log. */
     raft_index match = r->members[i].progress.match_index;
     return match < r->commit_index ? match : r->commit_index;
 }
@@ -450,9 +458,9 @@ static void check_leader_state(const struct raft *r)
         if (p->round != 0 || p->match_index != 0) lk_assert(p->round >= p->first_round);
     }
 
+    /* Only a voter can take over (T15). */
     if (r->transfer.target != 0)
-        lk_assert(raft_configuration_votes_in(&r->configuration, r->transfer.target,
-                                              RAFT_NEW)); /* only a voter can take over (T15) */
+        lk_assert(raft_configuration_votes_in(&r->configuration, r->transfer.target, RAFT_NEW));
 }
 
 void raft_check(const struct raft *r)

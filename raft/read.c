@@ -1,7 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* read.c - linearizable reads without a log entry (ReadIndex, thesis 6.4), and lease reads.
  * Thread: the core's. Owns: struct reads.
- * - R5: a new leader's commit index may be old, so reads wait until an entry of its own term is committed (T46).
+ *
+ * A leader may have been deposed without knowing it, and would then serve stale data. So each read gets a numbered
+ * "ticket", and "joins" the next round of heartbeats. Once a majority has answered that round, no other leader can have
+ * committed anything before the read arrived. The ticket is then "ready", with the commit index at the round's start.
+ * - A new leader's commit index may be old, so reads wait until an entry of its own term is committed (R5, T46).
  * - Rounds have unique, growing numbers, so an answer never confirms another round (T47).
  * - Every read is answered or, when leadership ends, fails (T46).
  *
@@ -41,6 +45,9 @@ static bool lease_holds(const struct raft *r)
 
     /* The lease counts from the start of the round: every voter made its promise after that moment. */
     uint64_t round = confirmed_round(r);
+
+    /* sent_ns holds only the last LEASE_ROUNDS rounds. An older round's slot has a later time, which would extend
+     * the lease. */
     if (round == 0 || round + LEASE_ROUNDS <= r->round) return false;
     return r->now_ns < r->reads.sent_ns[round % LEASE_ROUNDS] + r->options.lease_ns;
 }
@@ -96,7 +103,8 @@ void raft_read_round_sent(struct raft *r)
     r->reads.joined = r->reads.newest;
 }
 
-/* R5: an answer confirms its own round and the earlier rounds, but no read that came after its round began. */
+/* Marks the reads of all confirmed rounds as ready. An answer confirms its own round and the earlier rounds, but no
+ * read that arrived after its round began (R5). */
 void raft_read_confirm(struct raft *r)
 {
     struct reads *reads = &r->reads;

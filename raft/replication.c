@@ -1,13 +1,22 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* replication.c - log replication on the leader: proposals, sending AppendEntries, acks, the commit rule.
  * Thread: the core's. Owns: every member's progress, the leader's commit index, the number of uncommitted bytes.
- * - R4: the commit index moves only to an entry of our own term that is durable on a majority. Older entries are
- *   committed with it (T18). The leader counts itself only up to its durable index (T28).
- * - R10: uncommitted bytes are limited.
- * - Until the first entry of the term is proposed, only heartbeats leave: a probe needs an entry.
- * - Heartbeats leave on time, even if AppendEntries are stuck (T24). Each heartbeat is also a round for reads. */
+ *
+ * The core never holds the contents of an entry. The caller keeps recent entries in its ring, and the core only decides
+ * which range of indexes goes to which peer. For older entries, the core first asks the caller to "load" them from the
+ * disk. Events only update the state; all messages are produced when the caller takes the effects, in
+ * raft_lead_take(). Several proposals can therefore share one AppendEntries.
+ *
+ * An "ack" is an AppendEntriesResponse. It carries two indexes: the follower's log matches ours up to validated_index,
+ * and has reached its disk up to durable_index. The first tells us what to send next, and only the second counts
+ * towards a commit (R4). progress.c keeps this state for each peer.
+ *
+ * Heartbeats are separate messages, so they leave on time even if a peer's window is full (T24). Each broadcast of
+ * heartbeats begins a numbered "round". Acks echo the newest round that the follower has seen, which proves that the
+ * follower accepted this leader after the round began. Linearizable reads rely on that (read.c). */
 #include "raft/internal.h"
 
+/* Returns the total size of the entries first to last. Counting stops at the first entry that is not in the ring. */
 uint64_t raft_lead_bytes_of(const struct raft *r, raft_index first, raft_index last)
 {
     uint64_t sum = 0;
@@ -29,6 +38,7 @@ static bool is_self(const struct raft *r, uint32_t i)
     return r->configuration.members[i].id == r->options.self;
 }
 
+/* Initializes the leader's state after an election was won. */
 void raft_lead_start(struct raft *r)
 {
     r->term_first_index = r->log.last_index + 1;
@@ -89,6 +99,8 @@ static void note_recent(struct raft *r)
     r->recent_due_ns = r->now_ns + r->options.heartbeat_ns;
 }
 
+/* Whether this leader has committed an entry of its own term. Until then, its commit index may be lower than that of
+ * its predecessor, so the leader cannot serve reads or change the configuration. */
 bool raft_lead_established(const struct raft *r)
 {
     return r->role == RAFT_LEADER && r->commit_index >= r->term_first_index;
@@ -124,6 +136,7 @@ int raft_lead_propose(struct raft *r, raft_index index, uint32_t bytes, const st
     raft_log_append(&r->log, r->hard_state.term);
     r->uncommitted_bytes += bytes;
 
+    /* Measure the commit latency of one entry at a time. Timeouts use the result to adapt to slow disks and links. */
     if (r->commit_timing.index == 0) {
         r->commit_timing.index = index;
         r->commit_timing.proposed_ns = r->now_ns;
@@ -161,6 +174,8 @@ void raft_advance_commit_index(struct raft *r)
     struct commit_timing *timing = &r->commit_timing;
     if (timing->index != 0 && timing->index <= reached) {
         uint64_t latency_ns = r->now_ns - timing->proposed_ns;
+
+        /* Keep the lesser of the last two samples too, so that a single outage does not pass for a slow cluster. */
         uint64_t lasting_ns = latency_ns < timing->latency_ns ? latency_ns : timing->latency_ns;
         *timing = (struct commit_timing){.latency_ns = latency_ns, .lasting_ns = lasting_ns};
     }
@@ -181,6 +196,8 @@ void raft_lead_contact(struct raft *r, raft_member from, raft_term term)
     r->members[i].progress.heard_ns = r->now_ns;
 }
 
+/* Whether this leader and `others` can commit without the member `id`, so that the caller may delay that member's
+ * entries. */
 bool raft_can_spare(const struct raft *r, raft_member id, const raft_member *others, uint32_t count)
 {
     const struct raft_configuration *c = &r->configuration;
@@ -188,6 +205,8 @@ bool raft_can_spare(const struct raft *r, raft_member id, const raft_member *oth
     uint64_t answers[RAFT_MEMBERS_MAX];
     if (r->role != RAFT_LEADER || r->transfer.target != 0 || spared == c->count) return false;
 
+    /* The leader counts only if its own disk keeps up. Another member counts only if its priority is at least that
+     * of the spared member. */
     for (uint32_t i = 0; i < c->count; i++) answers[i] = is_self(r, i) && r->persists.durable_index >= r->commit_index;
     for (uint32_t k = 0; k < count; k++) {
         uint32_t i = raft_configuration_find(c, others[k]);
@@ -325,6 +344,7 @@ static void send_entries(struct raft *r, uint32_t i, struct raft_effects *fx)
         uint64_t bytes =
             r->options.entries_batch(r->options.entries_context, p->next_index, r->log.last_index, paced, &last);
         if (bytes == 0) {
+            /* The next entry has left the ring. */
             request_load(r, i, paced, fx);
             return;
         }
@@ -335,6 +355,7 @@ static void send_entries(struct raft *r, uint32_t i, struct raft_effects *fx)
     }
 }
 
+/* Begins a new round, and sends a heartbeat to every other member. */
 static void send_heartbeats(struct raft *r, struct raft_effects *fx)
 {
     raft_read_round_begin(r);
@@ -373,6 +394,7 @@ void raft_lead_take(struct raft *r, struct raft_effects *fx)
         if (!is_self(r, i)) send_entries(r, i, fx);
 }
 
+/* Returns the earliest time at which the leader has work to do, even if no message arrives. */
 uint64_t raft_lead_deadline(const struct raft *r)
 {
     /* A leader that must step down starts its transfer at the next RAFT_EVENT_TIME. */

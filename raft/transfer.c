@@ -89,8 +89,9 @@ static uint32_t preferred_target(const struct raft *r)
     return found ? best : r->configuration.count;
 }
 
-/* R13: the target must store the rest of the log and then its own vote. Each takes about as long as a commit, or twice
- * as long behind another write. A leader that resumed too early would make the campaigning target's log outdated. */
+/* Returns how long a transfer may take. The target must store the rest of the log and then its own vote. Each takes
+ * about as long as a commit, or twice as long behind another write. A leader that gave up too early would append new
+ * entries, and the campaigning target's log would then be outdated (R13). */
 static uint64_t transfer_timeout_ns(const struct raft *r)
 {
     enum { COMMITS_PER_TRANSFER = 4 };
@@ -99,6 +100,8 @@ static uint64_t transfer_timeout_ns(const struct raft *r)
     return raft_timeout_limit(r, r->options.election_timeout_ns_min + work_ns);
 }
 
+/* Starts a transfer to `target`, or to the best eligible voter if target is 0. EUNAVAILABLE means that a later
+ * attempt may succeed, and ENOTFOUND that there is no such voter. */
 int raft_transfer_start(struct raft *r, raft_member target)
 {
     if (r->role != RAFT_LEADER) return LOCKSTEP_ENOTLEADER;
@@ -124,6 +127,7 @@ int raft_transfer_start(struct raft *r, raft_member target)
     return 0;
 }
 
+/* Schedules TimeoutNow if the target of the transfer has stored our whole log. */
 void raft_transfer_acked(struct raft *r)
 {
     if (r->transfer.target == 0 || r->transfer.asked) return;
@@ -138,6 +142,8 @@ void raft_transfer_acked(struct raft *r)
     r->reads.lease_over = true;
 }
 
+/* Holds TimeoutNow back while the caller is "draining", that is, answering the commands that it has appended. Each
+ * transfer drains at most once, so the caller cannot prolong the transfer indefinitely. */
 void raft_transfer_drain(struct raft *r, bool is_draining)
 {
     struct transfer *transfer = &r->transfer;
@@ -156,6 +162,7 @@ void raft_transfer_lead_start(struct raft *r)
     r->handover.due_ns = r->now_ns + r->handover.wait_ns;
 }
 
+/* Whether this leader must give up leadership, because it declines to lead or is no longer a voter. */
 bool raft_transfer_is_retired(const struct raft *r)
 {
     if (r->role != RAFT_LEADER) return false;
@@ -173,6 +180,7 @@ static void transfer_to_preferred(struct raft *r)
     if (r->handover.wait_ns < HANDOVER_TIMEOUTS_MAX * r->options.election_timeout_ns_min) r->handover.wait_ns *= 2;
 }
 
+/* Ends a transfer that has timed out, and starts the automatic transfers. */
 void raft_transfer_time(struct raft *r)
 {
     /* Stop waiting for the caller's answers: a stalled state machine may be the reason for the transfer. */
