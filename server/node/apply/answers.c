@@ -17,7 +17,8 @@ enum {
 };
 #define QUARANTINE_NS (60000 * NODE_MS)
 
-/* The newest requests that broke the state machine. */
+/* The most recent requests that crashed the state machine. Identical requests are rejected for QUARANTINE_NS, so
+ * that a client that keeps retrying cannot cause one restart after another. */
 struct quarantine {
     struct command_mark marks[QUARANTINE_MAX];
     uint64_t until_ns[QUARANTINE_MAX];
@@ -25,7 +26,8 @@ struct quarantine {
 };
 
 struct node_answers {
-    /* Three views of one mailbox: open <= given <= added. A record's type is the query's tag. */
+    /* Three cursors into one mailbox, with open <= given <= added. Queries before `open` are answered, those before
+     * `given` were copied to the child, and new ones are written at `added`. A record's type is the query's tag. */
     struct mailbox_counters counters;
     struct mailbox added, given, open;
     bool has_large; /* SV21: the query with `large_tag` is open, but no longer in the mailbox */
@@ -41,6 +43,7 @@ static void quarantine_add(const struct apply *apply, struct quarantine *quarant
     quarantine->until_ns[quarantine->newest] = apply->now_ns + QUARANTINE_NS;
 }
 
+/* All marks last equally long, so none is left once the newest has expired. */
 static bool quarantine_is_empty(const struct apply *apply, const struct quarantine *quarantine)
 {
     return apply->now_ns >= quarantine->until_ns[quarantine->newest];
@@ -162,7 +165,8 @@ void node_queries_abandon(struct apply *apply, uint32_t tag)
     if (child_runs(child)) child->channel.board->abandoned[tag] = true;
 }
 
-/* SV21: pass an answer on to the large query. If there is none, the oldest open query becomes the large query. */
+/* Passes an answer, or a part of one, to the large query. If there is none, the oldest open query becomes the large
+ * query, so that later queries can be answered between its parts (SV21). */
 static void queries_answer_large(struct apply *apply, const struct reply *reply)
 {
     struct node_answers *a = apply->answers;
@@ -202,6 +206,8 @@ bool node_queries_blame(struct apply *apply, struct machine_fault fault)
     struct node_answers *a = apply->answers;
     struct mailbox_record record;
     struct query_record query;
+
+    /* Queries run in order, so the oldest unanswered one has caused the fault. */
     if (a->open.position == a->given.position || !mailbox_peek(&a->open, &record)) return false;
 
     memcpy(&query, record.bytes, sizeof query);
@@ -243,6 +249,8 @@ void node_reply_explain_skip(struct reply *reply, struct fault_text *why)
     reply->body_bytes = strlen(why->text);
 }
 
+/* Delivers one answer of the child. An answer with a position belongs to a command, and any other to a query. The
+ * child is untrusted, so an answer to a query that it was never given is dropped. */
 static void answer_hand_out(struct apply *apply, struct runner_answer *answer)
 {
     struct reply reply = answer->reply;

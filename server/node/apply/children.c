@@ -2,6 +2,16 @@
 /* children.c - the node's child processes, each with one machine in it (X1).
  * Owns: the children, their processes, and the node's end of their channels, except queries and answers.
  *
+ * User code never runs in the node's process, so a crash cannot damage the log or cost an election. Several children
+ * can exist at once: the replica that answers clients, its successor during an upgrade, and temporary ones that verify
+ * a snapshot or try a new version. The module that opens a child is its "owner", and decides how to react to a fault.
+ *
+ * The "runner" is our code inside the child. It shares a "channel" with the node, which consists of queues (mailboxes)
+ * and a status area, the "board". The "inbox" is the mailbox that carries the snapshot and the entries to the child.
+ * The state machine can overwrite all of this memory, so nothing that is read from it may be trusted or asserted.
+ *
+ * Every child starts in the same way (enum child_step):
+ *
  *   read the snapshot's head ─> choose the version ─> get the plugin ─> start the process
  *   ─> send the snapshot ─> send entries
  *
@@ -39,7 +49,8 @@ enum child_step { STEP_HEAD, STEP_FILE, STEP_STATE, STEP_ENTRIES };
 struct child_private {
     struct child child; /* must be first: owners get a pointer to this member */
     enum child_step step;
-    bool closed, maps_log;
+    bool closed;   /* the owner has let go; the child is freed once no job uses it */
+    bool maps_log; /* the process has mapped data.mdb, and can read old entries in place */
     uint64_t opened_ns;
     raft_index change_index;       /* the newest machine change that this child respects */
     struct machine_version writer; /* the version that wrote the snapshot */
@@ -48,16 +59,16 @@ struct child_private {
     uint64_t woken_ns;       /* when the child was last woken for new entries */
     bool wake_due;           /* the inbox has received entries since */
     bool has_written;        /* the child has written a whole snapshot */
-    bool has_leaked;         /* X14: the runner has chosen child.end */
-    uint64_t range_ns;       /* J9: for how long the reader has held its range */
+    bool has_leaked;         /* the runner has chosen child.end itself, because of a memory leak (X14) */
+    uint64_t range_ns;       /* for how long the reader has held its range */
     raft_index copied_index; /* as on the board */
 
     /* The snapshot that this child is writing. */
-    enum state_purpose wanted, streaming;
+    enum state_purpose wanted, streaming; /* of the requested snapshot, and of the one in progress */
     raft_index streaming_index;
     bool had_queries;                /* at the previous look, queries could have run */
     uint64_t paused_ns;              /* for how long the paused runner has written nothing */
-    uint64_t hung_ns;                /* MS11: the part of stuck_ns since the call has last made progress */
+    uint64_t hung_ns;                /* the part of stuck_ns since the call last reported progress */
     struct mailbox *sink;            /* NULL: the bytes are dropped */
     struct child_private *successor; /* the child to which `sink` belongs; NULL = the sink belongs to snapshots.c */
 
@@ -80,8 +91,8 @@ struct node_children {
     /* X8: the faults of one version in calls that the node can do without. */
     struct version_id faulty;
     unsigned hash_faults, snapshot_faults, report_faults;
-    bool snapshot_lacked_memory; /* X3: and no snapshot was written since */
-    bool range_was_kept;         /* J9: so no later child maps the log */
+    bool snapshot_lacked_memory; /* a snapshot call ran out of memory, and none has succeeded since */
+    bool range_was_kept;         /* a child held mapped entries for too long, so no later child maps the log */
 };
 
 static struct child_private *child_private(struct child *child)
@@ -242,6 +253,7 @@ static void child_job_failed(struct apply *apply, struct child_private *c)
                       c->error == LOCKSTEP_ECORRUPT ? "its file is corrupt" : "");
 }
 
+/* Classifies a fault by its relation to memory. A SIGKILL is assumed to come from the kernel's OOM killer. */
 static enum memory_fault child_memory_fault(const struct child *child, struct machine_fault fault)
 {
     const struct channel_board *board = child->channel.board;
@@ -344,8 +356,9 @@ static bool child_resume(struct child *child, raft_index index)
     return true;
 }
 
-/* Read the board, and count the time without progress (X9). */
-static void child_look(const struct apply *apply, struct child_private *c)
+/* Copies the child's status from the board, and updates the timers that detect a lack of progress. The timers add up
+ * apply->passed_ns instead of comparing clock readings, so that a suspended host causes no timeout (X9). */
+static void child_poll_status(const struct apply *apply, struct child_private *c)
 {
     struct child *child = &c->child;
     const struct runner_status before = child->status;
@@ -390,7 +403,8 @@ static void child_look(const struct apply *apply, struct child_private *c)
     child->writer_stuck_ns = writer_stalls ? child->writer_stuck_ns + apply->passed_ns : 0;
 }
 
-/* X1: whether the fields that only the node writes are unchanged. Otherwise answers could be missing forever. */
+/* Whether the board's fields that only the node writes are unchanged. If a wild write raised answer_from, for
+ * example, the runner would stop answering commands, and their clients would wait forever (X1). */
 static bool child_orders_are_intact(const struct child_private *c)
 {
     const struct child *child = &c->child;
@@ -432,7 +446,7 @@ static bool child_fault_is_excused(struct apply *apply, struct child_private *c,
 }
 
 /* Ends the child if it has failed. Garbage is checked first, because the other checks trust the status. */
-static void child_judge(struct apply *apply, struct child_private *c, bool had_started, bool is_idle)
+static void child_detect_fault(struct apply *apply, struct child_private *c, bool had_started, bool is_idle)
 {
     struct child *child = &c->child;
     const struct channel *channel = &child->channel;
@@ -461,7 +475,8 @@ static void child_judge(struct apply *apply, struct child_private *c, bool had_s
     } else if (child_has_timed_out(apply, c)) {
         child_blame(apply, child, (struct machine_fault){call, CAUSE_CALL_TIMEOUT, 0}, "");
     } else if (node_child_writes_slowly(apply, child) && (child->status.at_end || child->plan.is_dry_run)) {
-        /* X9: a slow snapshot is a fault only while a successor or the end of a dry run waits for that snapshot. */
+        /* A slow snapshot is a fault only while a successor or a dry run is waiting for it. Otherwise commands
+         * continue, and a warning is enough (X9). */
         child_blame(apply, child, (struct machine_fault){CALL_SNAPSHOT, CAUSE_CALL_TIMEOUT, 0}, "");
     }
 }
@@ -496,6 +511,8 @@ static void child_log_lines(struct apply *apply, struct child *child)
 void child_want_state(struct child *child, enum state_purpose purpose)
 {
     struct child_private *c = child_private(child);
+
+    /* Purposes are ordered by urgency, and a request never replaces a more urgent one. */
     if (purpose <= c->wanted || purpose == c->streaming) return;
 
     child->channel.board->snapshot_wanted = c->wanted = purpose;
@@ -522,7 +539,9 @@ static void stream_drop(struct apply *apply, struct child_private *c)
     c->successor = NULL;
 }
 
-/* Find the receiver of a snapshot. false = not yet. */
+/* Handles the first record of a snapshot that the child writes, and chooses the receiver, c->sink. Without a
+ * receiver, the snapshot is read and dropped. Returns false if the receiver is busy, or if the record is invalid;
+ * the latter also marks the mailbox as broken, which ends the child. */
 static bool stream_begin(struct apply *apply, struct child_private *c, const struct mailbox_record *record)
 {
     struct state_begin begin = {.purpose = STATE_UNWANTED};
@@ -555,7 +574,8 @@ static bool stream_begin(struct apply *apply, struct child_private *c, const str
     return true;
 }
 
-/* Pass a record of the snapshot on. false = the receiver has no space. */
+/* Passes a further record of the snapshot to its receiver. Returns false if the receiver has no space, or the record
+ * is invalid. */
 static bool stream_forward(struct apply *apply, struct child_private *c, const struct mailbox_record *record)
 {
     struct child *successor = c->successor != NULL ? &c->successor->child : NULL;
@@ -635,6 +655,9 @@ static void child_choose_version(struct apply *apply, struct child_private *c)
         c->writer = configuration.machine.active;
         child->start = (struct log_point){child->base.index + 1, 0};
         child->granted = c->given = child->base.index;
+
+        /* A snapshot is unusable if it contains the effect of a command that was later skipped, or assigned to
+         * another version (X6). */
         if (node_machine_changes_reach_back(apply, child->base.index, child->base.index))
             child_give_up(apply, child, CAUSE_STATE, LOCKSTEP_EINVAL,
                           "a later skip or upgrade affects a command in it");
@@ -680,6 +703,7 @@ static void child_note_leak(struct child_private *c)
     child_end_at(child, at);
 }
 
+/* Starts the child's process with the plugin `file`. A failure ends the child. */
 static void child_spawn(struct apply *apply, struct child_private *c, const struct version_id *file)
 {
     const struct node_options *o = &apply->options;
@@ -751,6 +775,7 @@ static void child_spawn(struct apply *apply, struct child_private *c, const stru
     c->step = STEP_STATE;
 }
 
+/* Starts the process as soon as the plugin is stored on this node. The plugin may have to be fetched first. */
 static void child_find_file(struct apply *apply, struct child_private *c)
 {
     const struct version_id *file = node_version_file(apply, &c->child.version);
@@ -767,15 +792,20 @@ static bool child_has_space_for_job(struct child *child)
     return mailbox_claim(&child->channel.inbox, sizeof(uint64_t) + ENTRY_BYTES_MAX) != NULL;
 }
 
+/* Advances the delivery of the snapshot, and returns the disk job that is needed for that, if any. */
 static enum child_job child_send_state(struct child_private *c)
 {
     struct child *child = &c->child;
+
+    /* A parent's snapshot is delivered by stream_forward(), which clears plan.parent after the last record. */
     if (child->plan.parent != NULL) {
         child_want_state(child->plan.parent, successor_purpose(c));
         return JOB_NONE;
     }
 
     if (c->content != NULL && child_has_space_for_job(child)) return JOB_STATE;
+
+    /* The snapshot is complete or the inbox is full, so the child must begin to read. */
     child_state_ready(child);
     if (c->content == NULL) c->step = STEP_ENTRIES;
     return JOB_NONE;
@@ -819,7 +849,8 @@ static void child_release_range(struct apply *apply, struct child_private *c)
     }
 }
 
-/* Copy committed entries from the ring. The ring drops an entry only after the log has stored it. */
+/* Gives the child the committed entries that it lacks. Entries in the ring are copied here. For older ones, the
+ * result is JOB_ENTRIES; the ring drops an entry only after the log has stored it. */
 static enum child_job child_send_entries(struct apply *apply, struct child_private *c)
 {
     struct child *child = &c->child;
@@ -877,7 +908,9 @@ static enum child_job child_advance(struct apply *apply, struct child_private *c
     return c->step == STEP_ENTRIES && child->plan.applies ? child_send_entries(apply, c) : job;
 }
 
-/* X6: a child must not continue with a history that a machine change has rewritten, or is about to rewrite. */
+/* Ends the child as outdated if a skip, upgrade or rollback affects entries that it may have applied, or changes the
+ * version that it should run. Applied commands cannot be undone, so the owner must start again from a snapshot. A
+ * change that only concerns future entries just moves the child's end (X6). */
 static void child_follow_machine_changes(struct apply *apply, struct child_private *c)
 {
     struct child *child = &c->child;
@@ -939,6 +972,8 @@ static uint64_t children_deadline_ns(const struct apply *apply)
     return first_ns;
 }
 
+/* Checks and feeds every child. While a child's disk job runs, the child is still watched, but is neither fed nor
+ * freed. */
 void node_children_step(struct apply *apply)
 {
     struct node_children *all = apply->children;
@@ -953,13 +988,13 @@ void node_children_step(struct apply *apply)
         child_follow_machine_changes(apply, c);
         if (c->child.process != NULL && !child_has_ended(&c->child)) {
             bool had_started = c->child.status.started;
-            child_look(apply, c);
+            child_poll_status(apply, c);
             child_note_leak(c);
             if (c->child.status.started && !had_started)
                 node_wake(apply, NODE_LOOP); /* the owner may have had its step */
             child_log_lines(apply, &c->child);
             child_stream(apply, c);
-            child_judge(apply, c, had_started, is_idle);
+            child_detect_fault(apply, c, had_started, is_idle);
         }
 
         enum child_job job = is_idle ? child_advance(apply, c) : JOB_NONE;

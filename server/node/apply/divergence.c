@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* divergence.c - D2, D4, D8: stops a replica whose hashes differ from those of a majority, and keeps the evidence.
+/* divergence.c - stops a replica whose hashes differ from those of a majority, and keeps the evidence.
  *
  *   differs ──> answers nothing ──> writes divergence-INDEX/ ──> its machine ends ──> install.c brings another state
  *
@@ -48,7 +48,8 @@ void node_divergence_start(struct apply *apply)
     node_log(apply, NODE_LOG_ERROR, "%s", d->why.line);
 }
 
-/* D8: whether no member has a better state. A member that is down, starting or halted may still have one. */
+/* Whether every member reports that it has diverged, so that waiting for a state transfer is hopeless. A member that
+ * is down, starting or halted may still have a good state (D8). */
 static bool divergence_is_everywhere(const struct apply *apply)
 {
     const struct configuration *c = &node_configuration(&apply->replication)->configuration;
@@ -59,7 +60,7 @@ static bool divergence_is_everywhere(const struct apply *apply)
     return true;
 }
 
-/* D4: an upgrade may have fixed the state machine, so its earlier divergences no longer count. */
+/* Forgets earlier divergences when the version has changed, because the upgrade may have fixed their cause (D4). */
 static void divergence_follow_upgrade(struct apply *apply)
 {
     struct node_divergence *d = apply->divergence;
@@ -184,6 +185,8 @@ void node_evidence_done(struct apply *apply)
     apply->divergence->kept = true;
 }
 
+/* Advances a diverged replica: saves the evidence, ends the process, and gives up waiting for a state transfer if
+ * none can come. */
 void node_divergence_step(struct apply *apply)
 {
     struct node_divergence *d = apply->divergence;

@@ -1,6 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* dry_run.c - U6: tries another version beside the running machine.
+/* dry_run.c - tries another version beside the running machine.
  * Owns: the candidate's child, a child that restores the candidate's own snapshot, and a child with the active version.
+ *
+ * Once an upgrade is in the log, a version that does not start halts every replica. So the new version, the
+ * "candidate", is first started in a temporary process whose results no client sees (U6). There are two uses:
  *   - Before an upgrade, the candidate starts from a snapshot of the running machine, as it will at the upgrade. The
  *     candidate cannot compare the hash of that snapshot, so the active version restores such a snapshot first (N5).
  *   - In `machine try`, both children start from the newest snapshot on the disk and get the same entries. */
@@ -23,15 +26,17 @@ enum {
 #define DRY_RUN_UNASKED_NS (5000 * NODE_MS) /* `machine try` ends when nobody has asked for this long */
 
 struct node_dry_run {
-    struct dry_run_report is;
-    bool is_own;       /* this node asks the others for the dry run */
-    bool is_try;       /* `machine try` runs, and is.number is its ticket */
-    uint64_t asked_ns; /* when its result was last asked for */
-    raft_index try_to; /* the last entry that `machine try` must compare */
-    struct log_point end;
-    struct child *candidate, *reader, *active;
-    unsigned starts;
-    struct machine_version version;
+    struct dry_run_report report;
+    bool is_own;                    /* this node asks the others for the dry run */
+    bool is_try;                    /* `machine try` runs, and report.number is its ticket */
+    uint64_t asked_ns;              /* when its result was last asked for */
+    raft_index try_to;              /* the last entry that `machine try` must compare */
+    struct log_point end;           /* `machine try` stops here, where the replica is halted; index 0 = nowhere */
+    struct child *candidate;        /* runs the new version */
+    struct child *reader;           /* runs the new version too, and restores a snapshot that `candidate` writes */
+    struct child *active;           /* runs the current version, for verification or comparison */
+    unsigned starts;                /* the attempts so far */
+    struct machine_version version; /* of the candidate, once it has passed */
     raft_index compared; /* all answers up to this entry are compared; UINT64_MAX = up to the dry run's end */
     uint64_t commands, differences;
     char lines[DRY_RUN_LINES_BYTES]; /* the differences that nobody has been told yet, as far as they fit */
@@ -40,7 +45,7 @@ struct node_dry_run {
 const struct dry_run_report *node_dry_run_report(const struct apply *apply)
 {
     static const struct dry_run_report none;
-    return apply->dry_run->is_try ? &none : &apply->dry_run->is;
+    return apply->dry_run->is_try ? &none : &apply->dry_run->report;
 }
 
 struct machine_version node_dry_run_version(const struct apply *apply)
@@ -58,14 +63,14 @@ static void dry_run_close_children(struct apply *apply)
 void node_dry_run_end(struct apply *apply)
 {
     dry_run_close_children(apply);
-    *apply->dry_run = (struct node_dry_run){.is.number = 0};
+    *apply->dry_run = (struct node_dry_run){.report.number = 0};
     node_reports_soon(apply);
 }
 
 static void dry_run_set(struct apply *apply, uint64_t number, const struct version_id *id)
 {
     node_dry_run_end(apply);
-    apply->dry_run->is = (struct dry_run_report){.number = number, .id = *id};
+    apply->dry_run->report = (struct dry_run_report){.number = number, .id = *id};
 }
 
 void node_dry_run_begin(struct apply *apply, const struct version_id *id)
@@ -76,9 +81,9 @@ void node_dry_run_begin(struct apply *apply, const struct version_id *id)
 
 static void dry_run_fail(struct apply *apply, const char *prefix, const char *why)
 {
-    struct dry_run_report *is = &apply->dry_run->is;
-    is->state = DRY_RUN_FAILED;
-    text_append(is->why, sizeof is->why, "%s%s", prefix, why);
+    struct dry_run_report *report = &apply->dry_run->report;
+    report->state = DRY_RUN_FAILED;
+    text_append(report->why, sizeof report->why, "%s%s", prefix, why);
     dry_run_close_children(apply);
     node_reports_soon(apply);
 }
@@ -86,7 +91,7 @@ static void dry_run_fail(struct apply *apply, const char *prefix, const char *wh
 static void dry_run_fail_active(struct apply *apply, const char *why)
 {
     dry_run_fail(apply, "the active version ", why);
-    text_append(apply->dry_run->is.why, sizeof apply->dry_run->is.why, "; " NODE_SUBSTITUTE_ADVICE,
+    text_append(apply->dry_run->report.why, sizeof apply->dry_run->report.why, "; " NODE_SUBSTITUTE_ADVICE,
                 version_hex(&node_record(apply)->active.id).text);
 }
 
@@ -136,12 +141,13 @@ static void dry_run_start(struct apply *apply)
     }
 
     plan.runs_candidate = true;
-    plan.candidate = t->is.id;
+    plan.candidate = t->report.id;
     t->candidate = node_child_open(apply, &plan);
     if (t->candidate == NULL || (t->is_try && t->active == NULL)) dry_run_close_children(apply);
 }
 
-/* Whether the candidate has restored a snapshot of its own, or has nothing to write. */
+/* Checks that the new version can read its own snapshots, and starts the child for that if necessary. Returns true
+ * once the check has passed, or the candidate has nothing to write. */
 static bool dry_run_reads_own_snapshot(struct apply *apply)
 {
     struct node_dry_run *t = apply->dry_run;
@@ -153,7 +159,7 @@ static bool dry_run_reads_own_snapshot(struct apply *apply)
                               .parent = t->candidate,
                               .is_dry_run = true,
                               .runs_candidate = true,
-                              .candidate = t->is.id};
+                              .candidate = t->report.id};
     if (t->reader == NULL) t->reader = node_child_open(apply, &plan);
     return false;
 }
@@ -162,15 +168,15 @@ static void dry_run_pass(struct apply *apply)
 {
     struct node_dry_run *t = apply->dry_run;
     t->version = t->candidate->version;
-    t->is.state = DRY_RUN_PASSED;
-    t->is.start_ns = t->candidate->start_ns;
-    t->is.resident_bytes = t->candidate->process->resident_bytes(t->candidate->process);
-    t->is.state_bytes = t->candidate->state_bytes;
+    t->report.state = DRY_RUN_PASSED;
+    t->report.start_ns = t->candidate->start_ns;
+    t->report.resident_bytes = t->candidate->process->resident_bytes(t->candidate->process);
+    t->report.state_bytes = t->candidate->state_bytes;
 
     /* Each host has its own libraries, so each member reports how they affect the plugin. */
     const struct channel_board *board = t->candidate->channel.board;
     const size_t warning_bytes = strnlen(board->linkage_warning, sizeof board->linkage_warning);
-    if (!t->is_try) text_printable(t->is.why, sizeof t->is.why, board->linkage_warning, warning_bytes);
+    if (!t->is_try) text_printable(t->report.why, sizeof t->report.why, board->linkage_warning, warning_bytes);
 
     node_child_close(apply, &t->reader);
     if (!t->is_try) dry_run_close_children(apply);
@@ -217,7 +223,8 @@ static void dry_run_describe(const struct apply *apply, const struct child *chil
         text_append(line, DRY_RUN_LINE_BYTES, "answers \"%s\"%s", body, text.bytes >= sizeof body ? "..." : "");
 }
 
-/* The echo may end within a request. So a request is shown as its method, and the texts that are complete. */
+/* Describes a command for the operator. An answer carries only the first bytes of its command, the "echo". So a
+ * request is shown as its method, and the text fields that are complete. */
 static void dry_run_name_command(const struct runner_answer *answer, char *to, size_t capacity)
 {
     const struct pb_method *method = pb_method_of(answer->kind);
@@ -311,12 +318,13 @@ static void dry_run_child_ended(struct apply *apply, const struct child *child)
     if (child->fault.call == CALL_APPLY)
         text_append(prefix, sizeof prefix, "at position %" PRIu64 ", ", child->status.call.at.position);
 
-    /* U5: a file that was corrupt is fetched again. */
+    /* If the plugin has turned out to be corrupt, it is no longer listed as stored. Start over, which fetches it
+     * again (U5). */
     struct node_dry_run *t = apply->dry_run;
-    bool may_pass = child != t->active && child->process != NULL && !node_version_is_stored(apply, &t->is.id);
+    bool may_pass = child != t->active && child->process != NULL && !node_version_is_stored(apply, &t->report.id);
     may_pass &= t->starts < DRY_RUN_STARTS_MAX;
-    if (may_pass) t->is.state = DRY_RUN_RUNS;
-    if (may_pass || (child->fault.cause == CAUSE_OUTDATED && t->is.state == DRY_RUN_RUNS))
+    if (may_pass) t->report.state = DRY_RUN_RUNS;
+    if (may_pass || (child->fault.cause == CAUSE_OUTDATED && t->report.state == DRY_RUN_RUNS))
         dry_run_close_children(apply);
     else
         dry_run_fail(apply, prefix, child->why);
@@ -330,9 +338,9 @@ static void dry_run_follow_leader(struct apply *apply)
         apply->leader != 0 && !raft_is_leader(apply->raft) ? node_report_of(apply, apply->leader) : NULL;
     uint64_t asked = leader != NULL ? leader->dry_run.number : 0;
 
-    if (asked != 0 && asked != t->is.number)
+    if (asked != 0 && asked != t->report.number)
         dry_run_set(apply, asked, &leader->dry_run.id);
-    else if (asked != t->is.number && (!t->is_try || apply->now_ns - t->asked_ns > DRY_RUN_UNASKED_NS))
+    else if (asked != t->report.number && (!t->is_try || apply->now_ns - t->asked_ns > DRY_RUN_UNASKED_NS))
         node_dry_run_end(apply);
 }
 
@@ -340,7 +348,7 @@ void node_dry_run_step(struct apply *apply)
 {
     struct node_dry_run *t = apply->dry_run;
     if (!t->is_own) dry_run_follow_leader(apply);
-    if (t->is.number != 0 && t->is.state == DRY_RUN_RUNS && t->candidate == NULL) dry_run_start(apply);
+    if (t->report.number != 0 && t->report.state == DRY_RUN_RUNS && t->candidate == NULL) dry_run_start(apply);
 
     if (child_has_ended(t->candidate)) dry_run_child_ended(apply, t->candidate);
     if (child_has_ended(t->reader)) dry_run_child_ended(apply, t->reader);
@@ -357,21 +365,23 @@ void node_dry_run_step(struct apply *apply)
         return;
     }
 
-    if (t->is.state == DRY_RUN_RUNS && dry_run_reads_own_snapshot(apply)) dry_run_pass(apply);
+    if (t->report.state == DRY_RUN_RUNS && dry_run_reads_own_snapshot(apply)) dry_run_pass(apply);
     if (t->is_try) dry_run_compare(apply);
 }
 
+/* Starts `machine try`, or polls it if the ticket is known. Each call returns the differences found since the last
+ * one. */
 void node_dry_run_request(struct apply *apply, const struct node_machine_request *request,
                           struct node_machine_result *ret)
 {
     struct node_dry_run *t = apply->dry_run;
-    if (t->is.number != 0 && (!t->is_try || t->is.number != request->ticket)) {
+    if (t->report.number != 0 && (!t->is_try || t->report.number != request->ticket)) {
         ret->error = text_fail(LOCKSTEP_EINVAL, ret->text, sizeof ret->text,
                                "%s is trying another version; try again in a few seconds", apply->identity.name);
         return;
     }
 
-    if (t->is.number == 0) {
+    if (t->report.number == 0) {
         dry_run_set(apply, request->ticket, &request->id);
         t->is_try = true;
         t->end = apply->machine->halt.at;
@@ -383,11 +393,11 @@ void node_dry_run_request(struct apply *apply, const struct node_machine_request
     ret->differences = t->differences;
 
     /* Deliver the remaining differences before reporting a failure. */
-    snprintf(ret->text, sizeof ret->text, "%s", t->lines[0] != 0 ? t->lines : t->is.why);
-    if (t->is.state == DRY_RUN_FAILED && t->lines[0] == 0) ret->error = LOCKSTEP_EINVAL;
+    snprintf(ret->text, sizeof ret->text, "%s", t->lines[0] != 0 ? t->lines : t->report.why);
+    if (t->report.state == DRY_RUN_FAILED && t->lines[0] == 0) ret->error = LOCKSTEP_EINVAL;
     t->lines[0] = 0;
 
-    ret->done = t->is.state == DRY_RUN_PASSED && t->compared >= (request->follows ? UINT64_MAX : t->try_to);
+    ret->done = t->report.state == DRY_RUN_PASSED && t->compared >= (request->follows ? UINT64_MAX : t->try_to);
     if (ret->done || ret->error != 0) node_dry_run_end(apply);
 }
 

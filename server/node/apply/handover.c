@@ -1,44 +1,66 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* handover.c - X10: moves leadership from a slow node to a much faster one, whatever makes it slow.
- * Thread: loop. Owns: the evidence against this leader, and all that the core is told about who should lead.
- *   - Each member reports its delay: how long a command would take if the member led (lag.c). Delays are only compared
- *     with each other, so leadership stays where all are slow.
- *   - A leader also carries the clients' load, and only a handover can show whether the load or the node is to blame.
- *     So a leader that hands over keeps reporting its delay for a while (X15). It does not get leadership back, and a
- *     successor that is just as slow stays.
- *   - All replicas may fail at the same command, and a machine change needs a leader. So a leader whose replica is
- *     blocked hands over only to a member that has come further. */
+/* handover.c - moves leadership away from a node that is slow or cannot serve commands.
+ * Thread: loop. Owns: the evidence against this leader, and the advice to the Raft core about who should lead.
+ *
+ * Raft replaces a leader only when its heartbeats stop. A leader with a slow disk or a crashed state machine keeps
+ * sending heartbeats, and holds up the whole cluster. The Raft core cannot see the state machine, so this layer decides
+ * when to transfer leadership. Labels such as X10 refer to the rules in server/node/apply/README.md.
+ *
+ * A slow leader (X10). Each member continuously estimates its own "delay", the time that a command would take if the
+ * member led (lag.c), and reports it to the others. The leader collects "evidence" for each voter: the weighted time
+ * for which that voter has been much faster. With enough evidence, the leader stops accepting commands, waits until the
+ * voter has the whole log, and starts a transfer. Delays are only compared with each other, so nothing happens if all
+ * members are slow.
+ *
+ * A leader may also be slow merely because it carries the clients' load. Every follower then looks faster, and
+ * leadership would circle forever. So a former leader keeps reporting the delay that it had as the leader. It does not
+ * get leadership back, and a successor that is just as slow stays (X15).
+ *
+ * A leader that cannot serve needs no evidence. Either its disk is full or stalled, or its replica is "blocked":
+ *   halted    the state machine has failed twice at the same place
+ *   diverged  its state differs from the majority's
+ *   hanging   apply() has not returned for seconds
+ * A bad command blocks all replicas alike, and the cluster then needs a stable leader to skip the command. So a blocked
+ * leader hands over only to a member that has got further in the log (X4). */
 #include <inttypes.h>
 #include <string.h>
 #include <sys/param.h>
 
 #include "server/node/apply/apply.h"
 
-#define HANDOVER_CHECK_NS    (50 * NODE_MS)     /* between two comparisons, unless there is news */
+#define HANDOVER_CHECK_NS    (50 * NODE_MS)     /* between two comparisons, unless a report arrives */
 #define HANDOVER_RETRY_NS    (1000 * NODE_MS)   /* between two transfers */
 #define HANDOVER_EVIDENCE_NS (15000 * NODE_MS)  /* a leader must be slower for this long */
 #define HANDOVER_MEMORY_NS   (300000 * NODE_MS) /* how long a former leader keeps reporting its delay (X15) */
 
 enum {
-    HANDOVER_MARGINS_PER_TIMEOUT = 10, /* a smaller difference in delay is not worth a handover */
-    HANDOVER_SEVERE_WEIGHT = 3,        /* of the time in which the difference exceeds a whole election timeout */
-    HANDOVER_DECAY_WEIGHT = 2,         /* of the time in which there is no difference, so that bursts do not add up */
+    /* A gain of less than an election timeout divided by this number is not worth a handover. */
+    HANDOVER_MARGINS_PER_TIMEOUT = 10,
+    /* Evidence grows this many times faster while the gain exceeds a whole election timeout. */
+    HANDOVER_SEVERE_WEIGHT = 3,
+    /* Evidence drains this many times faster than it normally grows, so that occasional bursts do not add up. */
+    HANDOVER_DECAY_WEIGHT = 2,
 };
 
 struct node_handover {
-    uint64_t checked_ns;
-    bool defers;                           /* this node is not caught up, and another follower is */
-    uint64_t leader_ns;                    /* when a leader was last known */
-    raft_member avoided[RAFT_MEMBERS_MAX]; /* as told to the core */
+    uint64_t checked_at_ns;                /* when the members were last compared */
+    bool lags_behind_follower;             /* this node is not caught up, and another follower is */
+    uint64_t leader_seen_at_ns;            /* when a leader was last known */
+    raft_member avoided[RAFT_MEMBERS_MAX]; /* the members that the core should not choose as a successor */
 
-    /* Zero unless this node leads. */
-    struct handover_term {
+    /* The state of the current period of leadership. All zero unless this node leads. */
+    struct handover_leadership {
         uint64_t evidence_ns[RAFT_MEMBERS_MAX]; /* by peer number: for how long that voter has been much faster */
         uint64_t unrivalled_ns;                 /* for how long no voter has been much faster */
-        bool has_led_well;                      /* that has lasted, so the load was not what slowed the predecessor */
-        raft_member target;                     /* while apply->holds_commands */
-        uint64_t hold_until_ns, retry_ns;
-    } term;
+
+        /* No voter was much faster for a whole HANDOVER_EVIDENCE_NS. This node has therefore coped with the load, and
+         * the load is no longer an excuse if the node becomes slow later. */
+        bool has_led_well;
+
+        raft_member target;     /* the chosen successor; valid while apply->holds_commands */
+        uint64_t hold_until_ns; /* the transfer starts by then, even if the target still lacks entries */
+        uint64_t retry_at_ns;   /* no new handover begins before then */
+    } leading;
 };
 
 /* --- comparing the members --- */
@@ -56,6 +78,8 @@ static uint8_t handover_own_priority(const struct apply *apply)
     return self != NULL ? self->priority : 0;
 }
 
+/* Whether the member is another voter that could take over now. A caught-up member has reported recently, so
+ * node_report_of() is not NULL for a candidate. */
 static bool handover_is_candidate(const struct apply *apply, const struct configuration_member *m)
 {
     bool will_vote = m->role == CONFIGURATION_VOTER || m->role == CONFIGURATION_INCOMING;
@@ -66,24 +90,33 @@ static bool handover_is_candidate(const struct apply *apply, const struct config
 static struct log_point handover_next_point(const struct apply *apply)
 {
     if (node_state_differs(apply)) return (struct log_point){apply->diverged_at, 0};
+
+    /* Positions start at 1. A halt has position 0 if there is no halt, or if the fault was not in a command. */
     if (apply->machine->halt.at.position != 0) return apply->machine->halt.at;
     if (node_machine_hangs_in_apply(apply)) return node_machine_status(apply)->call.at;
 
+    /* Otherwise use our next entry. Cap it at the commit index, since no member can have applied more than that. */
     return (struct log_point){MIN(apply->machine->reached.index + 1, raft_commit_index(apply->raft)), 0};
 }
 
-/* Whether both members are halted, and the first at a later command. Only that member could decide about its
- * command. */
+/* Whether both members are halted, and `id` at a later command than `other_id`. A leader can skip only the command
+ * at which its own replica is halted, so the member that has got further should lead. */
 static bool handover_halted_later(const struct apply *apply, raft_member id, raft_member other_id)
 {
     const struct report *a = node_report_of(apply, id), *b = node_report_of(apply, other_id);
+
+    /* The places are comparable only if both members know the same skips and upgrades. */
     if (a == NULL || b == NULL || a->change_index != b->change_index) return false;
+
+    /* The two tests differ: `id` must be halted at a command, which has a position, whereas the other member may be
+     * halted anywhere, for example while restoring a snapshot. */
     if (a->halted_at.position == 0 || b->halted_at.index == 0) return false;
 
     return log_point_compare(a->halted_at, b->halted_at) > 0;
 }
 
-/* How strongly this moment speaks for a handover to a candidate with this delay; 0 = not at all. */
+/* Returns the factor by which the elapsed time counts as evidence for a candidate with this delay. 0 means that the
+ * candidate is not sufficiently faster. commands_wait says whether any accepted command still awaits its answer. */
 static uint64_t handover_weight(const struct apply *apply, const struct configuration_member *m, uint64_t delay_ns,
                                 bool commands_wait)
 {
@@ -91,26 +124,34 @@ static uint64_t handover_weight(const struct apply *apply, const struct configur
     const uint64_t own_ns = node_delay_ns(apply);
 
     if (delay_is_much_longer(own_ns, delay_ns, timeout_ns)) {
-        /* Without waiting commands a handover costs nothing, and queries need not wait for this replica's replay.
-         * A leader is also late while it waits for a commit, but then its replica is not the cause. */
+        /* Hand over sooner if our replica is working through a backlog, as after a restart, and no command is
+         * waiting. The handover then disturbs no client, and spares queries the wait for the backlog. Being late
+         * does not prove a backlog, because a leader is also late while it waits for a commit. */
         bool has_backlog = node_machine_status(apply)->applied_index < raft_commit_index(apply->raft);
-        bool is_free = !commands_wait && has_backlog && node_machine_is_late(apply) &&
-                       node_member_has_passed(apply, m->id, handover_next_point(apply));
-        return MAX(HANDOVER_SEVERE_WEIGHT, is_free ? HANDOVER_EVIDENCE_NS / timeout_ns : 0);
+        bool is_costless = !commands_wait && has_backlog && node_machine_is_late(apply) &&
+                           node_member_has_passed(apply, m->id, handover_next_point(apply));
+        if (!is_costless) return HANDOVER_SEVERE_WEIGHT;
+
+        /* With this weight, the evidence is complete after about one election timeout. */
+        return MAX(HANDOVER_SEVERE_WEIGHT, HANDOVER_EVIDENCE_NS / timeout_ns);
     }
 
-    /* A small gain does not overrule the operator. An older build leaves disk and network out of its delay. */
+    /* The gain is moderate at best, which does not justify overruling the operator's priorities. */
     if (m->priority < handover_own_priority(apply)) return 0;
+
+    /* An older build leaves disk and network out of its delay, so it looks faster than it is. */
     if (node_report_of(apply, m->id)->format_level < apply->options.build.levels.max) return 0;
+
     return delay_is_much_longer(own_ns, delay_ns, timeout_ns / HANDOVER_MARGINS_PER_TIMEOUT) ? 1 : 0;
 }
 
-/* X15: the delay that any leader must be expected to have under the present load; 0 = not known. */
+/* Estimates the delay that any leader would have under the present load, from the delays of recent leaders that
+ * handed over for being slow. Returns 0 if there is no reason to blame the load (X15). */
 static uint64_t handover_load_delay_ns(const struct apply *apply)
 {
     const struct configuration *c = &node_configuration(&apply->replication)->configuration;
     uint64_t delay_ns = 0;
-    if (apply->handover->term.has_led_well) return 0;
+    if (apply->handover->leading.has_led_well) return 0;
 
     for (const struct configuration_member *m = c->members; m < c->members + c->member_count; m++) {
         const struct report *report = node_report_of(apply, m->id);
@@ -126,13 +167,13 @@ static uint64_t handover_load_delay_ns(const struct apply *apply)
 static void handover_collect_evidence(struct apply *apply, uint64_t passed_ns, bool commands_wait)
 {
     const struct configuration *c = &node_configuration(&apply->replication)->configuration;
-    struct handover_term *term = &apply->handover->term;
+    struct handover_leadership *leading = &apply->handover->leading;
     const uint64_t load_delay_ns = handover_load_delay_ns(apply);
 
     /* A slow query is no evidence, because its client would take it to the next leader. */
     bool runs_slow_query = node_machine_status(apply)->call.kind == CALL_QUERY &&
                            apply->machine->child->stuck_ns > apply->options.election_timeout_ns;
-    term->unrivalled_ns += passed_ns;
+    leading->unrivalled_ns += passed_ns;
 
     for (const struct configuration_member *m = c->members; m < c->members + c->member_count; m++) {
         unsigned peer = node_peer_of(&apply->replication, m->id);
@@ -141,17 +182,21 @@ static void handover_collect_evidence(struct apply *apply, uint64_t passed_ns, b
         uint64_t weight = 0;
         if (!runs_slow_query && node_can_serve(apply) && handover_is_candidate(apply, m)) {
             uint64_t delay_ns = node_report_of(apply, m->id)->delay_ns;
-            if (handover_weight(apply, m, delay_ns, commands_wait) != 0) term->unrivalled_ns = 0;
+
+            /* The voter's reported delay decides whether this node is leading well. */
+            if (handover_weight(apply, m, delay_ns, commands_wait) != 0) leading->unrivalled_ns = 0;
+
+            /* For the evidence, assume that the load would slow the voter as much as it slowed our predecessor. */
             weight = handover_weight(apply, m, MAX(delay_ns, load_delay_ns), commands_wait);
         }
 
-        uint64_t *evidence_ns = &term->evidence_ns[peer];
+        uint64_t *evidence_ns = &leading->evidence_ns[peer];
         if (weight != 0)
             *evidence_ns = MIN(*evidence_ns + weight * passed_ns, HANDOVER_EVIDENCE_NS);
         else
             *evidence_ns -= MIN(*evidence_ns, HANDOVER_DECAY_WEIGHT * passed_ns);
     }
-    term->has_led_well |= term->unrivalled_ns >= HANDOVER_EVIDENCE_NS;
+    leading->has_led_well |= leading->unrivalled_ns >= HANDOVER_EVIDENCE_NS;
 }
 
 /* Whether this leader serves no commands at all, so that it needs no evidence. */
@@ -160,17 +205,24 @@ static bool handover_is_urgent(const struct apply *apply)
     return !node_can_serve(apply) || node_machine_hangs_in_apply(apply);
 }
 
+/* Whether there is enough reason to hand over to the candidate `id`. */
 static bool handover_is_justified(const struct apply *apply, raft_member id)
 {
+    /* Our replica is blocked. A candidate that has not passed the same place may be about to get stuck there too. */
     if (apply_machine_refuses(apply) || node_machine_hangs_in_apply(apply))
         return node_member_has_passed(apply, id, handover_next_point(apply));
 
     unsigned peer = node_peer_of(&apply->replication, id);
+
+    /* Our disk is the problem, so any reachable candidate is better. Its reports only prove that we can hear it. An
+     * echo of our own report proves that it also hears us, which the transfer needs. */
     if (!node_can_serve(apply)) return node_clock_is_echoed(&apply->replication, peer);
-    return apply->handover->term.evidence_ns[peer] == HANDOVER_EVIDENCE_NS;
+
+    return apply->handover->leading.evidence_ns[peer] == HANDOVER_EVIDENCE_NS;
 }
 
-/* The voter that should lead instead of this node; 0 = none. */
+/* Returns the voter that should lead instead of this node, or 0 if this node should stay. The fastest justified
+ * candidate is preferred. Failing that, a halted leader chooses a voter that is halted at a later command. */
 static raft_member handover_choose(const struct apply *apply)
 {
     const struct configuration *c = &node_configuration(&apply->replication)->configuration;
@@ -199,17 +251,21 @@ static void handover_begin(struct apply *apply, raft_member target)
     lk_assert(raft_is_leader(apply->raft));
     lk_assert(target != apply->identity.member_id);
 
-    struct handover_term *term = &apply->handover->term;
-    term->target = target;
-    term->hold_until_ns = apply->now_ns;
+    struct handover_leadership *leading = &apply->handover->leading;
+    leading->target = target;
+    leading->hold_until_ns = apply->now_ns;
     apply->holds_commands = true;
+
+    /* In an urgent case the hold has already expired, so the transfer starts in this iteration. */
     if (handover_is_urgent(apply)) return;
 
-    /* A slow link may need longer for the entries in its queue than the core allows for a transfer. */
+    /* The core gives up a transfer after a short timeout, and a slow link may need longer to deliver the entries in
+     * its queue. So let the queue drain first. */
     const uint64_t delay_ns = node_delay_ns(apply);
-    term->hold_until_ns += MIN(2 * delay_ns, HANDOVER_EVIDENCE_NS);
+    leading->hold_until_ns += MIN(2 * delay_ns, HANDOVER_EVIDENCE_NS);
 
-    /* A replay is temporary, and says nothing about this node's speed. */
+    /* Keep reporting this delay, or this node would look fast as a follower and get leadership back (X15). The delay
+     * of a replay is not kept: it is temporary, and says nothing about this node's speed. */
     if (!node_machine_is_starting(apply)) node_delay_remember(apply, HANDOVER_MEMORY_NS);
     node_reports_soon(apply);
 
@@ -223,28 +279,30 @@ static void handover_begin(struct apply *apply, raft_member target)
                        apply->identity.name, name, delay_ns / NODE_MS, target_ms);
 }
 
+/* Starts the transfer once the target has acknowledged the whole log, or further waiting is pointless. */
 static void handover_transfer_when_drained(struct apply *apply)
 {
-    struct handover_term *term = &apply->handover->term;
-    bool is_drained = raft_acked_index(apply->raft, term->target) == raft_last_index(apply->raft);
+    struct handover_leadership *leading = &apply->handover->leading;
+    bool is_drained = raft_acked_index(apply->raft, leading->target) == raft_last_index(apply->raft);
 
     /* Commands must not wait for a target that has failed meanwhile. */
-    bool has_target = node_report_of(apply, term->target) != NULL &&
-                      !node_peer_at(&apply->replication, node_peer_of(&apply->replication, term->target))->lost;
-    if (has_target && !is_drained && apply->now_ns < term->hold_until_ns) return;
+    bool has_target = node_report_of(apply, leading->target) != NULL &&
+                      !node_peer_at(&apply->replication, node_peer_of(&apply->replication, leading->target))->lost;
+    if (has_target && !is_drained && apply->now_ns < leading->hold_until_ns) return;
 
     /* If the transfer fails, the next one needs new evidence. */
-    memset(term->evidence_ns, 0, sizeof term->evidence_ns);
-    term->retry_ns = apply->now_ns + HANDOVER_RETRY_NS;
+    memset(leading->evidence_ns, 0, sizeof leading->evidence_ns);
+    leading->retry_at_ns = apply->now_ns + HANDOVER_RETRY_NS;
     apply->holds_commands = false;
     apply->changed = true;
     node_step(&apply->replication,
-              (struct raft_event){.type = RAFT_EVENT_TRANSFER, .as.transfer.target = term->target});
+              (struct raft_event){.type = RAFT_EVENT_TRANSFER, .as.transfer.target = leading->target});
 }
 
 /* --- advice for the core --- */
 
-/* Whether this caught-up member would only hand leadership back if it got it for its priority. */
+/* Whether this candidate has a higher priority than we have, but is too slow to lead. The core would transfer
+ * leadership to it because of the priority, and the member would hand it back because of the delay, over and over. */
 static bool handover_would_return(const struct apply *apply, const struct configuration_member *m)
 {
     if (!node_can_serve(apply) || m->priority <= handover_own_priority(apply)) return false;
@@ -269,7 +327,7 @@ static void handover_advise_core(struct apply *apply)
         has_successor |= is_candidate && m->id != apply->leader;
         if (!is_candidate || handover_would_return(apply, m)) avoided[i] = m->id;
     }
-    h->defers = has_successor && !node_member_progress(apply, apply->identity.member_id).is_caught_up;
+    h->lags_behind_follower = has_successor && !node_member_progress(apply, apply->identity.member_id).is_caught_up;
 
     /* For a leader that exits anyway, any successor is better than none. */
     if (apply->stopping && !has_successor) memset(avoided, 0, sizeof avoided);
@@ -279,19 +337,24 @@ static void handover_advise_core(struct apply *apply)
     node_step(&apply->replication, (struct raft_event){.type = RAFT_EVENT_AVOID, .as.avoid.members = avoided});
 }
 
-/* X4: a node in trouble declines a transfer, and campaigns an election timeout later than the others. M5: a parked
- * machine never continues, so its node does not lead at all. */
+/* Tells the core whether this node should currently decline to become the leader.
+ *
+ * A follower with a blocked or lagging replica declines until it has been without a leader for an election timeout.
+ * That gives healthy members a head start, yet still yields a leader if all members are in trouble (X4). */
 static void handover_decline_leadership(struct apply *apply)
 {
     struct node_handover *h = apply->handover;
-    if (apply->leader != 0 || h->leader_ns == 0) h->leader_ns = apply->now_ns;
+    if (apply->leader != 0 || h->leader_seen_at_ns == 0) h->leader_seen_at_ns = apply->now_ns;
 
-    bool in_trouble = apply_machine_refuses(apply) || h->defers;
-    bool waits =
-        apply->effects.role == RAFT_FOLLOWER && apply->now_ns - h->leader_ns < apply->options.election_timeout_ns;
+    bool in_trouble = apply_machine_refuses(apply) || h->lags_behind_follower;
+    bool gives_head_start = apply->effects.role == RAFT_FOLLOWER &&
+                            apply->now_ns - h->leader_seen_at_ns < apply->options.election_timeout_ns;
+
+    /* A parked state machine never continues with this build, so its node always declines (M5). A node that is
+     * halted later than the leader must accept, because handover_choose() picks it on purpose. */
     bool declines_leadership =
         node_machine_status(apply)->parked ||
-        (in_trouble && waits && !handover_halted_later(apply, apply->identity.member_id, apply->leader));
+        (in_trouble && gives_head_start && !handover_halted_later(apply, apply->identity.member_id, apply->leader));
     if (declines_leadership == apply->declines_leadership) return;
 
     apply->declines_leadership = declines_leadership;
@@ -304,23 +367,29 @@ static void handover_decline_leadership(struct apply *apply)
 
 /* --- the step --- */
 
+/* Compares the members and advises the core. On the leader, also begins or continues a handover. */
 static void handover_check(struct apply *apply, bool commands_wait)
 {
     struct node_handover *h = apply->handover;
-    const uint64_t passed_ns = MIN(apply->now_ns - h->checked_ns, HANDOVER_CHECK_NS + apply->passed_ns);
-    h->checked_ns = apply->now_ns;
+
+    /* Count the time since the last check, but at most one check interval plus one loop iteration. The iteration's
+     * apply->passed_ns is capped, so a host that was suspended does not gain all the evidence in one step. */
+    const uint64_t passed_ns = MIN(apply->now_ns - h->checked_at_ns, HANDOVER_CHECK_NS + apply->passed_ns);
+    h->checked_at_ns = apply->now_ns;
     apply->has_member_news = false;
 
     handover_advise_core(apply);
     if (!raft_is_leader(apply->raft) || apply->stopping) { /* stop.c makes its own transfer */
-        h->term = (struct handover_term){.target = 0};
+        h->leading = (struct handover_leadership){.target = 0};
         apply->holds_commands = false;
         return;
     }
 
     handover_collect_evidence(apply, passed_ns, commands_wait);
-    if (raft_is_transferring(apply->raft)) h->term.retry_ns = apply->now_ns + HANDOVER_RETRY_NS;
-    if (!apply->holds_commands && apply->now_ns >= h->term.retry_ns) {
+
+    /* Do not interfere with a transfer that is under way, whoever has started it. */
+    if (raft_is_transferring(apply->raft)) h->leading.retry_at_ns = apply->now_ns + HANDOVER_RETRY_NS;
+    if (!apply->holds_commands && apply->now_ns >= h->leading.retry_at_ns) {
         raft_member target = handover_choose(apply);
         if (target != 0) handover_begin(apply, target);
     }
@@ -330,9 +399,11 @@ static void handover_check(struct apply *apply, bool commands_wait)
 void node_handover_step(struct apply *apply, bool commands_wait)
 {
     const struct node_handover *h = apply->handover;
-    bool is_due = apply->has_member_news || apply->now_ns - h->checked_ns >= HANDOVER_CHECK_NS;
+    bool is_due = apply->has_member_news || apply->now_ns - h->checked_at_ns >= HANDOVER_CHECK_NS;
 
-    if (is_due || h->defers || apply->holds_commands || !node_can_serve(apply)) handover_check(apply, commands_wait);
+    /* Check in every step while commands or an election may be waiting for the result. */
+    if (is_due || h->lags_behind_follower || apply->holds_commands || !node_can_serve(apply))
+        handover_check(apply, commands_wait);
     handover_decline_leadership(apply);
 }
 

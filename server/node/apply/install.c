@@ -42,13 +42,14 @@ void node_install_announced(struct apply *apply, const struct raft_message *mess
     apply->install->announced = *message;
 }
 
+/* Whether a leader has announced a snapshot that reaches beyond our commit index. */
 static bool install_log_lags(const struct apply *apply)
 {
     return apply->install->announced.as.install.index > raft_commit_index(apply->raft);
 }
 
-/* D3: the entry that another member's snapshot must contain; 0 = this replica needs no other state, or may take
- * none. */
+/* Returns the entry that another member's snapshot must contain in order to repair this halted or diverged replica.
+ * Returns 0 if the replica needs no state transfer, or must not have one now (D3). */
 static raft_index install_state_needed(const struct apply *apply)
 {
     raft_index needed = node_state_differs(apply) ? apply->diverged_at : apply->machine->halt.at.index;
@@ -64,6 +65,7 @@ static raft_index install_state_needed(const struct apply *apply)
     return needed > node_snapshot_index(apply) ? needed : node_snapshot_index(apply);
 }
 
+/* Stops the install. Unless drops_chunks is set, a later attempt can continue with the chunks that are stored. */
 static void install_cancel(struct apply *apply, bool drops_chunks)
 {
     node_child_close(apply, &apply->install->child);
@@ -71,6 +73,7 @@ static void install_cancel(struct apply *apply, bool drops_chunks)
     if (drops_chunks) storage_install_drop(apply->storage);
 }
 
+/* Gives up after the snapshot could not be restored or placed, and schedules another attempt. */
 static void install_fail(struct apply *apply, const char *why)
 {
     struct node_install *in = apply->install;
@@ -88,6 +91,8 @@ static void install_fail(struct apply *apply, const char *why)
     install_cancel(apply, is_blamed);
 }
 
+/* Stores the next fetched chunk, and starts the restoring child when the snapshot is complete. During RESTORE the
+ * replies are ignored: the requests then only make the donor keep its log. */
 static void install_fetch(struct apply *apply, const struct storage_incoming *held)
 {
     struct node_install *in = apply->install;
@@ -155,6 +160,7 @@ static void install_restore(struct apply *apply, const struct storage_status *st
     } else if (in->for_log) {
         install_replace_log(apply, base);
     } else if (base->index <= status->stored && base->index >= status->snapshot && !node_snapshots_busy(apply)) {
+        /* In a state transfer our log stays, so the stored log had to reach the snapshot first. */
         node_machine_end(apply); /* a try of the halted machine must not store a snapshot meanwhile */
         in->installs = status->installs;
         in->step = INSTALL_PLACE;
@@ -222,6 +228,7 @@ static void install_placed(struct apply *apply, const struct storage_status *sta
     in->pause_ns = 0;
 }
 
+/* Chooses the donor and enters FETCH, unless the pause after a failure is still running or no donor is known. */
 static void install_begin(struct apply *apply, bool for_log, raft_index needed)
 {
     struct node_install *in = apply->install;
@@ -261,6 +268,8 @@ void node_install_step(struct apply *apply)
     if (!storage_incoming(apply->storage, &held)) return; /* the storage is still busy with our last request */
 
     storage_status_read(apply->storage, &status);
+
+    /* Placing cannot be cancelled, so finish it even if the snapshot is no longer needed. */
     if (in->step == INSTALL_PLACE) {
         install_placed(apply, &status);
         return;

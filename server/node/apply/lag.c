@@ -1,7 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* lag.c - measures how long entries wait at this node: the apply lag (O7), and the delay (X10). Thread: loop.
- * The delay must be comparable between a leader and its followers. So it leaves out the wait for the commit, and each
- * stage is timed from the moment at which it could have begun. */
+/* lag.c - measures how long entries wait at this node. Thread: loop.
+ *
+ * The "apply lag" is the age of the oldest entry that the state machine has not applied yet (O7).
+ *
+ * The "delay" estimates how long a command would take if this node led, and handover.c compares it between members
+ * (X10). It is the longest recent wait in one of three stages (journal, log, state machine), plus the round trip to
+ * a majority. To be comparable between a leader and its followers, the delay leaves out the wait for the commit, and
+ * times each stage from the moment at which that stage could have begun. */
 #include <sys/param.h>
 
 #include "server/node/apply/apply.h"
@@ -43,11 +48,13 @@ static raft_index lag_last_waiting(const struct apply *apply)
 {
     if (raft_is_leader(apply->raft)) return raft_last_index(apply->raft);
 
+    /* A follower that lags in replication has an outdated commit index, so use the leader's report as well. */
     const struct report *leader = apply->leader != 0 ? node_report_of(apply, apply->leader) : NULL;
     raft_index commit = raft_commit_index(apply->raft);
     return leader != NULL && leader->applied_index > commit ? leader->applied_index : commit;
 }
 
+/* Records a wait. It becomes the peak if it is at least as long as the previous peak, or that peak has expired. */
 static void delay_note(struct apply *apply, uint64_t wait_ns)
 {
     struct node_lag *lag = apply->lag;

@@ -3,6 +3,10 @@
  * names another version.
  * Thread: loop. Owns: the child that answers clients, and its successor.
  *
+ * One fault may be an accident, so the node starts a new child, which replays the log from the newest snapshot. The
+ * commands that were running at the fault are the "suspects". A second fault at the same place "halts" the replica:
+ * the node rejects commands and queries, but still replicates and votes, and retries with growing pauses.
+ *
  *   a fault ──> start again ──> the same fault at the same place ──> halted (X3, X4)
  *   halted  ──> a machine change, a state transfer, or a later try that passes the place ──> runs
  *   the child reaches the end of its version ──> a successor starts from its snapshot ──> replaces the child (U3)
@@ -30,6 +34,8 @@ void node_machine_answer_from(struct apply *apply, const log_position *unanswere
 
 /* --- replacing the child ---------------------------------------------------------------------------------------- */
 
+/* Raises m->reached, the furthest place that any child has applied. It outlives the child, because clients may have
+ * seen results up to there. */
 static void machine_note_progress(struct node_machine *m, const struct runner_status *status)
 {
     if (m->reached.index < status->applied_index) m->reached.index = status->applied_index;
@@ -108,7 +114,8 @@ static struct log_point machine_fault_point(const struct child *child)
     return child->status.at_end ? child->end : (struct log_point){child->status.applied_index + 1, 0};
 }
 
-/* X11: the advice is never a skip, because the command may have been acknowledged where memory sufficed. */
+/* Describes a halt for lack of memory. The advice is never to skip the command, because a member with enough memory
+ * may have acknowledged it (X11). */
 static void machine_advise_memory(struct apply *apply)
 {
     static const char *const facts[] = {
@@ -132,6 +139,7 @@ static void machine_advise_memory(struct apply *apply)
         problem_advise(&m->problem, "give the node's host or container more memory. No command is lost by waiting");
 }
 
+/* Halts the replica at `at`. The details of the fault are copied, because the child is about to be closed. */
 static void machine_halt_at(struct apply *apply, const struct child *child, struct log_point at)
 {
     struct node_machine *m = apply->machine;
@@ -191,6 +199,7 @@ static void machine_count_fault(struct apply *apply, const struct child *child)
     m->retry_ns = apply->now_ns + m->pause_ns;
 }
 
+/* Logs why a child has ended, and records what the next start needs to know. The caller closes the child. */
 static void machine_child_ended(struct apply *apply, const struct child *child)
 {
     lk_assert(child_has_ended(child));
@@ -223,6 +232,7 @@ static void machine_child_ended(struct apply *apply, const struct child *child)
     if (!is_query_fault) machine_count_fault(apply, child);
 }
 
+/* Whether the running state machine has got past `point`, or has applied everything that is committed. */
 static bool machine_has_passed(const struct apply *apply, struct log_point point)
 {
     const struct runner_status *status = node_machine_status(apply);
@@ -246,10 +256,11 @@ static struct child *machine_open_child(struct apply *apply, struct child *paren
         return NULL;
 
     const raft_index leaky_index = m->leaky_index > node_snapshot_index(apply) ? m->leaky_index : 0;
-    /* X14: a replay from the snapshot before may repeat an earlier leak, so even a slow snapshot is worth the wait. */
+    /* After a leak, wait for a snapshot that is being written, however slow. A replay from the previous snapshot
+     * could repeat an earlier leak (X14). */
     if (parent == NULL && leaky_index != 0 && node_snapshots_busy(apply)) return NULL;
 
-    /* X14: the next entry may leak, too. So a snapshot must cover this entry before the next one begins. */
+    /* The next entry may leak, too. So have the successor take a snapshot before that entry begins (X14). */
     const bool is_in_leak = parent != NULL && parent->end.index == leaky_index;
 
     return node_child_open(apply, &(struct child_plan){.source = parent != NULL ? CHILD_FROM_PARENT : CHILD_FROM_NEWEST,
@@ -270,8 +281,10 @@ static bool machine_has_events(struct apply *apply)
     return child_runs(child) && mailbox_peek(&child->channel.events, &record);
 }
 
-/* U3, U4: only a successor that has started replaces the old version. The old version never passes its end. */
-static void machine_succeed(struct apply *apply)
+/* Advances the switch to a successor, after the child has reached the end of its part of the log. The old child
+ * stays until the successor has restored its state. It never continues past its end, even if the successor fails:
+ * other members may have switched, and the replicas would diverge (U3, U4). */
+static void machine_switch_to_successor(struct apply *apply)
 {
     struct node_machine *m = apply->machine;
     if (child_has_ended(m->successor)) {
@@ -304,7 +317,7 @@ static void machine_follow_child(struct apply *apply)
     }
 
     if (m->snapshot_owed && node_snapshot_want(apply)) m->snapshot_owed = false;
-    if (status->at_end) machine_succeed(apply);
+    if (status->at_end) machine_switch_to_successor(apply);
 }
 
 /* Reads the method table of a child that has started (SV1). The previous table stays until then, so that calls wait
@@ -338,7 +351,8 @@ void node_machine_step(struct apply *apply)
         /* A skip, or an upgrade at an earlier command, may have removed the cause of the faults. */
         if (node_machine_changes_reach_back(apply, m->change_index, UINT64_MAX)) machine_forget_faults(apply);
 
-        /* X5: a skip has taken back all that a state machine had applied from there on. */
+        /* A skip voids everything that was applied from the skipped command on, so that no longer counts as reached
+         * (X5). */
         const struct machine_change *newest = &node_record(apply)->newest;
         if (newest->kind == MACHINE_CHANGE_SKIP && m->reached.position >= newest->at.position)
             m->reached = (struct log_point){newest->at.index - 1, newest->at.position - 1};

@@ -1,6 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* machine_changes.c - which version applies which commands, and which commands are skipped, by the log (U1, X6).
  * Owns: the committed machine changes after the newest snapshot.
+ *
+ * A "machine change" is an upgrade, a rollback or a skip. It has two places in the log: `index` is the entry that
+ * records the change, and `at` is where the change takes effect. A change "reaches back" if `at` comes first. For
+ * example, entry 120 may say that a command in entry 100 is skipped.
+ *
  * A configuration holds only the newest machine change, which names the entry of the machine change before. A start
  * follows this chain back to the snapshot, so the node knows every machine change before the machine applies an entry
  * (X6). */
@@ -15,9 +20,9 @@ enum { BAD_RELEASE_SKIPS = 3 };
 #define BAD_RELEASE_SHOWN_NS (60000 * NODE_MS)  /* after the last skip; as long as X7 rejects that command's bytes */
 
 struct known_change {
-    struct machine_change is;
-    struct machine_version version; /* VERSION, RETURN */
-    struct skipped_command skipped; /* SKIP */
+    struct machine_change change;
+    struct machine_version version; /* for an upgrade or a rollback */
+    struct skipped_command skipped; /* for a skip */
 };
 
 struct node_machine_changes {
@@ -47,7 +52,7 @@ bool node_machine_change_is_pending(const struct apply *apply)
 bool node_upgrade_begins_at(const struct apply *apply, struct log_point point)
 {
     for (size_t i = 0; i < apply->machine_changes->count; i++) {
-        const struct machine_change *d = &apply->machine_changes->list[i].is;
+        const struct machine_change *d = &apply->machine_changes->list[i].change;
         if (d->index == node_record(apply)->active_index)
             return d->kind == MACHINE_CHANGE_VERSION && log_point_compare(d->at, point) == 0;
     }
@@ -60,7 +65,8 @@ void node_version_at(const struct apply *apply, raft_index base, struct log_poin
 {
     for (size_t i = 0; i < apply->machine_changes->count; i++) {
         const struct known_change *d = &apply->machine_changes->list[i];
-        if (d->is.kind != MACHINE_CHANGE_SKIP && d->is.index > base && log_point_compare(d->is.at, point) <= 0)
+        if (d->change.kind != MACHINE_CHANGE_SKIP && d->change.index > base &&
+            log_point_compare(d->change.at, point) <= 0)
             *version = d->version;
     }
 }
@@ -71,12 +77,12 @@ struct log_point node_version_end(const struct apply *apply, struct log_point st
     for (size_t i = 0; i < apply->machine_changes->count; i++) {
         const struct known_change *d = &apply->machine_changes->list[i];
         struct machine_version there = d->version;
-        if (d->is.kind == MACHINE_CHANGE_SKIP || log_point_compare(d->is.at, start) <= 0) continue;
+        if (d->change.kind == MACHINE_CHANGE_SKIP || log_point_compare(d->change.at, start) <= 0) continue;
 
         /* A later change, such as a rollback, may override this one at the same place. */
-        node_version_at(apply, d->is.index, d->is.at, &there);
-        bool is_earliest = end.index == 0 || log_point_compare(d->is.at, end) < 0;
-        if (is_earliest && !version_same(&there.id, id)) end = d->is.at;
+        node_version_at(apply, d->change.index, d->change.at, &there);
+        bool is_earliest = end.index == 0 || log_point_compare(d->change.at, end) < 0;
+        if (is_earliest && !version_same(&there.id, id)) end = d->change.at;
     }
 
     return end;
@@ -85,7 +91,7 @@ struct log_point node_version_end(const struct apply *apply, struct log_point st
 bool node_machine_changes_reach_back(const struct apply *apply, raft_index base, raft_index index)
 {
     for (size_t i = 0; i < apply->machine_changes->count; i++) {
-        const struct machine_change *d = &apply->machine_changes->list[i].is;
+        const struct machine_change *d = &apply->machine_changes->list[i].change;
         if (d->index > base && d->at.index < d->index && d->at.index <= index) return true;
     }
     return false;
@@ -94,6 +100,7 @@ bool node_machine_changes_reach_back(const struct apply *apply, raft_index base,
 int node_machine_changes_skips(const struct apply *apply, raft_index base, struct skipped_command **ret,
                                size_t *ret_count)
 {
+    /* Allocate one spare element, because malloc(0) may return NULL. */
     struct skipped_command *skips = malloc((apply->machine_changes->count + 1) * sizeof *skips);
     if (skips == NULL) return LOCKSTEP_ENOMEM;
 
@@ -101,7 +108,7 @@ int node_machine_changes_skips(const struct apply *apply, raft_index base, struc
     *ret_count = 0;
     for (size_t i = 0; i < apply->machine_changes->count; i++) {
         const struct known_change *d = &apply->machine_changes->list[i];
-        if (d->is.kind == MACHINE_CHANGE_SKIP && d->is.index > base) skips[(*ret_count)++] = d->skipped;
+        if (d->change.kind == MACHINE_CHANGE_SKIP && d->change.index > base) skips[(*ret_count)++] = d->skipped;
     }
     return 0;
 }
@@ -130,7 +137,8 @@ static int machine_changes_insert(struct node_machine_changes *d, size_t place, 
     if (list == NULL) return LOCKSTEP_ENOMEM;
 
     memmove(&list[place + 1], &list[place], (d->count - place) * sizeof *list);
-    list[place] = (struct known_change){.is = record->newest, .version = record->active, .skipped = record->skipped[0]};
+    list[place] =
+        (struct known_change){.change = record->newest, .version = record->active, .skipped = record->skipped[0]};
     d->count++;
     d->list = list;
     return 0;
@@ -175,6 +183,7 @@ bool node_machine_changes_commit(struct apply *apply, const struct storage_confi
         node_fail(apply, LOCKSTEP_ENOMEM, "not enough memory for the machine change of entry %" PRIu64,
                   configuration->index);
 
+    /* Count the skips that follow each other closely under one version, so that the status can suggest a rollback. */
     if (record->newest.kind != MACHINE_CHANGE_SKIP ||
         apply->now_ns - apply->machine_changes->skipped_ns > BAD_RELEASE_GAP_NS)
         apply->machine_changes->skips_in_a_row = 0;
@@ -200,7 +209,7 @@ void node_machine_changes_forget(struct apply *apply, raft_index index)
 {
     struct node_machine_changes *d = apply->machine_changes;
     size_t old = 0;
-    while (old < d->count && d->list[old].is.index <= index) old++;
+    while (old < d->count && d->list[old].change.index <= index) old++;
 
     d->count -= old;
     if (old > 0) memmove(d->list, d->list + old, d->count * sizeof *d->list);

@@ -1,6 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* progress.c - O12: measures how far each member is behind the committed log, and decides who is caught up.
+/* progress.c - measures how far each member is behind the committed log, and decides who is caught up.
  * Thread: loop. Owns: the history of the commit index, and each member's lags as of its newest report.
+ *
+ * Lag is measured in time, because a thousand entries may stand for a millisecond or for an hour. Handovers, membership
+ * changes and the cluster's health all use this one measure (O12).
  *   - The history turns an index into a time: how long ago the entry after it was committed. The observer does this,
  *     not the member, because a member on a slow link does not know what it lacks.
  *   - A report is measured when it arrives, so the time between two reports does not count as lag. The leader also has
@@ -148,7 +151,8 @@ struct member_progress node_member_progress(const struct apply *apply, raft_memb
     struct member_progress ret = progress_measure(apply, id);
     ret.is_caught_up = ret.has_log && ret.runs;
 
-    /* An overload delays all replicas. It must not prevent a restart, or the move to faster hosts. */
+    /* A replica that lags still counts if it is not much worse than the best voter. Under overload all replicas lag,
+     * and an absolute limit would then block every restart, and even the move to faster hosts. */
     if (ret.is_caught_up && ret.apply_lag_ns >= node_behind_ns(apply))
         ret.is_caught_up = ret.apply_lag_ns - node_behind_ns(apply) < 2 * progress_least_apply_lag_ns(apply);
     return ret;

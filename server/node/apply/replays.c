@@ -2,6 +2,9 @@
 /* replays.c - compares a replay of the log with this node's hashes from the first run (D5). The reply hash is a
  * chain (M6), so the newest hashes cover all answers since the last reset (D6).
  *
+ * Comparing members with each other is not enough. If a state machine depends on the date, for example, two members
+ * that restart can agree on a new result, and outvote the member that still has the result that clients were given.
+ *
  * Owns: the file `hashes`, a struct replay_record. The record also names the build that last agreed with another
  * member (U14), and says whether the replica is outvoted (D8). It is overwritten in place, which works on a full
  * disk. Only the outvoted state is flushed: otherwise an older record is still true, and a missing one only costs a
@@ -35,8 +38,8 @@ struct node_replays {
             struct runner_hashes newest;
             struct replay_outvoted outvoted;
         };
-        raft_index differs, abstains;
-    } is, stored; /* `stored` belongs to the control thread while `stores` is set */
+        raft_index differs, abstains; /* see node_replay_differs() and node_replay_abstains() */
+    } record, stored;                 /* `stored` belongs to the control thread while `stores` is set */
     _Atomic bool stores;
     uint64_t store_ns;
     raft_index flushed_outvoted; /* control thread: replay_record_outvoted() of the record on the disk */
@@ -62,43 +65,43 @@ static raft_index replay_record_outvoted(const struct replay_record *record)
 raft_index node_replays_recover_outvoted(struct apply *apply)
 {
     const struct node_replays *r = apply->replays;
-    const raft_index index = replay_record_outvoted(&r->is);
-    if (index == 0 || r->is.cluster_id != replication_cluster_id(&apply->replication)) return 0;
+    const raft_index index = replay_record_outvoted(&r->record);
+    if (index == 0 || r->record.cluster_id != replication_cluster_id(&apply->replication)) return 0;
 
-    if (r->is.outvoted.build == r->build) node_build_compared(apply, false);
+    if (r->record.outvoted.build == r->build) node_build_compared(apply, false);
     return index;
 }
 
 raft_index node_replay_goal(const struct apply *apply)
 {
-    raft_index index = apply->replays->is.newest.index;
+    raft_index index = apply->replays->record.newest.index;
     return node_machine_status(apply)->hash_index < index ? index : 0;
 }
 
 raft_index node_replay_differs(const struct apply *apply)
 {
-    return apply->replays->is.differs;
+    return apply->replays->record.differs;
 }
 
 raft_index node_replay_abstains(const struct apply *apply)
 {
-    return apply->replays->is.abstains;
+    return apply->replays->record.abstains;
 }
 
 void node_replay_abstain(struct apply *apply, raft_index index)
 {
-    apply->replays->is.abstains = index;
+    apply->replays->record.abstains = index;
 }
 
 void node_replay_settle(struct apply *apply, bool all_agree)
 {
-    apply->replays->is.differs = 0;
-    if (all_agree) apply->replays->is.abstains = 0;
+    apply->replays->record.differs = 0;
+    if (all_agree) apply->replays->record.abstains = 0;
 }
 
 bool node_build_is_new(const struct apply *apply)
 {
-    return apply->replays->is.build != apply->replays->build;
+    return apply->replays->record.build != apply->replays->build;
 }
 
 void node_build_advise(const struct apply *apply, struct problem_text *text)
@@ -116,7 +119,7 @@ void node_build_compared(struct apply *apply, bool agrees)
 
     r->build_has_differed = !agrees;
     if (agrees) {
-        r->is.build = r->build;
+        r->record.build = r->build;
         node_log(apply, NODE_LOG_INFO, "this build is new here, and its replica has passed the comparison");
     }
     apply->changed = true;
@@ -127,14 +130,14 @@ void node_build_compared(struct apply *apply, bool agrees)
 static void replays_follow(struct apply *apply, const struct runner_status *status)
 {
     struct node_replays *r = apply->replays;
-    raft_index index = r->is.newest.index;
+    raft_index index = r->record.newest.index;
     if (!status->started || status->hash_index < index || status->hash_index > status->applied_index) return;
 
-    if (index != 0 && status->replayed.index == index && runner_hashes_differ(&status->replayed, &r->is.newest)) {
-        r->alarm = r->is.differs = r->is.abstains = index;
+    if (index != 0 && status->replayed.index == index && runner_hashes_differ(&status->replayed, &r->record.newest)) {
+        r->alarm = r->record.differs = r->record.abstains = index;
         r->alarm_until_ns = apply->now_ns + PROBLEM_INCIDENT_NS;
         r->alarm_version = node_record(apply)->active_index;
-        r->is.newest = status->replayed;
+        r->record.newest = status->replayed;
         apply->counters.state_differs++;
         node_log(apply, NODE_LOG_ERROR, "the replay differs from the first run: index=%" PRIu64, index);
         node_build_compared(apply, false);
@@ -142,15 +145,15 @@ static void replays_follow(struct apply *apply, const struct runner_status *stat
     }
 
     if (status->hash_index >= node_machine_change_index(apply))
-        r->is.newest = (struct runner_hashes){status->hash_index, status->state_hash, status->reply_hash};
+        r->record.newest = (struct runner_hashes){status->hash_index, status->state_hash, status->reply_hash};
 }
 
 static void replays_note_outvoted(struct apply *apply)
 {
     struct node_replays *r = apply->replays;
-    if (replay_record_outvoted(&r->is) == apply->diverged_at) return;
+    if (replay_record_outvoted(&r->record) == apply->diverged_at) return;
 
-    r->is.outvoted = (struct replay_outvoted){
+    r->record.outvoted = (struct replay_outvoted){
         .magic = OUTVOTED_MAGIC, .index = apply->diverged_at, .build = r->build_has_differed ? r->build : 0};
     r->store_ns = 0;
 }
@@ -160,22 +163,25 @@ void node_replays_step(struct apply *apply)
     struct node_replays *r = apply->replays;
 
     /* After a restore or recovery, the stored hashes belong to another history. */
-    if (r->is.cluster_id != replication_cluster_id(&apply->replication))
-        r->is = (struct replay_record){.cluster_id = replication_cluster_id(&apply->replication), .build = r->build};
+    if (r->record.cluster_id != replication_cluster_id(&apply->replication))
+        r->record =
+            (struct replay_record){.cluster_id = replication_cluster_id(&apply->replication), .build = r->build};
     replays_note_outvoted(apply);
 
-    /* D2, X6: these hashes are wrong, or of a history that a machine change has rewritten. */
-    if (node_state_differs(apply) || node_machine_changes_reach_back(apply, r->is.newest.index, r->is.newest.index))
-        r->is.newest.index = 0;
+    /* Drop the hashes if the replica has diverged, or a skip or upgrade has changed the history that they cover. A
+     * correct replay would not reproduce them (D2, X6). */
+    if (node_state_differs(apply) ||
+        node_machine_changes_reach_back(apply, r->record.newest.index, r->record.newest.index))
+        r->record.newest.index = 0;
     else if (apply->machine->child != NULL)
         replays_follow(apply, &apply->machine->child->status);
 
     /* Hand a changed record to the control thread, at a limited rate. */
-    if (apply->now_ns < r->store_ns || r->stores || memcmp(&r->is, &r->stored, sizeof r->is) == 0) return;
+    if (apply->now_ns < r->store_ns || r->stores || memcmp(&r->record, &r->stored, sizeof r->record) == 0) return;
 
-    r->is.version = FORMAT_WRITTEN(HASHES, node_format_level(&apply->replication));
-    r->is.crc = replay_record_crc(&r->is);
-    r->stored = r->is;
+    r->record.version = FORMAT_WRITTEN(HASHES, node_format_level(&apply->replication));
+    r->record.crc = replay_record_crc(&r->record);
+    r->stored = r->record;
     r->store_ns = apply->now_ns + REPLAYS_STORE_NS;
     r->stores = true;
     node_wake(apply, NODE_CONTROL);
@@ -200,6 +206,8 @@ static void replays_control_work(struct apply *apply)
     struct disk_file *file = replays_file(apply, DISK_CREATE);
     int rc = file != NULL ? disk->pwritev(file, &(struct iovec){&r->stored, sizeof r->stored}, 1, 0) : LOCKSTEP_EIO;
 
+    /* Flush a change of the outvoted state. If a power failure lost it, the restarted node would serve its wrong
+     * state again (D8). */
     const raft_index outvoted = replay_record_outvoted(&r->stored);
     if (outvoted != r->flushed_outvoted) {
         if (rc == 0) rc = disk->flush(file, true);
@@ -240,12 +248,13 @@ static int replays_open(struct apply *apply)
     apply->options.disk->close(file);
 
     const struct node_build *build = &apply->options.build;
-    r->build = r->is.build =
+    r->build = r->record.build =
         crc32c_extend(crc32c(build->version, strlen(build->version)), build->commit, strlen(build->commit));
 
     /* Ignore a missing or torn record. */
-    if (r->stored.crc == replay_record_crc(&r->stored) && FORMAT_IS_READ(HASHES, r->stored.version)) r->is = r->stored;
-    r->flushed_outvoted = replay_record_outvoted(&r->is);
+    if (r->stored.crc == replay_record_crc(&r->stored) && FORMAT_IS_READ(HASHES, r->stored.version))
+        r->record = r->stored;
+    r->flushed_outvoted = replay_record_outvoted(&r->record);
     return 0;
 }
 

@@ -1,6 +1,16 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* reports.c - D1: the members tell each other their hashes once a second, and raise an alarm if the hashes differ.
+/* reports.c - the members tell each other their hashes once a second, and raise an alarm if the hashes differ.
  * Thread: loop. Owns: the newest report of each member.
+ *
+ * Raft guarantees equal logs, but a nondeterministic state machine or faulty memory can still make replicas diverge.
+ * So each replica has two hashes: one of its state, and a running hash, or "chain", of its replies. Each member sends
+ * both in its periodic "report" (D1). Other modules use the same report for halts, skip promises and dry runs.
+ *
+ * A difference does not show which side is wrong. Hashes are "confirmed" if a majority of the voters shares them, and a
+ * replica that contradicts confirmed hashes is "outvoted"; divergence.c then stops it. A difference in state without a
+ * majority is a "dispute", which stops no replica. A replica "abstains" if its state is not an independent opinion, for
+ * example because it was copied from a party to the dispute.
+ *
  *   - Hashes can be compared only at the same index. Replicas at rest have the same newest index. Busy replicas share
  *     their checkpoints (H3), so a report also carries the last few of those.
  *   - Every member judges for itself. That needs no leader, and the leader may be the replica that differs.
@@ -23,26 +33,28 @@
 #define REPORT_VALID_NS  (3000 * NODE_MS)
 #define REPLY_RESET_NS   (10000 * NODE_MS) /* D6: time for a majority to form, and for the alert to be seen */
 
-/* What two replicas are compared in. D6: a majority for a state needs no agreement about replies. */
+/* Which hashes a comparison covers. The state has a scope of its own, so that a majority can still outvote a wrong
+ * state when a nondeterministic reply has made all reply hashes differ (D6). */
 enum scope { SCOPE_STATE, SCOPE_STATE_AND_REPLIES, SCOPES };
 
-/* D2: on which side of a difference a majority of the voters is. With several differences, the highest value counts. */
+/* On which side of a difference a majority of the voters is. With several differences, the highest value counts
+ * (D2). */
 enum majority { MAJORITY_NOWHERE, MAJORITY_HERE, MAJORITY_ELSEWHERE };
 
 struct report_peer {
     raft_member from;
     struct report report;
     uint64_t heard_ns;
-    uint64_t boot_seen; /* the member's start by its handshake, when the report came */
-    raft_index known_since;
+    uint64_t boot_seen;       /* the member's start by its handshake, when the report came */
+    raft_index known_since;   /* our last log index when the member's present process first reported */
     raft_index first_applied; /* in the first report of the member's process; earlier agreements are stale */
 
     /* The newest comparison with this member. A difference stays until a comparison at the same or a later index. */
     struct runner_hashes ours, theirs;
     enum majority majority;
-    bool agreed;                  /* D5: at the last comparison before this node's replay differed */
-    raft_index confirmed[SCOPES]; /* the member knows that a majority shares report.hashes up to this entry */
-    raft_index state_agreed_index;
+    bool agreed;                   /* D5: at the last comparison before this node's replay differed */
+    raft_index confirmed[SCOPES];  /* the member knows that a majority shares report.hashes up to this entry */
+    raft_index state_agreed_index; /* the newest entry at which the two state hashes were equal */
     /* The replies were equal up to the first of these commands, and differed by the second. */
     log_position agreed_position, differed_position;
 };
@@ -116,12 +128,17 @@ static void report_read_confirmed(const struct report *report, raft_index ret[SC
     }
 }
 
-/* Whether this node's state machine is behind all checkpoints of the new report, and has yet to pass those of the old
- * report. Then the old hashes must stay, or a replica that always lags would never be compared. A state machine that
- * has just started has no checkpoint, and gets none in an idle cluster, so its newest hashes count, too. */
+/* Whether to keep the hashes of a member's old report instead of those of the newer one.
+ *
+ * Suppose that our replica is at entry 100, the old report covers entries 90 to 170, and the new one 180 to 260. If
+ * we always took the newest hashes, a replica that keeps lagging would never share an index with the member, and
+ * never be compared. So the old hashes stay until we have passed them. */
 static bool report_comes_too_early(const struct apply *apply, const struct report *old, const struct report *newer)
 {
     const struct runner_hashes *own = apply->reports->own.hashes;
+
+    /* A state machine that has just started has no checkpoint, and gets none in an idle cluster, so its newest
+     * hashes count, too. */
     raft_index reached = own[0].index > own[1].index ? own[0].index : own[1].index;
     if (newer->boot != old->boot || newer->change_index != old->change_index) return false;
 
@@ -145,7 +162,7 @@ bool node_report_take(struct apply *apply, const struct transport_message *messa
     /* A new process has heard nothing yet, and a halted member needs to know how far this node is. */
     if (is_new_process || log_point_compare(report.halted_at, peer->report.halted_at) != 0) node_reports_soon(apply);
 
-    /* D2: this node's next hashes may decide a difference between two other members. */
+    /* The member differs from somebody. Report sooner, because our hashes may supply the deciding vote (D2). */
     if ((report.flags & REPORT_ALARM) != 0 && apply->reports->due_ns > apply->now_ns + REPORT_URGENT_NS)
         apply->reports->due_ns = apply->now_ns + REPORT_URGENT_NS;
 
@@ -246,8 +263,9 @@ bool node_reports_majority(const struct apply *apply, bool (*holds)(const void *
     return holding > voters / 2;
 }
 
-/* D2: the member may not have noticed yet that it is in the minority. A halted node cannot compare again, so the
- * difference counts only while the member still reports those hashes. */
+/* Whether a majority has contradicted this member, which may not have noticed yet (D2). If our replica is halted, we
+ * cannot compare again and would miss the member's repair. So the result counts only while the member still reports
+ * the offending hashes. */
 static bool report_is_outvoted(const struct report_peer *peer)
 {
     if (!report_peer_differs(peer) || peer->majority != MAJORITY_HERE) return false;
@@ -350,6 +368,7 @@ static raft_index report_majority_index(const struct apply *apply, const struct 
         agreed[voters++] = (other->flags & abstains) == 0 ? report_agreed_index(report, other, scope) : 0;
     }
 
+    /* Agreement at an index implies agreement before it. So find the highest index that a majority has reached. */
     raft_index newest = 0;
     for (unsigned i = 0; i < voters; i++) {
         unsigned agreeing = 0;
@@ -368,8 +387,8 @@ static raft_index report_relayed_index(const struct apply *apply, const struct r
     return peer->confirmed[scope];
 }
 
-/* D2: note in this node's report how far a majority agrees with it. A member that agrees with this node passes its own
- * majority on, so the result crosses any number of links. */
+/* Notes in our report up to which entry a majority agrees with this node. If a member agrees with us, its majority
+ * is also ours. The result therefore spreads to members that cannot hear a majority directly (D2). */
 static void report_confirm(struct apply *apply)
 {
     struct node_reports *r = apply->reports;
@@ -424,7 +443,8 @@ static void report_review(const struct apply *apply, struct report_peer *peer)
 {
     if (peer->majority != MAJORITY_NOWHERE) return;
 
-    /* D6: nothing can decide about the replies of a chain that has ended. */
+    /* The reply hash has been reset since that comparison, so no future report can decide about those replies.
+     * Forget them, or the alert would never end (D6). */
     if (peer->ours.index < node_machine_status(apply)->reply_reset_index)
         peer->ours.replies = peer->theirs.replies = (struct lockstep_hash){0, 0};
 
@@ -494,13 +514,14 @@ static void reports_alarm(struct apply *apply, struct difference *ret)
         report_log(apply, name, &peer->theirs, ret->hashes);
         ret->index = peer->ours.index;
 
-        /* D3: ask the majority first. A member without a state hash may have the same wrong state as this node. */
+        /* Make node_member_past() begin with a member of the majority, by naming the peer number before it. A member
+         * without a state hash looks healthy, but may have the same wrong state as this node (D3). */
         if (peer->majority == MAJORITY_ELSEWHERE) r->named = number + RAFT_MEMBERS_MAX - 1;
         text_append(ret->names, sizeof ret->names, "%s%s", ret->names[0] != 0 ? ", " : "", name);
     }
 
-    if (node_replay_differs(apply) != 0)
-        r->named = replication_leader(&apply->replication) + RAFT_MEMBERS_MAX - 1; /* it gave the answers */
+    /* After a diverged replay, prefer the leader: clients have received its answers. */
+    if (node_replay_differs(apply) != 0) r->named = replication_leader(&apply->replication) + RAFT_MEMBERS_MAX - 1;
 
     bool is_replay = node_replay_differs(apply) != 0;
     const char *result = is_replay ? "this node's replay differs from its first run" : texts[r->majority].result;
@@ -516,7 +537,8 @@ static bool reports_have_alarm(const struct node_reports *r)
     return r->differing != 0 || r->replies_differing != 0;
 }
 
-/* D6: the alert names the commands among which the replies began to differ from those of these peers. */
+/* Records the set of peers that differ from this node only in their replies. When the first one appears, logs the
+ * range of commands in which the difference began, and schedules a reset of the reply hash (D6). */
 static void reports_set_replies_differing(struct apply *apply, uint32_t peers)
 {
     struct node_reports *r = apply->reports;
@@ -547,7 +569,8 @@ bool node_reports_plan_reply_reset(struct apply *apply)
     return true;
 }
 
-/* D5: whether this member agrees with a replica that abstains. After a reset, the replies in question are history. */
+/* Whether this member has agreed with our replica since the entry at which we began to abstain. If the reply hash
+ * has been reset since then, only the states need to agree (D5). */
 static bool report_ends_abstention(const struct apply *apply, const struct report_peer *peer)
 {
     const raft_index index = node_replay_abstains(apply);
@@ -556,8 +579,7 @@ static bool report_ends_abstention(const struct apply *apply, const struct repor
     return peer->ours.index >= MAX(index, 1) && report_hashes_match(&peer->ours, &peer->theirs, scope);
 }
 
-/* U14: whether the comparison with this member speaks for this node's build. Replies do not count if other members
- * disagree about them, too. Otherwise a single nondeterministic reply could block a rolling upgrade. */
+/* Whether the comparison with this member shows that our new build of lockstep computes the same results (U14). */
 static bool report_approves_build(const struct apply *apply, const struct report_peer *peer)
 {
     const struct node_reports *r = apply->reports;
@@ -565,6 +587,8 @@ static bool report_approves_build(const struct apply *apply, const struct report
     if (!report_peer_differs(peer)) return true;
     if (!report_hashes_match(&peer->ours, &peer->theirs, SCOPE_STATE)) return false;
 
+    /* Only the replies differ. Do not blame our build if the other members disagree among themselves, too. Otherwise
+     * a single nondeterministic reply could block a rolling upgrade. */
     for (const struct report_peer *other = r->peers; other < r->peers + RAFT_MEMBERS_MAX; other++)
         if (other->theirs.index == peer->theirs.index &&
             report_hash_differs(other->theirs.replies, peer->theirs.replies))
@@ -609,6 +633,8 @@ bool node_reports_judge(struct apply *apply, struct difference *ret)
         node_reports_soon(apply); /* a wrong replica answers until the members have exchanged their results */
     }
     reports_set_replies_differing(apply, replies_differing);
+
+    /* Log and act only when the result has changed. */
     if (differing == r->differing && majority == r->majority) return false;
 
     r->differing = differing;

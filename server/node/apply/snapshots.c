@@ -2,6 +2,13 @@
 /* snapshots.c - takes this node's snapshots, and replaces a corrupt snapshot or entry.
  * Thread: loop, except functions marked control or snapshots. Owns: the log's base as the core knows it.
  *
+ * The child process serializes its state, but cannot write files. The loop passes the bytes to the thread "snapshots",
+ * which stores them. Only a verified snapshot replaces the previous one and lets the log be compacted. The log's "base"
+ * is the last entry that compaction has removed.
+ *
+ * This file also schedules snapshots, rereads the newest one periodically to find corruption ("scrubbing"), and takes
+ * a new one in place of corrupt data ("healing").
+ *
  *   take     the machine writes ──> mailbox ──> thread snapshots writes a file ──> verification.c
  *            ──> log thread moves the log's base ──> core gets COMPACTED
  *
@@ -75,19 +82,19 @@ enum taking_step { TAKING_NONE, TAKING_WRITING, TAKING_WRITTEN };
 
 struct node_snapshots {
     struct mailbox_counters counters;
-    struct mailbox sink;  /* the loop's end of taking.records */
-    _Atomic int step;     /* enum taking_step */
-    _Atomic bool hurries; /* N8: the thread "snapshots" does not rest */
-    uint64_t began_ns, cost_ns;
+    struct mailbox sink;        /* the loop's end of taking.records */
+    _Atomic int step;           /* enum taking_step */
+    _Atomic bool hurries;       /* N8: the thread "snapshots" does not rest */
+    uint64_t began_ns, cost_ns; /* when the last snapshot began; the estimated time to write and verify one */
     uint64_t idle_since_ns, idle_apply_ns; /* when the machine has last worked, and its apply_ns then */
-    bool abort_due;
+    bool abort_due;                        /* an ABORT record is waiting for space in the mailbox */
     struct node_logged logged;
     struct node_taking taking;
     struct node_heal heal;
     struct node_look look;
     uint64_t space_again_ns;  /* a snapshot that failed for lack of space is not tried again before then */
-    uint64_t kept_bytes;      /* BK6, as told to the storage */
-    uint64_t interval_bytes;  /* N1, by the last machine that ran */
+    uint64_t kept_bytes;      /* the extra log that backups need, as told to the storage (BK6) */
+    uint64_t interval_bytes;  /* the log between two snapshots, according to the last child that ran */
     raft_index base_told;     /* the start of the log that the core knows */
     raft_index snapshot_told; /* the newest snapshot that a log line has named */
 };
@@ -123,7 +130,8 @@ bool node_machine_may_snapshot(const struct apply *apply)
     return !node_machine_change_is_pending(apply) && m->child->status.applied_index >= node_machine_change_index(apply);
 }
 
-/* X3: a snapshot for which commands pause may use more memory. */
+/* Whether commands must pause during the next snapshot. One reason is that the last attempt ran out of memory: a
+ * snapshot with a pause is allowed to use more (X3). */
 static bool snapshots_need_pause(const struct apply *apply)
 {
     return node_verification_needs_pause(apply) || node_snapshot_lacked_memory(apply);
@@ -277,7 +285,8 @@ static int taking_write(struct apply *apply, struct node_taking *t, const struct
     return 0;
 }
 
-/* ECLOSED: a snapshot of the same or a later entry has replaced this part of the log. */
+/* Completes `logged` from data.mdb, where logged_read_ring() has left gaps. Returns ECLOSED if a snapshot of the
+ * same or a later entry has replaced this part of the log. */
 static int logged_read_storage(struct storage_reader *reader, raft_index index, struct node_logged *logged)
 {
     const uint8_t *entry;
@@ -315,7 +324,8 @@ static int taking_compare_with_log(struct apply *apply, struct node_taking *t)
     return 0;
 }
 
-/* Close the file. After an error that happens immediately, to free the space. */
+/* Closes the file, and keeps it if is_whole is set and no error has occurred. After an error this is called
+ * immediately, without waiting for the last record, to free the disk space. */
 static void taking_end(struct apply *apply, struct node_taking *t, bool is_whole)
 {
     int rc = t->is_open ? storage_snapshot_end(apply->storage, is_whole && t->error == 0) : 0;
@@ -454,8 +464,9 @@ static void space_step(struct apply *apply, const struct storage_status *status)
     (void)node_snapshot_want(apply);
 }
 
-/* N1: the leader marks the log whenever its state machine has worked for an interval, and each replica watches for the
- * case that the markers do not keep up with its own work. Returns whether a marker is due. */
+/* Returns whether this leader should append a snapshot marker, which makes all replicas take a snapshot at the same
+ * entry. The interval is measured in the state machine's working time, because that is what a replay after a restart
+ * would cost (N1). */
 static bool snapshots_schedule(struct apply *apply, struct child *child)
 {
     struct node_snapshots *s = apply->snapshots;
@@ -463,6 +474,9 @@ static bool snapshots_schedule(struct apply *apply, struct child *child)
 
     if (s->cost_ns == 0) s->cost_ns = child->start_ns; /* writing takes about as long as restoring */
     uint64_t interval_ns = MAX(apply->options.snapshot_work_ns, WORK_PER_COST * s->cost_ns);
+
+    /* A replica that is slower than the leader does more work between two markers. Give it a limit at which it takes
+     * a snapshot on its own. */
     uint64_t overdue_ns = interval_ns + MAX(WORK_PER_COST * s->cost_ns, node_snapshot_worth_ns(apply));
     if (child->channel.board->snapshot_overdue_ns != overdue_ns) child->channel.board->snapshot_overdue_ns = overdue_ns;
 
@@ -534,7 +548,8 @@ bool node_snapshots_plan(struct apply *apply, uint64_t kept_bytes)
     if (!child_runs(child)) return false;
     node_machine_changes_forget(apply, MIN(status.snapshot, child->status.applied_index));
 
-    /* D7: a voter that returns can decide a dispute only from an undisputed snapshot and the log after it. */
+    /* Postpone snapshots while states differ without a majority. An absent voter can break the tie only by applying
+     * the log itself. After a compaction it would have to copy one side's snapshot instead (D7). */
     bool is_postponed = apply->disputed_ns != 0 &&
                         status.log_bytes < kept_bytes + DISPUTE_INTERVALS_MAX * child->status.snapshot_interval;
     bool allowed =

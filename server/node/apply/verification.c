@@ -1,14 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* verification.c - N5: a snapshot that this node has written comes into force only when it is known to be good. Owns:
- * the child that restores the written snapshot.
+/* verification.c - checks a snapshot that this node has written, before the snapshot replaces the previous one (N5).
+ * Owns: the child that restores the written snapshot.
+ *
+ * Snapshots are written by user code, and the log is compacted afterwards. A snapshot that cannot be restored would
+ * therefore lose data, and nobody would notice until the next restart. A typical defect is a state that is not
+ * "frozen": commands that are applied during the write change what the snapshot contains.
  *
  *   WRITTEN ──> VERIFYING: a child restores the file, and compares hash() ──> VERIFIED, or REJECTED
  *      └──────> the machine has checked the bytes, or another member has ───> VERIFIED
  *
  * - Members write equal snapshots at the same time. The first member to begin verifies for all of them.
- * - X8: while hash() is not called, a restore cannot show that the state was frozen. So the machine pauses.
+ * - Without hash(), a restore cannot show that the state was frozen. So commands pause during the write (X8).
  * - A rejected snapshot is retaken immediately with commands paused, which works even if the state is not frozen.
- * - N6: a spooled snapshot was written between two commands. It counts as written with a pause, and needs no other. */
+ * - A spooled snapshot was written between two commands, so it counts as written with a pause (N6). */
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
@@ -18,7 +22,7 @@
 #define VERIFICATION_WAIT_NS (1000 * NODE_MS) /* added to the cost of a snapshot, in each wait for a snapshot */
 
 struct node_verification {
-    struct snapshot_report is;
+    struct snapshot_report report;
     struct child *child;
     uint64_t expected_ns;
     bool is_checked;      /* a built-in runtime wrote the snapshot, and has checked it */
@@ -33,7 +37,7 @@ struct node_verification {
 
 const struct snapshot_report *node_verification_report(const struct apply *apply)
 {
-    return &apply->verification->is;
+    return &apply->verification->report;
 }
 
 void node_verification_expect(struct apply *apply, const struct child *writer, const char *failure, bool was_paused)
@@ -50,6 +54,7 @@ void node_verification_expect(struct apply *apply, const struct child *writer, c
     if (failure != NULL) snprintf(v->why, sizeof v->why, "%s", failure);
 }
 
+/* Whether the snapshot was written so recently that its verification is still worth waiting for. */
 static bool verification_is_young(const struct apply *apply)
 {
     uint64_t since_ns = apply->verification->expected_ns;
@@ -73,12 +78,13 @@ enum snapshot_flaw node_snapshot_flaw(const struct apply *apply)
     return v->flaw != FLAW_NONE && version_same(&v->version, &node_record(apply)->active.id) ? v->flaw : FLAW_NONE;
 }
 
+/* Changes the state, and closes any verifying child. A final state also keeps or deletes the snapshot's file. */
 static void verification_set(struct apply *apply, enum verification_state state)
 {
     struct node_verification *v = apply->verification;
-    if (v->is.state == state) return;
+    if (v->report.state == state) return;
 
-    v->is.state = state;
+    v->report.state = state;
     node_child_close(apply, &v->child);
     if (state == SNAPSHOT_VERIFIED || state == SNAPSHOT_REJECTED)
         node_snapshot_conclude(apply, state == SNAPSHOT_VERIFIED);
@@ -102,7 +108,7 @@ static void verification_fail(struct apply *apply, const struct child *child)
 {
     struct node_verification *v = apply->verification;
     if (strcmp(v->why, child->why) != 0)
-        node_log(apply, NODE_LOG_ERROR, "snapshot rejected: index=%" PRIu64 ": %s", v->is.index, child->why);
+        node_log(apply, NODE_LOG_ERROR, "snapshot rejected: index=%" PRIu64 ": %s", v->report.index, child->why);
     memcpy(v->why, child->why, sizeof v->why);
 
     /* Retry once with commands paused, unless this attempt was already paused. */
@@ -113,7 +119,9 @@ static void verification_fail(struct apply *apply, const struct child *child)
     verification_set(apply, SNAPSHOT_REJECTED);
 }
 
-/* The furthest state of the same bytes at another member. Of two members that verify, the lower id continues. */
+/* Returns VERIFIED if another member has verified an identical snapshot, VERIFYING if we should leave the work to a
+ * member that is doing so, and otherwise REJECTED, which here only means that nobody helps. If two members have both
+ * begun, the one with the lower id continues. */
 static enum verification_state verification_elsewhere(struct apply *apply)
 {
     struct node_verification *v = apply->verification;
@@ -121,9 +129,9 @@ static enum verification_state verification_elsewhere(struct apply *apply)
     enum verification_state furthest = SNAPSHOT_REJECTED;
     for (const struct configuration_member *member = c->members; member < c->members + c->member_count; member++) {
         const struct report *report = node_report_of(apply, member->id);
-        if (member->id == apply->identity.member_id || report == NULL || report->snapshot.index != v->is.index)
+        if (member->id == apply->identity.member_id || report == NULL || report->snapshot.index != v->report.index)
             continue;
-        if (report->snapshot.bytes != v->is.bytes || report->snapshot.checksum != v->is.checksum) continue;
+        if (report->snapshot.bytes != v->report.bytes || report->snapshot.checksum != v->report.checksum) continue;
 
         if (report->snapshot.state == SNAPSHOT_VERIFIED) return SNAPSHOT_VERIFIED;
         if (report->snapshot.state == SNAPSHOT_VERIFYING &&
@@ -144,8 +152,8 @@ void node_verification_step(struct apply *apply)
     raft_index index = written->base.index;
 
     /* The previous verification has ended, so this is a new snapshot. */
-    if (v->is.state == SNAPSHOT_VERIFIED || v->is.state == SNAPSHOT_REJECTED)
-        v->is = (struct snapshot_report){
+    if (v->report.state == SNAPSHOT_VERIFIED || v->report.state == SNAPSHOT_REJECTED)
+        v->report = (struct snapshot_report){
             .index = index, .bytes = written->bytes, .checksum = written->checksum, .state = SNAPSHOT_WRITTEN};
 
     enum verification_state elsewhere = verification_elsewhere(apply);

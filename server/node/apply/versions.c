@@ -121,6 +121,7 @@ static bool arriving_is_complete(const struct node_versions *v)
     return v->arriving.bytes != NULL && v->arrived_bytes == v->arriving.count;
 }
 
+/* Returns how many bytes of the file `id` have arrived, which is the offset of its next chunk. */
 static uint64_t arriving_offset(const struct node_versions *v, const struct version_id *id)
 {
     return v->arriving.bytes != NULL && version_same(&v->arriving.id, id) ? v->arrived_bytes : 0;
@@ -132,7 +133,8 @@ static void arriving_drop(struct node_versions *v)
     v->arriving.bytes = NULL;
 }
 
-/* Returns 0; EFULL: this is not the next chunk, or another file is arriving; EINVAL, ENOMEM. */
+/* Appends a chunk to the arriving file, or begins a new file. Returns EFULL if this is not the next chunk or another
+ * file is arriving, in which case the sender can try again. Other errors are EINVAL and ENOMEM. */
 static int arriving_add(struct apply *apply, const struct file_range *range, const uint8_t *bytes, uint64_t count,
                         const char *source)
 {
@@ -304,7 +306,7 @@ static void versions_store_done(struct apply *apply)
     node_machine_retry(apply);
 }
 
-/* U2: a file that neither the newest snapshot nor a later entry needs; NULL = there is none. */
+/* Returns a stored plugin that may be deleted, or NULL if there is none (U2). */
 static const struct version_id *versions_unused(const struct apply *apply)
 {
     const struct node_versions *v = apply->versions;
@@ -312,6 +314,8 @@ static const struct version_id *versions_unused(const struct apply *apply)
     if (v->stored.count < 2 || apply->now_ns - v->used_ns < FILE_UNUSED_NS || apply->leader == 0) return NULL;
     if (node_machine_change_is_pending(apply) || node_machine_status(apply)->applied_index < record->newest.index)
         return NULL;
+
+    /* Until a snapshot covers the last upgrade, a restart replays the log with the older versions. */
     if (node_snapshot_index(apply) < record->active_index) return NULL;
 
     for (const struct version_id *id = v->stored.ids; id < v->stored.ids + v->stored.count; id++)
@@ -331,6 +335,7 @@ void node_versions_step(struct apply *apply, bool upgrade_runs)
     if (state == NODE_LOAD_DONE && v->job == VERSION_JOB_STORE) versions_store_done(apply);
     if (state == NODE_LOAD_DONE && v->job == VERSION_JOB_SEEK) versions_seek_done(apply);
 
+    /* Only one file can arrive at a time, so an abandoned upload must not block all others. */
     if (!arriving_is_complete(v) && apply->now_ns - v->chunk_ns > FILE_SILENCE_NS) {
         arriving_drop(v);
         v->store_error = 0; /* nobody waits for this error any more, and a later upgrade must not get it */

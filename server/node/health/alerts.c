@@ -53,7 +53,8 @@ static bool alerts_has_name_first(const char *text, const char *name)
     return bytes == 0 || (strncmp(text, name, bytes) == 0 && (text[bytes] == ' ' || text[bytes] == '\''));
 }
 
-/* People paste the command into a shell, and the line may come from another host. */
+/* Whether a suggested command is free of shell syntax. Operators paste such commands into a shell, and the text may
+ * come from another host. */
 static bool alerts_is_plain_command(const char *command)
 {
     for (; *command != 0; command++)
@@ -181,6 +182,7 @@ alerts_raise(struct health *health, unsigned peer, enum problem_code code, uint6
 
 /* --- the sources --- */
 
+/* Lists the problems from a member's own report, with their ages brought up to date. */
 static void alerts_reported(struct health *health, unsigned peer)
 {
     const struct member_view *view = node_view_of(health, peer);
@@ -196,6 +198,9 @@ static unsigned alerts_witness(const struct health *health, const struct member_
 {
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         const struct member_view *view = node_view_of(health, peer);
+
+        /* A member needs time to notice a silence. Only a much later report shows that it really still hears
+         * `silent`. */
         bool reported_later = view->is_heard && view->heard_ns > silent->heard_ns + 2 * node_silence_ns(health);
         if (reported_later && !node_view_misses(view, silent->id)) return peer;
     }
@@ -246,7 +251,8 @@ static void alerts_links(struct health *health, unsigned peer)
                      alerts_name(health, peer), names);
 }
 
-/* O12: a member that does not count for may_fail because it lacks entries, unless something else explains that. */
+/* Reports a member that lacks log entries, unless another problem explains that. Such a member lowers may_fail, and
+ * the operator needs to see why (O12). */
 static void alerts_behind(struct health *health, unsigned peer)
 {
     const struct member_view *view = node_view_of(health, peer);
@@ -266,6 +272,8 @@ static void alerts_behind(struct health *health, unsigned peer)
                  text_about_duration(view->progress.log_lag_ns / NODE_MS).text);
 }
 
+/* Reports a member that runs another build than this node, once that has lasted longer than a rolling upgrade
+ * should. */
 static void alerts_build(struct health *health, unsigned peer)
 {
     const struct overview_figures *own = &node_view_of(health, health->options.self)->latest.health.figures;

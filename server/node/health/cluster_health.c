@@ -3,6 +3,11 @@
  * many voters may still fail (O2).
  * Owns: the newest report of each member.
  *
+ * A "view" is what this node knows about one member. The member is "heard" while its reports arrive, and "silent" once
+ * this node has listened for them in vain; just after our own start or pause, it is neither. A member "misses" the
+ * members that it does not hear. A voter is "present" if it is heard, keeps up with the log, and is in contact with the
+ * other present voters. may_fail is the number of present voters that the cluster can lose without an outage.
+ *
  * The two conclusions err in opposite directions. may_fail is a promise, so only voters that are known to work
  * count. Declaring the cluster unavailable removes every node from its load balancer, so that needs an explicit
  * report. */
@@ -270,7 +275,8 @@ static int presence_spare(struct presence presence)
     return (int)presence.here - (int)(presence.voters / 2 + 1);
 }
 
-/* R6: a joint configuration needs a majority of the old voters and a majority of the new voters. */
+/* Counts the voters, and those of them that are in `set`. A joint configuration needs a majority of both the old and
+ * the new voters, so the result is for the group with less to spare (R6). */
 static struct presence presence_count(const struct node_status *status, uint32_t set)
 {
     struct presence before = {.present = set}, after = {.present = set};
@@ -319,7 +325,8 @@ struct presence node_cluster_presence(const struct health *health, const struct 
         if (cluster_health_could_lead(health, peer)) applying |= 1u << peer;
     }
 
-    /* Any voter may be the next to fail, so all voters that count must be able to elect each other. */
+    /* Any voter may be the next to fail, so all voters that count must be able to elect each other. Drop the
+     * worst-connected voter until no broken link is left. */
     for (;;) {
         unsigned worst = presence_worst_linked(health, present);
         if (worst == RAFT_MEMBERS_MAX) break;
@@ -377,6 +384,9 @@ static unsigned dispute_count_unreached(const struct health *health, const struc
     return count;
 }
 
+/* Transfers leadership if that can break a tie between diverged replicas. Suppose that n1 leads and differs from n2,
+ * and n3 can reach only n2. Then n3 gets no entries, and cannot say which side is right. With n2 as the leader, it
+ * can (D7). */
 void node_dispute_hand_over(struct health *health)
 {
     const uint64_t disputed_ns = health->apply.disputed_ns;
@@ -430,6 +440,7 @@ static bool stop_is_harmless(const struct health *health, const struct node_stat
      * count on the other. */
     if (health->now_ns - c->stop_wish_ns < CLUSTER_HEALTH_WISH_NS) return false;
 
+    /* Find the voters that will keep the cluster running. Among nodes that want to stop, the lower id goes first. */
     uint32_t staying = 0;
     bool all_wish = true, has_machine = false, is_alone = true;
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
@@ -464,6 +475,7 @@ void node_stop_judge(struct health *health, const struct node_status *status, co
     c->may_stop = c->stop_wish_ns != 0 && stop_is_harmless(health, status, overview);
 }
 
+/* The first call announces that this node wants to stop. Later calls return whether the cluster can spare it. */
 bool health_may_stop(struct health *health)
 {
     if (health->cluster_health->stop_wish_ns != 0) return health->cluster_health->may_stop;

@@ -98,7 +98,8 @@ const char *const node_queue_names[NODE_QUEUES] = {
     [NODE_QUEUE_DESCRIPTORS] = "descriptors",
 };
 
-/* X1: `used` may come from the state machine's memory, and be any number. */
+/* Sets a gauge, capped at its limit. `used` may come from the state machine's memory, and can then be any number
+ * (X1). */
 static void gauges_set(struct node_gauges *gauges, enum node_queue queue, uint64_t used, uint64_t limit)
 {
     if (used > limit) used = limit;
@@ -247,6 +248,8 @@ static const char *health_stopped_by(const struct node_status *status)
     return NULL;
 }
 
+/* Returns the most fundamental reason why this node is not ready, or NULL if there is none. A later call may
+ * overwrite the text. */
 const char *node_health_own_trouble(struct health *health, const struct node_status *status)
 {
     const char *problem = health_stopped_by(status);
@@ -353,7 +356,8 @@ static enum health_role health_role_of(const struct node_status *status)
     return status->raft.role == RAFT_FOLLOWER ? ROLE_FOLLOWER : ROLE_CANDIDATE;
 }
 
-/* A warning about another member is not reported: every node finds that out for itself. */
+/* Copies this node's own problems into its report, with their ages. Warnings about other members are left out,
+ * because every node finds those for itself. */
 static void health_list_problems(struct health *health, const struct node_status *status, struct report_body *own)
 {
     struct node_member_health *h = health->member_health;

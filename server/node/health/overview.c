@@ -1,6 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* overview.c - see overview.h. The overview is updated four times a second, after a change, before each report, and
- * when a client asks. Owns: the overview, a checked copy of the application's figures, and ten minutes of history. */
+/* overview.c - assembles the overview, this node's picture of the whole cluster (overview.h).
+ * Owns: the overview, a checked copy of the application's figures, and ten minutes of history.
+ *
+ * The overview is computed from the reports that have already arrived, so it is available without a leader or a
+ * quorum. It is updated four times per second, after a change, before each report, and when a client asks. The
+ * "application's figures" are statistics that the state machine computes on request, such as its size and its job
+ * queues. */
 #include "server/node/health/overview.h"
 
 #include <string.h>
@@ -52,6 +57,8 @@ static bool application_is_outdated(const struct health *health, const struct ch
     return has_figures && a->asked_index != child->status.applied_index;
 }
 
+/* Collects the figures that the state machine has prepared, and requests new ones when due. The exchange goes
+ * through board->application_step: the node sets WANTED, the child sets READY, and the node sets TAKEN. */
 void node_application_step(struct health *health)
 {
     struct application_cache *a = &health->overview->application;
@@ -120,7 +127,8 @@ static void application_describe(const struct health *health, struct overview_ap
         ret->queues[i] = application_wait(health, now_ns, figures->queues[i].oldest_ns);
 }
 
-/* A snapshot may double the memory of a state. The timers and messages of entities may double the state itself. */
+/* Warns if the memory is less than twice the state's quota. A snapshot may double the memory that a state needs, and
+ * the timers and messages of entities may double the state itself. */
 static void application_status(const struct health *health, struct node_status *ret)
 {
     const struct application_totals *totals = &health->overview->application.figures.totals;
@@ -264,7 +272,8 @@ static void overview_list(const struct health *health, const struct node_status 
     }
 }
 
-/* The leader may have led since before this node started. */
+/* Returns for how long the leader has led. Its own report is preferred, because it may have led since before this
+ * node started. */
 static uint64_t overview_leader_ms(const struct health *health, const struct overview *o)
 {
     if (o->leader == OVERVIEW_NOBODY) return 0;

@@ -2,6 +2,11 @@
 /* bootstrap.c - bootstraps a cluster, once, and brings a node without a cluster into an existing one.
  * Thread: loop. Owns: the identity until it is complete.
  *
+ * An empty data directory does not prove that the cluster is new: the disk may have been replaced, or not mounted.
+ * Bootstrapping then would create a second cluster with the same name. So a bootstrap needs an "order" from the
+ * operator (`lockstep cluster init`), and is ruled out once any listed node has "heard" from an existing cluster. The
+ * "bootstrap record" holds the cluster's id, its first members, and the constants that all replicas share.
+ *
  * The first node in the configuration file coordinates a two-phase commit of the bootstrap record, under the conditions
  * of I2 (README.md). A node is "fresh" until it has a complete record.
  *
@@ -95,6 +100,7 @@ static enum node_init bootstrap_own_order(const struct membership *membership)
     return membership->now_ns < b->init_until_ns ? b->init : membership->options.init;
 }
 
+/* Returns the strongest order that any listed node has received. The operator need not contact the coordinator. */
 enum node_init node_bootstrap_order(const struct membership *membership)
 {
     enum node_init init = bootstrap_own_order(membership);
@@ -102,6 +108,8 @@ enum node_init node_bootstrap_order(const struct membership *membership)
     return init;
 }
 
+/* Records the operator's order, which expires unless it is repeated. Returns EUNAVAILABLE while the bootstrap is
+ * pending, 0 once this node has a cluster, and EEXIST if a cluster exists without this node. */
 int membership_cluster_init(struct membership *membership, enum node_init init)
 {
     struct node_bootstrap *b = membership->bootstrap;
@@ -173,7 +181,7 @@ void node_bootstrap_begin(struct membership *membership)
     bootstrap_waits(membership, NODE_LOG_WARN, &text);
 }
 
-/* I2: whether the first listed node may bootstrap the cluster now. */
+/* Whether the coordinator may bootstrap the cluster now (I2). */
 static bool bootstrap_is_allowed(const struct membership *membership)
 {
     const struct node_bootstrap *b = membership->bootstrap;
@@ -249,6 +257,8 @@ static void bootstrap_hear(struct membership *membership)
                   membership->options.data_directory, membership->options.cluster, lockstep_error_text(rc));
 }
 
+/* Stores the complete record, and makes the node operational. `joined` is the configuration that admitted this node,
+ * or NULL for an original member. */
 static void become_complete(struct membership *membership, const struct bootstrap_record *record,
                             const struct storage_configuration *joined)
 {
@@ -408,8 +418,8 @@ static bool is_wiped(const struct membership *membership, const struct transport
     return false;
 }
 
-/* The cluster exists. Only a committed configuration admits a node: an uncommitted one may still be truncated, and a
- * node that has a record is no longer fresh (R11). */
+/* Answers an ASK when this node has a cluster. Only a committed configuration admits the asking node. An uncommitted
+ * one may still be truncated, and the node would then be neither a member nor fresh enough to be added again (R11). */
 static void answer_complete(struct membership *membership, const struct transport_message *message)
 {
     const struct storage_configuration *committed = node_configuration_committed(&membership->replication);
@@ -430,6 +440,7 @@ static void answer_complete(struct membership *membership, const struct transpor
     }
 }
 
+/* Learns from a peer's handshake that the cluster already exists, even if that handshake is then rejected. */
 void node_bootstrap_handshake(struct membership *membership, const struct transport_handshake *handshake, bool is_asked)
 {
     const struct identity *identity = &membership->identity;
@@ -527,6 +538,8 @@ void node_bootstrap_message(struct membership *membership, const struct transpor
 
     case BOOTSTRAP_STORE:
         if (!has_record) goto refuse;
+
+        /* Only the coordinator, which has peer number 0, may propose a record. */
         if (complete || first_listed || message->peer != 0 || membership->bootstrap->heard) return;
         bootstrap_handle_store(membership, message->peer, &record);
         return;
@@ -570,6 +583,8 @@ refuse:
     membership->counters.frames_refused++;
 }
 
+/* Periodically checks how the peers have answered our handshakes. A rejection can show that this node was removed,
+ * or has not been admitted yet. */
 void node_bootstrap_look(struct membership *membership)
 {
     for (unsigned number = 0; number < RAFT_MEMBERS_MAX; number++) {
@@ -577,9 +592,11 @@ void node_bootstrap_look(struct membership *membership)
         bool is_member = number != membership->options.self &&
                          node_peer_at(&membership->replication, number)->kind == NODE_PEER_MEMBER;
 
+        /* We have rejected a node that may be our leader. Ask the members whether their configuration names it (I5). */
         if (is_member && node_claims_are_open(&membership->replication))
             bootstrap_send(membership, number, BOOTSTRAP_ASK, NULL);
 
+        /* Believe a removal only from a member, or an outsider could shut this node down. */
         if (is_member && refused == LOCKSTEP_EGONE) node_removal_note(&membership->replication);
 
         bool is_not_admitted = refused == LOCKSTEP_ENOTFOUND || refused == LOCKSTEP_EEXIST;

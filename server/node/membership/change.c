@@ -2,6 +2,12 @@
 /* change.c - the leader adds, promotes, removes, replaces and moves members, one change at a time.
  * Thread: loop. Owns: the running change.
  *
+ * A new node first becomes a "learner", which receives the log but does not vote. A voter with an empty log would
+ * enlarge the quorum without being able to help with commits. Once the learner has caught up, the voters change through
+ * a "joint" configuration, which needs a majority of both the old and the new voters (Raft paper, section 6).
+ *
+ * Each step is polled in every loop iteration. It either waits, moves on to the next step, or ends the change.
+ *
  *   add, replace   DIAL ─> LEARN ─> CATCH_UP ─> VOTE
  *   promote                         CATCH_UP ─> VOTE
  *   remove                                      VOTE
@@ -124,6 +130,7 @@ __attribute__((format(printf, 3, 4))) static void change_end(struct membership *
     membership->owner.member_changed(membership->owner.context, c->tag, &result);
 }
 
+/* Records what the change is waiting for. The text appears in the status, and in the error after a timeout. */
 __attribute__((format(printf, 2, 3))) static void change_progress(struct membership *membership, const char *format,
                                                                   ...)
 {
@@ -201,8 +208,8 @@ static bool change_has_heard(const struct membership *membership, raft_member id
     return peer != RAFT_MEMBERS_MAX && membership->traffic_ns[peer] > membership->change->begun_ns;
 }
 
-/* O2: commands need a majority that has the log, and one caught-up replica. Returns a voter of `target` that must catch
- * up before the old member may leave; 0 = none. A member can always leave if it does not have what the others lack. */
+/* Returns a voter of `target` that must catch up before the old member may leave, or 0 if there is none. To serve
+ * commands, a cluster needs a majority that has the log, and one caught-up replica (O2). */
 static raft_member change_awaited_voter(const struct membership *membership, const struct configuration *target)
 {
     const struct configuration *now = &node_configuration(&membership->replication)->configuration;
@@ -224,13 +231,15 @@ static raft_member change_awaited_voter(const struct membership *membership, con
         if (!progress.is_caught_up) behind = m->id;
     }
 
+    /* Wait only if the leaving member has what the others lack. Otherwise its removal makes nothing worse. */
     const struct member_progress leaving = node_member_progress(&membership->apply, old->id);
     if (leaving.has_log && with_log <= voters / 2) return without_log;
     return leaving.is_caught_up && caught_up == 0 ? behind : 0;
 }
 
-/* Ask the core whether `target` may come next, and append the core's plan. True: appended; waits_index is the index of
- * its entry. */
+/* Asks the core whether `target` may come next, and appends the core's plan. Returns true if an entry was appended;
+ * waits_index is then its index. After false, the change has either ended or must try again later, so the caller
+ * must not assume that c->step is unchanged. */
 static bool change_propose(struct membership *membership, const struct configuration *target)
 {
     struct node_change *c = membership->change;
@@ -290,8 +299,8 @@ static bool change_propose(struct membership *membership, const struct configura
 /* --- finding members ------------------------------------------------------------------------------------------- */
 
 /* The member other than `except` that already uses the name or an address of the requested node. NULL: none. */
-static const struct configuration_member *find_taken(const struct configuration *c,
-                                                     const struct node_change_request *request, raft_member except)
+static const struct configuration_member *
+change_find_conflict(const struct configuration *c, const struct node_change_request *request, raft_member except)
 {
     for (uint32_t i = 0; i < c->member_count; i++) {
         const struct configuration_member *m = &c->members[i];
@@ -303,15 +312,16 @@ static const struct configuration_member *find_taken(const struct configuration 
     return NULL;
 }
 
-static bool is_there(const struct configuration_member *m, const struct node_change_request *request)
+/* Whether the member has the requested addresses. An address that the request omits always matches. */
+static bool member_has_addresses(const struct configuration_member *m, const struct node_change_request *request)
 {
     return (request->peer[0] == 0 || strcmp(m->peer, request->peer) == 0) &&
            (request->client[0] == 0 || strcmp(m->client, request->client) == 0);
 }
 
-static bool is_as_asked(const struct configuration_member *m, const struct node_change_request *request)
+static bool member_matches_request(const struct configuration_member *m, const struct node_change_request *request)
 {
-    return strcmp(m->name, request->name) == 0 && is_there(m, request);
+    return strcmp(m->name, request->name) == 0 && member_has_addresses(m, request);
 }
 
 static bool stays_learner(const struct node_change_request *request)
@@ -321,6 +331,8 @@ static bool stays_learner(const struct node_change_request *request)
 
 /* --- the steps ----------------------------------------------------------------------------------------------- */
 
+/* Gives the new node a peer number, so that the transport dials it. Nothing enters the log until the node has
+ * answered, so a mistyped address leaves no trace. */
 static void begin_dial(struct membership *membership)
 {
     struct node_change *c = membership->change;
@@ -487,6 +499,7 @@ static bool change_member_is_connected(const struct membership *membership)
     return (peer.connected_in && peer.member_id == c->id) || membership->now_ns < c->dial_deadline_ns;
 }
 
+/* Waits until the learner has the log and a working replica. */
 static void catch_up_step(struct membership *membership)
 {
     struct node_change *c = membership->change;
@@ -528,14 +541,14 @@ static void catch_up_step(struct membership *membership)
 
 /* Whether the requested configuration is committed. This does not depend on who leads: a leader that removes itself
  * sees the commit after its leadership ended. */
-static bool is_done(const struct membership *membership)
+static bool change_is_committed(const struct membership *membership)
 {
     const struct node_change *c = membership->change;
     const struct storage_configuration *committed = node_configuration_committed(&membership->replication);
     const struct configuration_member *member = configuration_find(&committed->configuration, c->id);
     if (c->waits_index == 0 || committed->index < c->waits_index) return false;
 
-    if (c->step == CHANGE_MOVE) return member != NULL && is_there(member, &c->request);
+    if (c->step == CHANGE_MOVE) return member != NULL && member_has_addresses(member, &c->request);
     if (c->step == CHANGE_PRIORITY) return true; /* change_conclude() checks the result */
     if (c->step != CHANGE_VOTE) return false;
 
@@ -604,6 +617,7 @@ static bool move_disconnects(const struct membership *membership, const struct c
            (change_peer_of(membership, m->id, &status, &at) && status.peers[at].recently_active);
 }
 
+/* Appends a configuration with the member's new addresses. node_change_step() notices the commit. */
 static void move_step(struct membership *membership)
 {
     struct node_change *c = membership->change;
@@ -664,7 +678,7 @@ static void begin_move(struct membership *membership, const struct configuration
     if (c->request.client[0] == 0) memcpy(c->request.client, m->client, sizeof c->request.client);
     if (c->request.peer[0] == 0) memcpy(c->request.peer, m->peer, sizeof c->request.peer);
 
-    const struct configuration_member *taken = find_taken(&newest->configuration, &c->request, m->id);
+    const struct configuration_member *taken = change_find_conflict(&newest->configuration, &c->request, m->id);
     if (taken != NULL) {
         change_end(membership, LOCKSTEP_EINVAL, "the member %s has this name or address already: client %s, peer %s",
                    taken->name, taken->client, taken->peer);
@@ -672,7 +686,7 @@ static void begin_move(struct membership *membership, const struct configuration
     }
 
     change_step_to(membership, CHANGE_MOVE);
-    if (!is_there(m, &c->request)) return;
+    if (!member_has_addresses(m, &c->request)) return;
     if (newest->index <= raft_commit_index(membership->raft))
         change_end(membership, 0, "it already has these addresses");
     else
@@ -699,10 +713,10 @@ static void begin_add(struct membership *membership)
 {
     struct node_change *c = membership->change;
     const struct configuration *now = &node_configuration(&membership->replication)->configuration;
-    const struct configuration_member *taken = find_taken(now, &c->request, c->old_id);
+    const struct configuration_member *taken = change_find_conflict(now, &c->request, c->old_id);
     if (taken == NULL)
         begin_dial(membership);
-    else if (!is_as_asked(taken, &c->request) || (c->old_id != 0 && taken->role != CONFIGURATION_LEARNER))
+    else if (!member_matches_request(taken, &c->request) || (c->old_id != 0 && taken->role != CONFIGURATION_LEARNER))
         change_end(membership, LOCKSTEP_EINVAL, "the member %s has this name or address already: client %s, peer %s",
                    taken->name, taken->client, taken->peer);
     else
@@ -728,7 +742,8 @@ static void begin_replace(struct membership *membership)
         /* The old member is gone. That is a success if an earlier request has completed this very replacement. */
         const struct configuration_member *taken = configuration_member_named(now, c->request.name);
         if (taken != NULL) c->id = taken->id;
-        if (taken != NULL && is_as_asked(taken, &c->request) && change_names_former_member(now, c->request.old_name))
+        if (taken != NULL && member_matches_request(taken, &c->request) &&
+            change_names_former_member(now, c->request.old_name))
             change_conclude(membership, "it has already replaced the old member");
         else
             change_end(membership, LOCKSTEP_ENOTFOUND, "no member is named %s; `lockstep status` shows the names",
@@ -749,6 +764,7 @@ static void begin_replace(struct membership *membership)
     begin_add(membership);
 }
 
+/* Begins a change that concerns an existing member: a move, a promotion, a new priority or a removal. */
 static void begin_with_member(struct membership *membership)
 {
     struct node_change *c = membership->change;
@@ -778,7 +794,7 @@ void node_change_step(struct membership *membership)
     /* A leader that removed itself steps down in the event that commits its removal, before the effects report the
      * commit. So read the commit index from the core. */
     node_configurations_commit(&membership->replication, raft_commit_index(membership->raft));
-    if (is_done(membership)) {
+    if (change_is_committed(membership)) {
         change_conclude(membership, "");
         return;
     }
@@ -850,8 +866,8 @@ static uint64_t change_deadline_ns(const struct membership *membership)
 
 /* Whether `b` repeats the request `a`. Either may identify the old member by name or by id, and `b` may omit
  * addresses. */
-static bool is_same(const struct membership *membership, const struct node_change_request *a,
-                    const struct node_change_request *b)
+static bool change_is_repeated(const struct membership *membership, const struct node_change_request *a,
+                               const struct node_change_request *b)
 {
     if (a->kind != b->kind || a->learner != b->learner || strcmp(a->name, b->name) != 0) return false;
     if (b->client[0] != 0 && strcmp(a->client, b->client) != 0) return false;
@@ -873,7 +889,7 @@ int membership_change_members(struct membership *membership, const struct node_c
 
     /* One change at a time. A repeated request takes over, since its first caller has probably disconnected. */
     if (c->begins || c->superseded) return LOCKSTEP_EUNAVAILABLE;
-    if (c->step != CHANGE_NONE && !is_same(membership, &c->request, request)) return LOCKSTEP_EUNAVAILABLE;
+    if (c->step != CHANGE_NONE && !change_is_repeated(membership, &c->request, request)) return LOCKSTEP_EUNAVAILABLE;
 
     if (c->step != CHANGE_NONE) {
         c->superseded = true;

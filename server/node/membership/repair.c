@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* repair.c - J7: gets corrupt data back from other members before this node is operational: entries of the journal or
- * the log, and the newest snapshot.
+/* repair.c - gets corrupt data back from other members before this node is operational: entries of the journal or
+ * the log, and the newest snapshot (J7).
  * Thread: loop. The other members read the data in their control threads. Owns: the received data, until the storage
  * is open.
  *
@@ -27,13 +27,15 @@
 #include "server/node/membership/membership.h"
 #include "storage/advice.h"
 
+enum { FROM_ANY_MEMBER = 0 }; /* for node_fetch(): ask all members in turn */
+
 struct node_repair {
-    bool opening; /* a repair runs: the storage is corrupt and not open yet */
-    bool wants_snapshot;
+    bool is_running;                        /* a repair runs: the storage is corrupt and not open yet */
+    bool wants_snapshot;                    /* a snapshot is being fetched, possibly alongside entries */
     struct storage *receiver;               /* stores that snapshot; NULL = not opened yet */
     struct storage_replacement replacement; /* snapshot.base.index 0 = no snapshot is complete and checked */
     raft_index needed;                      /* the new snapshot must contain the log up to this entry at least */
-    struct storage_missing missing[STORAGE_MISSING_MAX];
+    struct storage_missing missing[STORAGE_MISSING_MAX]; /* the ranges of corrupt entries, as reported by the storage */
     uint32_t missing_count;
     uint32_t lacking_peers;        /* a bit for each peer that lacks the next entry */
     struct storage_patch *patches; /* the entries that other members supplied, each in its own allocation */
@@ -79,27 +81,35 @@ static void repair_want_snapshot(struct membership *membership)
              membership->repair->needed);
 }
 
-/* The first entry whose snapshot may help. An entry in the journal may never have been committed, and then an earlier
- * snapshot can prove that. */
+/* Returns the lowest index that a fetched snapshot must reach to be of use. */
 static raft_index repair_snapshot_needed(const struct node_repair *repair, const struct storage_recovered *recovered)
 {
     raft_index needed = recovered->base.index;
+
+    /* A corrupt entry in the log needs a snapshot that covers it. A corrupt entry in the journal may never have been
+     * committed, so no member may ever have a snapshot of its index. Try any snapshot beyond our stored log: if that
+     * snapshot contradicts our journal, the later entries were not committed, and need no repair. */
     if (recovered->missing_count != 0) needed = MIN(recovered->missing[0].index, recovered->stored + 1);
 
+    /* If we already hold a replacement, the storage has just failed to open with it. Ask for a newer one. */
     raft_index insufficient = repair->replacement.snapshot.base.index;
     return MAX(needed, insufficient + 1);
 }
 
+/* Starts a round of repair after storage_open() has found corruption. Never returns 0: EUNAVAILABLE means that the
+ * repair has begun, and ECORRUPT that no repair is possible. */
 int node_repair_begin(struct membership *membership, const struct storage_recovered *recovered, const char *why)
 {
     struct node_repair *repair = membership->repair;
     bool entries = recovered->missing_count != 0;
     if (!entries && !recovered->snapshot_corrupt) return LOCKSTEP_ECORRUPT;
 
+    /* The log cannot be opened, so take the peers to ask from the last configuration that was readable. */
     int rc = node_configurations_assume(&membership->replication, &recovered->members);
     if (rc != 0) return rc;
 
-    /* With entries missing, a later configuration may be among them. */
+    /* A single member has nobody to ask. But a missing entry may be the very configuration that added other members,
+     * so try anyway if the configuration file lists other nodes. */
     bool is_alone = node_configuration(&membership->replication)->configuration.member_count < 2;
     if (is_alone && (!entries || membership->listed_count < 2)) return LOCKSTEP_ECORRUPT;
 
@@ -113,7 +123,7 @@ int node_repair_begin(struct membership *membership, const struct storage_recove
 
     /* Log the corruption without the advice that follows it. That advice is for the case that no repair can begin. */
     const char *advice = strstr(why, "; " ADVICE_LOST);
-    if (!repair->opening)
+    if (!repair->is_running)
         node_log(membership, NODE_LOG_WARN, "%.*s", (int)(advice != NULL ? (size_t)(advice - why) : strlen(why)), why);
     if (entries)
         node_log(membership, NODE_LOG_WARN, "repair: requesting entries from peers: entries=%u first=%llu crc=%08x",
@@ -123,7 +133,7 @@ int node_repair_begin(struct membership *membership, const struct storage_recove
 
     repair->due_ns = membership->now_ns;
     membership->boot = recovered->boot; /* the previous start's number; this start gets one when the storage opens */
-    repair->opening = true;
+    repair->is_running = true;
     membership->changed = true;
     return LOCKSTEP_EUNAVAILABLE;
 }
@@ -136,6 +146,8 @@ static bool repair_next_request(const struct node_repair *repair, struct fetch_r
         const struct storage_missing *missing = &repair->missing[i];
         *ret = (struct fetch_request){
             .kind = FETCH_ENTRY, .index = missing->index, .crc = missing->crc, .needed = missing->first};
+
+        /* Walk down the checksum chain through the entries that have arrived, and stop at the first gap. */
         while (ret->index >= missing->first) {
             const struct storage_patch *patch = repair_patch_find(repair, ret->index, ret->crc);
             struct entry_header header;
@@ -149,8 +161,9 @@ static bool repair_next_request(const struct node_repair *repair, struct fetch_r
     return false;
 }
 
-/* All requested data is here. The storage may find now that more is missing. */
-static void open_again(struct membership *membership)
+/* Tries to open the storage with the fetched data. That either completes the repair, or reveals more corruption and
+ * starts another round. */
+static void repair_reopen_storage(struct membership *membership)
 {
     struct node_repair *repair = membership->repair;
     char why[NODE_WHY_BYTES_MAX] = "";
@@ -167,7 +180,7 @@ static void open_again(struct membership *membership)
     }
 
     node_log(membership, NODE_LOG_INFO, "repair: done: entries=%u snapshot=%" PRIu64, count, snapshot);
-    repair->opening = false;
+    repair->is_running = false;
     repair->repaired += count;
     if (snapshot != 0) repair->repaired++;
     repair->missing_count = 0;
@@ -187,13 +200,14 @@ static struct storage_incoming repair_incoming(const struct membership *membersh
     return ret;
 }
 
-/* Check that the received snapshot can be expanded, and is of this machine and the entry that its sender names. If the
- * state machine then fails to start from the snapshot, the node halts and asks for a state transfer (D3). */
+/* Checks that the received snapshot decompresses, belongs to our state machine, and ends at the entry that its
+ * sender announced. Stores the snapshot's configuration in *ret. The state itself is not restored here. If that
+ * fails later, the replica halts and asks for a state transfer (D3). */
 static int repair_snapshot_read(struct membership *membership, struct storage_install_configuration *ret)
 {
     struct storage_reader *reader = NULL;
     struct storage_content *content = NULL;
-    struct entry_base said = repair_incoming(membership).snapshot.base, base;
+    struct entry_base announced = repair_incoming(membership).snapshot.base, base;
     struct runner_configuration configuration;
     uint8_t bytes[RUNNER_PEEK_BYTES];
     size_t count = 0;
@@ -202,7 +216,7 @@ static int repair_snapshot_read(struct membership *membership, struct storage_in
     if (rc == 0) rc = storage_content_open(reader, STORAGE_SNAPSHOT_INCOMING, &content);
     if (rc == 0) rc = storage_content_read(content, bytes, sizeof bytes, &count);
     if (rc == 0) rc = runner_snapshot_peek(bytes, count, membership->options.plugin->name, &base, &configuration);
-    if (rc == 0 && !node_base_same(&base, &said)) rc = LOCKSTEP_ECORRUPT;
+    if (rc == 0 && !node_base_same(&base, &announced)) rc = LOCKSTEP_ECORRUPT;
 
     if (rc == 0) {
         *ret = (struct storage_install_configuration){.index = configuration.index, .count = configuration.count};
@@ -230,7 +244,7 @@ static void snapshot_place(struct membership *membership, const struct storage_s
     int rc = repair_snapshot_read(membership, &repair->replacement.configuration);
     if (rc == 0) {
         repair->replacement.snapshot = *snapshot;
-        open_again(membership);
+        repair_reopen_storage(membership);
         return;
     }
 
@@ -241,6 +255,7 @@ static void snapshot_place(struct membership *membership, const struct storage_s
     if (rc != 0) repair_disk_failed(membership, rc);
 }
 
+/* Stores a fetched chunk of the snapshot. An empty chunk means that the donor has no suitable snapshot. */
 static void repair_chunk_take(struct membership *membership, const struct fetch_chunk *chunk)
 {
     struct node_repair *repair = membership->repair;
@@ -256,15 +271,15 @@ static void repair_chunk_take(struct membership *membership, const struct fetch_
     /* These chunks overwrite a snapshot that did not reach far enough. */
     repair->replacement.snapshot.base.index = 0;
 
-    struct storage_snapshot is = snapshot_from_bytes(&chunk->head.snapshot);
-    int rc = storage_receive(repair->receiver, &is, chunk->head.offset, chunk->bytes, chunk->count);
+    struct storage_snapshot offered = snapshot_from_bytes(&chunk->head.snapshot);
+    int rc = storage_receive(repair->receiver, &offered, chunk->head.offset, chunk->bytes, chunk->count);
     if (rc == 0) {
         repair_explain(membership,
                        ": this node neither votes nor leads until %s has sent a snapshot, %" PRIu64 " of %" PRIu64
                        " bytes have arrived",
-                       donor, chunk->head.offset + chunk->count, is.bytes);
+                       donor, chunk->head.offset + chunk->count, offered.bytes);
     } else if (rc == LOCKSTEP_ENOSPC) {
-        repair_explain(membership, ", and there is no space left for a snapshot of %" PRIu64 " bytes", is.bytes);
+        repair_explain(membership, ", and there is no space left for a snapshot of %" PRIu64 " bytes", offered.bytes);
         problem_advise(&repair->why, "free some space");
     } else if (rc == LOCKSTEP_ECORRUPT) {
         node_log(membership, NODE_LOG_WARN, "repair: the snapshot from %s is corrupt; requesting it again", donor);
@@ -288,10 +303,12 @@ static void snapshot_step(struct membership *membership)
 
     struct storage_incoming held = repair_incoming(membership);
     struct fetch_chunk chunk;
+
+    /* The replacement describes the received file, and is void if that file was dropped or is being overwritten. */
     if (!held.complete) repair->replacement.snapshot.base.index = 0;
     if (held.complete && held.snapshot.base.index >= repair->needed)
         snapshot_place(membership, &held.snapshot);
-    else if (node_fetch_snapshot(&membership->replication, &held, repair->needed, 0, &chunk))
+    else if (node_fetch_snapshot(&membership->replication, &held, repair->needed, FROM_ANY_MEMBER, &chunk))
         repair_chunk_take(membership, &chunk);
 }
 
@@ -312,10 +329,11 @@ static int add_patch(struct node_repair *repair, const uint8_t *entry, const str
     return 0;
 }
 
+/* Verifies the entries of a reply, and keeps them as patches. An empty reply means that the donor lacks the entry. */
 static void repair_entries_take(struct membership *membership, const struct fetch_chunk *chunk)
 {
     struct node_repair *repair = membership->repair;
-    const struct fetch_request *name = &chunk->head.request;
+    const struct fetch_request *request = &chunk->head.request;
     if (chunk->count == 0) {
         /* The members are asked in turn, so at the second empty reply from one of them, all have been asked. */
         uint32_t peer_bit = 1u << chunk->peer;
@@ -325,9 +343,10 @@ static void repair_entries_take(struct membership *membership, const struct fetc
     }
     repair->lacking_peers = 0;
 
-    /* Each entry names the one before it, which may follow. */
-    raft_index index = name->index;
-    uint32_t crc = name->crc;
+    /* The reply holds the requested entry and then its predecessors, in descending order. Each verified header
+     * supplies the checksum that the next entry of the reply must have. */
+    raft_index index = request->index;
+    uint32_t crc = request->crc;
     struct entry_header header;
     for (size_t at = 0; at < chunk->count; at += header.bytes) {
         const uint8_t *entry = chunk->bytes + at;
@@ -354,7 +373,7 @@ void node_repair_step(struct membership *membership)
     struct node_repair *repair = membership->repair;
     struct fetch_request request;
     struct fetch_chunk chunk;
-    lk_assert(repair->opening);
+    lk_assert(repair->is_running);
     lk_assert(!node_is_operational(membership));
 
     repair->due_ns = membership->now_ns + FETCH_RETRY_NS_MIN;
@@ -362,14 +381,14 @@ void node_repair_step(struct membership *membership)
     if (membership->failed != 0 || repair->missing_count == 0) return;
 
     if (!repair_next_request(repair, &request))
-        open_again(membership);
-    else if (node_fetch(&membership->replication, &request, 0, &chunk))
+        repair_reopen_storage(membership);
+    else if (node_fetch(&membership->replication, &request, FROM_ANY_MEMBER, &chunk))
         repair_entries_take(membership, &chunk);
 }
 
 bool node_repair_runs(const struct membership *membership)
 {
-    return membership->repair->opening;
+    return membership->repair->is_running;
 }
 
 uint64_t node_repair_count(const struct membership *membership)
@@ -387,12 +406,12 @@ void node_repair_options(const struct membership *membership, struct storage_opt
 
 static uint64_t repair_deadline_ns(const struct membership *membership)
 {
-    return membership->repair->opening ? membership->repair->due_ns : UINT64_MAX;
+    return membership->repair->is_running ? membership->repair->due_ns : UINT64_MAX;
 }
 
 static void repair_status(const struct membership *membership, struct node_status *ret)
 {
-    if (membership->repair->opening)
+    if (membership->repair->is_running)
         node_warn_about(ret, NODE_WARNING_OWN, PROBLEM_REPAIRING, &membership->repair->why);
 }
 

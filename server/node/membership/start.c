@@ -32,6 +32,7 @@ static uint64_t batch_from_ring(void *context, raft_index first, raft_index last
     return ring_batch(membership->ring, first, last, budget_bytes, ret_last);
 }
 
+/* Creates the Raft core from the state that the storage has recovered. Returns 0 or ENOMEM. */
 static int core_open(struct membership *membership, const struct storage_recovered *recovered)
 {
     const struct node_options *o = &membership->options;
@@ -138,6 +139,8 @@ static int start_open_readers(struct membership *membership)
     return rc;
 }
 
+/* Opens the storage and the Raft core, and lets the worker threads begin. EUNAVAILABLE means that the storage is
+ * corrupt and a repair has begun; repair.c then calls this function again. */
 int node_become_operational(struct membership *membership, char *why, size_t why_capacity)
 {
     lk_assert(membership->identity.state == IDENTITY_COMPLETE);

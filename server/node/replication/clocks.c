@@ -2,6 +2,10 @@
 /* clocks.c - the time of day according to the wall clocks of a majority of the voters (M11).
  * Thread: loop. Owns: the bounds on each member's clock.
  *
+ * Log time does not go back on its own. If it followed the leader's clock alone, one host with a wrong date could fire
+ * every timer early. So the leader uses the latest time that a majority of the clocks has reached. With clocks at
+ * 12:00, 12:01 and 18:00, that is 12:01.
+ *
  * A member's report echoes one of ours, so it was written between the sending of ours and its own arrival. That gives
  * an earliest and a latest value for the member's clock. Only the earliest is used, so no clock is overestimated.
  *
@@ -102,6 +106,7 @@ bool node_clock_take(struct replication *replication, const struct transport_mes
     if (clocks_width_ns(clock) > clocks_width_ns(&before) + replication->options.election_timeout_ns)
         clock->rounds = MIN(clock->rounds, 1);
 
+    /* Ask for a prompt reply during a burst, or if the peer has sent nothing for a while and needs a fresh echo. */
     if (clock->rounds != before.rounds && clock->rounds <= CLOCKS_BURST_ROUNDS) return true;
     return report->sent_ns - before.report.sent_ns > CLOCKS_SILENT_NS;
 }

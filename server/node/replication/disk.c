@@ -1,22 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* disk.c - hands the core's writes to the journal, reports their completion, and reacts to a disk that is full or
  * does not complete its writes (J8).
- * Thread: loop. Nothing here waits for a disk. Its state is judged by the progress of journal and log.
+ * Thread: loop. Nothing here waits for a disk.
  *
- *   full      data.mdb cannot grow. New entries stay in the ring and the journal until both are full. Then commands
- *             are rejected, but votes and reads continue. A leader hands over if another voter can serve (X10). The
- *             same applies if the journal finds no space, which happens on copy-on-write file systems, except that
- *             votes cannot become durable either.
- *             The disk counts as full until NODE_SPACE_NS have passed without a lack of space. Under load, one write
- *             may find a little space and the next one fails again.
- *   stalled   The journal completed no write for NODE_STALL_TIMEOUTS election timeouts although it had work. A
- *             leader hands over (X10), or else steps down. Until a write completes, this node neither leads nor
- *             votes.
- *   slow log  The same for data.mdb. Commands are accepted while the ring has space, so the node reacts as to a full
- *             disk.
+ * An entry is stored in three places in turn. It is appended to the ring, in memory. The journal makes the entry
+ * durable, along with the term and the vote; one such write request is a "persist". Once committed, the entry is copied
+ * to the log, data.mdb, and its space in the ring and the journal can be reused.
  *
- * Each of these states ends automatically. Only the time in which iterations run counts, so a disk does not count as
- * stalled because the process was stopped. */
+ * So trouble with the journal affects Raft immediately, whereas the ring and the journal absorb trouble with the log
+ * for a while. In every case, a leader hands over if another voter can serve (apply/handover.c), and the node resumes
+ * automatically when the disk works again. */
 #include <stdio.h>
 #include <string.h>
 #include <sys/param.h>
@@ -28,10 +21,15 @@
 
 enum trouble {
     TROUBLE_NONE,
+    /* data.mdb cannot grow. Commands are rejected once the ring or the journal is full. Votes and reads continue. */
     TROUBLE_LOG_FULL,
+    /* The journal finds no space, which happens on copy-on-write file systems. No entry or vote can become durable. */
     TROUBLE_JOURNAL_FULL,
+    /* The snapshot that the leader is sending does not fit. */
     TROUBLE_SNAPSHOT_FULL,
+    /* The journal has work, but completes no write. The node abstains: it neither leads nor votes. */
     TROUBLE_JOURNAL_STALLED,
+    /* data.mdb has work, but completes no write. The effect is that of TROUBLE_LOG_FULL. */
     TROUBLE_LOG_STALLED,
 };
 
@@ -39,17 +37,17 @@ enum trouble {
 struct node_disk {
     uint64_t asked_seq;     /* number of the newest persist that was requested */
     uint64_t persisted_seq; /* number of the newest persist that the core knows to be durable */
-    uint64_t done_seq;      /* number of the newest persist that was durable at the last iteration */
+    uint64_t previous_seq;  /* persisted_seq as of the last iteration, to detect progress */
     /* How long the journal, or the log, has made no progress although it had work. */
-    uint64_t journal_ns, log_ns;
+    uint64_t journal_wait_ns, log_wait_ns;
     uint64_t journal_took_ns, log_took_ns; /* how long their last progress took */
     raft_index stored;                     /* the last entry that the log had stored at the last iteration */
-    uint64_t iteration_ns;                 /* when the last iteration was */
+    uint64_t measured_at_ns;               /* when the last iteration was */
     uint64_t since_ns;                     /* when the present trouble began */
     bool abstains;                         /* the core was told neither to vote nor to lead */
     enum trouble trouble;
-    enum trouble full; /* the last lack of space, seen at full_ns; TROUBLE_NONE = there is space again */
-    uint64_t full_ns;
+    enum trouble full; /* the last lack of space, seen at full_at_ns; TROUBLE_NONE = there is space again */
+    uint64_t full_at_ns;
     struct install_progress install;
     struct problem_text why; /* the description of the trouble; "" = the disk works */
 };
@@ -70,8 +68,9 @@ void node_disk_persist(struct replication *replication, const struct raft_effect
     replication->disk->asked_seq = fx->persist_seq;
 }
 
-/* Tell the core how far the journal has come, or that the disk has failed (R8). */
-static void disk_completions(struct replication *replication)
+/* Tells the core which persists have become durable. An I/O error is fatal instead: after a failed write or flush,
+ * the node cannot know what the disk holds, and must not acknowledge anything more (R8). */
+static void disk_report_completions(struct replication *replication)
 {
     const char *why;
     int error = storage_failed(replication->storage, &why);
@@ -97,7 +96,8 @@ static uint64_t disk_stall_ns(const struct replication *replication)
  * disks are like that, stepping down only does harm. */
 static uint64_t disk_write_timeout_ns(const struct replication *replication, uint64_t last_write_ns)
 {
-    /* A write takes twice as long behind a flush marker, and that must not come near the limit. */
+    /* A healthy write can take twice as long as the last one, if it has to wait for the journal's flush marker
+     * first. Allow twice that as a margin. */
     return MAX(disk_stall_ns(replication), 4 * last_write_ns);
 }
 
@@ -106,28 +106,29 @@ static void disk_measure(struct replication *replication, const struct storage_s
 {
     struct node_disk *d = replication->disk;
 
-    /* Iterations are closer together than an election timeout, unless the process was stopped. */
-    uint64_t passed = MIN(replication->now_ns - d->iteration_ns, replication->options.election_timeout_ns);
-    if (d->iteration_ns == 0) passed = 0;
-    d->iteration_ns = replication->now_ns;
+    /* Count at most an election timeout per iteration. A longer gap means that the whole process was stopped, and
+     * the disk must not be blamed for that time. */
+    uint64_t passed = MIN(replication->now_ns - d->measured_at_ns, replication->options.election_timeout_ns);
+    if (d->measured_at_ns == 0) passed = 0;
+    d->measured_at_ns = replication->now_ns;
 
     bool journal_idle = d->persisted_seq >= d->asked_seq;
-    bool journal_advanced = d->persisted_seq != d->done_seq;
-    if (journal_advanced) d->journal_took_ns = d->journal_ns;
-    d->journal_ns = journal_idle || journal_advanced ? 0 : d->journal_ns + passed;
-    d->done_seq = d->persisted_seq;
+    bool journal_advanced = d->persisted_seq != d->previous_seq;
+    if (journal_advanced) d->journal_took_ns = d->journal_wait_ns;
+    d->journal_wait_ns = journal_idle || journal_advanced ? 0 : d->journal_wait_ns + passed;
+    d->previous_seq = d->persisted_seq;
 
     /* Only entries that are durable here can be stored in the log. */
     raft_index storable = MIN(raft_commit_index(replication->raft), raft_durable_index(replication->raft));
     bool log_idle = status->stored >= storable || storage_installing(replication->storage);
     bool log_advanced = status->stored != d->stored;
-    if (log_advanced) d->log_took_ns = d->log_ns;
-    d->log_ns = log_idle || log_advanced ? 0 : d->log_ns + passed;
+    if (log_advanced) d->log_took_ns = d->log_wait_ns;
+    d->log_wait_ns = log_idle || log_advanced ? 0 : d->log_wait_ns + passed;
     d->stored = status->stored;
 }
 
 /* Which lack of space there is now. A snapshot needs no space any more when the leader has stopped sending it. */
-static enum trouble disk_space_judge(const struct replication *replication, const struct storage_status *status)
+static enum trouble disk_space_trouble(const struct replication *replication, const struct storage_status *status)
 {
     if (status->journal_full) return TROUBLE_JOURNAL_FULL;
 
@@ -135,28 +136,34 @@ static enum trouble disk_space_judge(const struct replication *replication, cons
                         replication->now_ns - replication->disk->install.chunk_ns < disk_stall_ns(replication);
     /* This comes first: the snapshot would replace the log, and then the log has space again. */
     if (status->install_full && is_receiving) return TROUBLE_SNAPSHOT_FULL;
+
+    /* Despite its name, the storage's log_stalled flag means that the log lacks space. */
     return status->log_stalled ? TROUBLE_LOG_FULL : TROUBLE_NONE;
 }
 
-static enum trouble disk_trouble_judge(struct replication *replication, const struct storage_status *status)
+/* Determines the disk's present trouble, and remembers a lack of space. */
+static enum trouble disk_trouble_detect(struct replication *replication, const struct storage_status *status)
 {
     struct node_disk *d = replication->disk;
-    enum trouble full = disk_space_judge(replication, status);
+    enum trouble full = disk_space_trouble(replication, status);
     if (full != TROUBLE_NONE) {
         d->full = full;
-        d->full_ns = replication->now_ns;
+        d->full_at_ns = replication->now_ns;
     }
 
+    /* The disk counts as full until NODE_SPACE_NS have passed without a lack of space. Under load, one write may
+     * find a little space and the next one fail again, which would make the state flap. */
+    if (replication->now_ns - d->full_at_ns >= NODE_SPACE_NS) d->full = TROUBLE_NONE;
+
     /* A full disk also makes no progress, so it takes precedence over a stall. */
-    if (replication->now_ns - d->full_ns >= NODE_SPACE_NS) d->full = TROUBLE_NONE;
     if (d->full != TROUBLE_NONE) return d->full;
 
-    if (d->journal_ns >= disk_write_timeout_ns(replication, d->journal_took_ns)) return TROUBLE_JOURNAL_STALLED;
-    return d->log_ns >= disk_write_timeout_ns(replication, d->log_took_ns) ? TROUBLE_LOG_STALLED : TROUBLE_NONE;
+    if (d->journal_wait_ns >= disk_write_timeout_ns(replication, d->journal_took_ns)) return TROUBLE_JOURNAL_STALLED;
+    return d->log_wait_ns >= disk_write_timeout_ns(replication, d->log_took_ns) ? TROUBLE_LOG_STALLED : TROUBLE_NONE;
 }
 
 /* Updates the description of the trouble, and logs it when it changes. */
-static void disk_trouble_say(struct replication *replication, enum trouble trouble)
+static void disk_trouble_describe(struct replication *replication, enum trouble trouble)
 {
     struct node_disk *d = replication->disk;
     const struct node_options *o = &replication->options;
@@ -219,18 +226,20 @@ void node_disk_step(struct replication *replication, struct install_progress ins
     struct node_disk *d = replication->disk;
     struct storage_status status;
     d->install = install;
-    disk_completions(replication);
+    disk_report_completions(replication);
     if (replication->failed != 0) return;
 
     storage_status_read(replication->storage, &status);
     disk_measure(replication, &status);
-    d->trouble = disk_trouble_judge(replication, &status);
-    if (d->trouble != TROUBLE_NONE || d->why.line[0] != 0) disk_trouble_say(replication, d->trouble);
+    d->trouble = disk_trouble_detect(replication, &status);
+    if (d->trouble != TROUBLE_NONE || d->why.line[0] != 0) disk_trouble_describe(replication, d->trouble);
 
-    /* A node with a stalled journal can promise nothing. A leader first gets the time for a handover. */
+    /* With a stalled journal, no vote or entry can become durable, so the node abstains. That makes a leader step
+     * down. A leader therefore gets one more election timeout, in which a handover can spare the cluster an election
+     * timeout of its own. */
     bool abstains = d->trouble == TROUBLE_JOURNAL_STALLED;
     if (abstains && raft_is_leader(replication->raft))
-        abstains = d->journal_ns >=
+        abstains = d->journal_wait_ns >=
                    disk_write_timeout_ns(replication, d->journal_took_ns) + replication->options.election_timeout_ns;
     disk_abstain(replication, abstains);
 }

@@ -2,6 +2,10 @@
 /* donor.c - answers the requests of members that fetch entries, a snapshot or a plugin (fetch.c).
  * Thread: loop, except the functions that read. Owns: a queue of requests for each peer, and the batch that is read.
  *
+ * The loop must not wait for the disk, so a request is served in two stages. "Find" runs on the loop, and answers from
+ * memory if it can. The remaining requests become "jobs" in a batch, which the control thread reads from the disk.
+ * The loop then sends the replies. A reply without bytes tells the requester that this node cannot help.
+ *
  *   FETCH ──> the peer's queue ──> find ──> batch: read [control] ──> FETCH_REPLY
  *
  * - Each request is self-contained, and is repeated if necessary. So a request or a reply may be dropped.
@@ -38,7 +42,7 @@ struct donor_job {
     struct fetch_range range;
     uint64_t received_ns;
     bool is_progress; /* of the peer's snapshot transfer */
-    uint8_t *bytes;
+    uint8_t *bytes;   /* this job's part of donor_memory.bytes */
     size_t capacity, count;
 };
 
@@ -53,10 +57,10 @@ struct node_donor {
     /* enum node_load_state. In state READING, the jobs and their bytes belong to the control thread. */
     _Atomic int state;
     struct donor_memory *memory; /* allocated at the first request */
-    unsigned queued, job_count;
-    unsigned peer; /* was served last */
+    unsigned queued, job_count;  /* the requests in all queues; the jobs in the batch */
+    unsigned peer;               /* was served last */
     struct fetch_progress progress[RAFT_MEMBERS_MAX];
-    bool state_differs;
+    bool state_differs; /* this replica has diverged, so its snapshot must not be handed out */
 };
 
 /* Copies the part of these bytes that the job wants. They are at `offset` in the stream; offsets must ascend. */
@@ -88,7 +92,8 @@ static bool donor_entry_add(struct donor_job *job, raft_index index, uint32_t cr
     return job->range.bytes != 0 && index > reply->request.needed;
 }
 
-/* header_crc covers an entry's body, term and chain, so even an uncommitted entry may be given. */
+/* Serves entries from the ring. Returns true if they must be read from the disk instead. Even an uncommitted entry
+ * may be sent: the request names the header_crc, which covers the entry's body, term and predecessors. */
 static bool donor_entries_find(struct replication *replication, struct donor_job *job)
 {
     raft_index index = job->reply.request.index;
@@ -134,11 +139,15 @@ static bool donor_snapshot_find(struct replication *replication, struct donor_jo
     return true;
 }
 
-/* The job gets no bytes if the snapshot is corrupt. snapshots.c then has a new one taken. */
+/* Reads a part of a snapshot. The job gets no bytes if the snapshot is corrupt; snapshots.c then has a new one
+ * taken. */
 static void donor_snapshot_read(struct replication *replication, struct donor_job *job)
 {
     struct fetch_reply *reply = &job->reply;
     const struct fetch_request *request = &reply->request;
+
+    /* Prefer the snapshot that the peer has begun to fetch, which a pin keeps on the disk. Always switching to the
+     * newest one could restart a long transfer forever. */
     const struct storage_pin *pin = NULL;
     if (request->index >= request->needed)
         pin = node_pin_find(replication, job->peer, request->index, request->crc, job->is_progress);
@@ -208,6 +217,7 @@ size_t node_fetch_head_read(const struct transport_message *message, size_t byte
     return is_valid ? bytes + sizeof *ret_range : 0;
 }
 
+/* Allocates the queues and buffers on first use. Returns false if there is no memory. */
 static bool donor_memory_reserve(struct replication *replication)
 {
     struct node_donor *donor = replication->donor;
@@ -322,6 +332,7 @@ static void donor_batch_fill(struct replication *replication)
     }
 }
 
+/* Sends the replies of a finished batch, and hands the next batch to the control thread. */
 void node_donor_step(struct replication *replication, bool state_differs)
 {
     struct node_donor *donor = replication->donor;

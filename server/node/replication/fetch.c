@@ -2,6 +2,11 @@
 /* fetch.c - the one way to get bytes from another member, the donor (donor.c).
  * Thread: loop. Owns: a stream for each kind of request, with its buffer.
  *
+ * Repairs, snapshot installs and missing plugins all use this file. The caller polls: in each loop iteration it passes
+ * the request for the bytes that it needs next. A "stream" reads ahead of the caller by requesting "ranges" of the
+ * following bytes, so that a long round trip does not limit the throughput. If the caller asks for anything other than
+ * the continuation, the stream starts over.
+ *
  *   OPENING    a single request, repeated until a member replies with bytes. That member is the donor.
  *   STREAMING  a window of requests for the next ranges (raft/flow.h)
  *
@@ -39,19 +44,19 @@ struct fetch_stream {
     enum stream_state state;
     struct fetch_request opening;  /* the first request */
     struct fetch_request expected; /* the caller's next request, unless the caller drops some bytes */
-    raft_member from;
-    unsigned peer;           /* the donor, or the member that was asked last */
-    bool has_ranges;         /* FETCH_RANGES_LEVEL was in force at the opening */
-    bool has_no_bytes;       /* `head` came without bytes, and the caller does not know yet */
-    struct fetch_reply head; /* the newest reply to the first request */
-    unsigned head_peer;
+    raft_member from;              /* the only member to ask; 0 = any member */
+    unsigned peer;                 /* the donor, or the member that was asked last */
+    bool has_ranges;               /* FETCH_RANGES_LEVEL was in force at the opening */
+    bool has_no_bytes;             /* `head` came without bytes, and the caller does not know yet */
+    struct fetch_reply head;       /* the newest reply to the first request */
+    unsigned head_peer;            /* the sender of `head` */
 
-    uint64_t opened_ns, wanted_ns;
-    uint64_t waits_since_ns; /* the last reply or timeout */
-    uint64_t latency_ns, backoff_ns;
+    uint64_t opened_ns, wanted_ns;   /* when the stream was opened, and when the caller last polled it */
+    uint64_t waits_since_ns;         /* the last reply or timeout */
+    uint64_t latency_ns, backoff_ns; /* the last round trip; the extra wait after timeouts */
 
-    uint64_t taken, received, requested;
-    uint8_t *buffer; /* circular; begins with the byte at head.offset */
+    uint64_t taken, received, requested; /* offsets in the stream; see the diagram above */
+    uint8_t *buffer;                     /* circular; begins with the byte at head.offset */
     uint64_t capacity;
 
     struct flow flow;
@@ -88,6 +93,9 @@ static struct fetch_request fetch_request_at(const struct fetch_stream *stream, 
 {
     struct fetch_request request = stream->opening;
     request.offset = offset;
+
+    /* The donor has chosen the snapshot in its first reply. Name that snapshot from now on, because the donor may
+     * take a newer one during the transfer. */
     if (request.kind == FETCH_SNAPSHOT) {
         request.index = stream->head.snapshot.base.index;
         request.crc = stream->head.snapshot.checksum;
@@ -137,6 +145,7 @@ static void fetch_range_send(struct replication *replication, struct fetch_strea
 /* The size of the next range; 0 = the window or the buffer is full, or all is requested. */
 static uint64_t fetch_range_bytes(const struct replication *replication, const struct fetch_stream *stream)
 {
+    /* A donor without support for ranges gets one request at a time, and may answer with a whole chunk. */
     uint64_t bytes = stream->range_count == 0 ? SNAPSHOT_CHUNK_BYTES : 0;
     if (stream->has_ranges) {
         /* The donor reads whole chunks, so a range ends with its chunk. */
@@ -145,10 +154,12 @@ static uint64_t fetch_range_bytes(const struct replication *replication, const s
     }
     bytes = MIN(bytes, stream->head.total_bytes - stream->requested);
 
+    /* Request only as much as the buffer can hold, so that a slow caller never forces us to drop a reply. */
     bool fits = stream->requested + bytes - stream->taken <= stream->capacity;
     return fits && stream->range_count < FETCH_REQUESTS_MAX ? bytes : 0;
 }
 
+/* Requests further ranges, as far as the window and the buffer allow. */
 static void fetch_window_fill(struct replication *replication, struct fetch_stream *stream)
 {
     if (stream->range_count == 0) stream->waits_since_ns = replication->now_ns;
@@ -227,7 +238,8 @@ static bool fetch_stream_serves(const struct fetch_stream *stream, const struct 
     return fetch_request_same(request, &expected);
 }
 
-/* How many of the received bytes the caller can take now; enum fetch_kind has the units. */
+/* Returns how many bytes the caller can take now, starting at the buffer offset `at`. A plugin is delivered as it
+ * arrives, entries only all at once, and a snapshot in whole chunks. */
 static uint64_t fetch_ready_bytes(const struct replication *replication, const struct fetch_stream *stream, uint64_t at)
 {
     uint64_t bytes = MIN(stream->received - stream->taken, stream->capacity - at);
@@ -239,6 +251,7 @@ static uint64_t fetch_ready_bytes(const struct replication *replication, const s
     return stream->taken + bytes == stream->head.total_bytes ? bytes : bytes - bytes % chunk_bytes;
 }
 
+/* Hands the next received bytes to the caller, without copying them. Returns false if none are ready. */
 static bool fetch_stream_take(struct replication *replication, struct fetch_stream *stream, struct fetch_chunk *ret)
 {
     lk_assert(stream->taken <= stream->received);
@@ -269,12 +282,14 @@ bool node_fetch(struct replication *replication, const struct fetch_request *req
     }
     stream->wanted_ns = replication->now_ns;
 
+    /* Report an empty reply once. The stream stays in OPENING, so the request is repeated after the timeout. */
     if (stream->has_no_bytes) {
         stream->has_no_bytes = false;
         *ret = (struct fetch_chunk){.peer = stream->head_peer, .head = stream->head};
         return true;
     }
 
+    /* Normally each reply triggers the next requests. If none is outstanding, as after a full buffer, restart here. */
     if (stream->state == STREAM_STREAMING && stream->range_count == 0) fetch_window_fill(replication, stream);
     fetch_timeout_check(replication, stream);
     return stream->state == STREAM_STREAMING && fetch_stream_take(replication, stream, ret);
@@ -346,6 +361,7 @@ static void fetch_opening_reply(struct replication *replication, struct fetch_st
         return;
     }
 
+    /* Entries are delivered all at once, so their buffer must hold the whole stream. */
     stream->capacity = chunk->head.total_bytes - chunk->head.offset;
     if (stream->opening.kind != FETCH_ENTRY) stream->capacity = MIN(stream->capacity, fetch_buffer_bytes(replication));
     stream->buffer = malloc(stream->capacity);
@@ -380,6 +396,8 @@ static void fetch_window_advance(const struct replication *replication, struct f
 
     stream->range_count -= arrived;
     memmove(stream->ranges, stream->ranges + arrived, stream->range_count * sizeof stream->ranges[0]);
+
+    /* A donor without ranges may have sent less than we allowed for, so continue where its reply ended. */
     if (stream->range_count == 0) stream->requested = stream->received;
 
     /* A slow disk at the donor is no queue on the link, and needs a larger window rather than a smaller one. */
@@ -388,6 +406,7 @@ static void fetch_window_advance(const struct replication *replication, struct f
     raft_flow_arrived(&stream->flow, stream->received, limits, replication->now_ns - MIN(held_ns, replication->now_ns));
 }
 
+/* Stores the reply to an outstanding range. Duplicates and replies to an earlier stream are ignored. */
 static void fetch_range_reply(struct replication *replication, struct fetch_stream *stream,
                               const struct fetch_chunk *chunk, const struct fetch_range *echo)
 {

@@ -104,10 +104,15 @@ void node_leader_hangup(struct replication *replication)
     replication->leadership->leader_hung_up = true;
 }
 
-/* X5: a leader skips a command without a skip promise from a member that is not connected. That member may later get
- * the command before the machine change, and apply the command while an old read is still open. So a read may show
- * entries after its index only in the era in which the read arrived. A new term or a new connection with the leader
- * ends an era. So does the log entry that calls this member silent, and a snapshot that may contain that entry. */
+/* Returns the current "era", a number that rises whenever this node may have missed a request for a skip promise.
+ *
+ * A leader skips a command without the promise of a member that is not connected. When that member returns, it may
+ * receive and apply the command before it receives the skip. A query that has been open since before could then
+ * reveal a result that officially never existed. So a query may show entries beyond its read index only within the
+ * era in which it arrived (X5).
+ *
+ * An era ends with a new term, a new connection to the leader, a log entry that declares this member silent, or a
+ * snapshot that may contain such an entry. */
 uint64_t node_era(const struct replication *replication)
 {
     return raft_current_term(replication->raft) + replication->leadership->connections;
@@ -147,6 +152,8 @@ void node_transfer_follow(struct replication *replication, const struct raft_eff
     }
 }
 
+/* Starts a transfer that an operator has requested; an empty `target` lets the core choose. After 0, the result
+ * arrives through owner.transferred. EEXIST means that the target already leads. */
 int replication_transfer(struct replication *replication, const char *target, uint64_t tag)
 {
     lk_assert(!replication->in_iteration);

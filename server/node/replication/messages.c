@@ -25,6 +25,8 @@ struct node_messages {
 
 /* --- receiving ----------------------------------------------------------------------------------------------- */
 
+/* Stops the node, because a message contradicts Raft's guarantees. Continuing could overwrite the only correct copy
+ * of a committed entry. */
 static void safety_lost(struct replication *replication, const struct transport_message *received)
 {
     const struct raft_message *message = &received->raft;
@@ -59,6 +61,8 @@ static int entries_read(struct replication *replication, const struct transport_
     const struct raft_append_entries *append = &message->raft.as.append;
     if (append->last_index < append->prev_log_index) return -1;
 
+    /* If the ring lacks the preceding entry, the first link of the checksum chain cannot be checked. That is no
+     * error: the core decides by index and term whether the message fits our log. */
     struct entry_base previous;
     bool chained = entries_find_previous(replication, append, &previous);
 
@@ -105,7 +109,8 @@ static int entries_read(struct replication *replication, const struct transport_
     return append->last_index == append->prev_log_index + (uint64_t)count ? count : -1;
 }
 
-/* R6: the configuration counts from now on, committed or not. entries_read() has checked it. */
+/* Puts an appended configuration into effect, whether or not it is committed (R6). entries_read() has validated the
+ * entry, so parsing cannot fail. */
 static void configuration_appended(struct replication *replication, const uint8_t *entry,
                                    const struct entry_header *header)
 {
@@ -147,8 +152,10 @@ static void entries_copy(struct replication *replication, const struct transport
     }
 }
 
-/* Space for new entries, in bytes. If a follower's ring is full only because of dead bytes, its live entries are
- * published again after them, which frees the dead bytes (R10). */
+/* Returns the space for new entries, in bytes, and tries to make `bytes` available.
+ *
+ * Truncated entries stay in the ring as "dead" bytes. If only those make a follower's ring full, its live entries
+ * are published again after them, which frees the dead bytes (R10). */
 static uint64_t space_for(struct replication *replication, uint64_t bytes)
 {
     if (bytes == 0) return 0;
@@ -224,6 +231,8 @@ bool node_raft_message(struct replication *replication, const struct transport_m
         event.as.message.space_bytes = space_for_append(replication, &message->as.append, received->body_bytes);
     const struct raft_result result = node_step(replication, event);
 
+    /* Only a known member counts here. Messages from a provisional leader must not end the period in which
+     * provisional peers are heard, or we would disconnect that leader before our log names it. */
     if (message->from == replication->leader && node_peer_at(replication, received->peer)->kind == NODE_PEER_MEMBER) {
         node_peers_led(replication);
         if (message->type == RAFT_APPEND_ENTRIES || message->type == RAFT_HEARTBEAT)

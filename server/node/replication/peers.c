@@ -1,55 +1,73 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* peers.c - the nodes that this node talks to: their numbers, where they are dialled, and which of them a handshake is
- * from.
+/* peers.c - the table of the nodes that this node talks to.
  * Thread: loop. Owns: the table of peers, and their names and addresses in replication->options.members.
- *   - Members and their addresses come from the log. The configuration file only says which nodes to contact before
- *     bootstrap, and which may be provisional peers; `status` later warns where the file differs from the log.
- *   - Peer numbers are local to this process. A number is reassigned only between iterations, when no received or
- *     queued message refers to it.
  *
- *   FREE -> LISTED       in the file; before bootstrap        -> MEMBER  when a configuration names the peer
- *   FREE -> PROVISIONAL  I4: may lead a node with an old log  -> MEMBER, or FREE when we have one that does not name it
- *   FREE -> JOINING      dialled by `member add`              -> MEMBER, or FREE when the change ends
- *   MEMBER -> FREE       neither the committed configuration nor a later one names the peer
- *   PROVISIONAL -> FREE  also when a member leads, when its connections have ended, or when no other number is left for
- *                        a MEMBER or a JOINING peer; for another PROVISIONAL only if no node answers at the address
- *                        that the old one named */
+ * The Raft core knows members only by their ids, and the transport knows only numbered connections. This file joins
+ * the two: it gives each peer a number, chooses the address to dial, and decides which peer has sent a handshake.
+ * Labels such as I4 refer to the rules in server/node/README.md.
+ *
+ * A node is identified in three ways:
+ *   name         Chosen by the operator. With TLS, the certificate proves the name. A replacement may reuse it.
+ *   member id    Random, and created with the data directory. A node whose directory was emptied has a new id.
+ *   peer number  An index into the table, local to this process. A number is reassigned only between iterations, when
+ *                no received or queued message refers to it.
+ *
+ * Members and their addresses come from the configurations in the log. The configuration file ("the file") may be
+ * outdated, and is only a fallback. A node is "fresh" until it belongs to a cluster: its identity is not
+ * IDENTITY_COMPLETE, and its handshake has cluster id 0. A used row of the table has one of four kinds:
+ *   MEMBER       Named by the committed configuration or a later one.
+ *   LISTED       Named by the file. These rows exist only until this node has a configuration.
+ *   JOINING      Dialled by the leader for `member add`. The row is freed if the node is not admitted.
+ *   PROVISIONAL  Not in our log, but may be our leader; see "provisional peers" below.
+ * A row of any other kind becomes a MEMBER when a configuration names the peer.
+ *
+ * Decisions here use four views of the configuration (configurations.c). A new member is sent the configuration that
+ * admitted it before its log contains that entry, which is why the last two views exist:
+ *   newest       The last one in the log. It may still be truncated.
+ *   committed    The last committed one in the log.
+ *   known        `newest`, or the admitting configuration if that is newer. Decides whom to connect to.
+ *   settled      `committed`, or the admitting configuration if that is newer. Decides which names were removed. */
 #include <stdio.h>
 #include <string.h>
 
 #include "base/text.h"
 #include "server/node/replication/replication.h"
 
-#define NODE_MEMBERS_LOOK_NS (250 * NODE_MS)
-#define NODE_LOST_NS         (1000 * NODE_MS) /* the leader logs a member as lost after this much silence */
-#define NODE_DIAL_TURN_NS    (1000 * NODE_MS) /* then the member's other address is tried */
-#define NODE_CLAIM_NS        (5000 * NODE_MS) /* how long a rejected claim is shown; members retry every second */
-#define NODE_CONFIRM_NS      (3000 * NODE_MS) /* enough for a fresh node to dial all listed nodes again */
+#define NODE_PEERS_CHECK_NS (250 * NODE_MS)
+#define NODE_LOST_NS        (1000 * NODE_MS) /* the leader logs a member as lost after this much silence */
+#define NODE_DIAL_TURN_NS   (1000 * NODE_MS) /* then the member's other address is tried */
+#define NODE_CLAIM_NS       (5000 * NODE_MS) /* how long a rejected claim is shown; members retry every second */
+#define NODE_CONFIRM_NS     (3000 * NODE_MS) /* enough for a fresh node to dial all listed nodes again */
 
-/* I4: election timeouts without a leader, after which provisional peers are heard. An ordinary election is over by
- * then. */
+/* Election timeouts without a leader, after which provisional peers are heard. An ordinary election is over by then
+ * (I5). */
 enum { NODE_PROVISIONAL_TIMEOUTS = 4 };
 
-/* I4: a peer that was rejected although it claims a newer configuration. */
+/* The peer number that stands for "no peer". Other files spell it RAFT_MEMBERS_MAX. */
+#define PEER_NONE RAFT_MEMBERS_MAX
+
+/* A node that claims to be a member, and was rejected because nothing vouches for its name. Claims are recorded in
+ * order to ask the known members about the name, and to warn the operator. */
 struct peer_claim {
     char name[CONFIGURATION_NAME_BYTES_MAX];
-    bool was_removed;
-    uint64_t began_ns, ends_ns;
+    bool was_removed;           /* a committed configuration lists the name as removed */
+    uint64_t began_ns, ends_ns; /* the time of the first attempt, and when the claim expires unless repeated */
 };
 
 struct node_peers {
     struct node_peer table[RAFT_MEMBERS_MAX];            /* by number; this node has a row, too */
     struct node_member_options listed[RAFT_MEMBERS_MAX]; /* the members of the configuration file */
-    uint64_t handshake_count;
-    uint64_t led_ns; /* when a member last led this node; at first, the start */
+    uint64_t handshake_count; /* the source of node_peer.handshake_number, which orders the handshakes */
+    uint64_t led_at_ns;       /* when a member last led this node; at first, the start */
     struct peer_claim claims[RAFT_MEMBERS_MAX];
-    /* A committed configuration from outside the log: the newest that a member has sent while this node had no
-     * leader, or the last one that this node stored before its host went down. Incarnation 0 = none. */
+    /* The newest committed configuration that a member has sent while this node had no leader. Its names may become
+     * provisional peers. A real configuration has an incarnation of at least 1, so incarnation 0 means that there is
+     * none. */
     struct storage_configuration vouched;
-    raft_member voucher; /* the member that has sent it; 0 = none */
-    bool update_due;     /* update the transport's peers at the end of this iteration */
-    bool handshake_due;  /* likewise for this node's handshake */
-    uint64_t look_ns;    /* when to look at the connections again */
+    raft_member voucher;  /* the member that has sent it; 0 = none */
+    bool update_due;      /* update the transport's peers at the end of this iteration */
+    bool handshake_due;   /* likewise for this node's handshake */
+    uint64_t check_at_ns; /* when to look at the connections again */
     /* The advice to run `member move`, if the cluster knows another address of this node; "" = the address is right. */
     char moved[PROBLEM_LINE_BYTES];
 };
@@ -63,7 +81,7 @@ unsigned node_peer_of(const struct replication *replication, raft_member id)
 {
     for (unsigned peer = 0; id != 0 && peer < RAFT_MEMBERS_MAX; peer++)
         if (replication->peers->table[peer].id == id) return peer;
-    return RAFT_MEMBERS_MAX;
+    return PEER_NONE;
 }
 
 struct transport_peer_status node_peer_link(const struct replication *replication, unsigned peer)
@@ -85,6 +103,8 @@ int node_send(struct replication *replication, unsigned peer, enum transport_mes
     return replication->transport->ops->send(replication->transport, &send);
 }
 
+/* A leader declares an unresponsive member silent (skip_promises.c). The declaration is stored as a term, so that it
+ * expires together with that leadership. */
 bool node_member_is_silent(const struct replication *replication, unsigned peer)
 {
     return replication->silent_terms[peer] == raft_current_term(replication->raft);
@@ -100,7 +120,15 @@ void node_peers_handshake_update(struct replication *replication)
     replication->peers->handshake_due = true;
 }
 
-/* --- provisional peers (I4) -------------------------------------------------------------------------------------- */
+/* --- provisional peers -------------------------------------------------------------------------------------------
+ *
+ * Suppose that n1 is down while n4 is added and becomes the leader. When n1 returns, its log does not name n4, and
+ * only n4 can send the missing entries. If n1 accepted members only, it would never catch up. If it accepted everybody,
+ * a removed node with a valid certificate could pose as its leader.
+ *
+ * So an unknown node is accepted as a provisional peer if it claims a newer configuration, no known member has led us
+ * for a while, and a source that we trust vouches for its name. A provisional peer can lead this node, but cannot
+ * forward commands, fetch data or obtain the cluster's secret (I4, I5). */
 
 static void vouched_forget(struct node_peers *peers)
 {
@@ -109,19 +137,22 @@ static void vouched_forget(struct node_peers *peers)
     peers->vouched.configuration.incarnation = 0;
 }
 
+/* Records that a known member leads this node. That restarts the wait before provisional peers are heard. The
+ * vouched configuration is dropped, because the leader will now bring our log up to date. */
 void node_peers_led(struct replication *replication)
 {
     vouched_forget(replication->peers);
-    replication->peers->led_ns = replication->now_ns;
+    replication->peers->led_at_ns = replication->now_ns;
 }
 
-/* A node that a member leads learns of new members from that leader, and needs no provisional peer. */
+/* Whether this node has reason to listen to a leader that it does not know. A fresh node always has. A node that a
+ * member leads learns of new members from that leader, and needs no provisional peer. */
 static bool peers_need_provisional(const struct replication *replication)
 {
     if (replication->identity.state != IDENTITY_COMPLETE) return true;
     if (node_is_operational(replication) && raft_is_leader(replication->raft)) return false;
     return replication->now_ns >=
-           replication->peers->led_ns + NODE_PROVISIONAL_TIMEOUTS * replication->options.election_timeout_ns;
+           replication->peers->led_at_ns + NODE_PROVISIONAL_TIMEOUTS * replication->options.election_timeout_ns;
 }
 
 bool node_peer_may_lead(const struct replication *replication, unsigned number)
@@ -129,6 +160,8 @@ bool node_peer_may_lead(const struct replication *replication, unsigned number)
     return replication->peers->table[number].kind == NODE_PEER_PROVISIONAL && peers_need_provisional(replication);
 }
 
+/* Whether this node has no known leader and has recently rejected a node that might be the leader. While that is so,
+ * bootstrap.c asks the members for their committed configuration, and passes the answers to node_peers_vouch(). */
 bool node_claims_are_open(const struct replication *replication)
 {
     bool any = false;
@@ -139,6 +172,7 @@ bool node_claims_are_open(const struct replication *replication)
 void node_peers_vouch(struct replication *replication, const struct transport_message *message,
                       const struct storage_configuration *committed)
 {
+    /* Only a member that has shown the cluster's id may vouch. Otherwise an outsider could vouch for itself. */
     const struct node_peer *from = &replication->peers->table[message->peer];
     if (from->kind != NODE_PEER_MEMBER || from->id != message->member_id) return;
     if (!node_peer_is_proven(replication, message->peer)) return;
@@ -160,7 +194,8 @@ void node_peer_names_leader(struct replication *replication, unsigned number, co
     snprintf(peer->named_leader, sizeof peer->named_leader, "%s", leader);
 }
 
-/* Whether this node has no cluster, and a node of its file has named this leader. */
+/* Whether this node is fresh, and a node in its file has reported a leader with this name. The leader must be able
+ * to connect in order to admit this node, even if the file does not list the leader. */
 static bool name_is_of_leader(const struct replication *replication, const char *name)
 {
     if (replication->identity.state == IDENTITY_COMPLETE) return false;
@@ -208,7 +243,7 @@ bool node_name_is_listed(const struct replication *replication, const char *name
 }
 
 /* Records a rejected claim of membership. Returns for how long the peer has been repeating it. */
-static uint64_t claim_note(struct replication *replication, const char *name, bool was_removed)
+static uint64_t claim_record(struct replication *replication, const char *name, bool was_removed)
 {
     /* Use the slot with this name, or else the one that expires first. */
     struct peer_claim *claims = replication->peers->claims, *claim = claims;
@@ -222,8 +257,12 @@ static uint64_t claim_note(struct replication *replication, const char *name, bo
     return replication->now_ns - claim->began_ns;
 }
 
-/* Decides whether a peer that is not in the log may become provisional. Only the name can be trusted (P1): anybody
- * with a node's key can invent an id and a configuration index. A replaced member keeps its name, and has a new id.
+/* Checks that a trusted source vouches for the name of a peer that is not in the log. Returns 0, or records a claim
+ * and rejects the handshake.
+ *
+ * The check uses only the name, because the certificate proves nothing else: anybody with a node's key can invent an
+ * id and a configuration index (P1). A name in our configuration passes even with an unknown id, because a
+ * replacement may keep the old member's name.
  * Source: Raft thesis 4.1 (a server accepts a leader that is not in its configuration). */
 static int provisional_name_check(struct replication *replication, const char *name, char *reason)
 {
@@ -241,10 +280,13 @@ static int provisional_name_check(struct replication *replication, const char *n
     bool was_removed = configuration_has_removed(settled, name);
     if (!was_removed && listed_find(replication, name) != NULL) return 0;
 
-    /* A denial ends a `member add`, so the listed nodes first get the time to name their leader. */
-    bool is_early = claim_note(replication, name, was_removed) < NODE_CONFIRM_NS &&
+    /* A fresh node rejects with a temporary error at first. The peer may be a leader that is running `member add`,
+     * and EDENIED would make that command fail just before the listed nodes have told us the leader's name. */
+    bool is_early = claim_record(replication, name, was_removed) < NODE_CONFIRM_NS &&
                     replication->identity.state != IDENTITY_COMPLETE;
     int code = is_early ? LOCKSTEP_EUNAVAILABLE : LOCKSTEP_EDENIED;
+
+    /* The rejected peer displays the reason. So in all rejections in this file, "the other node" is this node. */
     if (was_removed)
         return node_handshake_refuse(
             replication, reason, code,
@@ -258,12 +300,14 @@ static int provisional_name_check(struct replication *replication, const char *n
         name, name);
 }
 
+/* Tells the operator which rejected nodes may be keeping this node from finding its leader. */
 static void warn_of_claims(const struct replication *replication, struct node_status *ret)
 {
     if (!node_claims_are_open(replication)) return;
 
+    /* The rejections do no harm if a provisional peer is already leading this node. */
     unsigned leader = node_peer_of(replication, replication->leader);
-    if (leader != RAFT_MEMBERS_MAX && node_peer_may_lead(replication, leader)) return;
+    if (leader != PEER_NONE && node_peer_may_lead(replication, leader)) return;
 
     char unknown[NODE_WARNING_BYTES / 4] = "", removed[sizeof unknown] = "";
     const struct storage_configuration *known = node_configuration_known(replication);
@@ -293,29 +337,33 @@ static void warn_of_claims(const struct replication *replication, struct node_st
 
 /* --- numbers --------------------------------------------------------------------------------------------------- */
 
-/* RAFT_MEMBERS_MAX = all numbers are taken. */
+/* Returns the lowest free peer number, or PEER_NONE if all are taken. */
 static unsigned peers_first_free(const struct replication *replication)
 {
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
         if (peer != replication->options.self && replication->peers->table[peer].kind == NODE_PEER_FREE) return peer;
-    return RAFT_MEMBERS_MAX;
+    return PEER_NONE;
 }
 
+/* Fills or updates a row of the table. The transport is not told. */
 static void peers_assign(struct replication *replication, unsigned number, enum node_peer_kind kind, raft_member id,
                          const char *name, const char *client, const char *address)
 {
     lk_assert(number < RAFT_MEMBERS_MAX);
 
     struct node_member_options *options = &replication->options.members[number];
-    struct node_peer *s = &replication->peers->table[number];
+    struct node_peer *row = &replication->peers->table[number];
 
-    if (s->kind != kind || s->id != id) replication->changed = true;
-    if (s->id != id) s->boot_seen = s->acked = s->handshake_number = s->far_term = 0;
-    if (strcmp(options->peer, address) != 0) s->dials_second = false;
+    if (row->kind != kind || row->id != id) replication->changed = true;
+
+    /* Forget the history of the previous id. A replacement that inherited the old member's start number and
+     * acknowledged index would be taken for an outdated copy of that member. */
+    if (row->id != id) row->boot_seen = row->acked = row->handshake_number = row->far_term = 0;
+    if (strcmp(options->peer, address) != 0) row->dials_second = false;
     if (replication->peers_used <= number) replication->peers_used = number + 1;
 
-    s->kind = (uint8_t)kind;
-    s->id = id;
+    row->kind = (uint8_t)kind;
+    row->id = id;
     snprintf(options->name, sizeof options->name, "%s", name);
     snprintf(options->client, sizeof options->client, "%s", client);
     snprintf(options->peer, sizeof options->peer, "%s", address);
@@ -334,9 +382,11 @@ static void peers_free(struct replication *replication, unsigned peer)
     node_peers_update(replication); /* the transport is told at the end of the iteration */
 }
 
-/* Free the number of a provisional peer and end its connections. For a member or a joining node any provisional peer
- * may lose its number; for another provisional peer, only one at whose address no node answers, as at an invented
- * address. Returns the number, or RAFT_MEMBERS_MAX: no provisional peer may lose its number. */
+/* Makes space in a full table by disconnecting a provisional peer. Returns the freed number, or PEER_NONE.
+ *
+ * A member or a joining node may displace any provisional peer. Another provisional peer (for_provisional) may only
+ * displace one that does not answer at its address, so that a series of invented peers cannot push out the real
+ * leader. */
 static unsigned provisional_evict(struct replication *replication, bool for_provisional)
 {
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
@@ -349,21 +399,21 @@ static unsigned provisional_evict(struct replication *replication, bool for_prov
         return peer;
     }
 
-    return RAFT_MEMBERS_MAX;
+    return PEER_NONE;
 }
 
 unsigned node_peer_take(struct replication *replication, enum node_peer_kind kind, const char *name, const char *client,
                         const char *address)
 {
     unsigned number = peers_first_free(replication);
-    if (number == RAFT_MEMBERS_MAX) number = provisional_evict(replication, kind == NODE_PEER_PROVISIONAL);
-    if (number == RAFT_MEMBERS_MAX) return number;
+    if (number == PEER_NONE) number = provisional_evict(replication, kind == NODE_PEER_PROVISIONAL);
+    if (number == PEER_NONE) return number;
 
     peers_assign(replication, number, kind, 0, name, client, address);
     if (replication->transport != NULL &&
         replication->transport->ops->peer_set(replication->transport, number, name, address) != 0) {
         peers_free(replication, number);
-        return RAFT_MEMBERS_MAX;
+        return PEER_NONE;
     }
     return number;
 }
@@ -374,8 +424,8 @@ void node_peer_release(struct replication *replication, unsigned peer)
         peers_free(replication, peer);
 }
 
-/* Chooses a member's peer number: the one that has its id, else one reserved for its name, else a free one. Returns
- * RAFT_MEMBERS_MAX if none is left. */
+/* Chooses a member's peer number, or returns PEER_NONE if none is left. A peer that is already in the table keeps
+ * its number, and therefore its connections. */
 static unsigned peers_number_for(const struct replication *replication, const struct configuration_member *member)
 {
     const struct node_member_options *options = replication->options.members;
@@ -385,6 +435,7 @@ static unsigned peers_number_for(const struct replication *replication, const st
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
         if (peer != self && replication->peers->table[peer].id == member->id) return peer;
 
+    /* A row that was made from the file has a name, but no id yet. */
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         enum node_peer_kind kind = replication->peers->table[peer].kind;
         if (peer == self || kind == NODE_PEER_FREE || kind == NODE_PEER_MEMBER) continue;
@@ -398,12 +449,12 @@ static unsigned peers_number_for(const struct replication *replication, const st
 /* Whether the peer keeps its number under the configuration `known`. */
 static bool peer_stays(const struct replication *replication, unsigned peer, const struct storage_configuration *known)
 {
-    const struct node_peer *s = &replication->peers->table[peer];
-    switch (s->kind) {
-    case NODE_PEER_MEMBER: return node_configurations_name(replication, s->id);
+    const struct node_peer *row = &replication->peers->table[peer];
+    switch (row->kind) {
+    case NODE_PEER_MEMBER: return node_configurations_name(replication, row->id);
     case NODE_PEER_PROVISIONAL:
         /* The peer still knows more than we do, or has become a member and keeps its connection. */
-        return s->provisional_index > known->index || configuration_find(&known->configuration, s->id) != NULL;
+        return row->provisional_index > known->index || configuration_find(&known->configuration, row->id) != NULL;
     case NODE_PEER_JOINING: return true; /* the end of its change frees the number */
     case NODE_PEER_LISTED:
         return configuration_has_name(&known->configuration, replication->options.members[peer].name);
@@ -412,18 +463,21 @@ static bool peer_stays(const struct replication *replication, unsigned peer, con
     return true;
 }
 
+/* Brings the table in line with the known configuration. */
 void node_peers_fill(struct replication *replication)
 {
     const struct storage_configuration *known = node_configuration_known(replication);
+
+    /* Free the obsolete rows first, because the new members may need their numbers. */
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
         if (peer != replication->options.self && !peer_stays(replication, peer, known)) peers_free(replication, peer);
 
     for (uint32_t i = 0; i < known->configuration.member_count; i++) {
         const struct configuration_member *member = &known->configuration.members[i];
         unsigned peer = peers_number_for(replication, member);
-        if (peer == RAFT_MEMBERS_MAX) peer = provisional_evict(replication, false);
+        if (peer == PEER_NONE) peer = provisional_evict(replication, false);
         /* This can only happen if the cluster is full and this node, which also needs a number, is not a member. */
-        if (peer == RAFT_MEMBERS_MAX) continue;
+        if (peer == PEER_NONE) continue;
         peers_assign(replication, peer, NODE_PEER_MEMBER, member->id, member->name, member->client, member->peer);
     }
 
@@ -433,23 +487,31 @@ void node_peers_fill(struct replication *replication)
             peers_free(replication, peer);
 }
 
+/* --- choosing the address to dial --------------------------------------------------------------------------------
+ *
+ * A member has up to three peer addresses, which normally agree: the one in the log's configuration, the one in our
+ * file, and the one that the member advertises in its handshake (said_peer). They differ after a node has moved, until
+ * `member move` is committed and has reached this node. */
+
 /* The peer address that this node's configuration file gives for this peer; "" = none. */
-static const char *listed_peer(const struct replication *replication, unsigned peer)
+static const char *listed_address(const struct replication *replication, unsigned peer)
 {
     const struct node_member_options *listed = listed_find(replication, replication->options.members[peer].name);
     return listed != NULL ? listed->peer : "";
 }
 
+/* Records that the peer has acted as our leader from its advertised address, so that we may dial that address. */
 void node_peer_leads(struct replication *replication, unsigned peer)
 {
     replication->peers->table[peer].has_led = true;
 }
 
+/* Whether the peer is our leader, and advertises another address than our configuration has. */
 static bool leads_from_elsewhere(const struct replication *replication, unsigned peer)
 {
-    const struct node_peer *s = &replication->peers->table[peer];
-    return s->id == replication->leader && s->has_led && s->said_peer[0] != 0 &&
-           strcmp(s->said_peer, replication->options.members[peer].peer) != 0;
+    const struct node_peer *row = &replication->peers->table[peer];
+    return row->id == replication->leader && row->has_led && row->said_peer[0] != 0 &&
+           strcmp(row->said_peer, replication->options.members[peer].peer) != 0;
 }
 
 /* Where this member may run, if not at the address in the configuration; "" = nowhere. The leader is believed, because
@@ -458,38 +520,42 @@ static bool leads_from_elsewhere(const struct replication *replication, unsigned
 static const char *second_address(const struct replication *replication, unsigned peer)
 {
     if (leads_from_elsewhere(replication, peer)) return replication->peers->table[peer].said_peer;
-    return listed_peer(replication, peer);
+    return listed_address(replication, peer);
 }
 
 /* Chooses which address of a member to dial. If the member does not answer at its configured address and has a
  * second one, both are tried alternately, until the member's handshake says which is right. Otherwise a cluster that
  * has moved as a whole could never elect a leader to commit the new addresses. */
-static void dial_in_turns(struct replication *replication, unsigned number, const struct transport_peer_status *peer)
+static void peer_choose_address(struct replication *replication, unsigned number,
+                                const struct transport_peer_status *link)
 {
-    struct node_peer *s = &replication->peers->table[number];
+    struct node_peer *row = &replication->peers->table[number];
     const char *second = second_address(replication, number);
     bool differs = second[0] != 0 && strcmp(second, replication->options.members[number].peer) != 0;
-    if (peer->connected_out) s->dial_ns = replication->now_ns;
-    if (differs && peer->connected_out) return;
 
-    bool has_said = s->said_peer[0] != 0;
+    /* Stay with the address that works. */
+    if (link->connected_out) row->dial_ns = replication->now_ns;
+    if (differs && link->connected_out) return;
+
+    bool has_advertised = row->said_peer[0] != 0;
     bool dials_second = false;
-    if (differs && has_said && strcmp(s->said_peer, listed_peer(replication, number)) == 0) {
+    if (differs && has_advertised && strcmp(row->said_peer, listed_address(replication, number)) == 0) {
+        /* The member and our file agree on the new address, so there is no need to alternate. */
         dials_second = true;
-    } else if (differs && (!has_said || leads_from_elsewhere(replication, number))) {
-        bool turn_is_over = replication->now_ns - s->dial_ns >= NODE_DIAL_TURN_NS;
-        dials_second = turn_is_over ? !s->dials_second : s->dials_second;
+    } else if (differs && (!has_advertised || leads_from_elsewhere(replication, number))) {
+        /* Either address may be the right one, so each gets NODE_DIAL_TURN_NS in turn. */
+        bool turn_is_over = replication->now_ns - row->dial_ns >= NODE_DIAL_TURN_NS;
+        dials_second = turn_is_over ? !row->dials_second : row->dials_second;
     }
-    if (dials_second == s->dials_second) return;
+    if (dials_second == row->dials_second) return;
 
-    s->dials_second = dials_second;
-
-    s->dial_ns = replication->now_ns;
+    row->dials_second = dials_second;
+    row->dial_ns = replication->now_ns;
     node_peers_update(replication);
 }
 
-/* A replaced node and its replacement may share an address. Whether the member `rival` is more likely to run there than
- * the peer with this number. */
+/* Whether the member `rival` is more likely to be running at a shared address than the peer with this number. During
+ * `member replace`, the old and the new member may have the same address, and only one of them is dialled. */
 static bool peer_yields_address(const struct replication *replication, unsigned number,
                                 const struct configuration_member *rival)
 {
@@ -536,17 +602,20 @@ static const char *address_to_dial(const struct replication *replication, unsign
     return address;
 }
 
-/* I1: note what each member acknowledged. node_peer_known() needs this also after this node's leadership ended. */
-static void acks_note(struct replication *replication)
+/* --- periodic checks --------------------------------------------------------------------------------------------- */
+
+/* Copies each member's acknowledged index from the core, which forgets it when leadership ends. If the member later
+ * restarts from an old copy of its directory, this record shows that it has lost entries; see node_peer_known(). */
+static void peers_record_acks(struct replication *replication)
 {
     if (!node_is_operational(replication) || !raft_is_leader(replication->raft)) return;
 
     for (unsigned peer = 0; peer < replication->peers_used; peer++) {
-        struct node_peer *s = &replication->peers->table[peer];
-        raft_index index = s->id != 0 ? raft_acked_index(replication->raft, s->id) : 0;
-        if (index <= s->acked) continue;
-        s->acked = index;
-        s->acked_term = raft_term_at(replication->raft, index);
+        struct node_peer *row = &replication->peers->table[peer];
+        raft_index index = row->id != 0 ? raft_acked_index(replication->raft, row->id) : 0;
+        if (index <= row->acked) continue;
+        row->acked = index;
+        row->acked_term = raft_term_at(replication->raft, index);
     }
 }
 
@@ -567,20 +636,23 @@ void node_peer_term_refused(struct replication *replication, const struct transp
 }
 
 /* The leader logs when a member is lost, and when it is back. */
-static void presence_look(struct replication *replication)
+static void peers_log_presence(struct replication *replication)
 {
     struct raft_status status;
     if (!node_is_operational(replication)) return;
     raft_status_read(replication->raft, &status);
 
-    for (unsigned at = 0; at < RAFT_MEMBERS_MAX && status.role != RAFT_LEADER; at++) {
-        replication->peers->table[at].silent_since_ns = 0;
-        replication->peers->table[at].lost = false;
+    /* Only a leader expects answers from the members, so a former leader forgets their silence. */
+    if (status.role != RAFT_LEADER) {
+        for (unsigned at = 0; at < RAFT_MEMBERS_MAX; at++) {
+            replication->peers->table[at].silent_since_ns = 0;
+            replication->peers->table[at].lost = false;
+        }
     }
 
     for (uint32_t i = 0; i < status.peer_count; i++) {
         unsigned at = node_peer_of(replication, status.peers[i].id);
-        if (at == RAFT_MEMBERS_MAX || at == replication->options.self) continue;
+        if (at == PEER_NONE || at == replication->options.self) continue;
 
         struct node_peer *member = &replication->peers->table[at];
         const char *name = replication->options.members[at].name;
@@ -593,9 +665,9 @@ static void presence_look(struct replication *replication)
         } else if (member->silent_since_ns == 0) {
             member->silent_since_ns = replication->now_ns;
         } else if (!member->lost && replication->now_ns - member->silent_since_ns >= NODE_LOST_NS) {
-            const struct transport_peer_status peer = node_peer_link(replication, at);
+            const struct transport_peer_status link = node_peer_link(replication, at);
             node_log(replication, NODE_LOG_WARN, "member %s is unreachable: %s", name,
-                     peer.reason[0] != 0 ? peer.reason : "it is connected, but does not answer");
+                     link.reason[0] != 0 ? link.reason : "it is connected, but does not answer");
             member->lost = true;
         }
     }
@@ -605,68 +677,75 @@ static void presence_look(struct replication *replication)
  * agree, or the member's addresses are not known. */
 static bool advise_move(const struct replication *replication, unsigned peer, struct problem_text *ret)
 {
-    const struct node_peer *s = &replication->peers->table[peer];
+    const struct node_peer *row = &replication->peers->table[peer];
     const struct storage_configuration *known = node_configuration_known(replication);
-    const struct configuration_member *m = known != NULL ? configuration_find(&known->configuration, s->id) : NULL;
-    if (m == NULL || s->said_peer[0] == 0) return false;
+    const struct configuration_member *m = known != NULL ? configuration_find(&known->configuration, row->id) : NULL;
+    if (m == NULL || row->said_peer[0] == 0) return false;
 
-    bool same_peer = strcmp(m->peer, s->said_peer) == 0;
-    if (same_peer && strcmp(m->client, s->said_client) == 0) return false;
+    bool same_peer = strcmp(m->peer, row->said_peer) == 0;
+    if (same_peer && strcmp(m->client, row->said_client) == 0) return false;
 
-    *ret = problem_fact("%s is at %s, the cluster knows %s", m->name, same_peer ? s->said_client : s->said_peer,
+    *ret = problem_fact("%s is at %s, the cluster knows %s", m->name, same_peer ? row->said_client : row->said_peer,
                         same_peer ? m->client : m->peer);
-    problem_suggest(ret, "lockstep member move %s --client %s --peer %s", m->name, s->said_client, s->said_peer);
+    problem_suggest(ret, "lockstep member move %s --client %s --peer %s", m->name, row->said_client, row->said_peer);
     return true;
 }
 
 /* Log a warning when a member runs at another address than the configuration says. The member itself and the leader
  * both log it. */
-static void moves_look(struct replication *replication)
+static void peers_log_moves(struct replication *replication)
 {
     struct problem_text text;
     bool leads = node_is_operational(replication) && raft_is_leader(replication->raft);
     replication->peers->moved[0] = 0;
 
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
-        struct node_peer *s = &replication->peers->table[peer];
+        struct node_peer *row = &replication->peers->table[peer];
         bool is_self = peer == replication->options.self;
         bool advised = (is_self || leads) && advise_move(replication, peer, &text);
-        if (advised && !s->move_advised) node_log(replication, NODE_LOG_WARN, "%s", text.line);
+        if (advised && !row->move_advised) node_log(replication, NODE_LOG_WARN, "%s", text.line);
         if (advised && is_self) memcpy(replication->peers->moved, text.line, sizeof text.line);
-        s->move_advised = advised;
+        row->move_advised = advised;
     }
 }
 
 void node_peers_look(struct replication *replication)
 {
-    presence_look(replication);
-    moves_look(replication);
+    peers_log_presence(replication);
+    peers_log_moves(replication);
 }
 
+/* Does the periodic upkeep of one peer. The result is not a failure of this function: it is the error with which the
+ * peer has rejected our handshake, or 0. That is how a node learns of its removal, for example. */
 int node_peer_look(struct replication *replication, unsigned number)
 {
-    struct node_peers *m = replication->peers;
-    if (number == replication->options.self || m->table[number].kind == NODE_PEER_FREE) return 0;
+    struct node_peers *peers = replication->peers;
+    if (number == replication->options.self || peers->table[number].kind == NODE_PEER_FREE) return 0;
 
-    const struct transport_peer_status peer = node_peer_link(replication, number);
-    if (m->table[number].kind == NODE_PEER_MEMBER) dial_in_turns(replication, number, &peer);
+    const struct transport_peer_status link = node_peer_link(replication, number);
+    if (peers->table[number].kind == NODE_PEER_MEMBER) peer_choose_address(replication, number, &link);
 
-    bool is_needed = peers_need_provisional(replication) && (peer.connected_in || peer.connected_out);
-    if (m->table[number].kind == NODE_PEER_PROVISIONAL && !is_needed) peers_free(replication, number);
-    return peer.refused;
+    /* Drop a provisional peer as soon as a member leads us, or its connections are gone. */
+    bool is_needed = peers_need_provisional(replication) && (link.connected_in || link.connected_out);
+    if (peers->table[number].kind == NODE_PEER_PROVISIONAL && !is_needed) peers_free(replication, number);
+    return link.refused;
 }
 
+/* Passes this iteration's changes on to the transport. Returns true if the caller should now run the periodic
+ * checks. */
 bool node_peers_step(struct replication *replication)
 {
-    struct node_peers *m = replication->peers;
+    struct node_peers *peers = replication->peers;
     const struct storage_configuration *known = node_configuration_known(replication);
 
-    acks_note(replication);
+    peers_record_acks(replication);
     if (node_is_operational(replication) && raft_is_leader(replication->raft)) node_peers_led(replication);
 
-    if (m->update_due) {
+    if (peers->update_due) {
         if (replication->identity.state == IDENTITY_COMPLETE && known != NULL) node_peers_fill(replication);
-        m->update_due = false;
+
+        /* Clear the flag only now, because freeing a row above sets it again. */
+        peers->update_due = false;
         for (unsigned number = 0; number < RAFT_MEMBERS_MAX; number++) {
             if (number == replication->options.self) continue;
             int rc = replication->transport->ops->peer_set(replication->transport, number,
@@ -679,31 +758,42 @@ bool node_peers_step(struct replication *replication)
         }
     }
 
-    if (m->handshake_due) {
+    if (peers->handshake_due) {
         struct transport_handshake handshake;
-        m->handshake_due = false;
+        peers->handshake_due = false;
         replication_transport_handshake(replication, &handshake);
         replication->transport->ops->handshake_set(replication->transport, &handshake);
     }
 
-    if (replication->now_ns < m->look_ns) return false;
-    m->look_ns = replication->now_ns + NODE_MEMBERS_LOOK_NS;
+    if (replication->now_ns < peers->check_at_ns) return false;
+    peers->check_at_ns = replication->now_ns + NODE_PEERS_CHECK_NS;
     return true;
 }
 
-/* --- handshake --------------------------------------------------------------------------------------------------- */
+/* --- handshakes ---------------------------------------------------------------------------------------------------
+ *
+ * Two nodes have two connections, one dialled by each. Anybody can connect to us, but only the node at a member's
+ * address can answer when we dial. So a handshake on a dialled connection is trusted more than an incoming one.
+ *
+ * Besides identifying the peer, the checks detect a node that runs on a copy of a data directory, such as a restored
+ * disk image. Such a node has forgotten votes and acknowledgements, so it could vote twice in a term or lose committed
+ * entries. Each start of a node has a start number, `boot`, which consists of a counter and a random part. Two copies
+ * of a directory can reach the same counter, but then differ in the random part (I1). */
 
-/* Note that this member runs at its address, even if another member was dialled there. */
-static void sent_handshake(struct replication *replication, unsigned peer)
+/* Records that this member has sent the most recent handshake; see peer_yields_address(). */
+static void peer_record_handshake(struct replication *replication, unsigned peer)
 {
-    struct node_peers *m = replication->peers;
-    uint64_t before = m->table[peer].handshake_number;
-    m->table[peer].handshake_number = ++m->handshake_count;
+    struct node_peers *peers = replication->peers;
+    uint64_t before = peers->table[peer].handshake_number;
+    peers->table[peer].handshake_number = ++peers->handshake_count;
 
+    /* If another member has the same address and was seen no earlier than this one, that member may be the one that
+     * we are dialling. The order has just changed, so choose again. */
     for (unsigned other = 0; other < RAFT_MEMBERS_MAX; other++)
-        if (other != peer && m->table[other].kind == NODE_PEER_MEMBER && m->table[other].handshake_number >= before &&
+        if (other != peer && peers->table[other].kind == NODE_PEER_MEMBER &&
+            peers->table[other].handshake_number >= before &&
             strcmp(replication->options.members[other].peer, replication->options.members[peer].peer) == 0)
-            m->update_due = true; /* two members share the address: choose again which to dial */
+            peers->update_due = true;
 }
 
 static unsigned peer_named(const struct replication *replication, enum node_peer_kind kind, const char *name)
@@ -713,7 +803,7 @@ static unsigned peer_named(const struct replication *replication, enum node_peer
         if (strcmp(replication->options.members[peer].name, name) == 0) return peer;
     }
 
-    return RAFT_MEMBERS_MAX;
+    return PEER_NONE;
 }
 
 /* The number of the node that sent a handshake on an accepted connection. Before bootstrap no ids are known, so the
@@ -721,7 +811,7 @@ static unsigned peer_named(const struct replication *replication, enum node_peer
 static unsigned peer_of_handshake(const struct replication *replication, const struct transport_handshake *handshake)
 {
     unsigned peer = node_peer_of(replication, handshake->member_id);
-    if (peer != RAFT_MEMBERS_MAX || replication->identity.state == IDENTITY_COMPLETE) return peer;
+    if (peer != PEER_NONE || replication->identity.state == IDENTITY_COMPLETE) return peer;
     return peer_named(replication, NODE_PEER_LISTED, handshake->name);
 }
 
@@ -729,10 +819,10 @@ static unsigned peer_of_handshake(const struct replication *replication, const s
 static int refuse_fresh(struct replication *replication, const struct transport_handshake *handshake, char *reason)
 {
     const char *name = handshake->name;
-    if (peer_named(replication, NODE_PEER_JOINING, name) != RAFT_MEMBERS_MAX)
+    if (peer_named(replication, NODE_PEER_JOINING, name) != PEER_NONE)
         return node_handshake_refuse(replication, reason, LOCKSTEP_EUNAVAILABLE,
                                      "%s is being contacted at the address that was given for it", name);
-    if (peer_named(replication, NODE_PEER_MEMBER, name) != RAFT_MEMBERS_MAX)
+    if (peer_named(replication, NODE_PEER_MEMBER, name) != PEER_NONE)
         return node_handshake_refuse(replication, reason, LOCKSTEP_EEXIST,
                                      "%s is a member of cluster \"%s\" with another directory", name,
                                      handshake->cluster);
@@ -742,21 +832,23 @@ static int refuse_fresh(struct replication *replication, const struct transport_
         name, handshake->cluster, name);
 }
 
-/* Handle a handshake from an unknown node. The node gets a number if it belongs to a cluster while this node waits to
- * be admitted, or if its configuration is newer than all that this node has: otherwise this node could never catch up.
- * In both cases I4 must allow the name. */
-static int welcome_provisional(struct replication *replication, unsigned *peer,
-                               const struct transport_handshake *handshake, char *reason)
+/* Handles a handshake from a node that is not in the table. Either gives the node a provisional row, stores its
+ * number in *peer and returns 0, or rejects the handshake with an error that tells the node what to do. */
+static int provisional_accept(struct replication *replication, unsigned *peer,
+                              const struct transport_handshake *handshake, char *reason)
 {
     bool complete = replication->identity.state == IDENTITY_COMPLETE;
+
+    /* A fresh node cannot be a leader, so there is no reason to accept it provisionally. */
     if (complete && handshake->cluster_id == 0) return refuse_fresh(replication, handshake, reason);
     if (handshake->cluster_id == 0)
         return node_handshake_refuse(replication, reason, LOCKSTEP_EFOREIGN,
                                      "%s is not in the other node's configuration file; give all nodes the same file",
                                      handshake->name);
 
-    /* The peer knows nothing newer than we do, so our own configurations decide. EGONE makes the peer shut down, and
-     * therefore needs a committed configuration that is newer than the peer's. */
+    /* The peer's configuration is no newer than ours, so we know its status. EGONE makes the peer shut down, and
+     * therefore needs proof: a committed configuration that is newer than the peer's and lacks its id. The other
+     * errors let the peer retry. */
     if (complete && handshake->configuration_index <= node_configuration_known(replication)->index) {
         if (node_configurations_name(replication, handshake->member_id))
             return node_handshake_refuse(replication, reason, LOCKSTEP_EUNAVAILABLE, "%s is being admitted",
@@ -770,6 +862,8 @@ static int welcome_provisional(struct replication *replication, unsigned *peer,
                                      "%s is not known to the other node yet", handshake->name);
     }
 
+    /* The peer may be a member that we have not heard of. Check its name even if we need no provisional peer yet, so
+     * that a failed claim is already recorded when we do. */
     int rc = provisional_name_check(replication, handshake->name, reason);
     if (rc != 0) return rc;
     if (!peers_need_provisional(replication))
@@ -777,7 +871,7 @@ static int welcome_provisional(struct replication *replication, unsigned *peer,
                                      "%s is not known to the other node yet", handshake->name);
 
     *peer = node_peer_take(replication, NODE_PEER_PROVISIONAL, handshake->name, "", handshake->address);
-    if (*peer == RAFT_MEMBERS_MAX)
+    if (*peer == PEER_NONE)
         return node_handshake_refuse(replication, reason, LOCKSTEP_EFULL,
                                      "there is no space for %s: the other node knows %d others", handshake->name,
                                      RAFT_MEMBERS_MAX - 1);
@@ -791,26 +885,31 @@ static int welcome_provisional(struct replication *replication, unsigned *peer,
     return 0;
 }
 
+/* Whether the peer has shown that it knows the cluster's id. This is unrelated to options.names_are_proven, which is
+ * about certificates. */
 bool node_peer_is_proven(const struct replication *replication, unsigned peer)
 {
     return replication->identity.state == IDENTITY_COMPLETE &&
            replication->peers->table[peer].said_cluster_id == replication_cluster_id(replication);
 }
 
-/* Check a member's start number against the newest known one. Only a handshake from the member's own address changes
- * the known number; otherwise any node could use the member's name to make the others reject the member. A member that
- * runs in an older copy of its directory finds that out itself, from the answers to its handshake (node_self_known). */
-static int start_check(struct replication *replication, unsigned number, const struct transport_handshake *handshake,
-                       bool dialled, char *reason)
+/* Rejects a member if its start number shows that it runs on an older copy of its directory. That member finds out
+ * for itself from the answer to its handshake, and exits; see node_self_known(). */
+static int peer_check_start_number(struct replication *replication, unsigned number,
+                                   const struct transport_handshake *handshake, bool dialled, char *reason)
 {
     uint64_t seen = replication->peers->table[number].boot_seen;
     if (handshake->boot == 0 || handshake->boot == seen) return 0; /* 0: the node has no log yet and promises nothing */
+
+    /* This is another process than the one that we saw, so a genuine restart must have raised the counter. */
     if (boot_counter(handshake->boot) <= boot_counter(seen))
         return node_handshake_refuse(
             replication, reason, LOCKSTEP_EFOREIGN,
             "%s runs in an older copy of its directory: it reports start %llu, but another start %llu was seen",
             handshake->name, (unsigned long long)boot_counter(handshake->boot), (unsigned long long)boot_counter(seen));
 
+    /* Only a dialled connection may raise the recorded number. Otherwise an impostor could claim a huge number, and
+     * we would reject the real member from then on. */
     if (dialled) {
         replication->peers->table[number].boot_seen = handshake->boot;
         return 0;
@@ -818,8 +917,8 @@ static int start_check(struct replication *replication, unsigned number, const s
 
     /* An incoming connection claims a newer start while the older process is still connected. Wait for that
      * connection to close. */
-    const struct transport_peer_status peer = node_peer_link(replication, number);
-    if (!peer.connected_out || seen == 0) return 0;
+    const struct transport_peer_status link = node_peer_link(replication, number);
+    if (!link.connected_out || seen == 0) return 0;
     return node_handshake_refuse(replication, reason, LOCKSTEP_EUNAVAILABLE,
                                  "%s is connected with its start %llu, and sends a handshake with start %llu: the "
                                  "former has just exited, or one of the two runs in a copy of the directory",
@@ -843,6 +942,7 @@ static int incoming_check(struct replication *replication, unsigned number, cons
         if (rc != 0) return rc;
     }
 
+    /* A member never becomes fresh again under the same id. */
     if (handshake->cluster_id == 0 && node_peer_is_proven(replication, number))
         return node_handshake_refuse(
             replication, reason, LOCKSTEP_EFOREIGN,
@@ -852,92 +952,126 @@ static int incoming_check(struct replication *replication, unsigned number, cons
     return 0;
 }
 
-/* Outgoing connections are trusted more than incoming ones: anybody can connect to us, but only the node at the
- * configured address can answer when we dial. */
+/* Records which node has answered at the address that we dialled for this peer number. */
+static void dialled_record_answer(struct replication *replication, unsigned number,
+                                  const struct transport_handshake *handshake)
+{
+    struct node_peer *row = &replication->peers->table[number];
+
+    /* The operator gives `member add` only a name and addresses, so the id comes from the node that answers. */
+    if (row->kind == NODE_PEER_JOINING) row->id = handshake->member_id;
+    row->handshake_cluster_id = handshake->cluster_id;
+    row->ring_bytes = handshake->ring_bytes;
+
+    /* The sender is not the peer that we dialled if a replacement has taken over the address. The handshake is then
+     * rejected, but this record makes us dial the right member next time. */
+    unsigned sender = node_peer_of(replication, handshake->member_id);
+    if (sender != PEER_NONE && strcmp(replication->options.members[sender].name, handshake->name) == 0)
+        peer_record_handshake(replication, sender);
+}
+
+/* Checks that the handshake comes from the current data directory of this peer. If so, records the addresses that the
+ * peer advertises. */
+static int peer_verify_directory(struct replication *replication, unsigned number,
+                                 const struct transport_handshake *handshake, bool dialled, char *reason)
+{
+    struct node_peer *row = &replication->peers->table[number];
+
+    /* Ids and start numbers can only be compared once both sides belong to the cluster. */
+    if (row->id == 0 || handshake->cluster_id == 0 || replication->identity.state != IDENTITY_COMPLETE) return 0;
+
+    if (handshake->member_id != row->id)
+        return node_handshake_refuse(
+            replication, reason, LOCKSTEP_EFOREIGN,
+            "%s has the directory of member %016llx, the cluster knows it as %016llx; start it with its "
+            "own directory, or with an empty one and run member replace",
+            handshake->name, (unsigned long long)handshake->member_id, (unsigned long long)row->id);
+
+    int rc = peer_check_start_number(replication, number, handshake, dialled, reason);
+    if (rc != 0) return rc;
+
+    /* A new address is not dialled until the peer has led us from there, since it may be a copy of the leader. */
+    if (strcmp(row->said_peer, handshake->address) != 0) row->has_led = false;
+    memcpy(row->said_client, handshake->client, sizeof row->said_client);
+    memcpy(row->said_peer, handshake->address, sizeof row->said_peer);
+    return 0;
+}
+
+/* Accepts or rejects an incoming connection that claims to be from the peer with this number. */
+static int incoming_accept(struct replication *replication, unsigned number,
+                           const struct transport_handshake *handshake, char *reason)
+{
+    const bool dialled = false;
+    int rc = incoming_check(replication, number, handshake, reason);
+    if (rc == 0) rc = peer_verify_directory(replication, number, handshake, dialled, reason);
+    if (rc != 0) return rc;
+
+    /* Replace the cluster id only after all checks. The real member may still be connected, and a rejected impostor
+     * must not change what node_peer_is_proven() says about that member. */
+    replication->peers->table[number].said_cluster_id = handshake->cluster_id;
+
+    unsigned sender = node_peer_of(replication, handshake->member_id);
+    if (sender != PEER_NONE) peer_record_handshake(replication, sender);
+    return 0;
+}
+
+/* Decides whether to accept a connection. Returns 0, or an error with a reason that is sent to the peer.
+ * On a dialled connection, *peer is the number that we dialled. On an incoming connection, the transport passes
+ * PEER_NONE, and receives the sender's number. */
 int node_handshake_check(struct replication *replication, unsigned *peer, const struct transport_handshake *handshake,
                          char reason[TRANSPORT_REASON_BYTES_MAX])
 {
     const struct node_options *o = &replication->options;
-    bool dialled = *peer != RAFT_MEMBERS_MAX; /* we dialled the address that the configuration or the operator gave */
+    bool dialled = *peer != PEER_NONE;
     int rc = node_handshake_compare(replication, handshake, reason);
     if (rc != 0) return rc;
 
     if (!dialled) *peer = peer_of_handshake(replication, handshake);
-    if (*peer == RAFT_MEMBERS_MAX || *peer == o->self) {
+    if (*peer == PEER_NONE || *peer == o->self) {
+        /* Sharing our name is an error only before bootstrap. Later, the sender may be our replacement. */
         if (strcmp(handshake->name, o->members[o->self].name) == 0 && handshake->cluster_id == 0 &&
             replication->identity.state != IDENTITY_COMPLETE)
             return node_handshake_refuse(replication, reason, LOCKSTEP_EFOREIGN,
                                          "two nodes call themselves %s; start each with its own --node",
                                          handshake->name);
-        *peer = RAFT_MEMBERS_MAX;
-        return welcome_provisional(replication, peer, handshake, reason);
+        *peer = PEER_NONE;
+        return provisional_accept(replication, peer, handshake, reason);
     }
 
-    if (!dialled) rc = incoming_check(replication, *peer, handshake, reason);
-    if (rc != 0) return rc;
+    if (!dialled) return incoming_accept(replication, *peer, handshake, reason);
 
-    /* Record who answers at the address even if the handshake is rejected below: that decides whom to dial next. */
-    struct node_peer *s = &replication->peers->table[*peer];
-
-    if (dialled && s->kind == NODE_PEER_JOINING) replication->peers->table[*peer].id = handshake->member_id;
-    raft_member known = replication->peers->table[*peer].id;
-    unsigned there = node_peer_of(replication, handshake->member_id);
-    if (dialled) {
-        s->handshake_cluster_id = handshake->cluster_id;
-        s->ring_bytes = handshake->ring_bytes;
-        if (there != RAFT_MEMBERS_MAX && strcmp(o->members[there].name, handshake->name) == 0)
-            sent_handshake(replication, there);
-    }
-
-    /* Ids and start numbers can only be compared once both sides belong to the cluster. */
-    bool is_judged = known != 0 && handshake->cluster_id != 0 && replication->identity.state == IDENTITY_COMPLETE;
-    if (is_judged && handshake->member_id != known)
-        return node_handshake_refuse(
-            replication, reason, LOCKSTEP_EFOREIGN,
-            "%s has the directory of member %016llx, the cluster knows it as %016llx; start it with its "
-            "own directory, or with an empty one and run member replace",
-            handshake->name, (unsigned long long)handshake->member_id, (unsigned long long)known);
-
-    if (is_judged) rc = start_check(replication, *peer, handshake, dialled, reason);
-    if (rc == 0 && is_judged) {
-        if (strcmp(s->said_peer, handshake->address) != 0) s->has_led = false; /* it may be a copy of the leader */
-        memcpy(s->said_client, handshake->client, sizeof s->said_client);
-        memcpy(s->said_peer, handshake->address, sizeof s->said_peer);
-    }
-    if (rc != 0 || dialled) return rc;
-
-    /* Only now replace the cluster id. After a rejected handshake, an earlier connection may still be the real
-     * member's. */
-    s->said_cluster_id = handshake->cluster_id;
-    if (there != RAFT_MEMBERS_MAX) sent_handshake(replication, there);
-    return 0;
+    dialled_record_answer(replication, *peer, handshake);
+    return peer_verify_directory(replication, *peer, handshake, dialled, reason);
 }
 
-/* Whether to tell a fresh node the leader's name. Without a certificate, the node must know a member's name and
- * address, which would already let it contact an empty node. */
+/* Whether the sender is a fresh node that may be told the leader's name. */
 static bool peer_may_know_leader(const struct replication *replication, const struct transport_handshake *handshake)
 {
     if (handshake->cluster_id != 0 || strcmp(handshake->cluster, replication->options.cluster) != 0) return false;
     if (replication->options.names_are_proven) return true;
+
+    /* Without certificates, the name would help an outsider to pose as the leader towards a fresh node. So tell only
+     * a sender that already knows a member's name and address, and therefore gains nothing. */
     const struct configuration_member *member =
         configuration_member_named(&node_configuration(replication)->configuration, handshake->name);
     return member != NULL && strcmp(member->peer, handshake->address) == 0;
 }
 
+/* Fills in our answer to a handshake. The cases exclude each other: a fresh node gets the leader's name, a node of
+ * this cluster gets our record of that node, and an outsider gets nothing. */
 void node_peer_known(struct replication *replication, const struct transport_handshake *handshake,
                      struct transport_known *ret)
 {
     unsigned peer = node_peer_of(replication, handshake->member_id);
     unsigned leader = node_peer_of(replication, replication->leader);
 
-    /* I4: the file of a node without a cluster may lack the leader that will admit the node. I1: an outsider is told
-     * nothing. */
-    if (leader != RAFT_MEMBERS_MAX && replication->peers->table[leader].kind == NODE_PEER_MEMBER &&
+    /* The file of a fresh node may lack the leader that will admit the node; see name_is_of_leader(). */
+    if (leader != PEER_NONE && replication->peers->table[leader].kind == NODE_PEER_MEMBER &&
         peer_may_know_leader(replication, handshake))
         snprintf(ret->leader, sizeof ret->leader, "%s", replication->options.members[leader].name);
 
     /* Tell a member of this cluster our record of it, so that it can detect an outdated directory. */
-    if (peer == RAFT_MEMBERS_MAX || replication->identity.state != IDENTITY_COMPLETE ||
+    if (peer == PEER_NONE || replication->identity.state != IDENTITY_COMPLETE ||
         handshake->cluster_id != replication_cluster_id(replication) ||
         strcmp(handshake->name, replication->options.members[peer].name) != 0)
         return;
@@ -957,7 +1091,7 @@ static void warn_of_differences(const struct replication *replication, struct no
         const struct configuration_member *m = &known->members[i];
         unsigned peer = node_peer_of(replication, m->id);
         struct problem_text move;
-        if (peer != RAFT_MEMBERS_MAX && advise_move(replication, peer, &move)) {
+        if (peer != PEER_NONE && advise_move(replication, peer, &move)) {
             node_warn_about(ret, peer == replication->options.self ? NODE_WARNING_OWN : peer, PROBLEM_ADDRESS_DIFFERS,
                             &move);
             continue;
@@ -984,7 +1118,7 @@ static void warn_of_differences(const struct replication *replication, struct no
     }
 }
 
-/* Add what only the leader knows about a peer. */
+/* Adds the replication progress, which only the leader knows. `at` is the peer's index in ret->raft.peers. */
 static void peer_progress_status(const struct replication *replication, struct node_status *ret, unsigned number,
                                  uint32_t at)
 {
@@ -1021,13 +1155,13 @@ static void peers_status(const struct replication *replication, struct node_stat
             continue;
         }
 
-        const struct transport_peer_status peer = node_peer_link(replication, number);
-        ret->members[number].connected = peer.connected_in && peer.connected_out;
-        ret->members[number].shared_memory = peer.shared_memory;
-        ret->members[number].lag_bytes = peer.lag_bytes;
-        ret->members[number].lapped = peer.lapped;
-        ret->members[number].doorbells = peer.doorbells;
-        ret->members[number].doorbells_spared = peer.doorbells_spared;
+        const struct transport_peer_status link = node_peer_link(replication, number);
+        ret->members[number].connected = link.connected_in && link.connected_out;
+        ret->members[number].shared_memory = link.shared_memory;
+        ret->members[number].lag_bytes = link.lag_bytes;
+        ret->members[number].lapped = link.lapped;
+        ret->members[number].doorbells = link.doorbells;
+        ret->members[number].doorbells_spared = link.doorbells_spared;
 
         /* Show a rejected term until our own term has reached it (R12). */
         if (replication->peers->table[number].far_term > ret->raft.term)
@@ -1035,7 +1169,7 @@ static void peers_status(const struct replication *replication, struct node_stat
                      "a message in its name was rejected: its term %llu is too far above this node's",
                      (unsigned long long)replication->peers->table[number].far_term);
         else
-            snprintf(ret->members[number].note, sizeof ret->members[number].note, "%s", peer.reason);
+            snprintf(ret->members[number].note, sizeof ret->members[number].note, "%s", link.reason);
 
         for (uint32_t i = 0; i < ret->raft.peer_count; i++)
             if (ret->raft.peers[i].id == replication->peers->table[number].id)
@@ -1055,7 +1189,7 @@ const char *node_peers_move_advice(const struct replication *replication)
 
 static uint64_t peers_deadline_ns(const struct replication *replication)
 {
-    return replication->peers->look_ns;
+    return replication->peers->check_at_ns;
 }
 
 /* Give a number to each member in the configuration file. */
@@ -1064,7 +1198,9 @@ static int peers_open(struct replication *replication)
     const struct node_options *o = &replication->options;
     struct node_peer *own = &replication->peers->table[o->self];
     replication->listed_count = replication->peers_used = o->member_count;
-    replication->peers->led_ns = node_clock_ns(replication);
+    replication->peers->led_at_ns = node_clock_ns(replication);
+
+    /* Keep a copy of the file's contents, because the log's names and addresses will overwrite options.members. */
     memcpy(replication->peers->listed, o->members, sizeof replication->peers->listed);
     memcpy(own->said_client, o->members[o->self].client, sizeof own->said_client);
     memcpy(own->said_peer, o->members[o->self].peer, sizeof own->said_peer);

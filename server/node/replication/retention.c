@@ -1,6 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* retention.c - J10: keeps the snapshots and the log that lagging members, transfers and backups still need.
+/* retention.c - keeps the snapshots and the log that lagging members, transfers and backups still need.
  * Thread: the pins belong to the control thread, and the rest to the loop.
+ *
+ * Under load, this node may take several snapshots while a follower fetches one. If the log were compacted each time,
+ * the follower would finish its transfer only to need another snapshot, and never catch up. So "readers" hold back
+ * compaction. A "pin" keeps a snapshot readable after a newer one has replaced it (J10).
  *
  *   a transfer or a backup  pins its snapshot, and also the log after that snapshot
  *   a follower              needs the log after its match index
@@ -162,6 +166,8 @@ static raft_index retention_followers_match(struct replication *replication, raf
 
         struct retention_follower *follower = &replication->retention->followers[peer];
         raft_index match = raft.peers[i].match;
+
+        /* A follower that has the whole log cannot advance, and must not count as stalled. */
         if (match != follower->match || match == raft.last_index) follower->progress_ns = replication->now_ns;
         follower->match = match;
 
@@ -171,6 +177,8 @@ static raft_index retention_followers_match(struct replication *replication, raf
         follower->needs_snapshot = needs_snapshot;
 
         bool is_stalled = replication->now_ns - follower->progress_ns >= STALLED_NS;
+
+        /* A follower below the log's base needs a snapshot anyway, so keeping entries for it would not help. */
         if (!is_stalled && match >= base && node_peer_link(replication, peer).connected_in) lowest = MIN(lowest, match);
     }
     return lowest;
@@ -201,6 +209,8 @@ void node_retention_step(struct replication *replication, uint64_t interval_byte
 {
     struct node_retention *retention = replication->retention;
     raft_index pinned = retention->pinned;
+
+    /* Run once per heartbeat interval, but pass a new pin on immediately, before compaction overtakes it. */
     if (replication->now_ns < retention->due_ns && pinned == retention->pinned_seen) return;
     retention->due_ns = replication->now_ns + replication->options.heartbeat_ns;
     retention->pinned_seen = pinned;

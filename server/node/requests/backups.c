@@ -295,7 +295,7 @@ void node_backups_index(struct requests *requests, uint64_t tag, const struct re
     }
 }
 
-/* The newest entries are not in data.mdb yet. */
+/* Serves entries from the ring, because the newest committed entries are not in data.mdb yet. */
 static void backup_copy_from_ring(struct requests *requests, struct backup_job *job)
 {
     struct ring_slot at;
@@ -349,7 +349,8 @@ static void backup_answer_send(struct requests *requests, struct backup_job *job
     requests->owner.backup_answered(requests->owner.context, job->tag, job->error, &job->answer);
 }
 
-/* Whether the job can be begun now. */
+/* Whether the job can leave the queue. BACKUP_NEWEST waits until its read index is committed here, and gets an error
+ * after a timeout. Every other job waits for the buffer. */
 static bool backup_is_ready(const struct requests *requests, struct backup_job *job, bool has_buffer)
 {
     if (job->request.part != BACKUP_NEWEST) return has_buffer;

@@ -2,6 +2,10 @@
 /* doubts.c - determines the outcome of a traced command after its leader was lost, by reading this node's own log.
  * Thread: loop. Owns: the commands that are in doubt.
  *
+ * When a leader fails, the commands that it has not answered may or may not be committed. Retrying such a command could
+ * apply it twice, and reporting "unknown" leaves the problem to the client. A "traced" command can be recognized in the
+ * log, so this node waits for the next leader's first commit, and then looks.
+ *
  *   in doubt ──┬─ the command is in a committed entry ──> its outcome, from the watchers' history
  *              ├─ an entry of a later term is committed first ──> ENOTLEADER: not appended
  *              └─ the ring or the history has moved on, or the time is over ──> EUNKNOWN
@@ -66,6 +70,7 @@ static void doubt_settle(struct requests *requests, struct doubt *doubt, const s
 
 /* --- the log --- */
 
+/* If a command in doubt has this term and number, records the position at which it was committed. */
 static void doubts_match(struct node_doubts *d, raft_term term, bool is_position, uint64_t number,
                          log_position position)
 {
@@ -118,6 +123,8 @@ static bool doubt_answer(struct requests *requests, struct doubt *doubt, struct 
     struct fault_text why;
     if (doubt->position > view.last) return false;
 
+    /* The history may have dropped the reply already. The outcome then stays unknown, although the command was
+     * committed. */
     if (history_next(topics_history(view.topics), &cursor, doubt->position, &(int64_t){INT64_MAX}, &item) == 1) {
         outcome = (struct reply){.error = item.record.error,
                                  .code = item.record.code,

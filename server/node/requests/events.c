@@ -6,8 +6,7 @@
  *
  * All watchers together are like one follower read that never ends. While there are any, the node asks the leader for a
  * read index twice a second. That tells the node of all skipped commands (W3), and that it is not isolated (W6).
- * Rules, worded in server/watch/README.md: W2 seen-when-finished; W3 never-taken-back; W4 rewritten-by-replay; W6
- * progress; W8 prompt-at-followers; W9 commands-from-the-log; W10 small-until-watched. */
+ * Labels that begin with W refer to the rules in server/watch/README.md. */
 #include <string.h>
 #include <sys/param.h>
 
@@ -20,6 +19,7 @@ enum { EVENTS_ITERATION_BYTES_MAX = 4 << 20 };
 #define EVENTS_QUIET_NS NODE_MS          /* W8: under load the commit index moves more often, with the next entries */
 #define EVENTS_FRESH_NS (2000 * NODE_MS) /* how long a read index, or a watcher's last call, remains valid */
 
+/* A request to the leader for a read index. */
 struct events_question {
     uint64_t era, asked_ns; /* asked_ns 0 = there is no such question */
     raft_index index;       /* the leader's answer; UINT64_MAX = none yet */
@@ -27,7 +27,7 @@ struct events_question {
 
 struct node_events {
     struct topics *topics;
-    bool distrusted;
+    bool distrusted;                        /* the history came from a state that has diverged or was replaced */
     log_position finished;                  /* the history has all records up to this command */
     log_position shown;                     /* watchers may read up to this command */
     struct events_question open, confirmed; /* confirmed: the newest question whose index the machine has applied */
@@ -110,6 +110,8 @@ static log_position events_log_first_position(const void *context)
     return first->first_position;
 }
 
+/* Moves the child's new records into the history. An invalid record marks the mailbox as broken, which ends the
+ * child. */
 static void events_collect(struct requests *requests, struct child *child)
 {
     struct node_events *e = requests->events;
@@ -142,7 +144,8 @@ static bool events_are_watched(const struct requests *requests)
     return requests->now_ns < requests->events->watched_until_ns;
 }
 
-/* W3: whether this node knows of every machine change about the commands that its state machine has applied. */
+/* Whether this node has applied a read index from the current era, and so knows of every skip that could take back
+ * an event; see node_era() (W3). */
 static bool events_are_confirmed(const struct requests *requests)
 {
     const struct node_events *e = requests->events;
@@ -220,6 +223,8 @@ void node_events_step(struct requests *requests)
     if (events_are_fresh(requests)) e->shown = e->finished;
 }
 
+/* Returns what watchers may read now. The call also marks the node as watched, which keeps it asking for read
+ * indexes. */
 struct node_watch_view requests_watch_view(struct requests *requests)
 {
     struct node_events *e = requests->events;

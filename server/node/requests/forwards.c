@@ -3,6 +3,9 @@
  * Thread: loop. Owns: the table of forwards that wait for the leader's answer, and the leader's answers that wait for
  * space in the transport.
  *
+ * A client may send its request to any member. A follower passes the request on over its peer connection, and keeps a
+ * slot until the leader's reply with the same id arrives. This file has both sides of that exchange.
+ *
  *   request  {id u64, kind u8, zero u8, client_bytes u16, command_kind u16, zero u16, session u64, seq u64,
  *             min_index or term u64}, the client's name as in an entry, and the payload
  *   reply    {id u64, error i16, is_repeated u16, code i32, index u64, position u64} and the machine's reply; for
@@ -118,6 +121,7 @@ static void forward_settle(struct requests *requests, struct node_forward_slot *
     slot->id = 0;
     requests->forwards->count--;
 
+    /* A traced command can be recognized in the log, so look for its outcome there before reporting "unknown". */
     if (done.term != 0 && reply->error == LOCKSTEP_EUNKNOWN)
         node_doubts_add(
             requests, &(struct command_trace){
@@ -140,7 +144,9 @@ static void forward_give_up(struct requests *requests, struct node_forward_slot 
     forward_settle(requests, slot, &reply);
 }
 
-/* A request with client_bytes must be part of a struct forward_named. */
+/* Sends a request to the leader, and occupies a slot until the answer arrives. Sets request->id. After an error,
+ * nothing was sent. A request with client_bytes must be part of a struct forward_named, because the name is read
+ * from the bytes after the request. */
 static int forward_send(struct requests *requests, struct forward_request *request, const uint8_t *payload,
                         uint32_t bytes, uint64_t timeout_ns, uint64_t tag)
 {
@@ -165,7 +171,7 @@ static int forward_send(struct requests *requests, struct forward_request *reque
     return 0;
 }
 
-/* client  NULL = no name */
+/* Adds the client's name to a request. NULL means that the client has no name. */
 static void forward_name(struct forward_named *named, const char *client)
 {
     if (client == NULL) return;
@@ -206,11 +212,14 @@ int node_forward_query(struct requests *requests, const struct node_query *query
         (struct forward_request){.kind = FORWARD_QUERY, .command_kind = query->kind, .min_index = query->min_index};
     forward_name(&named, query->client);
     int rc = forward_send(requests, &named.request, query->query, query->query_bytes, query->timeout_ns, tag);
+
+    /* Places below queries_max belong to local queries (reads.c), so a cancellation can tell the two kinds apart. */
     if (rc == 0 && query->ret_place != NULL)
         *query->ret_place = requests->options.queries_max + (uint32_t)(named.request.id % NODE_FORWARDS_MAX);
     return rc;
 }
 
+/* Cancels a forwarded query. Returns false if the leader cannot be told; the query then still gets an outcome. */
 bool node_forward_cancel(struct requests *requests, uint32_t place)
 {
     struct node_forward_slot *slot = &requests->forwards->table[place];
@@ -231,7 +240,8 @@ int node_forward_index(struct requests *requests, uint64_t ticket)
     return forward_send(requests, &request, NULL, 0, 0, ticket);
 }
 
-/* false = the transport has no space. A peer without a connection has given up its forwards, and needs no answer. */
+/* Tries to send an answer. Returns false only if the transport has no space, so that the answer must be kept. A peer
+ * without a connection has given up its forwards, and needs no answer. */
 static bool forward_answer_send(struct requests *requests, unsigned peer, const struct forward_reply *head,
                                 const uint8_t *body, size_t body_bytes)
 {
@@ -239,7 +249,7 @@ static bool forward_answer_send(struct requests *requests, unsigned peer, const 
            LOCKSTEP_EFULL;
 }
 
-/* false = the backlog would exceed bytes_max, or there is no memory. */
+/* Queues a copy of an answer. Returns false if the backlog would exceed bytes_max, or there is no memory. */
 static bool forward_backlog_add(struct forward_backlog *backlog, size_t bytes_max, const struct forward_reply *head,
                                 const uint8_t *body, size_t body_bytes)
 {
@@ -274,6 +284,7 @@ static void forward_backlog_send(struct requests *requests, unsigned peer)
     }
 }
 
+/* On the leader, sends the outcome of a forwarded request back to the peer `origin`. */
 void node_forward_answer(struct requests *requests, uint8_t origin, uint64_t id, bool is_command,
                          const struct reply *answer)
 {
@@ -318,6 +329,8 @@ static bool forward_request_read(const struct transport_message *message, struct
     return ret->zero8 == 0 && ret->zero16 == 0 && command_client_is_valid(ret_client, ret->client_bytes);
 }
 
+/* On the leader, handles a follower's request. A rejection is answered here, and an accepted request later, through
+ * node_forward_answer(). */
 void node_forward_request_message(struct requests *requests, const struct transport_message *message)
 {
     struct forward_request request;
@@ -410,6 +423,8 @@ void node_forwards_hangup(struct requests *requests, unsigned peer)
             forward_give_up(requests, &requests->forwards->table[i], LOCKSTEP_ECLOSED);
 }
 
+/* A connection was replaced, so a request or its answer may have been lost with the old one. Shorten the wait
+ * instead of giving up immediately, because the answer may still arrive over the new connection. */
 void node_forwards_reconnected(struct requests *requests, unsigned peer)
 {
     uint64_t give_up_ns = requests->now_ns + requests->options.election_timeout_ns;

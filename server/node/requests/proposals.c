@@ -1,16 +1,20 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* proposals.c - collect commands in the open entry, seal entries, and report the outcome of every proposal.
  * Thread: loop. Owns: the ring's open claim while this node leads, and the table of waiting proposals.
- *   - A proposed command is copied once, into the open entry. Consensus begins when the entry is sealed.
- *   - A full entry is sealed immediately. Any other entry is sealed once per iteration if fewer than
- *     NODE_SEALED_MAX sealed entries are neither committed nor durable here; else it stays open and grows. So at low
- *     load a command does not wait, and under load the entries become larger.
- *   - Positions have no gaps, so the table of waiting proposals is a ring indexed by position.
- *   - M8: log time advances while the leader can take commands. If nothing else is appended, an empty entry takes log
- *     time past the end of a session, so that the session can end. After an outage, no command is sealed until the
- *     majority's time is known.
- *   - Every accepted proposal gets exactly one outcome. When leadership ends, commands in the open entry were
- *     definitely not appended. The outcome of sealed commands is unknown, unless doubts.c finds it.
+ *
+ * Many commands share one log entry. A proposed command is copied once, into the "open entry", which is space in the
+ * ring that only this node can see. "Sealing" appends that entry to the log, and consensus begins. A full entry is
+ * sealed immediately. Any other entry is sealed once per iteration, unless NODE_SEALED_MAX entries are still in flight.
+ * So at low load a command does not wait, and under load the entries become larger.
+ *
+ * Each entry is stamped with "log time", the only clock that replicas see. Sessions, leases and timers expire by it.
+ * Log time follows the leader's monotonic clock while commands can be accepted. After an outage it leaps to the
+ * "majority's time" (clocks.c), in an entry that renews all sessions and leases, because their clients had no chance
+ * to do so. No command is sealed until that time is known (M8).
+ *
+ * Every accepted proposal gets exactly one outcome. When leadership ends, the commands in the open entry were
+ * definitely not appended. The outcome of sealed commands is unknown, unless doubts.c finds it. A command's "position"
+ * is its number among all commands. Positions have no gaps, so the waiting proposals are a ring indexed by position.
  *
  * By position:   ... has its outcome | answered ... sealed | open_first ... in the open entry | next */
 #include <string.h>
@@ -29,7 +33,7 @@ enum {
 
 /* A proposal in the log or in the open entry. Its client waits for the outcome. */
 struct node_pending {
-    uint64_t tag;
+    uint64_t tag;   /* chosen by the origin, and returned with the outcome */
     uint8_t origin; /* the number of the peer that forwarded the proposal, or a NODE_ORIGIN_ */
 };
 
@@ -45,13 +49,13 @@ struct node_proposals {
     bool term_entry_due;     /* this leader still has to publish the first entry of its term */
     uint32_t markers_due;    /* a bit for each enum entry_type that node_propose_marker() has asked for */
     bool is_draining;        /* a leadership transfer waits for the answers to sealed commands */
-    uint64_t log_ns;         /* M8: log time; kept only while this node leads */
+    uint64_t log_ns;         /* the log time; kept only while this node leads */
     uint64_t log_at_ns;      /* the now_ns at which log_ns was computed */
     bool log_was_stopped;    /* log time has missed an outage, and was not compared with the majority's time since */
     bool log_resumes;        /* log time has leapt since the last entry */
     raft_index commit_index; /* as log_time_pass() last saw it, */
     uint64_t committed_ns;   /* and when it last moved or had no entry to wait for */
-    uint64_t rewind_ns;      /* M12: the open entry sets log time back by this much */
+    uint64_t rewind_ns;      /* the open entry sets log time back by this much (M12) */
 };
 
 uint64_t node_proposals_waiting(const struct requests *requests)
@@ -82,6 +86,8 @@ static bool log_time_is_stopped(struct requests *requests)
 {
     struct node_proposals *p = requests->proposals;
     raft_index commit_index = raft_commit_index(requests->raft);
+
+    /* An idle log has nothing to commit, which is not a stall. */
     if (commit_index != p->commit_index || commit_index == raft_last_index(requests->raft))
         p->committed_ns = p->log_at_ns;
     p->commit_index = commit_index;
@@ -98,6 +104,8 @@ static bool log_time_is_stopped(struct requests *requests)
 static uint64_t log_time_slew_ns(uint64_t log_ns, uint64_t passed_ns, struct majority_time time)
 {
     uint64_t next_ns = log_ns + passed_ns;
+
+    /* Log time is ahead. It must not go back, so let it run slower until the clocks have caught up. */
     if (next_ns > time.limit_ns) return passed_ns - MIN(passed_ns / 10, next_ns - time.limit_ns);
 
     /* Running faster shortens every timer, so do that only just before log time would leap. A slow monotonic clock then
@@ -131,8 +139,8 @@ static void log_time_pass(struct requests *requests)
     p->log_resumes = true;
 }
 
-/* M8: whether log time may be late by a whole outage. A timer that a command sets then would fire with the next
- * leap. */
+/* Whether there was an outage, and the majority's time is not known yet. No command may be sealed then. If log time
+ * were an hour late, for example, a one-minute timer set by that command would fire with the next leap (M8). */
 static bool log_time_is_in_doubt(const struct requests *requests)
 {
     const struct node_proposals *p = requests->proposals;
@@ -159,7 +167,8 @@ static uint8_t log_time_stamp(struct requests *requests, enum entry_type type)
     return resumes ? ENTRY_RESUMES : 0;
 }
 
-/* M12: how far log time is ahead of the majority's clocks; 0 = not so far that it is wrong. */
+/* Returns how far log time is ahead of the majority's clocks, or 0 if the difference is within CLOCKS_APART_NS. An
+ * operator's rewind goes back by this much (M12). */
 static uint64_t log_time_excess_ns(const struct requests *requests)
 {
     uint64_t log_ns = requests->proposals->log_ns;
@@ -277,6 +286,8 @@ static int command_capacity(struct requests *requests, uint32_t payload_bytes)
     return raft_may_propose(requests->raft, p->open_bytes + bytes) ? 0 : LOCKSTEP_EFULL;
 }
 
+/* Adds a command to the open entry. After 0, exactly one outcome is delivered to `origin` with `tag`. After an
+ * error, the command was not accepted, and no outcome follows. */
 int node_propose_from(struct requests *requests, const struct node_command *command, uint8_t origin, uint64_t tag)
 {
     struct node_proposals *p = requests->proposals;
@@ -340,6 +351,8 @@ static uint8_t *proposals_claim(struct requests *requests, uint32_t bytes)
     return ring_claim(requests->ring, bytes, &entry) == 0 ? entry : NULL;
 }
 
+/* Requests a "marker": an entry without a body, which makes all replicas act at the same index, for example take a
+ * snapshot. Repeated requests for a type are merged until the entry is appended. */
 void node_propose_marker(struct requests *requests, enum entry_type type)
 {
     requests->proposals->markers_due |= 1u << type;
@@ -385,6 +398,7 @@ static void term_begin(struct requests *requests)
     node_machine_answer_from(&requests->apply, &p->answered);
 }
 
+/* Seals the open entry if it is due, appends markers, and advances log time. */
 void node_proposals_step(struct requests *requests)
 {
     struct node_proposals *p = requests->proposals;
@@ -404,7 +418,9 @@ void node_proposals_step(struct requests *requests)
 
     if (p->markers_due != 0 && !requests->stopping) marker_append(requests);
 
-    /* M8: log time may advance only if a keep-alive that arrived now would enter the log immediately. */
+    /* Advance log time only if a keep-alive that arrived now would enter the log immediately. Otherwise a session
+     * could expire although its client tried to renew it (M8). The check also opens the empty entry that may be
+     * sealed below. */
     if (requests->stopping || command_capacity(requests, 0) != 0 || !may_seal(requests)) return;
     log_time_pass(requests);
     if (log_time_is_stopped(requests)) return;
@@ -441,6 +457,8 @@ static uint64_t proposals_deadline_ns(const struct requests *requests)
     return has_drained ? requests->now_ns : UINT64_MAX;
 }
 
+/* Seals the open entry, or discards it if it is empty. The ring allows only one claim at a time, so this must
+ * succeed before any other kind of entry can be appended. */
 int node_proposals_clear(struct requests *requests)
 {
     struct node_proposals *p = requests->proposals;
@@ -468,7 +486,8 @@ int node_configuration_prepare(struct requests *requests, struct configuration *
     *ret = node_configuration(&requests->replication)->configuration;
     node_configuration_core(ret, &now);
 
-    /* SAME: this leader may change the configuration now, and no other change is under way. */
+    /* Ask the core to plan a change to the current configuration. The answer is SAME only if this leader may change
+     * the configuration now, and no other change is under way. */
     return raft_change_plan(requests->raft, &now, false, &plan, &about) == RAFT_CHANGE_SAME ? 0 : LOCKSTEP_EUNAVAILABLE;
 }
 
@@ -555,6 +574,7 @@ static void proposals_doubt_sealed(struct requests *requests, log_position seale
     }
 }
 
+/* Settles all waiting proposals when leadership ends. */
 void node_proposals_lose(struct requests *requests)
 {
     struct node_proposals *p = requests->proposals;
@@ -585,6 +605,7 @@ log_position node_proposals_unanswered(const struct requests *requests)
     return requests->proposals->answered;
 }
 
+/* Reports an unknown outcome for the waiting commands before `position`, whose answers will never come. */
 void node_proposals_give_up(struct requests *requests, log_position position)
 {
     struct node_proposals *p = requests->proposals;

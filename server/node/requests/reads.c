@@ -2,15 +2,20 @@
 /* reads.c - queries: what each query has to wait for, and how fresh the state is that answers it.
  * Thread: loop. Owns: the table of queries, and three queues of waiting queries.
  *
+ * Queries do not enter the log. Instead, a query obtains a "read index", a commit index that includes every command
+ * acknowledged before the query arrived, and runs once that index is applied (Raft thesis 6.4). A leader may have been
+ * deposed without knowing it, so the leader first confirms its leadership by a "round" of heartbeats, or by its lease.
+ * A follower asks the leader for the index. A "ticket" is the number of such a request, shared by a batch of queries.
+ *
  *   LINEARIZABLE ─(leader)──> ROUNDS ── a round or the lease confirms: index ─┐
  *   FOLLOWER ─┬──(leader)──>                                                  ├─> index committed here?
  *             └─(follower)─> INDEXES ── the leader was asked for an index ────┤    yes: answered once applied
  *   BOUNDED_STALE ── an index known recently enough, else as FOLLOWER ────────┤    no:  PARKED until then
  *   LOCAL ── min_index, or none ──────────────────────────────────────────────┘
  *
- * R5  A read may only use a round, or a question for an index, that is sent after the read arrived. All queries of an
- *     iteration share one ticket, requested after the iteration's messages were stepped. A read runs once its index is
- *     applied.
+ * A query may only use a round, or a request for an index, that was sent after the query arrived. An earlier one could
+ * miss a command that was acknowledged in between. So all queries of an iteration share one ticket, which is requested
+ * after the iteration's messages were handled (R5).
  *
  * A read index covers everything that was acknowledged before the index was requested. So BOUNDED_STALE needs only this
  * node's clock: an index's age counts from the request, never from the answer.
@@ -26,12 +31,14 @@
 
 enum node_query_state { NODE_QUERY_FREE, NODE_QUERY_WAITING, NODE_QUERY_CANCELLED, NODE_QUERY_RUNNING };
 
+/* The state of one query, from its acceptance to its answer. An "era" ends whenever this node may have missed a
+ * request for a skip promise; see node_reads_answer(). */
 struct node_query_slot {
     uint64_t tag;
     uint64_t era;         /* node_era() when the query arrived */
     raft_index shows_max; /* the last entry that an answer may show in a later era */
-    uint8_t origin;
-    uint8_t state;
+    uint8_t origin;       /* the number of the peer that forwarded the query, or a NODE_ORIGIN_ */
+    uint8_t state;        /* enum node_query_state */
     uint32_t next_free;
 };
 
@@ -83,6 +90,7 @@ uint32_t node_reads_waiting(const struct requests *requests)
     return requests->reads->taken;
 }
 
+/* Takes a slot from the free list, and returns its index. The caller has checked that one is free. */
 static uint32_t read_slot_take(struct requests *requests, uint8_t origin, uint64_t tag)
 {
     struct node_reads *r = requests->reads;
@@ -179,8 +187,9 @@ static struct node_read *read_queue_at(struct requests *requests, struct node_re
 
 /* --- one query --- */
 
-/* The last entry that the running state machine will apply without waiting for anybody. U3: queries for later entries
- * are parked, so the old version still answers the others while its successor starts. */
+/* The last entry that the running state machine will apply without waiting for anybody. During an upgrade, that is
+ * the last entry of the old version. Queries for later entries are parked, so the old version still answers the
+ * others while its successor starts (U3). */
 static raft_index reads_limit(const struct requests *requests)
 {
     const struct child *child = requests->machine->child;
@@ -221,6 +230,7 @@ static void read_release(struct requests *requests, struct node_read *read, int 
         return;
     }
 
+    /* The reply to a request for an index carries our term in its `position` field; see forwards.c. */
     if (error == 0 && read->index_only) {
         read_settle(requests, read->query,
                     &(struct reply){.index = index, .position = raft_current_term(requests->raft)});
@@ -454,6 +464,8 @@ static void reads_unpark(struct requests *requests)
     struct node_read_queue *q = &r->queues[NODE_READS_PARKED];
     raft_index commit = reads_limit(requests);
     bool too_late = requests->now_ns >= r->parked_due_ns;
+
+    /* Scan the queue only if something may have changed for a parked query. */
     if (commit == r->parked_commit && !too_late && !requests->stopping) return;
 
     r->parked_commit = commit;
@@ -530,10 +542,14 @@ void node_reads_answer(struct requests *requests, uint32_t tag, const struct rep
     read_settle(requests, tag, shows_too_much ? &(struct reply){.error = LOCKSTEP_EUNAVAILABLE} : answer);
 }
 
+/* Cancels the query in slot `place`. Returns true if no answer will follow. A query that the state machine already
+ * has is only marked as abandoned, and is still answered. */
 bool node_reads_cancel(struct requests *requests, uint32_t place, uint8_t origin, uint64_t tag)
 {
     struct node_reads *r = requests->reads;
     struct node_query_slot *slot = &r->table[place];
+
+    /* The query may have been answered, and its slot reused, before the cancellation arrived. */
     if (slot->origin != origin || slot->tag != tag) return false;
 
     if (slot->state == NODE_QUERY_RUNNING) node_queries_abandon(&requests->apply, place);

@@ -1,6 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* skip_promises.c - X5: finds out whether anybody can have seen a result of the command at which the leader is halted.
+/* skip_promises.c - finds out whether the leader can safely skip the command at which it is halted (X5).
  * Owns: this node's skip promise, and the leader's knowledge of which entries each member can have.
+ *
+ * A command that crashes the state machine blocks the log until it is skipped. But the crash need not happen
+ * everywhere: one follower may have applied the command, and shown the result to a client. A skip would then undo a
+ * write that was already seen. So the leader skips automatically only after every member that may have received the
+ * command has given a "skip promise". If that is impossible, the skip is "in doubt", and an operator must decide.
+ * Requests and promises travel in the members' periodic reports (apply/reports.c).
  *
  *   a majority is halted ──> the leader promises ──> each member that may have the command promises ──> skip
  *
@@ -52,6 +58,7 @@ enum skip_safety node_skip_safety(const struct requests *requests, const char **
     return raft_is_leader(requests->raft) ? requests->skip_promises->safety : SKIP_NOT_NEEDED;
 }
 
+/* Whether a replica that has got as far as `reached` has applied the command at `at`. */
 static bool reach_passes(struct log_point reached, struct log_point at)
 {
     return log_point_is_passed(at, reached.index, reached.position);
@@ -160,7 +167,8 @@ static bool skip_promises_halted_at_version(const struct requests *requests)
            !version_same(&record->previous.id, &record->active.id);
 }
 
-/* X11: a lack of memory is no reason for a skip. Another version may still take over, or be rolled back. */
+/* Whether the promises would lead to a skip, rather than to an upgrade or a rollback. The difference matters because
+ * a lack of memory never justifies a skip, although another version may take over (X11). */
 static bool skip_promises_are_for_skip(const struct requests *requests)
 {
     return requests->machine->halt.fault.call == CALL_APPLY && !node_upgrade_has_priority(requests);
@@ -180,7 +188,8 @@ static void skip_promises_doubt(struct node_skip_promises *p, const char *name, 
     text_append(p->why, sizeof p->why, "%s%s %s", p->why[0] != 0 ? ", " : "", name, reason);
 }
 
-/* Returns whether all members that can have the command have promised. Names those that never will. */
+/* Returns true if no further promise is worth waiting for. Each reason why a result may have been seen is added to
+ * p->why, so the skip is safe only if the result is true and p->why is empty. */
 static bool skip_promises_collect(struct requests *requests, struct log_point at)
 {
     struct node_skip_promises *p = requests->skip_promises;
@@ -191,7 +200,9 @@ static bool skip_promises_collect(struct requests *requests, struct log_point at
     bool complete = requests->skip_promise.term == raft_current_term(requests->raft) &&
                     log_point_compare(requests->skip_promise.at, at) == 0;
 
-    /* The skip of an earlier command has taken all results of this command back. A new result needs that skip. */
+    /* If an earlier command was skipped after this one was appended, that skip has already voided all results of
+     * this command. A member can have produced a new result only after receiving the skip, so exposure counts from
+     * the skip's entry. */
     const struct machine_change *d = &node_record(&requests->apply)->newest;
     bool follows_skip = d->kind == MACHINE_CHANGE_SKIP && log_point_compare(d->at, at) < 0 && at.index < d->index;
     raft_index since = follows_skip ? d->index : at.index;
@@ -240,7 +251,8 @@ int node_skip_halting_command(struct requests *requests)
 
     memmove(&record->skipped[1], &record->skipped[0], (SKIPPED_KEPT - 1) * sizeof *record->skipped);
 
-    /* X7: another version gets its own chance with the same bytes. */
+    /* The skip also covers the identical commands that are in the log by now, each of which would cause another
+     * halt. It ends where a newer version begins, because that version may handle them (X7). */
     log_position end =
         record->active_from > halt->at.position ? record->active_from : ring_last(requests->ring).next_position;
     record->skipped[0] =
@@ -281,6 +293,7 @@ static void skip_promises_lead(struct requests *requests)
             p->safety = complete && wanted.at.index != 0 ? SKIP_SAFE : SKIP_PENDING;
     }
 
+    /* Publish the request in our report. If wanted.at is zero, this withdraws an earlier request. */
     if (log_point_compare(wanted.at, requests->skip_promise.at) != 0) skip_promise_set(requests, wanted);
     if (p->safety != SKIP_SAFE || requests->options.stops_on_fault || node_upgrade_has_priority(requests)) return;
 

@@ -1,7 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* ticks.c - the leader appends a tick when the state machine's timers are due. A tick is a command in the log, so it
- * has a position, and can be skipped like any command (X5). Nothing here is stored: a new leader asks its own machine,
- * and a needless tick does no harm. Rule, worded in README.md: M9 ticks-are-commands. */
+/* ticks.c - the leader appends a "tick" when the state machine's timers are due (M9).
+ *
+ * Replicas must fire a timer at the same place in the log, so they cannot use their own clocks. Instead, the state
+ * machine publishes the log time of its next timer, and the leader proposes a tick at that time. A tick is a command
+ * with a position, so a tick that crashes the state machine can be skipped like any other command (X5).
+ *
+ * Nothing here is stored: a new leader asks its own state machine, and a needless tick does no harm. */
 #include "server/node/requests/requests.h"
 
 #define TICKS_GAP_NS       NODE_MS /* between two ticks, so that timers that are close together share an entry */
@@ -76,6 +80,8 @@ void node_ticks_answer(struct requests *requests, const struct reply *outcome)
     t->resume_ns = requests->now_ns + t->pause_ns;
 }
 
+/* Ends the back-off when a new version takes over. A tick that is in flight still gets its outcome, so is_open
+ * stays. */
 void node_ticks_forget_skips(struct requests *requests)
 {
     *requests->ticks = (struct node_ticks){.is_open = requests->ticks->is_open};

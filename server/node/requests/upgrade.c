@@ -83,6 +83,7 @@ int node_append_version_change(struct requests *requests, enum machine_change_ki
     return node_propose_configuration(requests, &next);
 }
 
+/* Puts the upgrade into its first step, in which it waits for upgrade_may_begin(). */
 static void upgrade_wait(struct requests *requests)
 {
     struct node_upgrade *u = requests->upgrade;
@@ -92,6 +93,7 @@ static void upgrade_wait(struct requests *requests)
     u->result = (struct node_machine_result){.text = "waiting for the leader's machine to start"};
 }
 
+/* Ends the upgrade, and keeps the result for the operator's next poll. */
 __attribute__((format(printf, 3, 4))) static void upgrade_end(struct requests *requests, int error, const char *format,
                                                               ...)
 {
@@ -139,7 +141,8 @@ static bool report_passed_dry_run(const void *context, const struct report *repo
            report->dry_run.state == DRY_RUN_PASSED;
 }
 
-/* Whether each member that takes part has passed. A late member takes part if the upgrade still waits by then. */
+/* Returns whether the dry run has passed on every member that takes part, and summarizes the results in u->tried.
+ * Ends the upgrade if the dry run has failed on any member. Members that do not report are not waited for. */
 static bool upgrade_collect(struct requests *requests)
 {
     struct node_upgrade *u = requests->upgrade;
@@ -178,13 +181,15 @@ static bool upgrade_collect(struct requests *requests)
     return true;
 }
 
-/* X5: a version that counts from the place where the state machine is halted needs the same care as a skip. */
+/* Whether the new version may take over at `at`, where the state machine is halted. That reinterprets committed
+ * commands, so like a skip it needs either the members' promises or the operator's confirmation (X5). If waiting
+ * cannot help, this also ends the upgrade with an error. */
 static bool upgrade_may_pass_halt(struct requests *requests, struct log_point at)
 {
     const char *why;
     enum skip_safety safety = node_skip_safety(requests, &why);
 
-    /* D3: another member has come further, and this node is about to take its state. */
+    /* Another member has got past the halt, and this node is about to copy its state (D3). */
     if (node_member_past(&requests->apply, at) != 0) return false;
 
     bool is_confirmed =
