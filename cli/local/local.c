@@ -320,6 +320,7 @@ static int local_open_shard(struct local *local, const char *machine, char why[C
     if (is_new) {
         options.nodes = first->count;
         options.tls = first->tls;
+        if (first->was_there) options.durability = first->durability;
         snprintf(link, sizeof link, "%s/tls", directory);
         if (first->tls && mkdir(directory, 0777) == 0) (void)!symlink("../tls", link);
     }

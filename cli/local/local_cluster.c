@@ -244,6 +244,8 @@ static int read_nodes(struct local_cluster *cluster, const struct config *config
     const char *machine = text_of(config_root(config), "machine");
     snprintf(cluster->machine, sizeof cluster->machine, "%s", machine != NULL ? machine : "");
     cluster->tls = config_find(config_root(config), "tls") != NULL;
+    const char *durability = text_of(config_root(config), "durability");
+    snprintf(cluster->durability, sizeof cluster->durability, "%s", durability != NULL ? durability : "fsync");
 
     const struct config_value *node = nodes != NULL && nodes->type == CONFIG_TABLE ? nodes->as.children.first : NULL;
     for (; node != NULL && cluster->count < CLUSTER_NODES_MAX; node = node->next) {
@@ -272,6 +274,11 @@ static int check_agrees(const struct local_cluster *cluster, const struct cluste
     if (options->tls && !cluster->tls)
         return CLUSTER_FAIL(LOCKSTEP_EINVAL, "%s was made without --tls; omit the flag, or give another directory",
                             cluster->directory);
+    if (options->durability != NULL && strcmp(options->durability, cluster->durability) != 0)
+        return CLUSTER_FAIL(
+            LOCKSTEP_EINVAL,
+            "%s has the durability %s, --durability says %.20s; omit the flag, or give another directory",
+            cluster->directory, cluster->durability, options->durability);
 
     char first[32];
     snprintf(first, sizeof first, "127.0.0.1:%" PRIu32, options->port);

@@ -54,7 +54,8 @@ struct local_cluster {
     bool was_there; /* the directory already had a cluster */
     pid_t init_pid; /* of `lockstep cluster init`; 0 = none runs */
     bool tls;
-    uint32_t shard; /* for the caller; 0 = the cluster is alone */
+    char durability[8]; /* as the configuration file has it */
+    uint32_t shard;     /* for the caller; 0 = the cluster is alone */
     uint32_t count;
     struct cluster_node nodes[CLUSTER_NODES_MAX];
     char endpoints[CLUSTER_NODES_MAX * 32]; /* of all nodes, comma-separated, for a client */
