@@ -315,7 +315,7 @@ const struct command command_machine_replay = {
         "these:\n" STEPS_HELP
         "With --key or --query, --until ends the search instead of opening a prompt. --machine replaces the latest "
         "version, or the version at --until.\n"
-        "Exit: 1 if an offending command was found, --machine alone found a difference, or a line at the prompt "
+        "Exit status: 1 if an offending command was found, --machine alone found a difference, or a line at the prompt "
         "failed; 5 if the point cannot be reached; 7 if the backup is corrupt.\n"
         "\n"
         "  lockstep machine replay /backup --key account/ann\n"

@@ -55,7 +55,7 @@ const struct command command_shard_add = {
         "HOST:PORT is a member of an empty cluster that runs the same state machine. The cluster of --to becomes shard "
         "1 "
         "if it is not a shard yet. The new shard inherits the queue settings and the limits, but keeps its own quota.\n"
-        "Exit: 5 if the cluster has entities, runs a different plugin, has a skewed clock, or is a shard of "
+        "Exit status: 5 if the cluster has entities, runs a different plugin, has a skewed clock, or is a shard of "
         "another application.\n",
     .talks = true,
     .variant = SHARD_ADD,
@@ -98,7 +98,7 @@ const struct command command_shard_rebalance = {
         "Checks that all shards run the same plugin, agree on the time and have enough quota, and prints the plan. "
         "Buckets move a few at a time while the application runs. Commands for a moving bucket wait. If you "
         "interrupt the rebalance, the current move still completes; run the command again for the rest.\n"
-        "Exit: 5 if a check fails or a shard declines a bucket, 3 if a move does not finish within --timeout.\n",
+        "Exit status: 5 if a check fails or a shard declines a bucket, 3 if a move does not finish within --timeout.\n",
     .talks = true,
     .timeout = MOVE_TIMEOUT,
     .variant = SHARD_REBALANCE,
@@ -134,7 +134,7 @@ const struct command command_shard_move = {
         "  lockstep shard move 784 2\n"
         "'lockstep shard list' shows the buckets of the busiest keys. The bucket is then pinned: 'lockstep shard "
         "rebalance' moves other buckets in its place. Only the removal of its shard moves a pinned bucket.\n"
-        "Exit: as for 'lockstep shard rebalance'.\n",
+        "Exit status: as for 'lockstep shard rebalance'.\n",
     .talks = true,
     .timeout = MOVE_TIMEOUT,
     .flags = (const struct cli_flag[]){[UNPIN] = {"unpin", NULL, "let a rebalance move the bucket again"},
@@ -173,7 +173,7 @@ const struct command command_shard_remove = {
     .text = "move all buckets off a shard, and remove the shard",
     .details = "The buckets are distributed across the other shards. If this command is interrupted, the shard is "
                "'leaving'; run the command again, or undo it with --cancel. A removed shard only redirects clients.\n"
-               "Exit: as for 'lockstep shard rebalance'.\n",
+               "Exit status: as for 'lockstep shard rebalance'.\n",
     .talks = true,
     .timeout = MOVE_TIMEOUT,
     .flags = (const struct cli_flag[]){[CANCEL] = {"cancel", NULL, "cancel an unfinished removal"}, {NULL, NULL, NULL}},
@@ -239,7 +239,7 @@ const struct command command_shard_rejoin = {
         "Stop all shards that were added after the backup; such a shard fences itself when it meets the rejoined "
         "shards.\n"
         "For each shard that is at new addresses, give its ENDPOINTS as HOST:PORT,HOST:PORT,...\n"
-        "Exit: 5 if a difference was not accepted. Nothing has changed then.\n",
+        "Exit status: 5 if a difference was not accepted. Nothing has changed then.\n",
     .talks = true,
     .flags = rejoin_flags,
     .variant = SHARD_REJOIN,

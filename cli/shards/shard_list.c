@@ -235,7 +235,7 @@ const struct command command_shard_list = {
                "SHA-256 of the "
                "plugin. A second table has the partition keys with the most turns in about the last 20 s of each "
                "shard's work, if any stand out. 'lockstep shard move' moves their buckets.\n"
-               "Exit: 3 if a shard does not serve, 5 if the cluster is not a shard.\n",
+               "Exit status: 3 if a shard does not serve, 5 if the cluster is not a shard.\n",
     .talks = true,
     .flags = flags,
     .run = shard_list_run,

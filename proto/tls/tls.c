@@ -72,9 +72,9 @@ static int tls_explain_alert(const struct certificate *own, int alert, char *why
     const struct certificate_text title = certificate_title(own);
     if (alert == SSL_AD_BAD_CERTIFICATE && own->expires_s == 0) alert = SSL_AD_CERTIFICATE_REQUIRED; /* we have none */
     if (alert == SSL_AD_BAD_CERTIFICATE && own->begins_s > time(NULL))
-        return tls_explain(why, error,
-                           "the other end refused our certificate (%s), which is not valid before %s; check the clocks",
-                           title.text, certificate_date(own->begins_s).text);
+        return tls_explain(
+            why, error, "the other end rejected our certificate (%s), which is not valid before %s; check the clocks",
+            title.text, certificate_date(own->begins_s).text);
 
     switch (alert) {
     case SSL_AD_UNKNOWN_CA:
@@ -83,23 +83,23 @@ static int tls_explain_alert(const struct certificate *own, int alert, char *why
                            "cluster's ca.pem and certificates made with it",
                            own->issuer, title.text);
     case SSL_AD_CERTIFICATE_EXPIRED:
-        return tls_explain(why, error, "the other end refused our certificate (%s) as expired: its last date is %s; %s",
-                           title.text, certificate_date(own->expires_s).text,
-                           own->expires_s <= time(NULL) ? "renew it with 'lockstep cert'"
-                                                        : "check the clocks and the CA's dates");
+        return tls_explain(
+            why, error, "the other end rejected our certificate (%s) as expired: its last date is %s; %s", title.text,
+            certificate_date(own->expires_s).text,
+            own->expires_s <= time(NULL) ? "renew it with 'lockstep cert'" : "check the clocks and the CA's dates");
     case SSL_AD_CERTIFICATE_REVOKED:
         return tls_explain(why, error,
-                           "the other end refused our certificate (%s) as revoked; make a new key and certificate",
+                           "the other end rejected our certificate (%s) as revoked; make a new key and certificate",
                            title.text);
     case SSL_AD_BAD_CERTIFICATE:
     case SSL_AD_CERTIFICATE_UNKNOWN:
         return tls_explain(why, error,
-                           "the other end refused our certificate (%s, valid from %s); check the certificate's hosts, "
+                           "the other end rejected our certificate (%s, valid from %s); check the certificate's hosts, "
                            "and the other end's clock and CA file",
                            title.text, certificate_date(own->begins_s).text);
     case SSL_AD_UNSUPPORTED_CERTIFICATE:
         return tls_explain(
-            why, error, "the other end refused our certificate (%s), which %s; the other end's refusals.log says more",
+            why, error, "the other end rejected our certificate (%s), which %s; the other end's refusals.log says more",
             title.text,
             own->holder.kind == HOLDER_NOBODY ? "has no lockstep name, and no certificate_name there"
                                               : "is not made for this use, or has a certificate_name there");

@@ -127,7 +127,8 @@ static void step_append(struct step_run *step, const void *bytes, size_t count)
     if (step->result.status != 0 || count == 0) return;
 
     if (count > LOCKSTEP_STEP_BYTES_MAX - buffer_count(&step->responses))
-        step_abort(step, LOCKSTEP_GRPC_INTERNAL, "the machine's response is over 256 MiB; ask for less at a time");
+        step_abort(step, LOCKSTEP_GRPC_INTERNAL,
+                   "the state machine's response is over 256 MiB; ask for less at a time");
     else if (!step->may_be_large && buffer_count(&step->responses) + count > STEP_LARGE_BYTES)
         step_postpone(step);
     else if (!buffer_append(&step->responses, bytes, count))
@@ -161,7 +162,7 @@ static bool step_fix_length(struct step_run *step, uint64_t rest_bytes)
 {
     const bool has_response = step->complete_bytes > 0 || step->announced_bytes > 0;
     if (!step->streams_responses && has_response)
-        step_abort(step, LOCKSTEP_GRPC_INTERNAL, "the machine sent two responses to a query that has only one");
+        step_abort(step, LOCKSTEP_GRPC_INTERNAL, "the state machine sent two responses to a query that has only one");
     step_begin_response(step);
     if (step->result.status != 0) return false;
 
@@ -188,7 +189,7 @@ static void step_announce(struct lockstep_call *call, uint64_t rest_bytes)
 {
     struct step_run *step = step_run_of(call);
     if (step->streams_requests || step->streams_responses)
-        step_abort(step, LOCKSTEP_GRPC_INTERNAL, "the machine announced parts of a response in a stream");
+        step_abort(step, LOCKSTEP_GRPC_INTERNAL, "the state machine announced parts of a response in a stream");
     if (step_fix_length(step, rest_bytes)) step->announced_bytes = buffer_count(&step->responses) + rest_bytes;
 }
 
@@ -200,7 +201,8 @@ static void step_complete_part(struct step_run *step)
     const bool is_last = step->result.next == STEP_NEXT_NONE;
     const bool has_valid_size = is_last ? count == step->announced_bytes : count < step->announced_bytes;
     if (count == 0 || !has_valid_size)
-        step_abort(step, LOCKSTEP_GRPC_INTERNAL, "the parts of the machine's response do not have the announced size");
+        step_abort(step, LOCKSTEP_GRPC_INTERNAL,
+                   "the parts of the state machine's response do not have the announced size");
     if (step->result.status != 0) return;
 
     step->complete_bytes = count;
@@ -213,7 +215,8 @@ static void step_complete_part(struct step_run *step)
 static void step_fail(struct lockstep_call *call, int32_t status, const char *message)
 {
     struct step_run *step = step_run_of(call);
-    if (status <= 0) step_abort(step, LOCKSTEP_GRPC_INTERNAL, "the machine refused the call without a status above 0");
+    if (status <= 0)
+        step_abort(step, LOCKSTEP_GRPC_INTERNAL, "the state machine rejected the call without a status above 0");
     if (step->result.status != 0) return;
 
     step->result.status = status;
@@ -232,15 +235,17 @@ static void step_resume(struct lockstep_call *call, struct lockstep_bytes cursor
     const size_t filter_bytes = prefix_filter_bytes(prefix_count);
     uint8_t *to = NULL;
     if (!step->streams_requests && !step->streams_responses && step->announced_bytes == 0)
-        step_abort(step, LOCKSTEP_GRPC_INTERNAL,
-                   "the machine asked for another step of a unary query; write `returns (stream ...)` in the .proto");
+        step_abort(
+            step, LOCKSTEP_GRPC_INTERNAL,
+            "the state machine asked for another step of a unary query; write `returns (stream ...)` in the .proto");
     else if (cursor.count > LOCKSTEP_CURSOR_BYTES_MAX)
-        step_abort(step, LOCKSTEP_GRPC_INTERNAL, "the machine's cursor is over 1 MiB");
+        step_abort(step, LOCKSTEP_GRPC_INTERNAL, "the state machine's cursor is over 1 MiB");
     else
         to = buffer_claim(&step->resumption, cursor.count + filter_bytes + 1);
 
     /* This has no effect after one of the errors above, because the first error wins. */
-    if (to == NULL) step_abort(step, LOCKSTEP_GRPC_UNAVAILABLE, "the machine has no memory for the stream; try again");
+    if (to == NULL)
+        step_abort(step, LOCKSTEP_GRPC_UNAVAILABLE, "the state machine has no memory for the stream; try again");
 
     step->result.cursor = step->result.filter = (struct lockstep_bytes){0};
     if (step->result.status != 0) return;
@@ -289,7 +294,7 @@ static void step_serve(struct runner *runner, const struct step *asked, const st
     runner_enter(runner, CALL_QUERY);
     int rc = runner->table.serve(runner->machine, &step->face);
     runner_enter(runner, CALL_NONE);
-    if (rc != 0) step_abort(step, LOCKSTEP_GRPC_INTERNAL, "the machine's serve() returned an error");
+    if (rc != 0) step_abort(step, LOCKSTEP_GRPC_INTERNAL, "the state machine's serve() returned an error");
 
     /* The last response is sent implicitly. A method without a response stream always has a response, even an empty
      * one. */
@@ -323,7 +328,8 @@ void runner_step_run(struct runner *runner, const char *client, const uint8_t *q
     const bool is_served = method != NULL && method->kind != LOCKSTEP_METHOD_COMMAND && runner->table.serve != NULL;
     const bool has_stale_cursor = is_served && asked.origin != 0 && asked.origin != step->result.origin;
     if (!is_served || has_stale_cursor)
-        step_abort(step, LOCKSTEP_GRPC_UNAVAILABLE, "the machine was upgraded or restored during the call; call again");
+        step_abort(step, LOCKSTEP_GRPC_UNAVAILABLE,
+                   "the state machine was upgraded or restored during the call; call again");
     else if (asked.is_large && !step->may_be_large)
         step_postpone(step);
     else

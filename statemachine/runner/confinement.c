@@ -54,9 +54,10 @@ enum confinement confinement_available(void)
 const char *confinement_gap(enum confinement confinement)
 {
     static const char *const gaps[CONFINEMENTS] = {
-        [CONFINEMENT_OFF] = "The machine is not confined, because runner.confinement is off",
-        [CONFINEMENT_NO_LANDLOCK] = "The machine can read the node's files, because Landlock is missing or forbidden",
-        [CONFINEMENT_NO_SECCOMP] = "The machine is not confined, because seccomp is missing or forbidden",
+        [CONFINEMENT_OFF] = "The state machine is not confined, because runner.confinement is off",
+        [CONFINEMENT_NO_LANDLOCK] =
+            "The state machine can read the node's files, because Landlock is missing or forbidden",
+        [CONFINEMENT_NO_SECCOMP] = "The state machine is not confined, because seccomp is missing or forbidden",
     };
     return gaps[confinement];
 }
@@ -293,8 +294,9 @@ int confinement_enter(char *why, size_t why_capacity)
     int error = confinement_restrict(NULL);
     if (error == 0) return 0;
 
-    return text_fail(LOCKSTEP_EIO, why, why_capacity,
-                     "the machine's process cannot be confined: %s; allow the system calls seccomp and landlock_*, or "
-                     "set LOCKSTEP_RUNNER_CONFINEMENT=off",
-                     strerror(error));
+    return text_fail(
+        LOCKSTEP_EIO, why, why_capacity,
+        "the state machine's process cannot be confined: %s; allow the system calls seccomp and landlock_*, or "
+        "set LOCKSTEP_RUNNER_CONFINEMENT=off",
+        strerror(error));
 }

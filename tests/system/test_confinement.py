@@ -43,9 +43,9 @@ class Reach(MachineCase):
             return " ".join(self.lockstep("status", to=confined.client_endpoint).split())
 
         self.nodes.settled()
-        self.wait(lambda: "The machine is not confined, because runner.confinement is off on n2." in status())
+        self.wait(lambda: "The state machine is not confined, because runner.confinement is off on n2." in status())
         self.assertIn(
-            "The machine is not confined, because runner.confinement is off on n2.", self.json("status")["notes"]
+            "The state machine is not confined, because runner.confinement is off on n2.", self.json("status")["notes"]
         )
         self.assertEqual("because Landlock is missing or forbidden on n1." in status(), not HAS_LANDLOCK)
 

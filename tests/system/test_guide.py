@@ -41,7 +41,7 @@ def blurred(text):
     varying = r"[0-9a-f]{16}|\([0-9a-f]{12}\)|[\d.]+-dev|[\d.]*\d+( ([KMGT]iB|[um]?s|min)\b)?|leader|follower"
     words = " ".join(re.sub(varying, "#", text.replace("\n* ", "\n")).split())
     return re.sub(
-        r" The machine can read the node's files, because Landlock [^.]*\.", "", words
+        r" The state machine can read the node's files, because Landlock [^.]*\.", "", words
     )  # depends on the host's kernel
 
 

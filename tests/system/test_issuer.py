@@ -59,7 +59,7 @@ class Clients(IssuerCase):
         server, admin = cluster.settled(), cluster.identity
         to = server.client_endpoint
         self.check_all(admin, to)
-        self.check_all(self.issuer.issue("stranger", "DNS:shop.corp"), to, "refused our certificate")
+        self.check_all(self.issuer.issue("stranger", "DNS:shop.corp"), to, "rejected our certificate")
         self.wait_logged(server, "none of its names (DNS:shop.corp, CN:service) is listed")
 
         self.issuer.issue("n1", "URI:spiffe://corp/n1", common_name="localhost")

@@ -119,7 +119,7 @@ class Expiry(PeerCase):
         until(lambda: not any(expiring.paths().values()), settings.timeout(30), expiring.tail)
         written = cluster.leader(among=others).write(b"put a 1")
         self.assertLess(expiring.status_now().commit_index, written.index)
-        wait_logged(expiring, "refused our certificate")
+        wait_logged(expiring, "rejected our certificate")
         cluster.authority.node(expiring.name)
         cluster.wait_equal()
 

@@ -13,11 +13,11 @@ const CAUSES = {
   // by the end of OpenSSL's name for the error
   WRONG_VERSION_NUMBER: 'the other end answered TLS with plain text; turn TLS on at both ends or at neither',
   UNKNOWN_CA: "the other end does not trust the CA of our certificate ({}); make one with the cluster's CA",
-  CERTIFICATE_EXPIRED: "the other end refused our certificate ({}) as expired; renew it with 'lockstep cert'",
+  CERTIFICATE_EXPIRED: "the other end rejected our certificate ({}) as expired; renew it with 'lockstep cert'",
   HANDSHAKE_FAILURE: 'the other end expects another cluster than our certificate names ({}); check the address',
-  BAD_CERTIFICATE: 'the other end refused our certificate ({}); check the clocks',
+  BAD_CERTIFICATE: 'the other end rejected our certificate ({}); check the clocks',
   UNSUPPORTED_CERTIFICATE:
-    "the other end refused our certificate ({}); list its certificate_name, or use 'lockstep cert client'",
+    "the other end rejected our certificate ({}); list its certificate_name, or use 'lockstep cert client'",
 };
 
 function describe(/** @type {Buffer} */ bytes) {

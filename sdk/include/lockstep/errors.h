@@ -33,10 +33,10 @@
     X(LOCKSTEP_EWINDOW, -23, OUT_OF_RANGE, REFUSED,                                                                    \
       "seq is below the session's window: the client has confirmed its answer")                                        \
     X(LOCKSTEP_EREPLIED, -24, ALREADY_EXISTS, FAILED, "applied once, but the reply is no longer kept")                 \
-    X(LOCKSTEP_ESKIPPED, -25, ABORTED, REFUSED, "skipped, because the machine cannot apply it: do not retry")          \
+    X(LOCKSTEP_ESKIPPED, -25, ABORTED, REFUSED, "skipped, because the state machine cannot apply it: do not retry")    \
     X(LOCKSTEP_EQUARANTINED, -26, INVALID_ARGUMENT, REFUSED,                                                           \
-      "the same bytes broke the machine less than a minute ago")                                                       \
-    X(LOCKSTEP_EMACHINE, -27, INTERNAL, FAILED, "the machine failed at this query, do not retry")                      \
+      "the same bytes broke the state machine less than a minute ago")                                                 \
+    X(LOCKSTEP_EMACHINE, -27, INTERNAL, FAILED, "the state machine failed at this query, do not retry")                \
     X(LOCKSTEP_EDENIED, -28, PERMISSION_DENIED, REFUSED, "permission denied, ask the operator for the permission")     \
     X(LOCKSTEP_EHANDSHAKE, -29, UNAUTHENTICATED, UNREACHABLE, "the TLS handshake failed, check the certificates")
 

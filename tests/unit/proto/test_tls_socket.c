@@ -111,5 +111,5 @@ TEST(a_write_after_a_refusal_reports_the_refusal)
     moved(tls_socket_receive(&dialler, received, 100));
     assert_fails(&port, tls_socket_receive(&port, received, 100), "not a node");
     shutdown(port.fd, SHUT_RDWR);
-    assert_fails(&dialler, tls_socket_send(&dialler, &(struct iovec){sent, 10}, 1), "refused our certificate");
+    assert_fails(&dialler, tls_socket_send(&dialler, &(struct iovec){sent, 10}, 1), "rejected our certificate");
 }
