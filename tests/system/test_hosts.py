@@ -88,7 +88,9 @@ class Hosts(Case):
                 node.tail,
             )
             self.assertEqual(node.status_now().role, "starting")
-            until(lambda: f"handshake rejected: n3 {theirs}" in node.output.read_text(), settings.timeout(20), node.tail)
+            until(
+                lambda: f"handshake rejected: n3 {theirs}" in node.output.read_text(), settings.timeout(20), node.tail
+            )
         until(
             lambda: f"handshake rejected: n1 {ours.removesuffix(' 1')}" in stranger.output.read_text(),
             settings.timeout(20),

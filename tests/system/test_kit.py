@@ -941,7 +941,12 @@ class Services(KitCase):
         self.assertIn(f'{{"text":"{"0123456789" * 120000}","number":"2"}}', out)
         self.run_machine_test(f"{file} - --rounds 1 --from {file}", 0, lines='Add {"number":{1..9}}\nGet\nTalk\n')
         self.finds(
-            f"{file} -", "", "responses", "Get fails: the state machine sent two responses", 1, lines='Get {"text":"twice"}\n'
+            f"{file} -",
+            "",
+            "responses",
+            "Get fails: the state machine sent two responses",
+            1,
+            lines='Get {"text":"twice"}\n',
         )
 
 
