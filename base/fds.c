@@ -17,14 +17,14 @@
 #include "base/assert.h"
 #include "lockstep/errors.h"
 
-/* More than any packet may bring. The kernel then passes all descriptors on, and this file closes
- * the unexpected ones. */
+/* Larger than FDS_MAX, so that surplus descriptors normally arrive too. Such a packet can then be distinguished from
+ * one that was truncated because this process has reached its descriptor limit. */
 enum { RECEIVED_MAX = 16 };
 
 static int error_of(int error)
 {
     switch (error) {
-    case EAGAIN: return LOCKSTEP_EFULL;
+    case EAGAIN: return LOCKSTEP_EFULL; /* when sending; fds_receive() reports an empty socket itself */
     case EPIPE:
     case ECONNRESET:
     case ENOTCONN: return LOCKSTEP_ECLOSED;
@@ -106,7 +106,9 @@ ssize_t fds_receive(int socket, void *to, size_t capacity, int *ret_fds, unsigne
     /* The packet is unusable if either its bytes or its descriptors were cut off. */
     bool truncated = (message.msg_flags & (MSG_TRUNC | MSG_CTRUNC)) != 0;
     /* The kernel dropped descriptors although the buffer had space: this process may not open more. */
-    bool no_descriptor = fd_count > 0 && (message.msg_flags & MSG_CTRUNC) != 0 && count < RECEIVED_MAX;
+    bool is_at_fd_limit = fd_count > 0 && (message.msg_flags & MSG_CTRUNC) != 0 && count < RECEIVED_MAX;
+
+    /* The packet must carry exactly the expected number of descriptors. */
     if (got > 0 && !truncated && count == fd_count) {
         if (fd_count > 0) memcpy(ret_fds, fds, fd_count * sizeof(int));
         return got;
@@ -115,7 +117,7 @@ ssize_t fds_receive(int socket, void *to, size_t capacity, int *ret_fds, unsigne
     /* The descriptors of a rejected packet are already installed, and would leak. */
     for (unsigned i = 0; i < count; i++) close(fds[i]);
     if (got == 0) return LOCKSTEP_ECLOSED;
-    return no_descriptor ? LOCKSTEP_ENOMEM : LOCKSTEP_EPROTO;
+    return is_at_fd_limit ? LOCKSTEP_ENOMEM : LOCKSTEP_EPROTO;
 }
 
 /* Read a number from a small file, after skipping `skipped` numbers. Returns `otherwise` if the file cannot be read. */

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* descriptors.h - searches a FileDescriptorSet, as protoc --descriptor_set_out writes it, without decoding it first.
- * Pure; any thread. The set is input: a search ends at the first malformed field, and takes time linear in the set's size.
+ * Pure; any thread. The set is input: a search ends at the first malformed field, and takes time linear in the set's
+ * size.
  * All results point into the set.
  * Source: the protobuf project's descriptor.proto. */
 #ifndef LOCKSTEP_PROTO_DESCRIPTORS_H

@@ -15,8 +15,8 @@ enum { JSON_BRIEF_TEXT_BYTES = 640, JSON_BRIEF_HEX_BYTES = 32 };
  * absent message, text or bytes is null. A message named Json stands for the JSON text in its only field. */
 void json_message(struct json *json, const char *key, const ProtobufCMessage *message);
 
-/* The same for a log line: texts are truncated after JSON_BRIEF_TEXT_BYTES, and lists are left out. Bytes are in hex, or only
- * their count is written if there are more than JSON_BRIEF_HEX_BYTES. */
+/* The same for a log line: texts are truncated after JSON_BRIEF_TEXT_BYTES, and lists are left out. Bytes are in hex,
+ * or only their count is written if there are more than JSON_BRIEF_HEX_BYTES. */
 void json_brief_message(struct json *json, const char *key, const ProtobufCMessage *message);
 void json_brief_text(struct json *json, const char *key, const char *text);
 

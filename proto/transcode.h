@@ -33,8 +33,8 @@ struct transcode_module {
     /* Takes NULL. */
     void (*close)(struct transcoder *transcoder);
 
-    /* An unknown field, or a field that comes twice, is an error. An empty text is the empty message. The result does not depend on
-     * the spelling, except for the order of the entries of a map.
+    /* An unknown field, or a field that comes twice, is an error. An empty text is the empty message. The result does
+     * not depend on the spelling, except for the order of the entries of a map.
      * type    "bank.v1.Account"
      * ret     valid until the transcoder's next call, and no input for that call
      * Errors  EINVAL; ENOMEM */
@@ -47,7 +47,8 @@ struct transcode_module {
                    size_t json_bytes_max, struct transcode_bytes *ret, char why[TRANSCODE_WHY_BYTES]);
 };
 
-/* The module's only symbol. Raise the number when this header changes: a node may load the module of a newer package. */
+/* The module's only symbol. Raise the number when this header changes: a node may load the module of a newer
+ * package. */
 extern const struct transcode_module transcode_module_1;
 
 /* Load the module from the binary's directory, or else from the install directory. The module stays loaded.

@@ -36,7 +36,8 @@ struct validator validator_make(struct word set, void *memory);
 /* The validator for the type with this full name, such as "bank.v1.Account". O(log n). */
 struct validator validator_of_type(struct validator whole, struct word name);
 
-/* Whether the message is well-formed; otherwise *ret says why not. Takes time linear in the message, and never allocates. */
+/* Whether the message is well-formed; otherwise *ret says why not. Takes time linear in the message, and never
+ * allocates. */
 bool validator_accepts(struct validator type, struct word message, struct validator_mistake *ret);
 
 #endif

@@ -1,6 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* configuration.c - the roles in a configuration, and which configuration may follow another. Pure functions.
  * Thread: any.
+ *
+ * Members learn of a new configuration at different times. If a majority of the old one and a majority of the new one
+ * could be disjoint, each could elect a leader. Voters therefore change through a joint configuration, in which every
+ * decision needs a majority of both "halves": the old voters and the new voters. These transitions are allowed:
+ *
  *   before               next                   why any two majorities overlap
  *   none                 any                    a joining node has no configuration yet
  *   not joint, voters V  the same voters V      the majorities are the same
@@ -35,6 +40,7 @@ bool raft_configuration_is_voter(const struct raft_configuration *configuration,
            raft_configuration_votes_in(configuration, id, RAFT_NEW);
 }
 
+/* The roles from RAFT_INCOMING on vote in only one half, so they occur only in a joint configuration. */
 bool raft_configuration_is_joint(const struct raft_configuration *configuration)
 {
     for (uint32_t i = 0; i < configuration->count; i++)
@@ -75,6 +81,8 @@ bool raft_configuration_is_same(const struct raft_configuration *one, const stru
     return true;
 }
 
+/* Compute the successor of a joint configuration: incoming members become voters, outgoing members become learners,
+ * and leaving members are removed. */
 void raft_configuration_leave(const struct raft_configuration *joint, struct raft_configuration *ret)
 {
     struct raft_configuration left = {0};

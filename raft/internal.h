@@ -19,7 +19,7 @@ enum {
     REPLIES_MAX = 2 * RAFT_MEMBERS_MAX, /* replies that wait for the next take */
     REPLIES_PER_STEP_MAX = 2,
     READ_ROUNDS_MAX = 8,
-    TIMEOUT_FACTOR_MAX = 16, /* R13: a timeout grows to at most this many times the configured one */
+    TIMEOUT_FACTOR_MAX = 16, /* a timeout grows to at most this many times the configured one (R13) */
     LEASE_ROUNDS = 64,       /* the number of rounds with a known start time; older rounds grant no lease */
 };
 
@@ -104,10 +104,10 @@ struct raft {
     raft_member leader;
     raft_member last_leader;       /* the leader that was heard last, append headers included; 0 = none yet */
     uint64_t failover_ns;          /* when last_leader counts as lost, by hang-up or silence; 0 = no failover */
-    uint64_t promise_ns;           /* R5, lease reads: until this time, this node votes only for last_leader */
+    uint64_t promise_ns;           /* with leases, this node votes only for last_leader until then (R5) */
     uint64_t election_deadline_ns; /* when a follower or candidate starts the next campaign */
     uint64_t ask_again_ns;         /* when a candidate repeats unanswered requests */
-    uint64_t backoff_ns;           /* R13: the grown election timeout, until a leader is known; 0 = it has not grown */
+    uint64_t backoff_ns;           /* the grown election timeout, until a leader is known (R13); 0 = it has not grown */
     uint64_t hard_state_ns;        /* when the hard state last changed, or became durable */
     bool campaign_transfer;        /* the leader asked for this campaign */
     raft_member grant_to;          /* the candidate that gets our vote once the vote is durable; 0 = none */
@@ -118,7 +118,7 @@ struct raft {
     raft_index commit_floor; /* the commit index when this term began, or when our leadership ended */
 
     /* while following */
-    raft_index validated; /* R2: the last entry that this term's leader has shown to match; 0 = none yet */
+    raft_index validated; /* the last entry that this term's leader has shown to match (R2); 0 = none yet */
     struct ack_due ack;
     raft_index installing;     /* the snapshot between INSTALL and INSTALLED; 0 = none */
     raft_index install_commit; /* the highest commit index that an InstallSnapshot has named */
@@ -136,7 +136,7 @@ struct raft {
     struct transfer transfer;
     struct handover handover;
 
-    struct raft_configuration configuration, configuration_before; /* R6: in force; previously in force */
+    struct raft_configuration configuration, configuration_before; /* in force; previously in force (R6) */
     raft_index configuration_index, configuration_before_index;
     bool configuration_changed;              /* since the previous take */
     struct member members[RAFT_MEMBERS_MAX]; /* members[i] belongs to configuration.members[i] */
@@ -171,7 +171,7 @@ void raft_election_open(struct raft *r, uint64_t promise_ns);
 void raft_handle_pre_vote(struct raft *r, const struct raft_message *m);
 void raft_handle_request_vote(struct raft *r, const struct raft_message *m);
 void raft_handle_vote_response(struct raft *r, const struct raft_message *m);
-/* R12: a message was rejected because its term is too far above ours. Raises our term if R12 allows that. */
+/* A message was rejected because its term is too far above ours. This may raise our own term (R12). */
 void raft_election_far_term(struct raft *r, raft_member from);
 void raft_election_hear_leader(struct raft *r);
 void raft_election_hangup(struct raft *r, raft_member from);
@@ -186,7 +186,7 @@ static inline bool raft_hard_state_is_durable(const struct raft *r)
 /* The current term and vote have just become durable. */
 void raft_election_persisted(struct raft *r);
 
-/* R13: limits a timeout that has grown because the cluster is slow. */
+/* Limits a timeout that has grown because the cluster is slow (R13). */
 static inline uint64_t raft_timeout_limit(const struct raft *r, uint64_t timeout_ns)
 {
     uint64_t timeout_ns_max = TIMEOUT_FACTOR_MAX * r->options.election_timeout_ns_min;
@@ -244,7 +244,7 @@ void raft_lead_loaded(struct raft *r, const struct raft_event *event);
 void raft_advance_commit_index(struct raft *r);
 void raft_lead_take(struct raft *r, struct raft_effects *fx);
 uint64_t raft_lead_deadline(const struct raft *r);
-/* R5: whether this node leads and an entry of its term is committed. */
+/* Whether this node leads and an entry of its term is committed (R5). */
 bool raft_lead_established(const struct raft *r);
 
 /* snapshot.c */

@@ -29,6 +29,8 @@ struct raft_persists {
 };
 
 void raft_persists_open(struct raft_persists *p, const struct raft_start *start);
+
+/* The number of further writes that the queue can hold. */
 uint32_t raft_persists_capacity(const struct raft_persists *p);
 
 /* Starts a disk write of the hard state, if it has changed, and of entries handed_index + 1 to last_index.

@@ -166,7 +166,7 @@ void raft_progress_ack(struct progress *p, const struct raft_append_entries_resp
                        const struct raft_options *options, uint64_t now_ns)
 {
     /* Silence alone does not mean that the peer was away: on a slow link, a single large entry can take longer than an
- * election timeout. The ack then shows progress. */
+     * election timeout. The ack then shows progress. */
     bool was_silent = now_ns - p->heard_ns >= options->election_timeout_ns_min;
     bool was_away = was_silent && ack->validated_index <= p->match_index;
 
@@ -204,7 +204,7 @@ void raft_progress_ack(struct progress *p, const struct raft_append_entries_resp
         progress_lost(p, ack);
     } else if (p->mark_round != 0 && ack->round >= p->mark_round) {
         /* The marked entry should have arrived by now. If it has, only the peer's disk is slow, and sending the entries
- * again would not help. */
+         * again would not help. */
         p->mark_round = 0;
         if (p->state == RAFT_PROGRESS_PROBE || ack->validated_index < p->mark_index) progress_lost(p, ack);
     }

@@ -32,6 +32,8 @@
  * AppendEntries. */
 enum { PROGRESS_WINDOW_MAX = 256 };
 
+/* Entries that have left the ring must be loaded from disk before they can be sent. ASKED means that the node is
+ * reading them, and READY that load_first to load_last are in the peer's load buffer. */
 enum progress_load { PROGRESS_LOAD_NONE, PROGRESS_LOAD_ASKED, PROGRESS_LOAD_READY };
 
 struct progress {
@@ -40,7 +42,7 @@ struct progress {
     uint64_t heard_ns;
     uint64_t active_since_ns; /* since then, the peer was never silent for an election timeout */
     uint64_t round;           /* the newest round that the peer has answered */
-    uint64_t first_round;     /* R11: the round with which the membership began; 0 = before our leadership */
+    uint64_t first_round;     /* the round in which the peer joined; 0 = before our leadership (R11) */
 
     raft_index mark_index; /* the last entry sent before the heartbeat of round mark_round - 1 */
     uint64_t mark_round;   /* 0 = no mark */

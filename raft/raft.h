@@ -16,6 +16,10 @@
  * has reserved the space in advance.
  *
  * Every message in the effects may be sent immediately: the core holds back messages that must wait for the disk.
+ *
+ * The "ring" is the caller's in-memory buffer of recent entries. To "seal" an entry is to finish its batch of commands.
+ * A follower's entry is "validated" once the current leader has shown that it matches the leader's log. A "round" is a
+ * numbered heartbeat: when a majority has answered it, the leader knows that it still led when the round began.
  * README.md defines the terms and the rules R1 to R13. */
 #ifndef LOCKSTEP_RAFT_RAFT_H
 #define LOCKSTEP_RAFT_RAFT_H
@@ -108,17 +112,17 @@ struct raft_start {
     raft_index last_index; /* entries base_index + 1 to last_index are durable */
     raft_index commit;     /* durable and known to be committed */
 
-    /* R5: for this time the node neither votes nor campaigns, because its previous process may have promised so with a
-     * longer election timeout. 0 = no such promise. */
+    /* For this time the node neither votes nor campaigns, because its previous process may have promised so with a
+     * longer election timeout (R5). 0 = no such promise. */
     uint64_t promise_ns;
     bool campaigns_at_once; /* skip the first election timeout; only in term 0, when no leader can have a promise */
 
     const struct raft_term_run *runs; /* the terms of entries base_index + 1 to last_index, ascending; copied */
     uint32_t run_count;
 
-    /* R6: the newest configuration up to last_index, from an entry, the base record or the bootstrap record; and the
-     * configuration before, which returns if the newest is truncated. configuration_before may be empty (count 0) if
-     * the newest is committed. A joining node starts with both empty. The caller has checked that they are valid. */
+    /* The newest configuration up to last_index, from an entry, the base record or the bootstrap record; and the
+     * configuration before, which returns if the newest is truncated (R6). configuration_before may be empty (count 0)
+     * if the newest is committed. A joining node starts with both empty. The caller has checked that they are valid. */
     struct raft_configuration configuration, configuration_before;
     raft_index configuration_index, configuration_before_index; /* their entries; 0 = the bootstrap record */
 };
@@ -137,7 +141,7 @@ enum raft_event_type {
     RAFT_EVENT_PROPOSE,   /* leader only: entry last_index + 1 was sealed in the current term */
     RAFT_EVENT_PERSISTED, /* the disk write with this seq, and all earlier ones, are durable */
     RAFT_EVENT_LOADED,  /* answers a load effect: the entries are in the peer's load buffer. The next raft_take() sends
-                           * or drops them */
+                         * or drops them */
     RAFT_EVENT_CONTACT, /* more of a large message between leader and follower has arrived, but not all of it */
     RAFT_EVENT_COMMITTED, /* the leader of this term has answered this follower's request for the commit index */
     RAFT_EVENT_HANGUP,    /* the connection that brings a member's messages has ended; step all of its messages first */
@@ -148,9 +152,9 @@ enum raft_event_type {
     RAFT_EVENT_INSTALL,   /* the incoming snapshot is complete, checked and restorable; result.error: still needed? */
     RAFT_EVENT_INSTALLED, /* the snapshot is durable as the beginning of the log, and no entries follow */
     RAFT_EVENT_ABSTAIN,   /* J7, J8: whether this node may lead, campaign and grant votes; it always follows and acks */
-    RAFT_EVENT_DECLINE_LEADERSHIP, /* M5: whether this node may lead and campaign; it always votes */
+    RAFT_EVENT_DECLINE_LEADERSHIP, /* whether this node may lead and campaign; it always votes (M5) */
     RAFT_EVENT_AVOID, /* the members that a leader does not choose for a transfer; the caller may still name them */
-    RAFT_EVENT_DISK_FAILED, /* R8: until the process exits, this node neither leads nor grants votes nor sends acks */
+    RAFT_EVENT_DISK_FAILED, /* until the process exits, this node neither leads nor grants votes nor sends acks (R8) */
 };
 
 struct raft_event {
@@ -210,7 +214,7 @@ struct raft_event {
         struct {
             raft_index index;
             raft_term term;
-            /* INSTALLED, R6: the configuration in the snapshot (valid, copied) and its entry, at most `index` */
+            /* INSTALLED only: the snapshot's configuration (valid, copied) and its entry, at most `index` (R6). */
             const struct raft_configuration *configuration;
             raft_index configuration_index;
         } install; /* INSTALL, INSTALLED */
@@ -241,7 +245,7 @@ struct raft_result {
     raft_index accept_first, accept_last; /* copy these entries of the message into the ring; 0, 0 = none */
     uint64_t read_ticket;
     bool install;  /* MESSAGE, an InstallSnapshot: fetch a snapshot of its entry or a later one from the sender */
-    bool far_term; /* MESSAGE, with EINVAL, R12: its term is too far above ours; tell the operator */
+    bool far_term; /* MESSAGE, with EINVAL: the term is too far above ours; tell the operator (R12) */
 };
 
 /* A message to send. An AppendEntries carries entries first..last; their bytes are in the ring, or in the peer's load
@@ -264,7 +268,7 @@ enum {
     RAFT_SENDS_MAX = RAFT_MEMBERS_MAX * (RAFT_APPENDS_PER_PEER_MAX + 3),
     RAFT_PERSISTS_MAX = 1024, /* unfinished disk writes. Check raft_persist_capacity() before a message or a proposal */
     RAFT_TERM_RUNS_MAX = 65536,
-    RAFT_TERM_RISE_MAX = 1 << 20, /* R12: a message raises our term by at most this */
+    RAFT_TERM_RISE_MAX = 1 << 20, /* a message raises our term by at most this (R12) */
 };
 
 struct raft_effects {
@@ -287,7 +291,7 @@ struct raft_effects {
     uint64_t reads_ready, reads_failed;
     raft_index reads_index;
 
-    /* R6: the configuration in force has changed since the previous take; see raft_configuration_read(). */
+    /* The configuration in force has changed since the previous take; see raft_configuration_read() (R6). */
     bool configuration_changed;
     /* Leader only: the joint configuration is committed. Seal and propose an entry with the next configuration
      * (raft_configuration_leave). Stays true at every take until that is done. */
@@ -360,6 +364,7 @@ size_t raft_bytes(void);
 struct raft *raft_open(void *memory, const struct raft_options *options, const struct raft_start *start,
                        uint64_t now_ns);
 
+/* Processes one event. Act on *ret, and check raft_must_take(), before the next step. */
 void raft_step(struct raft *r, const struct raft_event *event, struct raft_result *ret);
 bool raft_must_take(const struct raft *r);
 
@@ -381,7 +386,7 @@ bool raft_is_leader(const struct raft *r);
 bool raft_is_transferring(const struct raft *r);             /* this leader is handing over and accepts no proposals */
 bool raft_may_propose(const struct raft *r, uint32_t bytes); /* leads, is not transferring, and has space */
 
-/* R10: sets how many bytes may be uncommitted. The members agree on that in their configurations. */
+/* Sets how many bytes may be uncommitted (R10). The members agree on that in their configurations. */
 void raft_uncommitted_max_set(struct raft *r, uint64_t bytes);
 
 raft_term raft_current_term(const struct raft *r);

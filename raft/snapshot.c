@@ -2,17 +2,18 @@
 /* snapshot.c - tells peers that need compacted entries to fetch a snapshot, and replaces our log with such a snapshot.
  * Thread: the core's. Owns: the snapshot being installed here.
  *
- *   leader     next_index <= base: InstallSnapshot names the base, once a heartbeat, until an ack shows that the peer's
- *              log reaches it
- *   follower   result.install: the caller fetches a snapshot and checks it
- *              [INSTALL]: no entries, no campaign; then durable [INSTALLED]: the new log is empty
+ * 1. A peer needs an entry at or before the leader's base, the last compacted entry. The leader sends InstallSnapshot
+ *    once per heartbeat, until an ack shows that the peer's log reaches the base.
+ * 2. The follower's core sets result.install. The node fetches a snapshot and verifies it.
+ * 3. The node reports the event INSTALL. From then on, the follower accepts no entries and does not campaign.
+ * 4. Once the snapshot is durable, the node reports INSTALLED, and the follower continues with an empty log.
  *
  * - A snapshot never replaces committed or matching entries; the follower then acknowledges these entries instead
  *   (T38). So a snapshot is installed only if our log ends earlier or contradicts the snapshot, and the log is empty
  *   afterwards.
  * - A snapshot is installed only if a leader of our term or an earlier term has said that its last entry is committed.
  *   Every later leader has that entry, so it counts as validated. The member that sent the bytes may be in any term.
- * - R6: the configuration in the snapshot comes with INSTALLED.
+ * - The snapshot's configuration takes effect with INSTALLED (R6).
  * Source: thesis 5, figure 5.3; etcd raft. The thesis also sends the last configuration and discards the log. */
 #include "raft/internal.h"
 
@@ -81,6 +82,7 @@ int raft_handle_install_snapshot(struct raft *r, const struct raft_message *m, s
     return 0;
 }
 
+/* Handles INSTALL. Returns EEXIST if the snapshot is unnecessary, and EUNAVAILABLE if it cannot be installed yet. */
 int raft_install_begin(struct raft *r, const struct raft_event *event)
 {
     bool held = false;
@@ -100,6 +102,7 @@ int raft_install_begin(struct raft *r, const struct raft_event *event)
     return 0;
 }
 
+/* Handles INSTALLED: the snapshot is durable, and replaces the whole log. */
 void raft_install_end(struct raft *r, const struct raft_event *event)
 {
     raft_index index = event->as.install.index;

@@ -3,8 +3,8 @@
  * reference to the current TLS context.
  *
  * Files are polled with stat(), which also notices a switched symbolic link, as in a Kubernetes secret. Certificates
- * and [access] are reloaded as two independent sources, because a bad certificate must not delay the removal of a
- * client. */
+ * and [access] are reloaded separately, because a bad certificate must not delay the removal of a client. Each is
+ * validated against the active version of the other, so that [access] always recognises the node's own certificate. */
 #include "server/credentials.h"
 
 #include <errno.h>
@@ -20,6 +20,7 @@
 #define CREDENTIALS_POLL_NS UINT64_C(500000000)
 #define RETRY_NS            UINT64_C(30000000000)
 
+/* There are two sources: [access] and the certificates. */
 enum { SOURCES = NODE_RELOADS, SOURCE_FILES_MAX = 4 };
 
 /* The attributes by which a change of a file is detected. All zero for a missing file. */
@@ -31,7 +32,7 @@ struct file_stamp {
 
 struct outcome_text {
     char text[SERVER_WHY_BYTES_MAX];
-    char lists_why[TLS_WHY_BYTES_MAX]; /* set if everything but the revocation lists was loaded (TL6) */
+    char lists_why[TLS_WHY_BYTES_MAX]; /* why the revocation lists were rejected, if all else was loaded */
 };
 
 /* A group of files that are loaded together. */
@@ -43,7 +44,7 @@ struct credentials_source {
     struct file_stamp stamps[SOURCE_FILES_MAX];
     uint64_t read_at_ns;                /* when to read the files; UINT64_MAX = up to date */
     char refusal[SERVER_WHY_BYTES_MAX]; /* why the last reload failed; "" = success */
-    const char *refused;                /* the kind of file that was rejected */
+    const char *refused;                /* the kind of file that `refusal` is about, if that is set */
 };
 
 struct credentials {
@@ -51,7 +52,7 @@ struct credentials {
     struct tls_policy policy;
     struct access access;
     struct credentials_source sources[SOURCES];
-    struct credentials_source relay; /* only its paths and stamps: the relay reads the files itself */
+    struct credentials_source relay; /* the certificate for calls to other shards; watched only for expiry */
     uint64_t poll_at_ns, generation;
 };
 
@@ -75,6 +76,9 @@ static bool credentials_open_context(const struct credentials *credentials, stru
                                      struct tls_context **ret, struct outcome_text *outcome)
 {
     const struct tls_context *previous = credentials->policy.context;
+
+    /* On a reload, provisionally blame any error on the revocation lists. If the retry without them fails too, the
+     * caller reports that second error instead. */
     if (tls_context_open(&files, ret, previous != NULL ? outcome->lists_why : outcome->text) == 0) return true;
 
     /* A bad revocation list must not block a renewal, or all certificates would eventually expire. Retry without the
@@ -90,8 +94,11 @@ static bool credentials_open_context(const struct credentials *credentials, stru
 static bool credentials_read_certificates(struct credentials *credentials, struct outcome_text *outcome)
 {
     const struct server_options *o = credentials->options;
-    const struct tls_files files = {o->tls.ca, o->tls.certificate, o->tls.key, credentials_crl_path(credentials),
-                                    !o->checks_file_modes};
+    const struct tls_files files = {.ca = o->tls.ca,
+                                    .certificate = o->tls.certificate,
+                                    .key = o->tls.key,
+                                    .crl = credentials_crl_path(credentials),
+                                    .key_may_be_open = !o->checks_file_modes};
     struct tls_policy *policy = &credentials->policy;
     struct tls_context *context;
     int64_t ca_expires_s;
@@ -202,6 +209,7 @@ static void credentials_read_relay_dates(struct credentials *credentials)
     policy->relay_warn_s = is_read ? certificate_warn_s(file.certificates[0].begins_s, policy->relay_expires_s) : 0;
 }
 
+/* Reload the sources that have changed, or all of them if `forced`. Returns the time of the next poll. */
 uint64_t credentials_look(struct credentials *credentials, struct diagnostics *log, bool forced, uint64_t now_ns)
 {
     if (credentials == NULL) return UINT64_MAX;
@@ -264,7 +272,8 @@ void credentials_refusals(const struct credentials *credentials, char ret[NODE_R
 static int credentials_check_exposure(const struct server_options *o, char *why, size_t why_capacity)
 {
     /* Find the first listen address that is not loopback, if there is one. */
-    const char *address = tcp_address_is_loopback(o->listen_client) ? o->listen_peer : o->listen_client;
+    const char *address = o->listen_client;
+    if (tcp_address_is_loopback(address)) address = o->listen_peer;
     if (tcp_address_is_loopback(address) && o->listen_monitor[0] != 0) address = o->listen_monitor;
     if (o->insecure || tcp_address_is_loopback(address)) return 0;
 
@@ -277,6 +286,8 @@ static int credentials_check_exposure(const struct server_options *o, char *why,
 int credentials_open(const struct server_options *options, struct credentials **ret, char *why, size_t why_capacity)
 {
     const struct server_tls_options *tls = &options->tls;
+
+    /* Without TLS, *ret is left unchanged. The other functions accept NULL credentials. */
     if (!tls->on) return credentials_check_exposure(options, why, why_capacity);
 
     struct credentials *credentials = malloc(sizeof *credentials);

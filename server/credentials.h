@@ -13,7 +13,8 @@ struct credentials;
 
 /* Read and check the files. Without [tls], check only the addresses (TL5) and leave *ret alone.
  * options  must outlive the credentials
- * Errors   EINVAL: the configuration is wrong; EIO: the certificates cannot be used now; ENOMEM. `why` gets the message */
+ * Errors   EINVAL: the configuration is wrong; EIO: the certificates cannot be used now; ENOMEM. `why` gets the
+ *          message */
 int credentials_open(const struct server_options *options, struct credentials **ret, char *why, size_t why_capacity);
 void credentials_close(struct credentials *credentials);
 

@@ -3,8 +3,8 @@
  * and the snapshot writer.
  *
  * The state machine is the user's code, and may crash, hang or leak. In a separate process, it cannot take the node
- * down (X1 in server/node/apply/README.md). The process maps the shared memory, enters the sandbox, loads the plugin, and
- * then lets the runner apply commands until the node kills the process or dies.
+ * down (X1 in server/node/apply/README.md). The process maps the shared memory, enters the sandbox, loads the plugin,
+ * and then lets the runner apply commands until the node kills the process or dies.
  *
  * The shared memory begins with the page, which holds the wake-up flags. The channel follows, with the queues to and
  * from the node, and with the board, which holds the setup and the runner's status. Besides these, the process has

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* memory_plan.c - divides the memory limit, so that the node rejects requests before the kernel kills it:
  *
- *   limit = fixed     what the settings reserve: the ring, the watch history, and the queues to the state machine and the peers
+ *   limit = fixed     what the settings reserve: the ring, the watch history, and the queues to the state machine
+ *                     and the peers
  *         + buffers   what clients can make the node hold: half of the remainder, and at most a third of the limit
  *         + machine   the rest: the state, its snapshots, and the sessions
  *

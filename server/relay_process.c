@@ -81,7 +81,8 @@ static int relay_process_start(struct relay_process *relay, const struct server_
     /* clang-format off */
     const char *arguments[] = {"lockstep", "shard", "relay", "--parent", pid,
                                "--to", members->members[members->self].client,
-                               "--ca", files.ca, "--certificate", files.certificate, "--key", files.key, "--crl", files.crl, NULL};
+                               "--ca", files.ca, "--certificate", files.certificate, "--key", files.key,
+                               "--crl", files.crl, NULL};
     /* clang-format on */
     posix_spawn_file_actions_t actions;
     int ends[2] = {-1, -1};

@@ -146,7 +146,8 @@ static void process_prepare(struct server *server)
     (void)sigaction(SIGPIPE, &ignore, NULL);
     crash_signals_catch();
 
-    /* LMDB allocates the pages of each transaction anew. Without this, malloc would return them to the kernel each time. */
+    /* LMDB allocates the pages of each transaction anew. Without this, malloc would return them to the kernel each
+     * time. */
     (void)mallopt(M_MMAP_THRESHOLD, ENTRY_BYTES_MAX);
     (void)mallopt(M_TRIM_THRESHOLD, 4 * ENTRY_BYTES_MAX);
 

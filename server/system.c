@@ -30,7 +30,8 @@ static void system_add_file(char *text, const char *path)
     (void)fclose(file);
 }
 
-/* The files that limit a cgroup's memory. Above memory.high the kernel stalls the process, which is as bad as a kill. */
+/* The files that limit a cgroup's memory. Above memory.high the kernel stalls the process, which is as bad as a
+ * kill. */
 static const struct cgroup_limit {
     const char *controller; /* as in /proc/self/cgroup; "" = version 2 */
     const char *file, *key; /* the limit follows the key at the start of a line */

@@ -3,7 +3,8 @@
  *
  *     order/42 place {"note":"a gift","items":[1,2]}          order/42 place note="a gift" items=1,2
  *
- * People read and write plain addresses. No layout is needed, because the state machine also takes every value as a string. All text that is read here is untrusted.
+ * People read and write plain addresses. No layout is needed, because the state machine also takes every value as a
+ * string. All text that is read here is untrusted.
  * Thread: main. */
 #ifndef LOCKSTEP_CLI_COMMON_ENTITY_TEXT_H
 #define LOCKSTEP_CLI_COMMON_ENTITY_TEXT_H

@@ -62,7 +62,7 @@ static void backup_summary_show(const char *file, const struct backup_summary *s
     printf("\nsize      %s\n", show_bytes(s->bytes));
 }
 
-/* --- create ----------------------------------------------------------------------------------------------------------- */
+/* --- create ------------------------------------------------------------------------------------------------------- */
 
 enum { CREATE_TO, CREATE_STALE, CREATE_ALONE, CREATE_JOURNAL };
 
@@ -175,7 +175,7 @@ static int create_run(struct cli *cli)
     return EXIT_OK;
 }
 
-/* --- the backup that a command reads ------------------------------------------------------------------------------------ */
+/* --- the backup that a command reads ------------------------------------------------------------------------------ */
 
 #define UNTIL_FLAG "until", "POSITION|TIME", "stop after this position, or at a time such as 2031-05-17T09:30:00Z"
 #define SHARD_FLAG "shard", "N", "in a sharded backup, use only this shard's part of the restore point"
@@ -310,7 +310,7 @@ static int backup_input_plan(const struct cli *cli, const struct backup_input *i
     return rc;
 }
 
-/* --- verify ----------------------------------------------------------------------------------------------------------- */
+/* --- verify ------------------------------------------------------------------------------------------------------- */
 
 enum { VERIFY_RESTORE, VERIFY_CALL_TIMEOUT, VERIFY_UNTIL, VERIFY_SHARD, VERIFY_ALONE, VERIFY_LIST };
 
@@ -410,7 +410,7 @@ static int backup_verify_run(struct cli *cli)
     return code;
 }
 
-/* --- restore ---------------------------------------------------------------------------------------------------------- */
+/* --- restore ------------------------------------------------------------------------------------------------------ */
 
 enum { RESTORE_CONFIG, RESTORE_NODE, RESTORE_UNTIL, RESTORE_SHARD, RESTORE_ALONE };
 

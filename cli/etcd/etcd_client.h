@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* etcd_client.h - a client of etcd's API, for `import etcd` and `export etcd`. The server is etcd or the etcd-api state machine.
+/* etcd_client.h - a client of etcd's API, for `import etcd` and `export etcd`. The server is etcd or the etcd-api state
+ * machine.
  * Thread: main.
  * 1  All keys are read at one revision.
  * 2  Leases have no revisions. They are read after the keys, so that their remaining time is fresh.

@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* export_etcd.c - `lockstep export etcd`: writes the keys and leases of the etcd-api state machine as a snapshot of etcd.
- * Thread: main. Owns: the client and the new file. etcd's API cannot give a key its revisions or its version, but a snapshot can.
+/* export_etcd.c - `lockstep export etcd`: writes the keys and leases of the etcd-api state machine as a snapshot of
+ * etcd.
+ * Thread: main. Owns: the client and the new file. etcd's API cannot give a key its revisions or its version, but a
+ * snapshot can.
  *
  *   bucket  key                                       value
  *   key     a position: a revision, and an index      the KeyValue, as the state machine has sent it

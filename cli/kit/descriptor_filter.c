@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* descriptor_filter.c - see descriptor_filter.h. Thread: main. The filter is a process of its own, so any error exits. */
+/* descriptor_filter.c - see descriptor_filter.h. Thread: main. The filter is a process of its own, so any error
+ * exits. */
 #include "cli/kit/descriptor_filter.h"
 
 #include <stdio.h>

@@ -98,7 +98,8 @@ static void admin_restart(struct member *m)
     world_crash(m->world, m->i, false, m->world->now_ns + 10 * SIM_MS);
 }
 
-/* The members follow one by one (admin_restart_next). The other nodes are restarted at once, so that no old build joins. */
+/* The members follow one by one (admin_restart_next). The other nodes are restarted at once, so that no old build
+ * joins. */
 static void admin_install_build(struct world *world)
 {
     world->admin.has_new_build = true;

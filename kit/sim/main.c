@@ -42,13 +42,25 @@ struct options {
 
 /* Shared with the workers. */
 struct shared {
-    _Atomic uint64_t next; /* the next seed, counted from the first */
-    _Atomic uint64_t done, failed, undecided, repaired, healed, put_back, operations, committed, starts, steps,
-        incarnations;
+    _Atomic uint64_t next;         /* the next seed, counted from the first */
+    _Atomic uint64_t done, failed; /* seeds that passed, and seeds that failed */
+    _Atomic uint64_t undecided;    /* histories that were too hard to check */
+    _Atomic uint64_t repaired;     /* entries and snapshots that peers supplied */
+    _Atomic uint64_t healed;       /* entries and snapshots that a running node replaced automatically */
+    _Atomic uint64_t put_back;     /* stale copies of files or directories that a node rejected */
+    _Atomic uint64_t operations, committed, starts, steps, incarnations;
     _Atomic uint64_t simulated_us, cpu_us, recovery_us_max;
-    _Atomic uint64_t sharing; /* seeds in which nodes share memory */
-    _Atomic uint64_t pulled, beats, page_acks, lapped, falls;
-    _Atomic uint64_t observing, observed, observers_told, observers_lapped;
+
+    _Atomic uint64_t sharing;                  /* seeds in which nodes share memory */
+    _Atomic uint64_t pulled, beats, page_acks; /* entries, heartbeats and acks sent through shared memory */
+    _Atomic uint64_t lapped;                   /* times that the writer of a ring overtook a reader */
+    _Atomic uint64_t falls;                    /* times that a reader fell back to TCP */
+
+    _Atomic uint64_t observing;      /* seeds with observers */
+    _Atomic uint64_t observed;       /* commands delivered to observers */
+    _Atomic uint64_t observers_told; /* answers read from the log on disk */
+    _Atomic uint64_t observers_lapped;
+
     _Atomic uint64_t counts[COUNTS];
     _Atomic uint64_t hash; /* a sum over the seeds, so their order does not matter */
     _Atomic uint64_t running[JOBS_MAX];
@@ -56,7 +68,7 @@ struct shared {
 
 static struct options options;
 static struct shared *shared;
-static struct copies *copies; /* for the lifetime of the process */
+static struct copies *copies; /* separately loaded copies of the plugin; never freed */
 static struct workload *workload;
 static uint64_t seed_now;
 
@@ -70,7 +82,8 @@ static void usage(FILE *to)
           "  --minutes M        start no new seed after this many minutes\n"
           "  --second FILE.so   another version, to upgrade to and back from; each must restore the other's state\n"
           "  --commands FILE    commands to send, one per line; {1..9} becomes a number, {id} a unique one\n"
-          "                     for entities, lines as for `lockstep propose`, and \"! \" before those of an operator\n"
+          "                     for entities, use the syntax of `lockstep propose`; prefix operator commands with \"! "
+          "\"\n"
           "  --queries FILE     the same for queries\n"
           "  --slow             with kv: no faults, but slow disks, CPUs or links in every seed\n"
           "  --jobs N           the number of worker processes (default: the number of CPUs)\n"
@@ -136,7 +149,7 @@ static void seed_limit_time(time_t cpu_seconds, unsigned wall_seconds)
 }
 
 /* Run one seed, and add its statistics to the shared totals. Does not return if a check fails. */
-static void seed_run(uint64_t seed)
+static void seed_run_and_count(uint64_t seed)
 {
     struct sim_plan plan;
     struct run_result result;
@@ -205,7 +218,7 @@ static _Noreturn void sim_worker_run(unsigned job)
         uint64_t i = shared->next++;
         if (i >= options.seeds) break;
         shared->running[job] = options.first_seed + i;
-        seed_run(options.first_seed + i);
+        seed_run_and_count(options.first_seed + i);
     }
     exit(0);
 }
@@ -216,7 +229,7 @@ static _Noreturn void sim_worker_run(unsigned job)
 static void canary_plan(struct sim_plan *plan, uint64_t seed)
 {
     plan_of_seed(plan, seed);
-    plan_spare_machine(plan);
+    plan_spare_machine(plan); /* inject no faults into the state machine */
     plan->nodes = 3;
     plan->lying_disk = true;
     plan->faults_from_bootstrap = false;
@@ -289,12 +302,14 @@ static void run_all(void)
     }
 }
 
+/* Whether the plugin has this name. Call only between seeds, because the lookup resets the plugin's first copy. */
 static bool runs_machine(const char *name)
 {
     return strcmp(copies_fresh(copies, 0)->name, name) == 0;
 }
 
-/* Whether a counter applies to the state machine under test. This relies on the order of enum count. */
+/* Whether a counter applies to the state machine under test. enum count lists the common counters first, then those
+ * of the accounts (from COUNT_WAITED), and then those of the locks (from COUNT_FIRED). */
 static bool machine_has_count(unsigned count)
 {
     return count < COUNT_WAITED || runs_machine(count < COUNT_FIRED ? AUDIT_ACCOUNTS : AUDIT_LOCKS);
@@ -413,9 +428,9 @@ static bool memory_is_untested(void)
     return is_untested;
 }
 
-/* Whether a run of the accounts or the locks has missed one of their edge cases. Rarer cases are required only after
- * more seeds. */
-static bool limits_are_untested(void)
+/* Whether a run of the accounts or the locks has missed an edge case. Rarer cases are required only after more
+ * seeds. Runs without --second are exempt, because some cases need an upgrade. */
+static bool edge_cases_are_untested(void)
 {
     enum { SEEDS_MIN = 16, LOCKS_SEEDS_MIN = 200, RARE_SEEDS_MIN = 400 };
     bool is_untested = false;
@@ -434,12 +449,12 @@ static bool limits_are_untested(void)
     return is_untested;
 }
 
-/* Whether a run of kv has missed one of the cases of the witness's service. */
+/* Whether a run of kv has missed a kind of call to the simulated service (service.c). */
 static bool service_is_untested(void)
 {
     enum { SEEDS_MIN = 48 };
     bool is_untested = false;
-    if (strcmp(copies_fresh(copies, 0)->name, "kv") != 0 || shared->done < SEEDS_MIN) return false;
+    if (!runs_machine("kv") || shared->done < SEEDS_MIN) return false;
     for (unsigned i = COUNT_CALLS; i <= COUNT_REPEATED_STEPS; i++) is_untested |= shared->counts[i] == 0;
     if (is_untested) printf("a count of the service is 0: that case is untested\n");
     return is_untested;
@@ -567,7 +582,7 @@ int main(int argc, char **argv)
     /* A single seed runs in this process, so that gdb works. */
     if (options.one_seed) {
         sim_catch_signals();
-        seed_run(options.first_seed);
+        seed_run_and_count(options.first_seed);
         return 0;
     }
 
@@ -583,5 +598,5 @@ int main(int argc, char **argv)
     run_all();
     summary_print(now_us(CLOCK_MONOTONIC) - begin_us);
     if (options.only_slow) return shared->failed == 0 && !slowness_is_untested() ? 0 : 1;
-    return shared->failed == 0 && !memory_is_untested() && !limits_are_untested() && !service_is_untested() ? 0 : 1;
+    return shared->failed == 0 && !memory_is_untested() && !edge_cases_are_untested() && !service_is_untested() ? 0 : 1;
 }

@@ -4,7 +4,8 @@
  * saved command, or elsewhere. A11: observers get the committed commands in order, each once. They save the cluster's
  * id with the position, and start over when the cluster begins a new incarnation.
  *
- *   DISCONNECTED -> CONNECTING [dial] -> FOLLOWING [granted] -> DISCONNECTED [ended]     killed: DISCONNECTED, as another process
+ *   DISCONNECTED -> CONNECTING [dial] -> FOLLOWING [granted] -> DISCONNECTED [ended]
+ *   A killed observer returns to DISCONNECTED, as another process.
  *
  * An observer reads entries directly from the node's *ring*, a circular buffer in shared memory. The node never
  * waits for an observer, so a slow one is *lapped*: the entries that it needs are overwritten, and it has to ask the

@@ -51,7 +51,9 @@ void service_follow(const struct member *m, struct sight now, struct lockstep_ca
     call->write(call, &now, sizeof now);
     if (m->world->faults_on && random_chance(r, 1, 16)) {
         for (unsigned i = 0; i < SIGHTS_A_WRITE; i++) copies[i] = now;
-        const uint64_t writes_min = random_chance(r, 1, 8) ? STEP_LARGE_BYTES / sizeof copies : 0; /* SV21 */
+
+        /* Occasionally write enough to make a large step (SV21). */
+        const uint64_t writes_min = random_chance(r, 1, 8) ? STEP_LARGE_BYTES / sizeof copies : 0;
         for (uint64_t i = writes_min + random_below(r, LARGE_WRITES_MAX); i > 0; i--)
             call->write(call, copies, sizeof copies);
         sim_process_spend(random_below(r, 50 * SIM_MS)); /* so that the second chunk comes later than the first */

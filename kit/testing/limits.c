@@ -1,13 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* limits.c - runs a script of entities with tiny limits, and checks through the runtime's lists that no work is lost
- * (Y27).
- * Each command or tick gets a single turn, so messages wait while later lines run. Every few lines the quota
- * changes, a job of each queue loses its only attempt, and the lists are counted. Thread: main. */
+/* limits.c - reruns a test script against an entity state machine under tiny limits, and checks that every message
+ * and job is accounted for (Y27 work-is-conserved). Thread: main.
+ * Each command or tick gets a single turn, that is, one handler call, so messages wait while later lines run. Every
+ * few lines the quota changes, a job of each queue loses its only attempt, and the runtime's lists are counted. */
 #include <inttypes.h>
 #include <stdarg.h>
 
 #include "kit/testing/probes.h"
 
+/* Average intervals: each line's seed decides at random. */
 enum { LINES_PER_CHECK = 8, LINES_PER_QUIET_MOMENT = 32 };
 #define QUOTA_AMPLE (UINT64_C(1) << 40)
 
@@ -46,7 +47,7 @@ static uint64_t limits_count_waiting(struct child_process *child)
     return count;
 }
 
-/* A dead letter counts once for each copy. */
+/* One dead letter can represent several identical messages, so sum the copies. */
 static uint64_t limits_count_dead_letters(struct child_process *child)
 {
     struct pb_list_dead_letters_response page = {0};
@@ -92,7 +93,8 @@ static void limits_count_jobs(struct limits_run *run, struct word queue)
     run->listed.failed_jobs += limits_count_queue(&run->runner.child, queue, true);
 }
 
-/* Make one job fail permanently: allow a single attempt, take the job as a worker, and let the lease expire. */
+/* Make one job fail permanently: allow a single attempt, take the job as a worker, and let the lease expire. In a
+ * script, "!" marks an operator's command, "." a verb of the runtime, and "+" advances the clock. */
 static void limits_lose_job(struct limits_run *run, struct word queue)
 {
     if (!limits_run_format(run, "! .configure %.*s attempts=1", WORD_WHOLE(queue))) return;
@@ -111,7 +113,7 @@ static bool limits_check_lists(struct limits_run *run)
                                      .settled = child_process_usage(child).settled,
                                      .dead_letters = limits_count_dead_letters(child)};
     limits_visit_queues(run, limits_count_jobs);
-    if (child->pid == 0) return false;
+    if (child->pid == 0) return false; /* the state machine's process has died, so the counts are incomplete */
 
     /* Every message or job that was ever created is either settled or on exactly one list. */
     if (listed->caused == listed->settled + waiting + listed->jobs + listed->failed_jobs + listed->dead_letters)
@@ -124,7 +126,7 @@ static bool limits_check_lists(struct limits_run *run)
     return false;
 }
 
-/* Choose a quota that is ample, barely sufficient, or exceeded more than twice, because the runtime behaves
+/* Choose a quota that is ample, barely sufficient, or less than half of the usage, because the runtime behaves
  * differently in each case (Y26). */
 static bool limits_change_quota(struct limits_run *run, uint64_t draw)
 {
@@ -167,7 +169,8 @@ static bool limits_run_line(struct limits_run *run, const struct script_line *li
     }
     if (script_runner_has_waiting(runner)) counts->lines_with_waiting++;
 
-    /* Some invariants hold only when no message is waiting, so create such a moment now and then. */
+    /* Some invariants hold only when no message is waiting, so create such a moment now and then. A remainder of 1
+     * never coincides with the check below. */
     if (runner->machine->info.has_invariant && line->seed % LINES_PER_QUIET_MOMENT == 1)
         return limits_lift(run) && limits_impose(run);
 
@@ -183,6 +186,8 @@ bool limits_hold(const struct recording *recording, struct violation *ret)
     struct limits_counts *counts = recording->limits_counts != NULL ? recording->limits_counts : &ignored;
 
     bool holds = script_runner_open_test(&run.runner, recording->runner.machine, true) && limits_impose(&run);
+
+    /* failure.line_count is the cursor, so a failure records how many lines reproduce it. */
     while (holds && run.runner.broken[0] == 0 && run.failure.line_count < recording->line_count)
         holds = limits_run_line(&run, &SCRIPT_LINES(*recording->script)[run.failure.line_count++], counts);
     holds = holds && limits_lift(&run) && limits_check_lists(&run);

@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* pb.h - the messages of entities.proto, jobs.proto and shards.proto, and those of lockstep.proto that the C client needs, as plain
- * structs: AskRequest is struct pb_ask_request. Pure functions; any thread.
+/* pb.h - the messages of entities.proto, jobs.proto and shards.proto, and those of lockstep.proto that the C client
+ * needs, as plain structs: AskRequest is struct pb_ask_request. Pure functions; any thread.
  *
- * State machine runtimes use these messages too. So unlike protobuf-c, this needs no library, and copies and allocates nothing: a
- * struct that was read points into its bytes. generate.py writes the structs and their tables.
+ * State machine runtimes use these messages too. So unlike protobuf-c, this needs no library, and copies and allocates
+ * nothing: a struct that was read points into its bytes. generate.py writes the structs and their tables.
  *
  *     struct pb_take_response response;
  *     if (pb_read(bytes, &response))
@@ -89,7 +89,8 @@ char *pb_write_as(const struct pb_type *type, void *to, const void *message);
 bool pb_append_as(const struct pb_type *type, struct buffer *to, const void *message);
 #define pb_append(to, ...) pb_append_as(PB_TYPE_OF((__VA_ARGS__)), to, __VA_ARGS__)
 
-/* The value of a field that is a number, a bool or an enum. The second function returns false if the value is too large. */
+/* The value of a field that is a number, a bool or an enum. The second function returns false if the value is too
+ * large. */
 uint64_t pb_number(const struct pb_field *field, const void *message);
 bool pb_set_number(const struct pb_field *field, void *message, uint64_t value);
 

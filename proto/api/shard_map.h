@@ -38,7 +38,8 @@ struct shard_map {
     struct shard shards[SHARDS_MAX + 1]; /* by number, from 1 */
 };
 
-/* Read a message into a map that is all zero. false = the message is no valid map; `map` then has a part of the message. */
+/* Read a message into a map that is all zero. false = the message is no valid map; `map` then has a part of the
+ * message. */
 bool shard_map_read(struct shard_map *map, const struct pb_shard_map *message);
 
 /* Encode a ShardMap, of at most SHARD_MAP_BYTES_MAX. Returns its end. */
@@ -47,7 +48,8 @@ char *shard_map_write(char *to, const struct shard_map *map);
 /* The record of a shard, which points into the map. */
 struct pb_shard_record shard_map_record(const struct shard_map *map, uint32_t number);
 
-/* Merge newer information from `news`, a map of the same application. Returns whether anything but the mark was newer. */
+/* Merge newer information from `news`, a map of the same application. Returns whether anything but the mark was
+ * newer. */
 bool shard_map_merge(struct shard_map *map, const struct shard_map *news);
 
 /* A rejoin gives each new cluster id a version that is a multiple of this step, and higher than in all earlier

@@ -640,8 +640,9 @@ static void server_configure(void *codec, nghttp2_session_callbacks *callbacks, 
     nghttp2_session_callbacks_set_on_frame_send_callback(callbacks, server_on_frame_sent);
     nghttp2_session_callbacks_set_on_stream_close_callback(callbacks, server_on_close);
 
-    /* HTTP's rules are stricter than other gRPC servers, and clients break them: Go's client for etcd 3.5.0 sends its list of
-     * endpoints as :authority. So server_on_header() checks what a call depends on, and nothing reads the authority. */
+    /* HTTP's rules are stricter than other gRPC servers, and clients break them: Go's client for etcd 3.5.0 sends its
+     * list of endpoints as :authority. So server_on_header() checks what a call depends on, and nothing reads the
+     * authority. */
     nghttp2_option_set_no_http_messaging(option, 1);
     nghttp2_option_set_max_continuations(option, 8);
 

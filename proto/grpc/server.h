@@ -13,8 +13,8 @@
  * 4  The memory of a connection has two limits. Messages may use limits.messages_bytes_max; a call that would exceed
  *    this limit ends with RESOURCE_EXHAUSTED. The protocol, including nghttp2, may use GRPC_CONN_BYTES + calls_max *
  *    GRPC_CALL_BYTES; exceeding this limit ends the connection, which no correct client reaches.
- * 5  An error of the client ends its call with a status if possible, and the connection otherwise. A connection that has
- *    failed has no open call after grpc_conn_receive() or grpc_conn_send().
+ * 5  An error of the client ends its call with a status if possible, and the connection otherwise. A connection that
+ *    has failed has no open call after grpc_conn_receive() or grpc_conn_send().
  * 6  The calls of a connection send round-robin, so a large reply holds up no other call. */
 #ifndef LOCKSTEP_PROTO_GRPC_SERVER_H
 #define LOCKSTEP_PROTO_GRPC_SERVER_H

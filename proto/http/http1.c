@@ -471,7 +471,8 @@ size_t http1_response_head(char *to, int status, const char *content_type, const
     if (body_bytes == HTTP1_CHUNKED) strcpy(length, "Transfer-Encoding: chunked\r\n");
     if (body_bytes < HTTP1_UNTIL_CLOSE) snprintf(length, sizeof length, "Content-Length: %zu\r\n", body_bytes);
 
-    /* Without X-Accel-Buffering, nginx holds a stream back until its buffer is full. A client of HTTP/1.0 needs "keep-alive". */
+    /* Without X-Accel-Buffering, nginx holds a stream back until its buffer is full. A client of HTTP/1.0 needs
+     * "keep-alive". */
     int used = snprintf(to, HTTP1_RESPONSE_HEAD_BYTES_MAX,
                         "HTTP/1.1 %d %s\r\nDate: %s\r\n%sContent-Type: %s\r\n%s%sConnection: %s\r\n\r\n", status,
                         http1_reason(status), date, body_bytes >= HTTP1_UNTIL_CLOSE ? "X-Accel-Buffering: no\r\n" : "",

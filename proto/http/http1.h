@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* http1.h - reads requests of HTTP/1.1 with llhttp, and writes the heads of responses. No I/O. Thread: that of the pool.
+/* http1.h - reads requests of HTTP/1.1 with llhttp, and writes the heads of responses. No I/O. Thread: that of the
+ * pool.
  * Requests that two parsers could understand differently (request smuggling) are rejected, and the connection is
  * closed: a bare CR or LF, a folded line, white space before the colon, two Content-Length or Host lines, both
  * Content-Length and Transfer-Encoding. A known header is honoured or rejected; unknown headers are ignored.
@@ -62,9 +63,9 @@ struct http1_reader {
 /* Continue parsing the current request. Takes time linear in n, and no bytes of the next request.
  * ret   the request as far as it is known
  * used  the caller passes the other bytes again. Only a head that is incomplete is left.
- * Returns 0: call again with more bytes. 100: the same, and the client waits for HTTP1_CONTINUE before it sends the body; this
- * comes once. 200: the request is complete, and further calls return the same. Any other value is the HTTP status of a
- * rejection: send it and close the connection, because the beginning of the next request is not known. */
+ * Returns 0: call again with more bytes. 100: the same, and the client waits for HTTP1_CONTINUE before it sends the
+ * body; this comes once. 200: the request is complete, and further calls return the same. Any other value is the HTTP
+ * status of a rejection: send it and close the connection, because the beginning of the next request is not known. */
 int http1_read(struct http1_reader *reader, const uint8_t *bytes, size_t n, struct http1_request *ret, size_t *used);
 
 /* Free the current request, if there is one. */

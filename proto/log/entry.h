@@ -7,7 +7,8 @@
  *   32 term u64         40 time_ns u64                   48 first_position u64
  *   56 group u32        60 previous_crc u32 (header_crc of the previous entry)
  *
- * A command is a 32-byte header, its payload and its client's name, padded with zeros to a multiple of 8. The zeros are checked.
+ * A command is a 32-byte header, its payload and its client's name, padded with zeros to a multiple of 8. The zeros are
+ * checked.
  *    0 bytes u32 (of the payload)  4 kind u16  6 client_bytes u16  8 session u64  16 seq u64  24 zero u64
  * client_bytes includes the name's final zero. It is 0 for a command without a name.
  * A command without a session may still have a seq, by which a forwarding follower recognises the command.
@@ -55,8 +56,8 @@ enum entry_flag {
     ENTRY_REWINDS = 2, /* log time may be earlier than in the previous entry (M12) */
 };
 
-/* What a command or a query is, as in enum Kind of the client API. The runner keeps the sessions. Commands for sessions have
- * no payload, unless noted. */
+/* What a command or a query is, as in enum Kind of the client API. The runner keeps the sessions. Commands for sessions
+ * have no payload, unless noted. */
 enum command_kind {
     COMMAND_MACHINE = 0,
     /* session: id of the new session.
@@ -154,7 +155,8 @@ static inline size_t command_bytes(size_t payload_bytes)
  * command_bytes(header->bytes + header->client_bytes). Returns the number of bytes written. */
 size_t command_write(uint8_t *at, const struct command_header *header, const void *payload, const char *client);
 
-/* Whether these bytes are a client's name with its final zero, or no bytes at all. A name is printable ASCII without spaces. */
+/* Whether these bytes are a client's name with its final zero, or no bytes at all. A name is printable ASCII without
+ * spaces. */
 bool command_client_is_valid(const void *client, size_t client_bytes);
 
 /* Complete an entry whose body is already in place, following the header. The function sets magic, version and both

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* context.c - turns the files into OpenSSL's settings for all roles. Thread: the owner's.
- * Only the CA file is trusted, never the system's CAs. Sessions are not resumed, so each connection shows a certificate.
+ * Only the CA file is trusted, never the system's CAs. Sessions are not resumed, so each connection shows a
+ * certificate.
  *
  * A context is one loaded set of CAs, certificate, key and revocation lists. A reload creates a new context.
  * Contexts are reference-counted, because open connections keep using the one with which they began. */

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* socket.h - recv() and sendmsg() on a connected, non-blocking socket, with TLS or in plain text. For the few busy
- * connections of peers and of the C client. Thread: the owner's. Owns: the codec and two buffers, but not the descriptor.
+ * connections of peers and of the C client. Thread: the owner's. Owns: the codec and two buffers, but not the
+ * descriptor.
  *
  * TLS adds three duties for the caller:
  * 1  tls_socket_receive() drives the handshake. Until tls_socket_is_ready(), sending gives EAGAIN: wait for input.

@@ -134,8 +134,8 @@ void tls_close(struct tls *tls);
 /* Take input until the input is used up or `to` is full. An incomplete record is kept inside. With a capacity of
  * input->left + TLS_RECORD_BYTES, neither input nor plain text is left over.
  * ret_bytes  plain text written to `to`; also set on an error, and these bytes are authentic
- * Errors     EHANDSHAKE: rejected by either end; EPROTO: a corrupt record; ECLOSED: the other end has sent close_notify,
- *            but may still read. Later calls return the same error. */
+ * Errors     EHANDSHAKE: rejected by either end; EPROTO: a corrupt record; ECLOSED: the other end has sent
+ *            close_notify, but may still read. Later calls return the same error. */
 int tls_decrypt(struct tls *tls, struct tls_input *input, uint8_t *to, size_t capacity, size_t *ret_bytes);
 
 /* Write the codec's own output to `to`, then as much of the plain text as fits. Small parts share a record. No plain

@@ -53,6 +53,7 @@ void node_modules_control_work(struct node *node)
     MODULES(WORK);
 }
 
+/* The earliest deadline of the Raft core, the postponed slow steps and all modules. */
 uint64_t node_deadline_ns(const struct node *node)
 {
     uint64_t first_ns = node_is_operational(node) ? node->effects.deadline_ns : UINT64_MAX;

@@ -6,6 +6,9 @@
  * Thread: the loop calls every function except node_work(). Callbacks are called from node_drain(), never from the
  * function that made the request.
  *
+ * A node is "operational" once it belongs to a cluster and has opened its storage and Raft core. The "ring" is the
+ * in-memory buffer of recent log entries. A "peer number" is a local array index, unlike a member's cluster-wide id.
+ *
  * One loop iteration is one call of node_drain(). That call passes all received events to the Raft core, seals the
  * open entry if this node leads, performs the core's effects, and sends. I/O callbacks only queue work. */
 #ifndef LOCKSTEP_SERVER_NODE_H
@@ -57,7 +60,7 @@ static inline uint64_t node_read_queue_bytes(uint64_t command_bytes_max)
     return bytes;
 }
 
-/* R10: how many uncommitted bytes a ring of this size allows. */
+/* How many uncommitted bytes a ring of this size allows (R10). */
 static inline uint64_t node_ring_share(uint64_t ring_bytes)
 {
     uint64_t share = ring_bytes / RING_PER_UNCOMMITTED;
@@ -70,7 +73,7 @@ struct node_member_options {
     char peer[NODE_ADDRESS_BYTES_MAX];
 };
 
-/* I2: the operator's order to bootstrap a new cluster. */
+/* The operator's order to bootstrap a new cluster (I2). */
 enum node_init {
     NODE_INIT_NONE,
     NODE_INIT_ORDERED,
@@ -98,10 +101,10 @@ struct node_options {
 
     uint64_t election_timeout_ns, heartbeat_ns;
     enum node_init init;      /* for tests: as if node_cluster_init() were called continuously */
-    bool allows_shards;       /* X1: otherwise a machine that says that it is a shard is halted */
+    bool allows_shards;       /* otherwise a machine that says that it is a shard is halted (X1) */
     bool is_read_only;        /* as the leader, append no command and no tick */
-    char trusted_peers[1024]; /* I4: names, with commas, that may lead this node whatever its log and its file say */
-    /* R5: linearizable reads need no round, as long as the clocks drift apart by less than 5 %. */
+    char trusted_peers[1024]; /* names, with commas, that may lead this node whatever its log and its file say (I4) */
+    /* Linearizable reads need no round, as long as the clocks drift apart by less than 5 % (R5). */
     bool lease_reads;
 
     uint32_t command_bytes_max, entry_bytes_max;
@@ -131,18 +134,18 @@ struct node_options {
     struct node_build build; /* set by the server; tests simulate other builds */
     /* The configured plugin. The log decides whether this file runs (U1). Must stay valid until node_close(). */
     const struct plugin_file *plugin;
-    char substitute_for[65]; /* U7: `plugin` runs in place of the version with this SHA-256 prefix; "" = none */
-    bool names_are_proven;   /* I4: every peer has shown a certificate with its name */
+    char substitute_for[65]; /* `plugin` runs in place of the version with this SHA-256 prefix (U7); "" = none */
+    bool names_are_proven;   /* every peer has shown a certificate with its name (I4) */
     bool files_travel;       /* plugins may be sent to peers and fetched from them (U8) */
-    /* U8: whether a file may be copied from this data directory of another node; NULL = from none. Thread: control. */
+    /* Whether a file may be copied from this data directory of another node (U8); NULL = from none. Thread: control. */
     bool (*trusts_directory)(const char *path);
 
     enum confinement confinement; /* the sandbox of the state machine's process (X12) */
-    uint64_t call_timeout_ns;     /* X9: how long one call into the machine may take */
-    uint64_t memory_bytes;        /* X3: how much a machine may allocate; 0 = no limit */
-    uint64_t stuck_after_ns;      /* O9: a job or a waiting message of this age is a problem */
-    bool stops_on_fault;          /* X5: as the leader, never decide without the operator */
-    uint64_t machine_delay_ns;    /* X3: the node only votes for this long, before it starts its machine */
+    uint64_t call_timeout_ns;     /* how long one call into the machine may take (X9) */
+    uint64_t memory_bytes;        /* how much a machine may allocate (X3); 0 = no limit */
+    uint64_t stuck_after_ns;      /* a job or a waiting message of this age is a problem (O9) */
+    bool stops_on_fault;          /* as the leader, leave recovery from a fault to the operator (X5) */
+    uint64_t machine_delay_ns;    /* the node only votes for this long, before it starts its machine (X3) */
 
     const struct disk *disk;
     const struct kv *kv;
@@ -279,7 +282,7 @@ struct node_command {
     const uint8_t *payload;
     uint32_t payload_bytes;
     bool waits;   /* the caller repeats the command until there is space, so EFULL does not count as a rejection */
-    bool rewinds; /* M12: set log time back to the majority's time. The kind must be COMMAND_TICK. Not forwarded. */
+    bool rewinds; /* set log time back to the majority's time (M12). The kind must be COMMAND_TICK. Not forwarded. */
     /* If the leader is lost, wait for the next leader and look for the command in the log (M13). The outcome is then
      * rarely EUNKNOWN, but may arrive after the outcomes of later commands. Only for a state machine command without
      * a session or an idempotency key. */
@@ -335,7 +338,7 @@ bool node_query_cancel(struct node *node, uint32_t place, uint64_t tag);
 struct node_watch_view {
     struct topics *topics;
     log_position last; /* for topics_next() */
-    bool is_current;   /* W6: the machine has applied all that was committed two seconds ago */
+    bool is_current;   /* the machine has applied all that was committed two seconds ago (W6) */
 };
 
 /* The events and commands that watchers may read, valid until the next iteration. A watcher is a struct subscriber.
@@ -464,7 +467,7 @@ uint64_t node_cluster_id(const struct node *node);
 /* The size of the largest command that this node accepts as a leader, and of the largest query. */
 uint32_t node_command_bytes_max(const struct node *node);
 
-/* R10: whether this node's ring has space for larger entries than the cluster accepts. If so, ret names the member
+/* Whether this node's ring has space for larger entries than the cluster accepts (R10). If so, ret names the member
  * whose ring is too small. */
 bool node_limits_why(const struct node *node, char ret[TRANSPORT_REASON_BYTES_MAX]);
 
@@ -494,14 +497,14 @@ struct node_counters {
     uint64_t commands_appended, entries_appended, bytes_appended;
     uint64_t append_entries_sent, elections, rejected_full, frames_refused;
     uint64_t commands_applied;                     /* without replays */
-    uint64_t doubts_answered, doubts_not_appended; /* M13: commands whose outcome this node has found in its log */
-    uint64_t terms_refused;    /* R12: messages rejected because their term was too far above this node's */
+    uint64_t doubts_answered, doubts_not_appended; /* commands whose outcome this node has found in its log (M13) */
+    uint64_t terms_refused;    /* messages rejected because their term was too far above this node's (R12) */
     uint64_t observer_entries; /* entries sent to observers from the log on the disk */
-    uint64_t state_differs;    /* D1: how often an alarm began because hashes differ */
-    uint64_t machine_starts;   /* X1: processes that were started, also for dry runs and upgrades */
+    uint64_t state_differs;    /* how often an alarm began because hashes differ (D1) */
+    uint64_t machine_starts;   /* processes that were started, also for dry runs and upgrades (X1) */
     uint64_t machine_faults;   /* how often the state machine's process crashed or was killed (X3) */
-    uint64_t state_transfers;  /* D3: states of other members that replaced this node's state */
-    uint64_t snapshots_restored, snapshots_rejected; /* N5: own snapshots that a child began to verify; that failed */
+    uint64_t state_transfers;  /* states of other members that replaced this node's state (D3) */
+    uint64_t snapshots_restored, snapshots_rejected; /* own snapshots: verifications begun, and failed (N5) */
     uint32_t append_entries_inflight_max;
 };
 
@@ -512,10 +515,10 @@ struct node_status {
     bool operational;
     bool ready;            /* /readyz: the cluster serves commands, and this node works and has caught up */
     const char *not_ready; /* the reason if ready is false; owned by the node */
-    bool machine_is_slow;  /* X9: a call into the machine has lasted 5 s */
+    bool machine_is_slow;  /* a call into the machine has lasted 5 s (X9) */
     bool machine_halted;   /* the state machine has failed twice at the same place in the log (X4) */
-    bool may_upgrade;      /* U1: all members are configured with one file, which is not known to have been active */
-    bool state_differs;    /* D2: this replica is stopped, because a majority has other hashes */
+    bool may_upgrade;      /* all members are configured with one file, which is not known to have been active (U1) */
+    bool state_differs;    /* this replica is stopped, because a majority has other hashes (D2) */
     struct machine_version version; /* the version that runs; the active version if none runs */
     uint64_t commands_skipped;      /* since the cluster's bootstrap */
     uint32_t format_level;
@@ -550,7 +553,7 @@ struct node_status {
     /* What the running change of members does; "" = no change runs here. */
     char change[TRANSPORT_REASON_BYTES_MAX];
 
-    /* O3: the problems that this node's modules have found. node_overview() has those of the whole cluster. */
+    /* The problems that this node's modules have found (O3). node_overview() has those of the whole cluster. */
     char warnings[NODE_WARNINGS_MAX][NODE_WARNING_BYTES];
     struct node_warned {
         enum problem_code code;
@@ -562,7 +565,7 @@ struct node_status {
 
 void node_status_read(struct node *node, struct node_status *ret);
 
-/* SV26: whether a client should keep waiting for the requests that it has sent to this node.
+/* Whether a client should keep waiting for the requests that it has sent to this node (SV26).
  * status  freshly read by node_status_read() */
 bool node_is_serving(struct node *node, const struct node_status *status);
 

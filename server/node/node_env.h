@@ -22,7 +22,7 @@ enum node_log_level { NODE_LOG_ERROR, NODE_LOG_WARN, NODE_LOG_INFO, NODE_LOG_DEB
 #define NODE_MODULE_DRY_RUN "dry-run"
 #define NODE_MACHINE_SAYS   ", saying: "
 
-/* X1: a child process with a runner in it. Thread: loop. The env wakes the loop for the runner, and when the process
+/* A child process with a runner in it (X1). Thread: loop. The env wakes the loop for the runner, and when the process
  * has exited. */
 struct node_process {
     void *memory;           /* the prepared channel; valid until `close` */

@@ -50,8 +50,8 @@ static void receive_partial(struct node *node, const struct transport_message *m
 static const struct message_rule {
     bool is_known;         /* receive_from_peer() has a case for the type */
     bool while_starting;   /* also handled by a node that is not operational; other messages are dropped then */
-    bool from_outsider;    /* I1: the sender need not have proven that it belongs to the cluster */
-    bool from_provisional; /* I4: needed to follow a leader that the log does not know; other messages need a member */
+    bool from_outsider;    /* the sender need not have proven that it belongs to the cluster (I1) */
+    bool from_provisional; /* also accepted from a leader that our log does not list as a member yet (I4) */
 } rules[] = {
     [MESSAGE_RAFT] = {.is_known = true, .from_provisional = true},
     [MESSAGE_BOOTSTRAP] = {.is_known = true, .while_starting = true, .from_outsider = true},
@@ -63,6 +63,8 @@ static const struct message_rule {
 };
 static_assert(sizeof rules / sizeof rules[0] == MESSAGE_TYPES, "every type of message needs a row");
 
+/* Deliver a message if `rules` allows it from this sender. A partial message, which is still arriving, can count as
+ * a sign of life. */
 static void receive_dispatch(struct node *node, const struct transport_message *message)
 {
     if (message->type == MESSAGE_HANGUP) {

@@ -136,7 +136,8 @@ void history_rewind(struct history *history, log_position position)
     history->marks_due = 0;
 }
 
-/* Drop the marks of the records that the next `bytes` overwrite, and mark the beginning of a command if a mark is due. */
+/* Drop the marks of the records that the next `bytes` overwrite, and mark the beginning of a command if a mark is
+ * due. */
 static void history_move_marks(struct history *history, log_position position, uint64_t bytes)
 {
     while (history->marks_first < history->marks_end &&

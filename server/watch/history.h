@@ -51,7 +51,8 @@ struct history_log {
 struct history *history_open(uint64_t capacity, const struct history_log *log);
 void history_close(struct history *history); /* takes NULL */
 
-/* Raise the capacity to this power of two. The records and the cursors stay. false = out of memory; nothing has changed. */
+/* Raise the capacity to this power of two. The records and the cursors stay. false = out of memory; nothing has
+ * changed. */
 bool history_grow(struct history *history, uint64_t capacity);
 
 /* Prepare to receive the records of this command, discarding any from this position on. If that would leave a gap,
@@ -61,7 +62,8 @@ void history_rewind(struct history *history, log_position position);
 /* Copy a record. false = the record is malformed or out of order (X1), and was not added. */
 bool history_add(struct history *history, const struct mailbox_record *record);
 
-/* The record that history_add() has just added. false = it is a command that has left the log; only ret->record.head is set. */
+/* The record that history_add() has just added. false = it is a command that has left the log; only ret->record.head is
+ * set. */
 bool history_last_added(const struct history *history, int64_t *budget, struct history_item *ret);
 
 /* The first position from which no event is lost; or no command, if `commands` is set. */

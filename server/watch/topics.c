@@ -11,6 +11,16 @@
  *   the history                       ├─────────────────────┤   is read record by record
  *   the topic's copies                      first ├─────────┤   are complete from `first` on, however old that is
  *
+ * The diagram shows a new or busy topic. A quiet topic's copies can reach back further than the history.
+ *
+ * A subscriber is TAKEN while the owner reads from it. topics_wait() then chooses one of three paths:
+ *
+ *   TAKEN -> READY                         there is more to read
+ *   TAKEN -> ASLEEP -> READY               everything is read; wait for a matching event
+ *   TAKEN -> QUEUED -> SEARCHED -> READY   wait for the next shared search, and then take part in it
+ *
+ * topics_take_ready() turns READY into TAKEN again.
+ *
  * When a member fails, thousands of subscribers reconnect here with bookmarks before `first`. Scanning the history once
  * for each of them would be too slow. They share one search instead, which passes over the name log once, and moves
  * each cursor to the subscriber's next event.
@@ -73,7 +83,7 @@ struct topics {
     uint64_t history_bytes, copies_bytes_max;
     bool expects_subscribers; /* until set, the history is small, without topics or names (W10) */
     struct name_log *names;
-    struct prefix_node *prefixes[2], *whole_names[2]; /* the index, by history_cursor.commands */
+    struct prefix_node *prefixes[2], *whole_names[2]; /* [false] indexes topics of events, [true] topics of commands */
     struct topic_queue by_age, unused; /* all topics by aged_at_ns; and the topics without subscribers, oldest first */
     LIST_HEAD(, topic) by_size[TOPIC_SIZE_CLASSES]; /* by the leading zeros of topic.bytes, so the largest come first */
     LIST_HEAD(, topic) pending;                     /* topics with a wake_position */
@@ -120,6 +130,7 @@ static struct topic *topics_match_next(struct topic_match *match, struct lockste
 /* Change the subscriber's state, and move the subscriber to the lists for that state. */
 static void subscriber_set_state(struct topics *topics, struct subscriber *subscriber, enum subscriber_state state)
 {
+    /* TAKEN and ASLEEP have no queue. SEARCHED is the last enumerator, so the array covers every state. */
     struct subscriber_queue *const queues[] = {[SUBSCRIBER_READY] = &topics->ready,
                                                [SUBSCRIBER_QUEUED] = &topics->queued,
                                                [SUBSCRIBER_SEARCHED] = &topics->searched};
@@ -615,7 +626,8 @@ __attribute__((noinline)) static void topics_distribute(struct topics *topics, b
 {
     struct history_item item;
 
-    /* Start the budget at zero, so that the negated result is the cost of reading the log. */
+    /* history_last_added() subtracts its cost from the budget, so starting at zero yields the negated cost. Even if
+     * the command has left the log, the call sets the item's place. */
     int64_t budget = 0;
     const bool is_known = history_last_added(topics->history, &budget, &item);
     *spent_bytes += (size_t)-budget;
@@ -648,6 +660,7 @@ bool topics_add(struct topics *topics, const struct mailbox_record *record, size
     return true;
 }
 
+/* Make `position` the next command to be added. This moves back for a replay, or forward over a gap. */
 void topics_rewind(struct topics *topics, log_position position)
 {
     const struct event_place place = {position, 0};

@@ -66,7 +66,8 @@ void topics_expire(struct topics *topics, uint64_t now_ns);
 bool topics_subscribe(struct topics *topics, struct subscriber *subscriber);
 void topics_unsubscribe(struct topics *topics, struct subscriber *subscriber);
 
-/* Make subscribers ready: wake those with new records up to `last`, and continue searching for those with old bookmarks.
+/* Make subscribers ready: wake those with new records up to `last`, and continue searching for those with old
+ * bookmarks.
  * last, budget  as for history_next() */
 void topics_work(struct topics *topics, log_position last, int64_t *budget);
 

@@ -5,7 +5,8 @@
  *
  *     order/42 place {"cents":1999}       Ask, or Read as a query          placed
  *     order/42                            Show                             order/42 placed running 0 {"cents":1999}
- *     .take payments {"count":2}          a verb, words, other fields      1-1798241114893-534 1 order/42 charge {...} */
+ *     .take payments {"count":2}          a verb, words, other fields      1-1798241114893-534 1 order/42 charge {...}
+ */
 #ifndef LOCKSTEP_STATEMACHINE_RECORDS_NOTATION_H
 #define LOCKSTEP_STATEMACHINE_RECORDS_NOTATION_H
 

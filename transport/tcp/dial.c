@@ -7,6 +7,9 @@
  * reply. Both nodes must accept each other's handshake before a message is sent. After a failed attempt or a lost
  * connection, the peer is dialled again with exponential back-off, and messages for it are rejected meanwhile.
  *
+ * Two similar fields record a rejected handshake: status.refuses if we rejected the peer or TLS failed, and
+ * status.refused if the peer rejected us.
+ *
  * An attempt that runs while the peer is still connected is a renewal: it replaces a connection that has outdated
  * certificates, without losing a byte (internal.h). The rules P1 to P8 are in transport/README.md. */
 #include <arpa/inet.h>
@@ -33,9 +36,9 @@ enum {
 
 /* --- failures --- */
 
-/* Choose the time of the next attempt. The back-off counts from the start of the previous attempt, so that an
- * unreachable peer is tried once a second, however long an attempt takes to fail. Jitter of up to half the back-off
- * keeps nodes from dialling each other at the same moment. */
+/* Choose the time of the next attempt. The back-off counts from the start of the previous attempt, so a slow failure
+ * is retried immediately, and a quick one within BACKOFF_MS_MAX. Jitter of up to half the back-off keeps nodes from
+ * dialling each other at the same moment. */
 static void peer_retry_later(struct peer *peer)
 {
     struct tcp *tcp = peer->tcp;
@@ -121,7 +124,7 @@ void tcp_out_lost(struct peer *peer, const char *format, ...)
     tcp_connection_close(&peer->retired);
 
     /* Drop the queued messages. The first may be partly written, so the queue cannot continue on a new connection.
-     * It would also keep the ring pinned while the peer is down. Raft resends the messages that matter. */
+     * It would also keep log entries pinned in memory while the peer is down. Raft resends what matters. */
     if (!sendq_empty(peer->queue)) sendq_clear(peer->queue, tcp->owner.ring(tcp->owner.context));
 
     if (peer->status.connected_out) tcp_wake(tcp);
@@ -190,7 +193,7 @@ static void peer_resolved(uv_getaddrinfo_t *request, int status, struct addrinfo
     }
 
     uv_freeaddrinfo(found);
-    tcp_handle_gone(tcp);
+    tcp_handle_gone(tcp); /* releases the count that peer_dial() took for the lookup */
 }
 
 /* Begin an attempt. A host name is resolved anew each time, off the loop's thread, because the peer may have moved. */
@@ -282,6 +285,8 @@ static void attempt_connected(struct peer *peer)
 {
     const struct tls_policy *policy = peer->tcp->tls;
     struct tls_socket *socket = &peer->attempt->socket;
+
+    /* With TLS_ACCEPT, a node accepts TLS from others, but still dials in plain text. */
     bool plain = policy == NULL || policy->peers == TLS_ACCEPT || peer->plain_next;
     int error = socket_error(socket->fd);
     peer->plain_next = false; /* the next attempt tries TLS again */
@@ -389,13 +394,14 @@ static void attempt_read_reply(struct peer *peer)
     struct peer_handshake_reply reply;
     struct peer_header header;
     int rc = tcp_greeting_read(c, &header);
-    if (rc == 0) return;
+    if (rc == 0) return; /* incomplete; 1 means a whole message, and a negative value an error */
 
     if (rc == 1 && header.type != MESSAGE_HANDSHAKE_REPLY) rc = LOCKSTEP_EPROTO;
     const bool is_reply = rc == 1;
     if (is_reply) rc = peer_handshake_reply_read(c->greeting + PEER_HEADER_BYTES, header.fields_bytes, &reply);
 
-    /* In an unknown layout only the format levels are readable. The owner derives the reason from those. */
+    /* In an unknown layout only the format levels are readable, and reply.accepted is false. The owner derives the
+     * reason for the rejection from those levels. */
     if (is_reply && rc == LOCKSTEP_EVERSION) {
         const struct transport_owner *owner = &peer->tcp->owner;
         reply.code = owner->handshake_check(owner->context, &(unsigned){peer->number}, &reply.handshake, reply.reason);
@@ -483,7 +489,8 @@ void tcp_dialled_event(struct connection *c, bool readable, bool failed)
     default: lk_unreachable();
     }
 
-    /* The handlers may have closed or promoted the connection, so check its role again. */
+    /* The handlers may have closed or promoted the connection, so check its role again. A closed connection remains
+     * valid until libuv's close callback. */
     if (c == peer->attempt && failed)
         attempt_fail(peer, "connection to %s failed", peer->address);
     else if (c == peer->out && failed)

@@ -90,32 +90,39 @@ struct lockstep_fault {
 
 /* clang-format off */
 /* In this phase, on this message, call the handler; then enter the next phase. */
-#define LOCKSTEP_ON(phase, message, handler, next) {LOCKSTEP_MESSAGE, phase, next, &message##_layout, handler, 0, NULL, 0}
+#define LOCKSTEP_ON(phase, message, handler, next) \
+    {LOCKSTEP_MESSAGE, phase, next, &message##_layout, handler, 0, NULL, 0}
 
 /* Like LOCKSTEP_ON, and the client's reply has a record of the layout `answer`. The schema of the HTTP API shows that
  * layout. */
-#define LOCKSTEP_ON_REQUEST(phase, message, handler, next, answer) {LOCKSTEP_MESSAGE, phase, next, &message##_layout, handler, 0, &answer##_layout, 0}
+#define LOCKSTEP_ON_REQUEST(phase, message, handler, next, answer) \
+    {LOCKSTEP_MESSAGE, phase, next, &message##_layout, handler, 0, &answer##_layout, 0}
 
 /* Like LOCKSTEP_ON, but no client and no worker may send the message. */
-#define LOCKSTEP_ON_INTERNAL(phase, message, handler, next) {LOCKSTEP_MESSAGE, phase, next, &message##_layout, handler, 0, NULL, LOCKSTEP_ENTITIES_ONLY}
+#define LOCKSTEP_ON_INTERNAL(phase, message, handler, next) \
+    {LOCKSTEP_MESSAGE, phase, next, &message##_layout, handler, 0, NULL, LOCKSTEP_ENTITIES_ONLY}
 
 /* Like LOCKSTEP_ON_INTERNAL, but a worker may send the message as its answer to a job of this entity. */
-#define LOCKSTEP_ON_WORKER(phase, message, handler, next) {LOCKSTEP_MESSAGE, phase, next, &message##_layout, handler, 0, NULL, LOCKSTEP_WORKERS}
+#define LOCKSTEP_ON_WORKER(phase, message, handler, next) \
+    {LOCKSTEP_MESSAGE, phase, next, &message##_layout, handler, 0, NULL, LOCKSTEP_WORKERS}
 
 /* A query, which is not written to the log. The handler may only answer or reject; its changes to the record are
  * discarded. */
-#define LOCKSTEP_ON_QUERY(phase, message, handler, answer) {LOCKSTEP_QUERY, phase, LOCKSTEP_SAME, &message##_layout, handler, 0, &answer##_layout, 0}
+#define LOCKSTEP_ON_QUERY(phase, message, handler, answer) \
+    {LOCKSTEP_QUERY, phase, LOCKSTEP_SAME, &message##_layout, handler, 0, &answer##_layout, 0}
 
 /* A message or a job of this entity could not be handled, and comes back. Without such a rule it becomes a dead
  * letter. */
-#define LOCKSTEP_ON_RETURN(phase, message, handler, next) {LOCKSTEP_RETURN, phase, next, &message##_layout, handler, 0, NULL, 0}
+#define LOCKSTEP_ON_RETURN(phase, message, handler, next) \
+    {LOCKSTEP_RETURN, phase, next, &message##_layout, handler, 0, NULL, 0}
 
 /* An entity that has this entity as its supervisor has stopped. */
 #define LOCKSTEP_ON_FAULT(phase, handler, next) {LOCKSTEP_FAULT, phase, next, NULL, handler, 0, NULL, 0}
 
 /* The entity has been in this phase for duration_ns. The timer repeats while the entity stays in the phase. With a
  * duration of 0, only lockstep_timer_at() starts the timer. */
-#define LOCKSTEP_AFTER(duration_ns, phase, handler, next) {LOCKSTEP_TIMER, phase, next, NULL, handler, duration_ns, NULL, 0}
+#define LOCKSTEP_AFTER(duration_ns, phase, handler, next) \
+    {LOCKSTEP_TIMER, phase, next, NULL, handler, duration_ns, NULL, 0}
 
 #define LOCKSTEP_MILLISECONDS(n) ((uint64_t)(n) * 1000000)
 #define LOCKSTEP_SECONDS(n)      (LOCKSTEP_MILLISECONDS(n) * 1000)
@@ -400,9 +407,15 @@ __attribute__((format(printf, 2, 3))) static inline int lockstep_broken(struct l
 #ifdef __cplusplus
 extern "C++" {
 /* Return the address for a string key. This is the C++ implementation of LOCKSTEP_ADDRESS. */
-template <typename Char> lockstep_address lockstep_address_of(const char *type, Char *key) { return lockstep_address_text(type, key); }
+template <typename Char> lockstep_address lockstep_address_of(const char *type, Char *key)
+{
+    return lockstep_address_text(type, key);
+}
 /* Return the address for a numeric key. This is the C++ implementation of LOCKSTEP_ADDRESS. */
-static inline lockstep_address lockstep_address_of(const char *type, uint64_t key) { return lockstep_address_number(type, key); }
+static inline lockstep_address lockstep_address_of(const char *type, uint64_t key)
+{
+    return lockstep_address_number(type, key);
+}
 /* Return a pointer to a temporary record, valid until the end of the full expression. For LOCKSTEP_RECORD. */
 template <typename Record> const Record *lockstep_temporary(const Record &record) { return &record; }
 }
@@ -410,7 +423,8 @@ template <typename Record> const Record *lockstep_temporary(const Record &record
 #define LOCKSTEP_RECORD(message, ...) &message##_layout, lockstep_temporary<struct message>({__VA_ARGS__})
 #else
 #define LOCKSTEP_ADDRESS(type, key) \
-    _Generic((key), char *: lockstep_address_text, const char *: lockstep_address_text, default: lockstep_address_number)(type, key)
+    _Generic((key), char *: lockstep_address_text, const char *: lockstep_address_text, \
+        default: lockstep_address_number)(type, key)
 #define LOCKSTEP_RECORD(message, ...) &message##_layout, &(struct message){__VA_ARGS__}
 #endif
 

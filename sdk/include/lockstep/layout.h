@@ -77,7 +77,8 @@ struct lockstep_layout {
 
 /* Each argument becomes ", (struct, name, form, nested struct, is_required)". A marker is found by pasting it to a
  * prefix. The result is a macro only for a marker, and then pushes its own second argument before the default. */
-#define LOCKSTEP_PARSE(s, f, ...)          LOCKSTEP_CALL(LOCKSTEP_PARSE_FORM, s, LOCKSTEP_PICK(LOCKSTEP_IF_##f, (f, 0), ~))
+#define LOCKSTEP_PARSE(s, f, ...) \
+    LOCKSTEP_CALL(LOCKSTEP_PARSE_FORM, s, LOCKSTEP_PICK(LOCKSTEP_IF_##f, (f, 0), ~))
 #define LOCKSTEP_PARSE_FORM(s, f, needed)  , (s, LOCKSTEP_PICK(LOCKSTEP_AS_##f, (f, PLAIN, ~), ~), needed)
 #define LOCKSTEP_IF_REQUIRED(f)            ~, (f, 1)
 #define LOCKSTEP_AS_LIST(f)                ~, (f, LIST, ~)
@@ -110,36 +111,48 @@ struct lockstep_layout {
 
 /* The checks. `lockstep machine build` shows only the first that fails. */
 #define LOCKSTEP_CHECK_COUNT(s, f) \
-    LOCKSTEP_ASSERT(sizeof LOCKSTEP_QUOTE(f) == 1, #s "." LOCKSTEP_QUOTE(f) " is field 25 of at most 24; move some fields into a nested struct")
+    LOCKSTEP_ASSERT(sizeof LOCKSTEP_QUOTE(f) == 1, \
+        #s "." LOCKSTEP_QUOTE(f) " is field 25 of at most 24; move some fields into a nested struct")
 #define LOCKSTEP_CHECK_TYPE(s, field, ...) LOCKSTEP_CHECK_FIELD field
 #define LOCKSTEP_CHECK_FIELD(s, f, form, nested, needed) \
     LOCKSTEP_ASSERT(sizeof #f <= LOCKSTEP_WORD_BYTES, #s "." #f " has a name of more than 31 characters") \
     LOCKSTEP_CHECK_##form(#s "." #f, #f, LOCKSTEP_MEMBER(s, f), nested)
 #define LOCKSTEP_CHECK_PLAIN(path, f, m, nested) \
-    LOCKSTEP_ASSERT(!LOCKSTEP_IS_STRUCT(m), path " needs a marker: LIST(" f "), STRUCT(" f ", NAME) or STRUCT_LIST(" f ", NAME)") \
-    LOCKSTEP_ASSERT(LOCKSTEP_KIND(m) || !LOCKSTEP_IS_ARRAY(m), path " is an array, which has no length; use LOCKSTEP_LIST or LOCKSTEP_TEXT_LIST") \
+    LOCKSTEP_ASSERT(!LOCKSTEP_IS_STRUCT(m), \
+        path " needs a marker: LIST(" f "), STRUCT(" f ", NAME) or STRUCT_LIST(" f ", NAME)") \
+    LOCKSTEP_ASSERT(LOCKSTEP_KIND(m) || !LOCKSTEP_IS_ARRAY(m), \
+        path " is an array, which has no length; use LOCKSTEP_LIST or LOCKSTEP_TEXT_LIST") \
     LOCKSTEP_ASSERT(LOCKSTEP_KIND(m), path " must be an integer of stdint.h, a bool, a double or an array of char")
 #define LOCKSTEP_CHECK_STRUCT(path, f, m, nested) \
     LOCKSTEP_ASSERT(LOCKSTEP_IS(m, struct nested), path " is marked as STRUCT, but is no struct " #nested)
 #define LOCKSTEP_CHECK_ANY_LIST(path, m) \
     LOCKSTEP_ASSERT(LOCKSTEP_IS_STRUCT(m), path " is marked as a list, but is no LOCKSTEP_LIST") \
-    LOCKSTEP_ASSERT(LOCKSTEP_IS(m.count, uint32_t) && offsetof(__typeof__(m), count) == 0 && LOCKSTEP_HAS_TWO_FIELDS(m), \
+    LOCKSTEP_ASSERT(LOCKSTEP_IS(m.count, uint32_t) && offsetof(__typeof__(m), count) == 0 && \
+        LOCKSTEP_HAS_TWO_FIELDS(m), \
                     path " is marked as a list, but is no LOCKSTEP_LIST")
 #define LOCKSTEP_CHECK_LIST(path, f, m, nested) LOCKSTEP_CHECK_ANY_LIST(path, m) \
-    LOCKSTEP_ASSERT(LOCKSTEP_KIND(m.items[0]), path " must hold integers of stdint.h, bools, doubles or texts; for structs, write STRUCT_LIST(" f ", NAME)")
+    LOCKSTEP_ASSERT(LOCKSTEP_KIND(m.items[0]), \
+        path " must hold integers of stdint.h, bools, doubles or texts; for structs, write STRUCT_LIST(" f ", NAME)")
 #define LOCKSTEP_CHECK_STRUCT_LIST(path, f, m, nested) LOCKSTEP_CHECK_ANY_LIST(path, m) \
-    LOCKSTEP_ASSERT(LOCKSTEP_IS(m.items[0], struct nested), path " is marked as STRUCT_LIST, but its items are no struct " #nested)
+    LOCKSTEP_ASSERT(LOCKSTEP_IS(m.items[0], struct nested), \
+        path " is marked as STRUCT_LIST, but its items are no struct " #nested)
 
 #define LOCKSTEP_CHECK_FIRST(s, field, ...) \
-    LOCKSTEP_ASSERT(offsetof(struct s, LOCKSTEP_NAME field) == 0, LOCKSTEP_MISPLACED(s, field, "is not the first field"))
-#define LOCKSTEP_CHECK_NEXT(s, field, next, ...) LOCKSTEP_JOIN(LOCKSTEP_CHECK_BEFORE_, LOCKSTEP_IS_END next)(s, field, next)
+    LOCKSTEP_ASSERT(offsetof(struct s, LOCKSTEP_NAME field) == 0, \
+        LOCKSTEP_MISPLACED(s, field, "is not the first field"))
+#define LOCKSTEP_CHECK_NEXT(s, field, next, ...) \
+    LOCKSTEP_JOIN(LOCKSTEP_CHECK_BEFORE_, LOCKSTEP_IS_END next)(s, field, next)
 #define LOCKSTEP_CHECK_BEFORE_0(s, field, next) \
-    LOCKSTEP_ASSERT(LOCKSTEP_GAP(s, field, offsetof(struct s, LOCKSTEP_NAME next)) < __alignof__(LOCKSTEP_MEMBER(s, LOCKSTEP_NAME next)), \
+    LOCKSTEP_ASSERT(LOCKSTEP_GAP(s, field, offsetof(struct s, LOCKSTEP_NAME next)) < \
+        __alignof__(LOCKSTEP_MEMBER(s, LOCKSTEP_NAME next)), \
                     LOCKSTEP_MISPLACED(s, field, "is not followed by " LOCKSTEP_QUOTE(LOCKSTEP_NAME next)))
 #define LOCKSTEP_CHECK_BEFORE_1(s, field, next) \
-    LOCKSTEP_ASSERT(LOCKSTEP_GAP(s, field, sizeof(struct s)) < __alignof__(struct s), LOCKSTEP_MISPLACED(s, field, "is not the last field"))
-#define LOCKSTEP_GAP(s, field, until) (until - offsetof(struct s, LOCKSTEP_NAME field) - sizeof LOCKSTEP_MEMBER(s, LOCKSTEP_NAME field))
-#define LOCKSTEP_MISPLACED(s, field, how) #s "." LOCKSTEP_QUOTE(LOCKSTEP_NAME field) " " how "; a layout names all fields of its struct, in their order"
+    LOCKSTEP_ASSERT(LOCKSTEP_GAP(s, field, sizeof(struct s)) < __alignof__(struct s), \
+        LOCKSTEP_MISPLACED(s, field, "is not the last field"))
+#define LOCKSTEP_GAP(s, field, until) \
+    (until - offsetof(struct s, LOCKSTEP_NAME field) - sizeof LOCKSTEP_MEMBER(s, LOCKSTEP_NAME field))
+#define LOCKSTEP_MISPLACED(s, field, how) \
+    #s "." LOCKSTEP_QUOTE(LOCKSTEP_NAME field) " " how "; a layout names all fields of its struct, in their order"
 
 /* A small field can lie where padding would be, so offsets do not show that a layout omits it. Initialisers count the
  * fields. */
@@ -166,7 +179,8 @@ template <typename Item, size_t N> inline constexpr bool lockstep_is_array<Item[
 #else
 #define LOCKSTEP_ASSERT(condition, why) _Static_assert(LOCKSTEP_QUIET(condition), why);
 #define LOCKSTEP_IS(m, type)  __builtin_types_compatible_p(__typeof__(m), type)
-#define LOCKSTEP_IS_ARRAY(m)  (!LOCKSTEP_IS(m, __typeof__(1 ? m : m)) && __builtin_classify_type(m) == __builtin_classify_type(""))
+#define LOCKSTEP_IS_ARRAY(m) \
+    (!LOCKSTEP_IS(m, __typeof__(1 ? m : m)) && __builtin_classify_type(m) == __builtin_classify_type(""))
 #define LOCKSTEP_IS_STRUCT(m) (__builtin_classify_type(m) == __builtin_classify_type(*(struct lockstep_field *)0))
 #define LOCKSTEP_CHECKS_BEGIN(s) \
     _Pragma("GCC diagnostic push") _Pragma("GCC diagnostic ignored \"-Wmissing-braces\"") LOCKSTEP_ALLOW_ZEROS \
@@ -178,7 +192,8 @@ template <typename Item, size_t N> inline constexpr bool lockstep_is_array<Item[
 /* After a zero for this field and for each later field of the layout, one more zero must begin the array's second
  * struct. */
 #define LOCKSTEP_CHECK_REST(s, field, ...) \
-    LOCKSTEP_ASSERT(__extension__ sizeof((struct s[]){[0].LOCKSTEP_NAME field = LOCKSTEP_ZEROS(field, __VA_ARGS__) 0}) > sizeof(struct s), \
+    LOCKSTEP_ASSERT(__extension__ sizeof((struct s[]){[0].LOCKSTEP_NAME field = \
+        LOCKSTEP_ZEROS(field, __VA_ARGS__) 0}) > sizeof(struct s), \
                     LOCKSTEP_MISPLACED(s, field, "is followed by a field that the layout omits"))
 #define LOCKSTEP_ZERO(s, f, form, ...) LOCKSTEP_ZERO_##form(LOCKSTEP_MEMBER(s, f))
 #define LOCKSTEP_ZERO_STRUCT(m)      {0},
@@ -192,8 +207,10 @@ template <typename Item, size_t N> inline constexpr bool lockstep_is_array<Item[
 #define LOCKSTEP_ZERO_PLAIN(m) __builtin_choose_expr(LOCKSTEP_IS_ARRAY(m), "", 0),
 #define LOCKSTEP_ALLOW_ZEROS   _Pragma("GCC diagnostic ignored \"-Wint-conversion\"")
 #endif
-#define LOCKSTEP_ZEROS(...) LOCKSTEP_24_ZEROS(LOCKSTEP_ZERO, __VA_ARGS__, LOCKSTEP_8_ENDS, LOCKSTEP_8_ENDS, LOCKSTEP_8_ENDS)
-#define LOCKSTEP_8_ENDS     LOCKSTEP_END, LOCKSTEP_END, LOCKSTEP_END, LOCKSTEP_END, LOCKSTEP_END, LOCKSTEP_END, LOCKSTEP_END, LOCKSTEP_END
+#define LOCKSTEP_ZEROS(...) \
+    LOCKSTEP_24_ZEROS(LOCKSTEP_ZERO, __VA_ARGS__, LOCKSTEP_8_ENDS, LOCKSTEP_8_ENDS, LOCKSTEP_8_ENDS)
+#define LOCKSTEP_8_ENDS \
+    LOCKSTEP_END, LOCKSTEP_END, LOCKSTEP_END, LOCKSTEP_END, LOCKSTEP_END, LOCKSTEP_END, LOCKSTEP_END, LOCKSTEP_END
 #define LOCKSTEP_24_ZEROS(...) LOCKSTEP_24_TIMES(__VA_ARGS__)
 #define LOCKSTEP_24_TIMES(Z, a, b, c, d, e, f, g, h, i, j, k, l, m, n, o, p, q, r, s, t, u, v, w, x, ...) \
     Z a Z b Z c Z d Z e Z f Z g Z h Z i Z j Z k Z l Z m Z n Z o Z p Z q Z r Z s Z t Z u Z v Z w Z x
@@ -208,7 +225,8 @@ template <typename Item, size_t N> inline constexpr bool lockstep_is_array<Item[
 /* An enum lockstep_field_kind, or 0. */
 #define LOCKSTEP_KIND(m) \
     (LOCKSTEP_IS_INTEGER(m, uint) * LOCKSTEP_UNSIGNED + LOCKSTEP_IS_INTEGER(m, int) * LOCKSTEP_SIGNED + \
-     LOCKSTEP_IS(m, char[sizeof m]) * LOCKSTEP_TEXT + LOCKSTEP_IS(m, bool) * LOCKSTEP_BOOL + LOCKSTEP_IS(m, double) * LOCKSTEP_DOUBLE)
+     LOCKSTEP_IS(m, char[sizeof m]) * LOCKSTEP_TEXT + LOCKSTEP_IS(m, bool) * LOCKSTEP_BOOL + \
+     LOCKSTEP_IS(m, double) * LOCKSTEP_DOUBLE)
 #define LOCKSTEP_IS_INTEGER(m, sign) \
     (LOCKSTEP_IS(m, sign##8_t) + LOCKSTEP_IS(m, sign##16_t) + LOCKSTEP_IS(m, sign##32_t) + LOCKSTEP_IS(m, sign##64_t))
 
@@ -232,7 +250,8 @@ template <typename Item, size_t N> inline constexpr bool lockstep_is_array<Item[
 
 /* A(s, FIELD, LATER FIELDS..., LOCKSTEP_END) from the first field to the last, and then Z(the same) from the last to
  * the first. */
-#define LOCKSTEP_EACH(A, Z, s, ...) LOCKSTEP_JOIN(LOCKSTEP_F, LOCKSTEP_COUNT(__VA_ARGS__))(A, Z, s, __VA_ARGS__, LOCKSTEP_END)
+#define LOCKSTEP_EACH(A, Z, s, ...) \
+    LOCKSTEP_JOIN(LOCKSTEP_F, LOCKSTEP_COUNT(__VA_ARGS__))(A, Z, s, __VA_ARGS__, LOCKSTEP_END)
 #define LOCKSTEP_F1(A, Z, s, f, ...) A(s, f, __VA_ARGS__, ~) Z(s, f, __VA_ARGS__)
 #define LOCKSTEP_F2(A, Z, s, f, ...) A(s, f, __VA_ARGS__) LOCKSTEP_F1(A, Z, s, __VA_ARGS__) Z(s, f, __VA_ARGS__)
 #define LOCKSTEP_F3(A, Z, s, f, ...) A(s, f, __VA_ARGS__) LOCKSTEP_F2(A, Z, s, __VA_ARGS__) Z(s, f, __VA_ARGS__)

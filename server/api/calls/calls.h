@@ -313,7 +313,8 @@ bool retry_may_propose(struct call *call);
 bool retry_later(struct call *call, const struct reply *reply, struct call_queue *delayed);
 
 /* For a unary method whose `message` makes one attempt. `message` begins with retry_begin(), which keeps a copy of the
- * request, and returns false if the call has ended. The method's `resume` is retry_resume(), which repeats `message`. */
+ * request, and returns false if the call has ended. The method's `resume` is retry_resume(), which repeats
+ * `message`. */
 bool retry_begin(struct call *call, const uint8_t *request, size_t bytes);
 void retry_resume(struct call *call);
 

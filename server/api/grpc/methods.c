@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* methods.c - calls for entities, jobs and shards (proto/api/methods.h). Thread: loop. Owns: a copy of each call's request.
+/* methods.c - calls for entities, jobs and shards (proto/api/methods.h). Thread: loop. Owns: a copy of each call's
+ * request.
  *
  *                  ┌─> this shard's node ─┐      a redirect; no leader yet (SV4) ──> ask again
- *   request ─> ask ┤                      ├─ answer ─ a pending reply; no job ─────> sleep until an event, then ask again
+ *   request ─> ask ┤                      ├─ answer ─ a pending reply; no job ─────> ask again after an event
  *                  └─> forward.h ─────────┘      anything else ────────────────────> the response, or an Error
  *
  * The state machine's reply is already the encoded response. The node's callbacks must not submit new requests, so they
@@ -27,7 +28,7 @@
 
 enum {
     /* Limits the calls resumed per iteration, and the woken calls with a request in the node, so that a flood of
- * wake-ups leaves capacity for new requests. */
+     * wake-ups leaves capacity for new requests. */
     METHODS_ASKING_MAX = 256,
     WAIT_CHECK_MS = 10000,  /* polling interval if no event arrives */
     WAIT_FAILING_MS = 5000, /* how long a waiting call tolerates errors; longer than an election */
@@ -509,7 +510,7 @@ static int method_call_ask_node(struct call *call, struct method_request request
                                          .payload_bytes = (uint32_t)request.bytes.bytes};
 
     /* Polls may read stale state, because a later change wakes the call again. Other queries are follower reads, so
- * that their responses need not travel between nodes (SV3). */
+     * that their responses need not travel between nodes (SV3). */
     const bool may_be_stale = is_waiting || request.kind != m->kind;
     const struct node_query query = {.kind = command.kind,
                                      .client = command.client,

@@ -24,10 +24,10 @@ enum {
     /* Work is counted in bytes, as by history_next(). */
     WATCH_ITERATION_BYTES = 1 << 20,
     WATCH_VISIT_BYTES = 64 << 10,
-    WATCH_VISIT_BYTES_MIN = 256,
-    WATCH_RESPONSE_BYTES = 2048,
+    WATCH_VISIT_BYTES_MIN = 256, /* the fixed cost of a visit */
+    WATCH_RESPONSE_BYTES = 2048, /* the fixed cost of sending a response */
     WATCH_PROGRESS_MS = 900,
-    WATCH_PROGRESS_MS_COMMANDS = 100, /* the name log does not cover commands, so these bookmarks expire sooner */
+    WATCH_PROGRESS_MS_COMMANDS = 100, /* these bookmarks expire sooner: topics.c cannot search for old commands */
     WATCH_CATCH_UP_MS = 2000,         /* longer than an election, and shorter than the timeout of clients */
 };
 
@@ -37,11 +37,11 @@ struct watcher {
     struct call *call;
     watcher_sender *send; /* NULL = the call sleeps */
     void (*wake)(struct call *call);
-    struct lockstep_bytes filter; /* of watcher_sleep() */
+    struct lockstep_bytes filter; /* of watcher_sleep(); not copied, so the caller keeps the bytes alive */
     TAILQ_ENTRY(watcher) link;
     uint64_t cluster_id;    /* the cluster to which the cursor belongs; 0 = not known yet */
     uint64_t behind_ms;     /* how long the node has been lagging, summed over timed visits */
-    uint64_t due_ns, epoch; /* the next timed visit is at this time, or when watchers.epoch differs */
+    uint64_t due_ns, epoch; /* the next timed visit is at due_ns, or once catching up raises watchers.epoch */
     uint64_t wake_ns;       /* of watcher_sleep(): earlier timed visits do not wake the call */
     bool has_responded;     /* the first response was queued */
     bool blocked;           /* the connection has no space */
@@ -68,7 +68,8 @@ static enum pb_effect watch_effect(int error)
     }
 }
 
-/* Describe a command for a client that tails the log. The result points into `batch` and into the history. */
+/* Describe a command for a client that tails the log. For a command, item->name is the payload and item->content the
+ * reply. The result points into `batch` and into the history. */
 static struct pb_command watch_batch_command(struct watch_batch *batch, const struct history_item *item)
 {
     const struct command_record *record = &item->record;
@@ -128,8 +129,8 @@ static uint64_t watcher_interval_ms(const struct watcher *watcher)
     return watcher->subscriber.cursor.commands ? WATCH_PROGRESS_MS_COMMANDS : WATCH_PROGRESS_MS;
 }
 
-/* Schedule the next timed visit. All watchers of a queue have the same interval, so appending keeps the queue
- * sorted. */
+/* Schedule the next timed visit. queues[0] holds the watchers of events, and queues[1] those of commands. All
+ * watchers of a queue have the same interval, so appending keeps the queue sorted. */
 static void watcher_schedule(struct api *api, struct watcher *watcher)
 {
     bool commands = watcher->subscriber.cursor.commands;
@@ -164,7 +165,8 @@ static int watcher_send(struct api *api, struct watcher *watcher, struct watch_b
 
 /* --- visits --- */
 
-/* Send the watcher's next events; or else only its bookmark, if `is_timed`. Returns 0, or the error that ends the call. */
+/* Send the watcher's next events; or else only its bookmark, if `is_timed`. Returns 0, or the error that ends the
+ * call. */
 static int watcher_visit(struct api *api, struct watcher *watcher, const struct node_watch_view *view, bool is_timed,
                          int64_t *budget)
 {
@@ -175,8 +177,8 @@ static int watcher_visit(struct api *api, struct watcher *watcher, const struct 
     if (watcher->cluster_id != 0 && watcher->cluster_id != cluster_id) return LOCKSTEP_EFOREIGN;
     if (watcher->blocked) return 0;
 
-    /* A lagging node sends no bookmarks, and cannot tell where "now" is (W6). If the lag persists, end the watch so
-     * that the client tries another node. */
+    /* A lagging node still serves a cursor up to its last position. Beyond that, it sends no bookmarks, and cannot
+     * tell where "now" is (W6). If the lag persists, end the watch so that the client tries another node. */
     if (!view->is_current && (cursor->position == 0 || cursor->position > view->last)) {
         if (cursor->position != 0) topics_wait(view->topics, subscriber, view->last);
 
@@ -190,10 +192,11 @@ static int watcher_visit(struct api *api, struct watcher *watcher, const struct 
     const struct history_cursor before = *cursor;
     int64_t left = WATCH_VISIT_BYTES;
     int rc = watch_batch_fill(&batch, view, subscriber, &left);
-    if (rc != 0 && batch.count == 0) return rc; /* deliver the events before a gap first */
+    if (rc != 0 && batch.count == 0) return rc; /* with events in the batch, the next visit reports the gap */
     *budget -= WATCH_VISIT_BYTES - left;
 
-    /* The first response tells the client that this member can serve the bookmark, so wait until that is certain. */
+    /* The first response tells the client that this member can serve the bookmark, so send it as soon as that is
+     * certain. Afterwards, only timed visits send a bookmark without events. */
     bool sends_bookmark = watcher->has_responded ? is_timed : !topics_may_have_lost(view->topics, subscriber);
     if (batch.count > 0 || sends_bookmark) {
         *budget -= WATCH_RESPONSE_BYTES;
@@ -324,6 +327,7 @@ bool watchers_are_due(struct api *api)
 
 /* --- the call --- */
 
+/* Authorise a running watch again, and end it if the client has lost the permission. */
 static void watcher_review(struct call *call)
 {
     int rc = call->watcher != NULL ? admission_check_watch(call, &call->watcher->subscriber.cursor) : 0;
@@ -391,6 +395,7 @@ static void watcher_message(struct call *call, const uint8_t *bytes, size_t n)
                                           .position = request.start.position,
                                           .number = request.start.number};
 
+    /* A position is meaningful only within one cluster, except for 0 ("from now") and 1 ("from the beginning"). */
     if (call->watcher != NULL)
         call_finish(call, GRPC_INVALID_ARGUMENT, "this method takes one message");
     else if (request.prefix.bytes > LOCKSTEP_EVENT_NAME_BYTES_MAX)

@@ -11,8 +11,9 @@ enum {
     JSON_LARGE_INPUT_BYTES = 4 << 20, /* larger inputs get a new process with a higher memory limit */
 };
 
-/* Each transcoder has a process, and each function blocks until that process has answered. Input that crashes the process
- * or exceeds a limit gives EINVAL, and the next call starts another process. ENOMEM: no process can be started now.
+/* Each transcoder has a process, and each function blocks until that process has answered. Input that crashes the
+ * process or exceeds a limit gives EINVAL, and the next call starts another process. ENOMEM: no process can be started
+ * now.
  * Thread: the one that has opened the transcoder, because the process dies with that thread. */
 extern const struct transcode_module json_process_module;
 

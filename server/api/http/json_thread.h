@@ -40,7 +40,8 @@ struct json_job {
     uint8_t *input;
     size_t input_bytes, json_bytes_max;
 
-    /* `done` may take the output, and leave a zeroed buffer. After an error, the output has the lines of the earlier messages. */
+    /* `done` may take the output, and leave a zeroed buffer. After an error, the output has the lines of the earlier
+     * messages. */
     void (*done)(struct json_job *job, struct buffer *output);
 
     /* The result, valid during `done`. */

@@ -26,7 +26,8 @@ bool resource_is_for_jobs(const struct http1_request *request);
  * Returns 0, or an HTTP error status, with the reason in `why`, of WHY_BYTES. */
 int resource_read(const struct http1_request *request, struct resource *ret, struct buffer *to, char *why);
 
-/* Add a response as JSON, or as a server-sent event (the HTML Standard, section 9.2). false = the bytes are no such response. */
+/* Add a response as JSON, or as a server-sent event (the HTML Standard, section 9.2). false = the bytes are no such
+ * response. */
 bool resource_write(const struct resource *resource, struct word response, struct buffer *to);
 
 /* The HTTP status for the code of an Error. */

@@ -57,7 +57,7 @@ bool admission_welcome(struct connection *connection)
     connection->pass.renew_s = expires_s - MIN(ADMISSION_RENEW_S, (expires_s - time(NULL)) / 2);
 
     /* Without a client certificate, the connection stays unidentified. A relay is admitted later, once its first line
- * has shown which client's quota applies. */
+     * has shown which client's quota applies. */
     connection->pass.may_work_for = (admission_permissions(connection) & PERMISSION_SHARD) != 0;
     if (holder->kind != HOLDER_CLIENT || connection->pass.may_work_for) return true;
     return connection_admit(connection, holder->name);

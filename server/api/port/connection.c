@@ -9,7 +9,8 @@
  * HTTP1, and so never reach the TLS or gRPC code (O6).
  *
  * Input goes straight to the codec, and the codec's callbacks copy commands into the node's open log entry. All output
- * is written by api_flush(), once per iteration. An HTTP/1.1 request is handled only after the previous response is sent.
+ * is written by api_flush(), once per iteration. An HTTP/1.1 request is handled only after the previous response is
+ * sent.
  *
  * Consensus runs on the same thread, so reading and writing each stop after iteration_ns_max, and resume in the next
  * iteration. Meanwhile, input that was already read waits in `in`, unread input in the socket, and new connections in

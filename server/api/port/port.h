@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* port.h - the lowest layer of the API server: listeners, connections, TLS, quotas and the audit log. It knows calls only
- * through struct port_owner. Thread: loop. */
+/* port.h - the lowest layer of the API server: listeners, connections, TLS, quotas and the audit log. It knows calls
+ * only through struct port_owner. Thread: loop. */
 #ifndef LOCKSTEP_SERVER_API_PORT_PORT_H
 #define LOCKSTEP_SERVER_API_PORT_PORT_H
 

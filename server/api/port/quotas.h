@@ -117,7 +117,8 @@ struct quota_use {
     uint32_t percent;
 };
 
-/* Find the clients with the highest percentages, and among equals those with the most connections. Returns their number.
+/* Find the clients with the highest percentages, and among equals those with the most connections. Returns their
+ * number.
  * Visits every client, so call this only when an operator asks. */
 size_t quotas_largest(const struct quotas *quotas, struct quota_use *ret, size_t capacity);
 

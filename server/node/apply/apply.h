@@ -3,6 +3,9 @@
  * the replicas. This layer never appends to the log.
  * Thread: loop, unless a comment names another thread.
  *
+ * A "child" is a process that runs one instance of the state machine. A "report" is the status message that members
+ * exchange. A replica is "halted" after failing twice at the same place, and "outvoted" if a majority has other hashes.
+ *
  * Two kinds of number locate a command: the index of a log entry, and the position of a command in the sequence of
  * all commands. A struct log_point has both. The "board" is the status area in the memory that the node shares with
  * a child process (statemachine/runner/channel.h). The child can overwrite the board, so the board is untrusted. */
@@ -94,12 +97,12 @@ int node_queries_add(struct apply *apply, uint32_t tag, const struct query_recor
 
 /* Pass the added queries to the state machine, with a single wake-up. node_answers_step() does that too. */
 void node_queries_give(struct apply *apply);
-/* H8: nobody waits for this open query. If it has not begun, its answer is EUNAVAILABLE. */
+/* Abandon an open query whose client has left (H8). If the query has not begun, its answer is EUNAVAILABLE. */
 void node_queries_abandon(struct apply *apply, uint32_t tag);
-/* The state machine's process was closed: give the open queries to the next process. SV21: the large query fails
- * instead. */
+/* The state machine's process was closed: give the open queries to the next process. A large query fails instead
+ * (SV21). */
 void node_queries_rewind(struct apply *apply);
-/* X8: the state machine failed in query(), so the oldest open query fails. false = the state machine had no query. */
+/* The state machine failed in query(), so the oldest open query fails (X8). false = the state machine had no query. */
 bool node_queries_blame(struct apply *apply, struct machine_fault fault);
 
 /* Whether the state machine has published answers that the next iteration will hand out. */
@@ -107,7 +110,7 @@ bool node_answers_wait(struct apply *apply);
 /* If this is the reply to a skipped command, replace its binary body with readable text, stored in `why` (U12). */
 void node_reply_explain_skip(struct reply *reply, struct fault_text *why);
 
-/* X7: reject other commands with the bytes of this skipped command, for a minute. */
+/* Reject other commands with the bytes of this skipped command, for a minute (X7). */
 void node_quarantine_command(struct apply *apply, const struct command_mark *mark);
 /* Empty the quarantine, because a new version may have fixed the fault. */
 void node_quarantine_lift(struct apply *apply);
@@ -119,8 +122,8 @@ bool node_command_is_quarantined(const struct apply *apply, const struct node_co
 enum child_source {
     CHILD_FROM_NEWEST,   /* the newest snapshot on the disk, or an empty state if there is none */
     CHILD_FROM_INCOMING, /* the snapshot that another member has sent */
-    CHILD_FROM_WRITTEN,  /* N5: this node's snapshot that is not in force yet, with the version that wrote it */
-    CHILD_FROM_PARENT,   /* U3: a snapshot that another child takes now, and that never reaches the disk */
+    CHILD_FROM_WRITTEN,  /* this node's snapshot that is not in force yet, with the version that wrote it (N5) */
+    CHILD_FROM_PARENT,   /* a snapshot that another child takes now, and that never reaches the disk (U3) */
 };
 
 struct child_plan {
@@ -135,15 +138,15 @@ struct child_plan {
     log_position answer_from; /* earlier commands get no answer; UINT64_MAX = all */
 
     log_position suspects_first, suspects_last; /* the commands among which the previous process failed */
-    raft_index suspect_index; /* N1: a snapshot before this entry spares the next start a replay; 0 = none */
-    bool lacked_memory;       /* X3: take that snapshot even if the replay is short */
-    raft_index leaky_index; /* X14: the child may end within this entry, and hand its state to a successor; 0 = none */
+    raft_index suspect_index; /* a snapshot before this entry spares the next start a replay (N1); 0 = none */
+    bool lacked_memory;       /* take that snapshot even if the replay is short (X3) */
+    raft_index leaky_index; /* the child may end within this entry, and hand its state to a successor (X14); 0 = none */
     /* The child gets 25 % more memory (X3). A replay repeats a leak, so without that reserve the state machine could
      * never reach the snapshot that leaves the leak behind. */
     bool follows_fault;
 };
 
-/* X11: what a fault has to do with memory. */
+/* What a fault has to do with memory (X11). */
 enum memory_fault {
     MEMORY_FAULT_NONE,
     MEMORY_FAULT_FULL,    /* an allocation has failed */
@@ -165,12 +168,12 @@ struct child {
     struct channel channel;       /* valid with `process` */
     struct runner_status status;  /* as of this iteration */
 
-    uint64_t stuck_ns;            /* X9: for how long the runner has had work and made no progress */
+    uint64_t stuck_ns;            /* for how long the runner has had work and made no progress (X9) */
     uint64_t start_ns;            /* how long the child needed to start */
-    uint64_t saved_ns, marked_ns; /* N1: status.apply_ns at the last snapshot for the disk, and at the last marker */
+    uint64_t saved_ns, marked_ns; /* status.apply_ns at the last snapshot for the disk, and at the last marker (N1) */
     uint64_t writer_stuck_ns;     /* for how long snapshot_write() has written nothing */
-    bool has_shown_service;       /* SV1: machine.c has read this machine's table */
-    bool writes_history;          /* W4: events.c has begun to take this machine's records */
+    bool has_shown_service;       /* machine.c has read this machine's table (SV1) */
+    bool writes_history;          /* events.c has begun to take this machine's records (W4) */
 
     /* The child has ended if fault.cause is not 0. Answers that the runner has published can still be read. */
     struct machine_fault fault;
@@ -218,21 +221,21 @@ void child_answer_from(struct child *child, log_position first);
 void child_answers_release(struct child *child);
 /* Ask a running child for a snapshot, unless a more urgent request is open. */
 void child_want_state(struct child *child, enum state_purpose purpose);
-/* X9: whether snapshot_write() has written nothing for runner.call_timeout. */
+/* Whether snapshot_write() has written nothing for runner.call_timeout (X9). */
 bool node_child_writes_slowly(const struct apply *apply, const struct child *child);
-/* X8: whether this child's version has failed twice in snapshot calls. */
+/* Whether this child's version has failed twice in snapshot calls (X8). */
 bool node_child_fails_snapshots(const struct apply *apply, const struct child *child);
-/* X3: whether a snapshot call has lacked memory, and no snapshot was written since. */
+/* Whether a snapshot call has lacked memory, and no snapshot was written since (X3). */
 bool node_snapshot_lacked_memory(const struct apply *apply);
 
 /* Read snapshots and old entries from the disk into the children's inboxes. Thread: NODE_MACHINE. */
 void node_children_work(struct apply *apply);
 
-/* --- divergence.c: D2, D4: stops a replica whose hashes differ from those of a majority, and keeps the evidence.
+/* --- divergence.c: stops a replica whose hashes differ from those of a majority, and keeps the evidence (D2, D4).
  * Thread: loop, except node_evidence_open(). */
 /* Compare the members' hashes, and stop this replica if it is in the minority. */
 void node_divergence_check(struct apply *apply);
-/* D8: keep the replica stopped if it was outvoted before the restart. Call it before the node serves anything. */
+/* Keep the replica stopped if it was outvoted before the restart (D8). Call it before the node serves anything. */
 void node_divergence_start(struct apply *apply);
 /* Another state has replaced this node's state. */
 void node_divergence_end(struct apply *apply);
@@ -244,7 +247,7 @@ bool node_divergence_wants_state(const struct apply *apply);
 int node_evidence_open(struct apply *apply, raft_index index, struct disk_file **ret);
 void node_evidence_done(struct apply *apply);
 
-/* --- dry_run.c: U6: tries another version beside the running state machine. No client sees the dry run's state or
+/* --- dry_run.c: tries another version beside the running state machine (U6). No client sees the dry run's state or
  * answers. */
 enum dry_run_state { DRY_RUN_RUNS, DRY_RUN_PASSED, DRY_RUN_FAILED };
 
@@ -280,14 +283,14 @@ struct install_progress node_install_progress(const struct apply *apply);
 
 /* --- lag.c: measures how long entries wait at this node. */
 #define DELAY_CANNOT_SERVE UINT64_MAX
-/* X10: about how long a command would take if this node led. That is the longest recent wait for its disk or its state
+/* About how long a command would take if this node led (X10). That is the longest recent wait for its disk or its state
  * machine, plus its round trip to a majority. */
 uint64_t node_delay_ns(const struct apply *apply);
-/* X15: for this long, this node reports at least its present delay. node_delay_remembered_ns() is 0 afterwards. */
+/* For this long, this node reports at least its present delay (X15). node_delay_remembered_ns() is 0 afterwards. */
 void node_delay_remember(struct apply *apply, uint64_t for_ns);
 uint64_t node_delay_remembered_ns(const struct apply *apply);
 
-/* --- progress.c: O12: the one measure of how far a member is. */
+/* --- progress.c: the one measure of how far a member is (O12). */
 struct member_progress {
     /* For how long the oldest entry that the member has not stored, or has not applied, has been committed. */
     uint64_t log_lag_ns, apply_lag_ns;
@@ -299,7 +302,7 @@ struct member_progress {
 /* What a member's report says about its progress. */
 struct progress_report {
     raft_index commit, durable, applied;
-    uint64_t waited_ns; /* O7: the apply lag by the member's own clock */
+    uint64_t waited_ns; /* the apply lag by the member's own clock (O7) */
     bool is_starting;   /* the member has not caught up since its start, so that clock has missed most of the wait */
 };
 
@@ -313,15 +316,15 @@ uint64_t node_behind_ns(const struct apply *apply);
 /* False if this node's replica is halted, outvoted or parked, its disk is full or stalled, or the node is stopping. */
 bool node_can_serve(const struct apply *apply);
 
-/* --- watchdog.c: X9: whether apply() has not returned for seconds. */
+/* --- watchdog.c: whether apply() has not returned for seconds (X9). */
 bool node_machine_hangs_in_apply(const struct apply *apply);
 
 /* --- replica.c: queries about the condition of this node's replica. They are separate from machine.c, which changes
  * the condition, to avoid cycles between modules. */
-/* U7: the advice when the active version cannot hand its state over. The argument is the version_hex(). */
+/* The advice when the active version cannot hand its state over (U7). The argument is the version_hex(). */
 #define NODE_SUBSTITUTE_ADVICE "start the nodes with a fixed build and --substitute-for %.12s"
 
-/* X4: the place that the state machine could not pass twice. */
+/* The place that the state machine could not pass twice (X4). */
 struct machine_halt {
     struct log_point at;                     /* index 0 = the machine is not halted */
     struct machine_fault fault, shown_fault; /* see child_shown_fault() */
@@ -346,7 +349,7 @@ struct node_machine {
     raft_index replay_index;        /* the commit index at the node's start */
     raft_index change_index;        /* the newest machine change that this module has seen */
     bool snapshot_owed;             /* a snapshot would spare the next start a fault or an old version */
-    raft_index leaky_index;         /* X14: the last entry in which memory has run out; outlasts the faults below */
+    raft_index leaky_index;         /* the last entry in which memory has run out; outlasts the faults below (X14) */
 
     /* The faults since the state machine last made progress. */
     unsigned faults;
@@ -368,7 +371,7 @@ static inline const struct runner_status *node_machine_status(const struct apply
 
 void node_machine_status_read(const struct apply *apply, struct runner_status *ret);
 
-/* X11: whether the state machine is halted for a lack of memory for which no command is to blame. */
+/* Whether the state machine is halted for a lack of memory for which no command is to blame (X11). */
 bool node_machine_lacks_memory(const struct apply *apply);
 /* How many commands were skipped. Until the state machine has caught up, a machine change counts as one command. */
 uint64_t node_machine_skipped(const struct apply *apply);
@@ -438,15 +441,16 @@ bool node_machine_changes_commit(struct apply *apply, const struct storage_confi
 /* No machine will apply the entries up to this index again. */
 void node_machine_changes_forget(struct apply *apply, raft_index index);
 
-/* --- replays.c: D5: compares a state machine that applies the log again with the hashes that this node had before. */
+/* --- replays.c: compares a state machine that applies the log again with the hashes that this node had before (D5). */
 /* The entry at which a replay is still to be compared with the first run; 0 = none. */
 raft_index node_replay_goal(const struct apply *apply);
 /* The entry at which a replay has differed; 0 = none has, or no member has another state any more. */
 raft_index node_replay_differs(const struct apply *apply);
 
-/* The same entry, until all members agree: a state that was copied from a member is no second opinion. */
+/* The entry since which this replica's hashes count towards no majority; 0 = they count. The abstention lasts until
+ * all members agree, because a state that was copied from a member is not an independent vote. */
 raft_index node_replay_abstains(const struct apply *apply);
-/* D7: this replica has copied a disputed state at this entry, so it abstains in the same way. */
+/* This replica has copied a disputed state at this entry, so it abstains in the same way (D7). */
 void node_replay_abstain(struct apply *apply, raft_index index);
 /* This replica has the state of another member, or of all members. The alert stays for PROBLEM_INCIDENT_NS. */
 void node_replay_settle(struct apply *apply, bool all_agree);
@@ -461,7 +465,7 @@ void node_build_advise(const struct apply *apply, struct problem_text *text);
 /* The result of a comparison of this replica. Ignored unless the build is new, and after a first difference. */
 void node_build_compared(struct apply *apply, bool agrees);
 
-/* --- verification.c: N5: a snapshot that this node has written comes into force only when it is known to be good. */
+/* --- verification.c: a snapshot that this node has written comes into force only when it is known to be good (N5). */
 enum verification_state { SNAPSHOT_REJECTED, SNAPSHOT_WRITTEN, SNAPSHOT_VERIFYING, SNAPSHOT_VERIFIED };
 
 /* The snapshot that a member has written last, as a part of a report. */
@@ -501,24 +505,24 @@ enum report_flag {
     REPORT_HAS_ACTIVE = 2,     /* the active version's file is stored */
     REPORT_REPLAY_DIFFERS = 4, /* a replay has contradicted the member's first run (D5) */
     REPORT_ALARM = 8,          /* the hashes differ from those of another member */
-    REPORT_ABSTAINS = 16,      /* D5: the hashes count for no majority */
-    REPORT_LACKS_MEMORY = 32,  /* X11: node_machine_lacks_memory() */
+    REPORT_ABSTAINS = 16,      /* the hashes count for no majority (D5) */
+    REPORT_LACKS_MEMORY = 32,  /* node_machine_lacks_memory() (X11) */
     REPORT_ALLOWS_SHARDS = 64,
     REPORT_WAS_WATCHED = 128, /* some member has had a watcher (W10) */
-    REPORT_NEW_BUILD = 256,   /* U14: node_build_is_new() */
-    REPORT_LED_SLOWLY = 512,  /* X15: the member has recently handed leadership to a faster voter */
+    REPORT_NEW_BUILD = 256,   /* node_build_is_new() (U14) */
+    REPORT_LED_SLOWLY = 512,  /* the member has recently handed leadership to a faster voter (X15) */
 
-    REPORT_DIVERGED = 1 << 19,          /* D8: node_state_differs() */
-    REPORT_REPLIES_COPIED = 1 << 20,    /* D7: the reply hash came with a snapshot, so it counts for no majority */
-    REPORT_SNAPSHOT_DISPUTED = 1 << 21, /* D7: the newest snapshot may hold a state that another member contradicts */
+    REPORT_DIVERGED = 1 << 19,          /* node_state_differs() (D8) */
+    REPORT_REPLIES_COPIED = 1 << 20,    /* the reply hash came with a snapshot, so it counts for no majority (D7) */
+    REPORT_SNAPSHOT_DISPUTED = 1 << 21, /* the newest snapshot may hold a state that another member contradicts (D7) */
 };
 
-/* D2: two fields of the flags, one for the state and one for state and replies. A value n says that a majority of the
+/* Two fields of the flags, one for the state and one for state and replies (D2). A value n says that a majority of the
  * voters has hashes[n - 1], too. 0 = the member knows of no majority, or runs release 0.3. */
 enum { REPORT_CONFIRMED_SHIFT = 22, REPORT_CONFIRMED_BITS = 4 };
 static_assert(REPORT_HASHES < 1 << REPORT_CONFIRMED_BITS, "a field can name each of the hashes");
 
-enum { REPORT_CONFINEMENT_SHIFT = 30 }; /* X12: the two highest bits of the flags are an enum confinement */
+enum { REPORT_CONFINEMENT_SHIFT = 30 }; /* the two highest bits of the flags are an enum confinement (X12) */
 static_assert(CONFINEMENTS == 4, "all values of the two bits are valid");
 
 /* The beginning of a MESSAGE_REPORT. health.h has the rest. */
@@ -529,7 +533,7 @@ struct report {
     uint32_t flags;                             /* enum report_flag */
     uint64_t boot, number;                      /* the member's process, and the count of its reports */
     raft_index applied_index, change_index;
-    uint64_t delay_ns; /* X10: node_delay_ns(), or the remembered delay */
+    uint64_t delay_ns; /* node_delay_ns(), or the remembered delay (X10) */
     struct clock_report clock;
     struct log_point reached, halted_at;
     struct skip_promise skip_promise;
@@ -543,7 +547,7 @@ static_assert(sizeof(struct report) ==
 
 enum { DIVERGENCE_TEXT_BYTES = 4096 };
 
-/* D2: the members `names` have other hashes at this entry. */
+/* The members `names` have other hashes at this entry (D2). */
 struct difference {
     raft_index index;
     char names[RAFT_MEMBERS_MAX * (IDENTITY_NAME_BYTES_MAX + 2)];
@@ -559,11 +563,11 @@ bool node_report_make(struct apply *apply, const struct snapshot_report *snapsho
 /* Compare the members' hashes with those of this node's newest report. Returns true, and fills *ret, if this has
  * shown that the node is in the minority. */
 bool node_reports_judge(struct apply *apply, struct difference *ret);
-/* D6: whether this node leads and should append an ENTRY_REPLY_RESET. Returns true only once for each such entry. */
+/* Whether this node leads and should append an ENTRY_REPLY_RESET (D6). Returns true only once for each such entry. */
 bool node_reports_plan_reply_reset(struct apply *apply);
-/* D2: whether another member's replica contradicts a majority. That member may not know it yet. */
+/* Whether another member's replica contradicts a majority (D2). That member may not know it yet. */
 bool node_member_is_outvoted(const struct apply *apply, raft_member id);
-/* U14: whether this node's build is new, and it has heard of a member with which it can be compared. */
+/* Whether this node's build is new, and it has heard of a member with which it can be compared (U14). */
 bool node_reports_await_agreement(const struct apply *apply);
 
 /* Send a report in this iteration or the next, because other members wait for the news. */
@@ -595,7 +599,7 @@ raft_member node_member_past(struct apply *apply, struct log_point point);
 void node_snapshots_start(struct apply *apply, const struct storage_recovered *recovered);
 /* An install has told the core that the log begins after this entry. */
 void node_snapshots_installed(struct apply *apply, raft_index base);
-/* J7: whether a new snapshot is about to replace corrupt data. */
+/* Whether a new snapshot is about to replace corrupt data (J7). */
 bool node_snapshots_healing(const struct apply *apply);
 
 /* Whether a snapshot may be stored now. */
@@ -614,9 +618,9 @@ bool node_snapshots_begin(struct apply *apply, const struct state_begin *begin, 
 /* The rest of that snapshot will not come. */
 void node_snapshots_abort(struct apply *apply);
 
-/* N5: the snapshot that is on the disk and waits for node_snapshot_conclude(); NULL = there is none. */
+/* The snapshot that is on the disk and waits for node_snapshot_conclude() (N5); NULL = there is none. */
 const struct storage_snapshot *node_snapshot_written(const struct apply *apply);
-/* X1: whether that written snapshot names another last entry or another configuration than the log has there. */
+/* Whether that written snapshot names another last entry or another configuration than the log has there (X1). */
 bool node_snapshot_contradicts_log(const struct apply *apply);
 /* Put that snapshot into force, or delete it. */
 void node_snapshot_conclude(struct apply *apply, bool keep);
@@ -643,7 +647,7 @@ bool node_version_is_stored(const struct apply *apply, const struct version_id *
  * if both have the same text. restore() learns the format of a snapshot from that text. */
 const struct version_id *node_version_file(const struct apply *apply, const struct machine_version *version);
 
-/* U5: get a file from the other members. Call this in every iteration from since_ns on, while the result is
+/* Get a file from the other members (U5). Call this in every iteration from since_ns on, while the result is
  * EUNAVAILABLE.
  * Returns 0: the file is stored; or an error, with the next step in `why`. */
 int node_version_want(struct apply *apply, const struct version_id *id, uint64_t since_ns,

@@ -275,7 +275,7 @@ static void child_count_optional_fault(struct apply *apply, struct child *child,
     all->faulty = child->version.id;
 
     /* A successful snapshot forgives earlier faults, unless snapshot_end() then fails. The board does not distinguish
- * that call from snapshot_begin(), but only the latter needs memory. */
+     * that call from snapshot_begin(), but only the latter needs memory. */
     bool failed_to_release = child->status.call.kind == CALL_SNAPSHOT && fault.call == CALL_SNAPSHOT &&
                              !child->status.spools && child->memory_fault != MEMORY_FAULT_FULL;
     if (child_private(child)->has_written && !failed_to_release) all->snapshot_faults = 0;
@@ -301,7 +301,7 @@ static void child_blame(struct apply *apply, struct child *child, struct machine
     if (has_died && (child->channel.board->writer_failed || writes_alone)) fault.call = CALL_SNAPSHOT;
 
     /* Validate the claim (X1). Only the node can know that a child is outdated, and a skip would write the command's
- * place into the log. */
+     * place into the log. */
     const struct log_point at = child->status.call.at;
     bool has_bad_cause = fault.cause == CAUSE_NONE || fault.cause >= CAUSE_OUTDATED;
     bool has_bad_place = at.index == 0 || at.position == 0 || at.position >= ring_last(apply->ring).next_position;

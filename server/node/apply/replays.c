@@ -5,10 +5,15 @@
  * Comparing members with each other is not enough. If a state machine depends on the date, for example, two members
  * that restart can agree on a new result, and outvote the member that still has the result that clients were given.
  *
- * Owns: the file `hashes`, a struct replay_record. The record also names the build that last agreed with another
- * member (U14), and says whether the replica is outvoted (D8). It is overwritten in place, which works on a full
- * disk. Only the outvoted state is flushed: otherwise an older record is still true, and a missing one only costs a
- * comparison. */
+ * Owns: the file `hashes`, a struct replay_record, which carries three facts across a restart:
+ * - The newest hashes, and whether a replay has contradicted them. After a contradiction the replica "abstains": its
+ *   hashes count towards no majority when the members compare their states.
+ * - The last build of lockstep that agreed with another member, so that a divergence can be traced to a new one (U14).
+ * - Whether the replica is "outvoted": a majority has another state, so this replica needs a state transfer (D8).
+ *
+ * The file is overwritten in place, which works on a full disk. Only a change of the outvoted state is flushed, or
+ * retried after an error. Losing another update leaves the previous record: the next replay is then compared at an
+ * earlier entry, and a recent abstention may be forgotten. The rules D1 to D8 are in README.md. */
 #include <inttypes.h>
 #include <string.h>
 
@@ -19,10 +24,11 @@
 #define REPLAYS_STORE_NS (100 * NODE_MS)
 #define OUTVOTED_MAGIC   UINT64_C(0x6465746f7674756f) /* "outvoted" */
 
-/* D8: takes the place of the hashes, which an outvoted replica does not need. Release 0.3 reads it as "no hashes". */
+/* An outvoted replica needs no hashes, so this struct overlays them in the record (D8). Release 0.3 does not know
+ * the overlay, but takes an index of 0 to mean "no hashes", and can therefore still read the file. */
 struct replay_outvoted {
     raft_index hashes_index; /* 0 */
-    uint64_t magic;          /* release 0.3 leaves old hashes after an index of 0 */
+    uint64_t magic;          /* distinguishes the overlay from hashes that were dropped by zeroing their index */
     raft_index index;
     uint64_t build; /* the new build under which the replica has differed (U14); 0 = none */
 };
@@ -33,15 +39,16 @@ struct node_replays {
     struct replay_record {
         uint32_t crc, version; /* the checksum covers the rest */
         uint64_t cluster_id;
-        uint64_t build; /* a checksum of its version and commit */
+        uint64_t build; /* the last trusted build of lockstep, as a checksum of release and commit */
         union {
             struct runner_hashes newest;
             struct replay_outvoted outvoted;
         };
-        raft_index differs, abstains; /* see node_replay_differs() and node_replay_abstains() */
-    } record, stored;                 /* `stored` belongs to the control thread while `stores` is set */
-    _Atomic bool stores;
-    uint64_t store_ns;
+        raft_index differs;      /* the entry at which a replay diverged; 0 = none, or resolved */
+        raft_index abstains;     /* the entry that made the replica abstain; 0 = its hashes count */
+    } record, stored;            /* the current record, and the copy last passed to the control thread */
+    _Atomic bool stores;         /* a write is pending, and the control thread owns `stored` */
+    uint64_t store_ns;           /* the earliest time of the next write */
     raft_index flushed_outvoted; /* control thread: replay_record_outvoted() of the record on the disk */
     raft_index alarm;            /* the last replay that differed in this process */
     uint64_t alarm_until_ns;
@@ -68,10 +75,12 @@ raft_index node_replays_recover_outvoted(struct apply *apply)
     const raft_index index = replay_record_outvoted(&r->record);
     if (index == 0 || r->record.cluster_id != replication_cluster_id(&apply->replication)) return 0;
 
+    /* If this very build diverged before the restart, keep distrusting it. */
     if (r->record.outvoted.build == r->build) node_build_compared(apply, false);
     return index;
 }
 
+/* The entry that the replay must reach to be compared with the first run; 0 = no comparison is pending. */
 raft_index node_replay_goal(const struct apply *apply)
 {
     raft_index index = apply->replays->record.newest.index;
@@ -93,6 +102,8 @@ void node_replay_abstain(struct apply *apply, raft_index index)
     apply->replays->record.abstains = index;
 }
 
+/* Agreement with one member resolves the divergence. The abstention lasts until all agree, because a state that was
+ * copied from a member is not an independent vote. */
 void node_replay_settle(struct apply *apply, bool all_agree)
 {
     apply->replays->record.differs = 0;
@@ -125,8 +136,8 @@ void node_build_compared(struct apply *apply, bool agrees)
     apply->changed = true;
 }
 
-/* Compares a replay that has reached the stored hashes, and then keeps those hashes current. Also used for a child
- * that has just failed, because its last hashes cover its last answers. */
+/* Compares a replay that has reached the stored hashes, and then keeps those hashes current. Also used for a state
+ * machine process that has just failed, because its last hashes cover its last answers. */
 static void replays_follow(struct apply *apply, const struct runner_status *status)
 {
     struct node_replays *r = apply->replays;
@@ -134,14 +145,16 @@ static void replays_follow(struct apply *apply, const struct runner_status *stat
     if (!status->started || status->hash_index < index || status->hash_index > status->applied_index) return;
 
     if (index != 0 && status->replayed.index == index && runner_hashes_differ(&status->replayed, &r->record.newest)) {
-        r->alarm = r->record.differs = r->record.abstains = index;
+        r->record.differs = index;
+        r->record.abstains = index;
+        r->alarm = index;
         r->alarm_until_ns = apply->now_ns + PROBLEM_INCIDENT_NS;
         r->alarm_version = node_record(apply)->active_index;
         r->record.newest = status->replayed;
         apply->counters.state_differs++;
         node_log(apply, NODE_LOG_ERROR, "the replay differs from the first run: index=%" PRIu64, index);
         node_build_compared(apply, false);
-        node_reports_forget(apply);
+        node_reports_forget(apply); /* the hashes that this node reported earlier no longer describe its state */
     }
 
     if (status->hash_index >= node_machine_change_index(apply))
@@ -153,6 +166,7 @@ static void replays_note_outvoted(struct apply *apply)
     struct node_replays *r = apply->replays;
     if (replay_record_outvoted(&r->record) == apply->diverged_at) return;
 
+    /* This overwrites record.newest, which shares the union. */
     r->record.outvoted = (struct replay_outvoted){
         .magic = OUTVOTED_MAGIC, .index = apply->diverged_at, .build = r->build_has_differed ? r->build : 0};
     r->store_ns = 0;
@@ -172,7 +186,7 @@ void node_replays_step(struct apply *apply)
      * correct replay would not reproduce them (D2, X6). */
     if (node_state_differs(apply) ||
         node_machine_changes_reach_back(apply, r->record.newest.index, r->record.newest.index))
-        r->record.newest.index = 0;
+        r->record.newest.index = 0; /* overlays outvoted.hashes_index, so an outvoted mark survives */
     else if (apply->machine->child != NULL)
         replays_follow(apply, &apply->machine->child->status);
 
@@ -218,7 +232,7 @@ static void replays_control_work(struct apply *apply)
             r->stored = (struct replay_record){0}; /* so the loop stores the record again */
     }
 
-    disk->close(file);
+    disk->close(file); /* accepts NULL */
     r->stores = false;
 }
 

@@ -21,6 +21,7 @@ uint64_t node_machine_skipped(const struct apply *apply)
     return apply->machine->skipped > skips ? apply->machine->skipped : skips;
 }
 
+/* Whether the replica is halted or has diverged, and so cannot serve requests. */
 bool apply_machine_refuses(const struct apply *apply)
 {
     return apply->machine->halt.at.index != 0 || node_state_differs(apply);
@@ -41,6 +42,8 @@ bool node_machine_is_starting(const struct apply *apply)
     return status->applied_index < apply->machine->replay_index && !status->parked;
 }
 
+/* The last entry that the state machine may apply. This is the commit index, unless a machine change holds the
+ * replica back, or this node has promised not to apply a command that the cluster may skip. */
 raft_index node_machine_limit(const struct apply *apply)
 {
     raft_index limit = apply->effects.commit;
@@ -56,6 +59,7 @@ const struct session_limits *apply_sessions(const struct apply *apply)
     return node_is_operational(apply) ? &apply->machine->sessions : &apply->options.sessions;
 }
 
+/* Cancel the crash-loop back-off, so that the next restart is immediate. */
 void node_machine_retry(struct apply *apply)
 {
     if (apply->machine->faults > 0) apply->machine->retry_ns = 0;

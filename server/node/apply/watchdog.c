@@ -1,5 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* watchdog.c - X9: warns of a call into the state machine that does not return. Thread: loop. */
+/* watchdog.c - warns of a call into the state machine that does not return (X9). Thread: loop.
+ * This module only reports the stall, so that an operator sees the cause before runner.call_timeout forces a
+ * restart. */
 #include <inttypes.h>
 #include <stdio.h>
 

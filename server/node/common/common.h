@@ -35,6 +35,8 @@
         void (*control_work)(struct layer *);                                                                          \
         void (*status)(const struct layer *, struct node_status *ret);                                                 \
     }
+
+/* In a module's definition: have modules.c allocate the module's private struct node_NAME. */
 #define NODE_STATE(name) .state_bytes = sizeof(struct node_##name)
 
 #define NODE_MS UINT64_C(1000000)

@@ -10,7 +10,7 @@ extern const char *const problem_level_names[LEVEL_BAD + 1]; /* "ok", "info", "w
 
 enum { PROBLEM_NAME_BYTES_MAX = 32 }; /* of a code, with the final 0 */
 
-/* O3: an incident that the node has repaired automatically is shown for an hour, so that an operator notices it. */
+/* An incident that the node has repaired automatically is shown for an hour, so that an operator notices it (O3). */
 #define PROBLEM_INCIDENT_NS UINT64_C(3600000000000)
 
 /* One row for each level of a code. These numbers may change: reports carry the code's text and the level. */

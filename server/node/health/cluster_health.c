@@ -189,7 +189,7 @@ void node_report_message(struct health *health, const struct transport_message *
     }
 
     /* One of the two nodes is being repaired. Such a node sends no periodic reports, and answers each report with its
- * health instead. An answer is never answered, or two such nodes would loop. */
+     * health instead. An answer is never answered, or two such nodes would loop. */
     cluster_health_take(health, message, &body);
     if (body.health.state.role != ROLE_STARTING) cluster_health_send(health, message->peer, &empty);
 }

@@ -101,9 +101,9 @@ struct presence {
 /* By peer number, as of the last node_views_update(). This node is always heard. */
 const struct member_view *node_view_of(const struct health *health, unsigned peer);
 bool node_view_misses(const struct member_view *view, raft_member id);
-/* O2: after this long without a report, a member is silent. */
+/* After this long without a report, a member is silent (O2). */
 uint64_t node_silence_ns(const struct health *health);
-/* D7: as the leader of a disputed state, hand over to a voter that can bring the log to more voters. */
+/* As the leader of a disputed state, hand over to a voter that can bring the log to more voters (D7). */
 void node_dispute_hand_over(struct health *health);
 /* Decide which members are heard. Returns this node's own report, for the caller to fill. */
 struct report_body *node_views_update(struct health *health);
@@ -117,7 +117,7 @@ struct presence node_cluster_presence(const struct health *health, const struct 
 unsigned node_cluster_leader(const struct health *health);
 /* Whether this leader cannot serve commands, because of its own trouble or because too few voters can store them. */
 bool node_cluster_leader_refuses(const struct health *health, const struct node_status *status);
-/* O11: find out whether a node that wants to stop may do so. The overview must have its problems. */
+/* Find out whether a node that wants to stop may do so (O11). The overview must have its problems. */
 void node_stop_judge(struct health *health, const struct node_status *status, const struct overview *overview);
 bool health_may_stop(struct health *health); /* as node_may_stop() */
 /* Set level, headline and sentence of an overview that is otherwise complete. */

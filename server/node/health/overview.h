@@ -14,7 +14,7 @@ enum {
     OVERVIEW_NOBODY = RAFT_MEMBERS_MAX,
 };
 
-/* O1: the figures that a member reports about itself; 0 = not known. This is a part of the report's wire format. */
+/* The figures that a member reports about itself (O1); 0 = not known. This is a part of the report's wire format. */
 struct overview_figures {
     char version[24], build_commit[24]; /* of the build */
     char machine_version[32];           /* of the machine that runs */
@@ -35,7 +35,7 @@ struct overview_node {
     raft_member id;                    /* 0 = not known yet */
     uint8_t member, priority;          /* member: enum configuration_role; 0 = not a member yet */
     bool is_heard;                     /* otherwise the fields from `role` on are old, or empty */
-    bool is_present;                   /* O2: the member is a voter that counts for may_fail */
+    bool is_present;                   /* the member is a voter that counts for may_fail (O2) */
     uint64_t heard_ms;                 /* the age of the last report; UINT64_MAX = none has come */
     /* To show in place of the role: the worst problem, or "catching up", "stopping"; "" = show the role. */
     const char *state;
@@ -74,7 +74,7 @@ struct overview_wait {
     bool is_stuck; /* the wait is long enough to be a problem (O9) */
 };
 
-/* O8: the application, as this node's state machine has it. */
+/* The application, as this node's state machine has it (O8). */
 struct overview_application {
     const struct application *figures;                   /* NULL = the machine has none, or has not started yet */
     struct overview_wait timers;                         /* by how much the next timer is overdue */
@@ -126,7 +126,7 @@ struct node_gauges {
         uint64_t used, limit; /* used <= limit; limit 0 = not known */
         double ratio;
     } queues[NODE_QUEUES];
-    uint64_t machine_call_ns; /* X9: for how long the present call into the machine has made no progress */
+    uint64_t machine_call_ns; /* for how long the present call into the machine has made no progress (X9) */
 };
 /* The values of this moment. The node need not be operational. */
 struct node_gauges node_gauges_read(const struct node *node);

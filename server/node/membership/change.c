@@ -362,7 +362,7 @@ static void dial_found_member(struct membership *membership, raft_member id)
     c->id = id;
 
     /* If the new node has the old node's name, the old id may already be the replacement's: the request was repeated,
- * which is not an error. If the names differ, the new node runs with the old node's directory. */
+     * which is not an error. If the names differ, the new node runs with the old node's directory. */
     bool is_old = id == c->old_id && strcmp(c->request.old_name, c->request.name) != 0;
     if (is_old)
         change_end(membership, LOCKSTEP_EINVAL,

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* limits.c - R10: the members agree on how much a leader may append.
+/* limits.c - the members agree on how much a leader may append (R10). A ring is a node's in-memory log buffer.
  * Thread: loop.
  *   - A follower can never take an entry for which its ring has no space. So the newest configuration says how many
  *     bytes may be uncommitted, which is also the size of the largest entry: a quarter of the smallest ring among the

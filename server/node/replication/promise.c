@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* promise.c - R5: with leases, a voter promises its leader to elect nobody else for a while. That promise outlives
- * the process, so a start honours the longest promise that an earlier process may have made.
- * Thread: loop, except promise_control_work(). */
+/* promise.c - carries a lease promise across a restart. Thread: loop, except promise_control_work().
+ * A leader can serve reads under a lease because each voter promises to elect nobody else for an election timeout
+ * (R5). If a voter restarted with a shorter timeout or without leases, it could help elect a new leader while the
+ * old one still serves reads. A starting node therefore honours the longest promise of any earlier process. */
 #include "server/node/replication/replication.h"
 
 struct node_promise {
@@ -14,6 +15,7 @@ uint64_t node_promise_ns(const struct replication *replication)
     return replication->options.lease_reads ? replication->options.election_timeout_ns : 0;
 }
 
+/* Returns how long to withhold votes for the previous process's promise; 0 = the current settings cover it. */
 uint64_t node_promise_inherit(struct replication *replication, uint64_t previous_ns)
 {
     if (previous_ns <= node_promise_ns(replication)) return 0;

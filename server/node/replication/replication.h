@@ -98,10 +98,10 @@ bool replication_removed(const struct replication *replication);
 struct raft_result node_step(struct replication *replication, struct raft_event event);
 /* Take the core's effects and perform them: send, persist, apply, answer. None of this can fail. */
 void node_take_and_perform(struct replication *replication);
-/* S2: publish a new term or role in the ring's header, and remove the entries from `truncate_from` on (0 = none). */
+/* Publish a new term or role in the ring's header, and remove the entries from `truncate_from` on (0 = none) (S2). */
 void node_ring_follow_raft(struct replication *replication, raft_index truncate_from);
 
-/* --- clocks.c: M11: the time of day by the wall clocks of a majority of the voters. */
+/* --- clocks.c: the time of day by the wall clocks of a majority of the voters (M11). */
 #define CLOCKS_APART_NS (10000 * NODE_MS) /* a clock or a log time that is further from the majority is wrong */
 
 /* The part of a report that tells the sender's clocks. */
@@ -169,15 +169,15 @@ void node_configurations_commit(struct replication *replication, raft_index comm
 void node_configuration_install(struct replication *replication, raft_index index,
                                 const struct configuration *configuration);
 
-/* R11: this node has learnt that it was removed from the cluster. node_removed() follows a little later. */
+/* This node has learnt that it was removed from the cluster (R11). node_removed() follows a little later. */
 void node_removal_note(struct replication *replication);
 bool node_removal_is_known(const struct replication *replication);
 
-/* U9: the format level in force, by the newest committed configuration that this node knows; 0 = it has no cluster. */
+/* The format level in force, by the newest committed configuration that this node knows (U9); 0 = it has no cluster. */
 uint32_t node_format_level(const struct replication *replication);
 /* The cluster has reached a level at which this build cannot run. Fail the node, and name the release to use. */
 void node_format_level_refuse(struct replication *replication, uint32_t level);
-/* R10: how many bytes may be uncommitted, by the newest configuration; UINT64_MAX = this node has no cluster yet. */
+/* How many bytes may be uncommitted, by the newest configuration (R10); UINT64_MAX = this node has no cluster yet. */
 uint64_t node_agreed_bytes(const struct replication *replication);
 /* The size of the largest entry that this node seals as a leader. */
 uint32_t node_entry_bytes_max(const struct replication *replication);
@@ -212,13 +212,13 @@ enum { FETCH_REQUESTS_MAX = 256 }; /* in flight to one donor */
 
 /* These numbers are sent to peers. Each kind is a row of the table in donor.c. */
 enum fetch_kind {
-    /* J7: an entry, by index and header_crc. With a range, some entries before it follow in descending order, at most
+    /* An entry, by index and header_crc (J7). With a range, some entries before it follow in descending order, at most
      * down to `needed`. The caller gets them all at once. */
     FETCH_ENTRY,
     /* A snapshot that reaches entry `needed`. index and crc name the part that is held; if the donor does not have that
      * snapshot, it sends its newest one from the beginning. The caller gets what storage_install_chunk() takes. */
     FETCH_SNAPSHOT,
-    FETCH_FILE, /* U5: a version's file, by sha256 */
+    FETCH_FILE, /* a version's file, by sha256 (U5) */
     FETCH_KINDS,
 };
 
@@ -280,7 +280,7 @@ const struct fetch_progress *node_fetch_progress(const struct replication *repli
 size_t node_fetch_head_read(const struct transport_message *message, size_t bytes, struct fetch_reply *ret,
                             struct fetch_range *ret_range);
 void node_donor_request_message(struct replication *replication, const struct transport_message *message);
-/* state_differs: D2, of this replica. */
+/* Serve the members' fetch requests. state_differs says whether this replica has diverged (D2). */
 void node_donor_step(struct replication *replication, bool state_differs);
 
 /* --- handshake.c: checks of the peer handshake with which every connection between nodes begins (I1). */
@@ -307,7 +307,7 @@ void node_transfer_follow(struct replication *replication, const struct raft_eff
 /* For how long this node has known the present leader, and how many leaders the node has seen after its first. */
 uint64_t node_leader_age_ns(const struct replication *replication);
 uint64_t node_leader_changes(const struct replication *replication);
-/* X5: a number that rises whenever this node may have missed a request for a skip promise. */
+/* A number that rises whenever this node may have missed a request for a skip promise (X5). */
 uint64_t node_era(const struct replication *replication);
 void node_era_end(struct replication *replication);
 /* A connection with this peer was opened. */
@@ -332,7 +332,7 @@ enum node_peer_kind {
     NODE_PEER_FREE,
     NODE_PEER_LISTED,      /* from the configuration file, before bootstrap */
     NODE_PEER_MEMBER,      /* named by the newest configuration */
-    NODE_PEER_PROVISIONAL, /* I4: is not in the log, but claims a newer configuration and may lead this node */
+    NODE_PEER_PROVISIONAL, /* is not in the log, but claims a newer configuration and may lead this node (I4) */
     NODE_PEER_JOINING,     /* dialled because it is to be admitted as a member */
 };
 
@@ -355,16 +355,16 @@ struct node_peer {
     /* The number of the last handshake with this member's id, counted over the handshakes of all members; 0 = none
      * came. */
     uint64_t handshake_number;
-    raft_term far_term; /* R12: the highest term for which a message of this peer was rejected; 0 = none */
+    raft_term far_term; /* the highest term for which a message of this peer was rejected (R12); 0 = none */
 
     /* Since when this node, as the leader, has heard nothing of the member; 0 = the member is heard. */
     uint64_t silent_since_ns;
-    bool was_refused; /* I4: a log line has said that this peer sent a message that only members may send */
+    bool was_refused; /* a log line has said that this peer sent a message that only members may send (I4) */
     bool lost;        /* a log line has said that this member is lost */
 
     /* The addresses in the member's own configuration file; "" = not known. */
     char said_client[NODE_ADDRESS_BYTES_MAX], said_peer[NODE_ADDRESS_BYTES_MAX];
-    char named_leader[CONFIGURATION_NAME_BYTES_MAX]; /* I4, LISTED: the leader by this peer's last answer; "" = none */
+    char named_leader[CONFIGURATION_NAME_BYTES_MAX]; /* LISTED: the leader that this peer last named; "" = none (I4) */
     bool move_advised; /* a log line has said that the cluster knows other addresses of this member */
     bool has_led;      /* the member has led this node from said_peer */
     bool dials_second; /* the member is dialled at its second address (peers.c), not at the configuration's */
@@ -391,22 +391,22 @@ bool node_member_is_silent(const struct replication *replication, unsigned peer)
 /* Whether the last accepted connection of this peer named the cluster's id. Only members are told that id. */
 bool node_peer_is_proven(const struct replication *replication, unsigned number);
 
-/* I4: whether this peer is provisional, and no member has led this node for a while. */
+/* Whether this peer is provisional, and no member has led this node for a while (I4). */
 bool node_peer_may_lead(const struct replication *replication, unsigned number);
-/* I4: a member has sent a message as the leader of this node. */
+/* A member has sent a message as the leader of this node (I4). */
 void node_peers_led(struct replication *replication);
-/* I1: this peer has sent entries or a heartbeat, and is the leader of this node. */
+/* This peer has sent entries or a heartbeat, and is the leader of this node (I1). */
 void node_peer_leads(struct replication *replication, unsigned peer);
 
-/* I4: a peer has sent its committed configuration. If the peer is a member that was asked, the names in it may be
+/* A peer has sent its committed configuration (I4). If the peer is a member that was asked, the names in it may be
  * provisional peers until a member leads this node, or the peer is removed. */
 void node_peers_vouch(struct replication *replication, const struct transport_message *message,
                       const struct storage_configuration *committed);
-/* I4: a dialled peer has answered with the name of its leader; "" = none. */
+/* A dialled peer has answered with the name of its leader (I4); "" = none. */
 void node_peer_names_leader(struct replication *replication, unsigned number, const char *leader);
-/* I4: a peer that is no member has sent a request that only members may send. */
+/* A peer that is no member has sent a request that only members may send (I4). */
 void node_peer_request_refused(struct replication *replication, unsigned number);
-/* R12: the core has rejected this message because its term is too far ahead. */
+/* The core has rejected this message because its term is too far ahead (R12). */
 void node_peer_term_refused(struct replication *replication, const struct transport_message *message);
 
 /* Give each member of node_configuration_known() a number now, and free the numbers of former members. */
@@ -424,7 +424,7 @@ void node_peers_look(struct replication *replication);
 /* Choose the address of a member, or free a provisional peer that is not needed. Returns the error with which the peer
  * rejects this node; 0 = none. */
 int node_peer_look(struct replication *replication, unsigned number);
-/* I4: whether the members should be asked about a peer that was rejected. */
+/* Whether the members should be asked about a peer that was rejected (I4). */
 bool node_claims_are_open(const struct replication *replication);
 /* Whether this node's file lists or trusts the name. */
 bool node_name_is_listed(const struct replication *replication, const char *name);
@@ -445,7 +445,7 @@ uint64_t node_promise_ns(const struct replication *replication);
  * from now the core must grant no vote; 0 = the present setting covers that promise. */
 uint64_t node_promise_inherit(struct replication *replication, uint64_t previous_ns);
 
-/* --- retention.c: J10: what this node keeps for members and backups that read from it. */
+/* --- retention.c: what this node keeps for members and backups that read from it (J10). */
 /* Tell the storage which entries the readers need. interval_bytes: the log between two snapshots (N1). */
 void node_retention_step(struct replication *replication, uint64_t interval_bytes);
 /* Whether the disk has lacked space recently. */

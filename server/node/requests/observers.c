@@ -1,6 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* observers.c - observers are processes on this host that follow the committed entries. This file sends them entries
- * that have left the ring.
+ * that have left the ring, the in-memory tail of the log.
+ *
+ * A request, or "question", has one of two forms. Either it names a command by position, and a binary search finds
+ * the entry that contains the command. Or its position is 0, and it names an entry's index and a byte offset.
+ *
  * Thread: loop, except observers_control_work, which reads the log. Owns: the one question that is being answered.
  *
  *   IDLE -> READING [observer_read_begin] -> DONE [observers_control_work] -> IDLE [node_observers_step: answered]
@@ -21,7 +25,7 @@ struct node_observers {
     raft_index base, stored;
     raft_index low, high; /* the entry with the wanted position is one of low to high */
     struct local_answer answer;
-    uint32_t ret_bytes;
+    uint32_t ret_bytes;   /* log bytes in the packet so far */
     uint32_t ret_entries; /* number of entries whose last byte is in the answer */
     uint8_t packet[LOCAL_ANSWER_BYTES_MAX];
 };
@@ -51,7 +55,8 @@ static log_position oldest_of_empty(const struct requests *requests)
     return ring_last(requests->ring).next_position;
 }
 
-/* Whether the control thread must read the log. False: o->answer is complete. */
+/* Returns true if the control thread must read the log. Otherwise completes o->answer with an error. With ENOTFOUND,
+ * answer.index is the last stored entry, after which the observer continues in the ring. */
 static bool needs_log(struct requests *requests)
 {
     struct node_observers *o = requests->observers;
@@ -73,6 +78,8 @@ static void observer_read_begin(struct requests *requests)
 {
     struct node_observers *o = requests->observers;
     struct storage_status status;
+
+    /* Dequeue the next request, if there is one. */
     if (!requests->transport->ops->asked(requests->transport, &o->question)) return;
 
     storage_status_read(requests->storage, &status);
@@ -192,6 +199,9 @@ static void observer_answer(struct requests *requests)
         memcpy(to + o->ret_bytes, entry + from, bytes);
         o->ret_bytes += bytes;
         if (from + bytes == header.bytes) o->ret_entries++;
+
+        /* The protocol allows either whole entries or one fragment, so nothing may follow even an entry's last
+         * fragment. */
         if (from + bytes < header.bytes || from > 0) break;
     }
 
@@ -204,11 +214,12 @@ static void observers_control_work(struct requests *requests)
     /* acquire: pairs with observer_read_begin()'s release */
     if (atomic_load_explicit(&o->state, memory_order_acquire) != NODE_LOAD_READING) return;
 
-    bool found = o->answer.index != 0 || observer_search(requests);
-    if (found && o->answer.error == 0) observer_answer(requests);
+    /* A request by position has no index until the search has ended. */
+    bool is_search_over = o->answer.index != 0 || observer_search(requests);
+    if (is_search_over && o->answer.error == 0) observer_answer(requests);
     storage_read_end(requests->control_reader);
 
-    if (!found) {
+    if (!is_search_over) {
         node_wake(requests, NODE_CONTROL); /* continue the search after the thread's other work */
         return;
     }

@@ -129,6 +129,8 @@ static void request_finalize_upgrade(struct requests *requests, const struct nod
     (void)node_propose_configuration(requests, &next);
 }
 
+/* Advance a request as far as possible without blocking. If *ret is neither done nor an error, the caller asks
+ * again. */
 void requests_machine_request(struct requests *requests, const struct node_machine_request *request,
                               bool members_change, struct node_machine_result *ret)
 {

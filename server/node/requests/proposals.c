@@ -109,7 +109,7 @@ static uint64_t log_time_slew_ns(uint64_t log_ns, uint64_t passed_ns, struct maj
     if (next_ns > time.limit_ns) return passed_ns - MIN(passed_ns / 10, next_ns - time.limit_ns);
 
     /* Running faster shortens every timer, so do that only just before log time would leap. A slow monotonic clock then
- * causes no leaps, each of which would renew all leases. */
+     * causes no leaps, each of which would renew all leases. */
     bool is_about_to_leap = next_ns + NODE_LOG_LATE_NS / 10 * 9 < time.reached_ns;
     return is_about_to_leap ? passed_ns + passed_ns / 10 : passed_ns;
 }

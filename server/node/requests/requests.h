@@ -52,17 +52,17 @@ void requests_machine_request(struct requests *requests, const struct node_machi
 /* --- backups.c: gives the parts of a backup to clients (node_backup()), and knows how old the newest backup is. */
 /* The answer to a question for the leader's index. */
 void node_backups_index(struct requests *requests, uint64_t tag, const struct reply *answer);
-/* BK6: how many more bytes of the log this node keeps for backups. */
+/* How many more bytes of the log this node keeps for backups (BK6). */
 uint64_t node_backups_keep_bytes(const struct requests *requests);
 
-/* BK5: the backups that clients have reported to this node, and those that any member knows of. */
+/* The backups that clients have reported to this node, and those that any member knows of (BK5). */
 struct backup_ages node_backups_own(const struct requests *requests);
 struct backup_ages node_backups_known(const struct requests *requests);
 /* Another member has reported its own backups. */
 void node_backups_hear(struct requests *requests, struct backup_ages ages);
 
 /* --- doubts.c: determines the outcome of a traced command after its leader was lost. */
-/* M13: how to recognise a command in the log. */
+/* How to recognise a command in the log (M13). */
 struct command_trace {
     uint64_t tag;           /* for the owner */
     raft_term term;         /* no entry of another term can have the command */
@@ -124,13 +124,13 @@ int node_propose_configuration(struct requests *requests, const struct configura
 
 /* As the leader, append an ENTRY_SNAPSHOT (N1) or an ENTRY_REPLY_RESET (D6) as soon as there is space. */
 void node_propose_marker(struct requests *requests, enum entry_type type);
-/* X5: append the log entry that names a silent member. Returns false if that is not possible in this iteration. */
+/* Append the log entry that names a silent member (X5). Returns false if that is not possible in this iteration. */
 bool node_propose_silence(struct requests *requests, raft_member id);
 
 /* The log was opened, or replaced by a snapshot. The next command has this position. */
 void node_proposals_begin_at(struct requests *requests, log_position next);
 void node_proposals_lead(struct requests *requests); /* leadership has begun */
-/* Leadership has ended: report an outcome forevery waiting proposal. */
+/* Leadership has ended: report an outcome for every waiting proposal. */
 void node_proposals_lose(struct requests *requests);
 
 /* The state machine has applied a command: report the outcome. */
@@ -140,7 +140,7 @@ log_position node_proposals_unanswered(const struct requests *requests);
 /* The state machine will not answer the committed proposals before this position: their outcome is unknown. */
 void node_proposals_give_up(struct requests *requests, log_position position);
 
-/* M8: a leader's log time. No later entry has an earlier time, unless it rewinds (M12). */
+/* A leader's log time (M8). No later entry has an earlier time, unless it rewinds (M12). */
 uint64_t node_proposals_log_ns(const struct requests *requests);
 /* When log time last advanced, by the monotonic clock. It does not advance while no command can enter the log. */
 uint64_t node_proposals_log_at_ns(const struct requests *requests);
@@ -167,8 +167,8 @@ uint32_t node_reads_waiting(const struct requests *requests);
 /* The state machine has answered a query. */
 void node_reads_answer(struct requests *requests, uint32_t tag, const struct reply *answer);
 
-/* --- skip_promises.c: X5: finds out whether anybody can have seen a result of the command at which the leader is
- * halted. */
+/* --- skip_promises.c: finds out whether anybody can have seen a result of the command at which the leader is
+ * halted (X5). */
 enum skip_safety {
     SKIP_NOT_NEEDED, /* this node does not lead, or is not halted at a command or a new version */
     SKIP_PENDING,    /* some members have yet to fail, or to give their skip promise */
@@ -192,7 +192,7 @@ void node_ticks_forget_skips(struct requests *requests);
 /* --- upgrade.c: the leader makes another version the active version. */
 void node_upgrade_request(struct requests *requests, struct node_machine_request request,
                           struct node_machine_result *ret);
-/* U6: whether an upgrade is on its way to a machine change. No other machine change may come first. */
+/* Whether an upgrade is on its way to a machine change (U6). No other machine change may come first. */
 bool node_upgrade_has_priority(const struct requests *requests);
 
 /* Make the next configuration: the same members, and a new machine change. */

@@ -104,7 +104,7 @@ static void skip_promise_follow_leader(struct requests *requests)
     if (leader->change_index != node_machine_change_index(&requests->apply)) return;
 
     /* Only the leader that asked can replace a promise. A new leader must wait for it to expire, because the old
- * leader's skip may still be committed. */
+     * leader's skip may still be committed. */
     bool is_same_leader = leader->skip_promise.term == own->term;
     bool may_replace = is_same_leader ? leader->skip_promise.round > own->round : own->at.index == 0;
     if (may_replace) skip_promise_set(requests, leader->skip_promise);

@@ -143,10 +143,10 @@ void *run_queue_post(struct entities *e, struct envelope *envelope, const void *
 void run_queue_withdraw(struct entities *e, size_t count);
 void run_queue_commit(struct entities *e, size_t count, bool sender_ends);
 
-/* Show each of those messages to `takes`, and remove the messages for which it returns true. */
+/* Show each of those messages to `removes`, and remove the messages for which it returns true. */
 void run_queue_sift(struct entities *e, size_t count,
-                    bool (*takes)(struct entities *e, const struct envelope *envelope, const void *record,
-                                  void *context),
+                    bool (*removes)(struct entities *e, const struct envelope *envelope, const void *record,
+                                    void *context),
                     void *context);
 
 /* Account for `copies` copies of a message that were handled, or dropped by an operator (Y27). */

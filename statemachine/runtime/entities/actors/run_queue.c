@@ -8,16 +8,21 @@
  * The "budget" limits how long one command can delay all others. It counts turns, sandbox steps and bytes instead of
  * time, because every replica must stop at the same message.
  *
- * Rules, defined in README.md: Y3 all-or-nothing; Y5 the-rest-waits; Y7 order-of-a-pair; Y27 work-is-conserved. */
+ * queue->count includes the messages already taken, so it is not the queue's length. A turn saves that count at its
+ * start, and passes it as `count` to withdraw, sift or commit the messages posted since then.
+ *
+ * Rules, defined in README.md: Y3 all-or-nothing; Y5 the-rest-waits; Y7 order-of-a-pair; Y25 address-is-no-identity;
+ * Y26 quota; Y27 work-is-conserved. */
 #include <xxhash.h>
 
 #include "statemachine/runtime/entities/actors/message.h"
 
 enum {
     MIX_WINDOW = 64,
-    /* With metadata.limits.turns, the budget of a command or a tick. The last turn may pass each of these. */
+    /* These limits and metadata.limits.turns form the budget of a command or a tick. They are checked between turns,
+     * so the last turn may exceed them. */
     BUDGET_MESSAGES = 2 * LOCKSTEP_MESSAGES_MAX,
-    BUDGET_BYTES = 2 * LOCKSTEP_MESSAGES_BYTES_MAX, /* of records, and of growth */
+    BUDGET_BYTES = 2 * LOCKSTEP_MESSAGES_BYTES_MAX, /* limits queued payloads and state growth separately */
     BUDGET_STEPS = 50000000,
 };
 
@@ -34,7 +39,7 @@ void run_queue_begin(struct entities *e)
 
     if (buffer_count(&e->run_queue->records) != 0) buffer_clear(&e->run_queue->records);
     e->run_queue->count = e->run_queue->turns = e->run_queue->steps = 0;
-    cause_end(e->cause);
+    cause_end(e->cause); /* forget the previous command's chain of messages */
     e->run_queue->begun_bytes = usage_bytes(e);
 }
 
@@ -86,8 +91,8 @@ void run_queue_withdraw(struct entities *e, size_t count)
 }
 
 void run_queue_sift(struct entities *e, size_t count,
-                    bool (*takes)(struct entities *e, const struct envelope *envelope, const void *record,
-                                  void *context),
+                    bool (*removes)(struct entities *e, const struct envelope *envelope, const void *record,
+                                    void *context),
                     void *context)
 {
     struct run_queue *queue = e->run_queue;
@@ -98,15 +103,16 @@ void run_queue_sift(struct entities *e, size_t count,
     lk_assert(queue->count - count <= queued);
     size_t kept = queued - (queue->count - count);
     for (size_t i = kept; i < queued; i++)
-        if (!takes(e, &envelopes[i], buffer_bytes(&queue->records) + envelopes[i].record_at, context))
+        if (!removes(e, &envelopes[i], buffer_bytes(&queue->records) + envelopes[i].record_at, context))
             envelopes[kept++] = envelopes[i];
 
     buffer_truncate(&queue->envelopes, kept * sizeof *envelopes);
     queue->count -= queued - kept;
 }
 
-/* Whether the message is a job, or the sender has a rule for its return in any phase. The return's own turn looks at
- * the phase, because other messages may reach the sender first. */
+/* Whether anything can come back to the sender: a job's answer, or the message itself if the sender's type has a
+ * LOCKSTEP_ON_RETURN handler for it. A handler in any phase counts, because other messages may change the sender's
+ * phase before the returned message arrives. */
 static bool envelope_can_return(const struct entities *e, const struct envelope *envelope)
 {
     if (envelope->kind != LOCKSTEP_MESSAGE) return envelope->kind == ENVELOPE_JOB;
@@ -127,8 +133,9 @@ void run_queue_commit(struct entities *e, size_t count, bool sender_ends)
     e->metadata.caused += sent;
     e->cause->messages += sent;
 
-    /* Bind the messages to incarnations, so that nothing reaches a later entity at the same address (Y25). A message
-     * that can return is first marked as ended, which is final if the sender ends in this turn. */
+    /* Bind the messages to incarnations, so that nothing reaches a later entity at the same address (Y25). A control
+     * message is bound to its receiver. A message that can return is bound to its sender in two passes: this pass
+     * marks it INCARNATION_ENDED, and the second replaces the mark if the sender survives the turn. */
     for (struct envelope *envelope = end - sent; envelope < end; envelope++) {
         if (envelope_can_return(e, envelope)) {
             envelope->incarnation = INCARNATION_ENDED;
@@ -193,7 +200,8 @@ bool run_queue_take(struct entities *e, struct envelope *ret, struct record_capa
 bool run_queue_would_grow(struct entities *e, void (*work)(struct entities *e, const void *context),
                           const void *context)
 {
-    /* The undo logs cover only the rows. Save everything else that the work may change. */
+    /* The undo logs cover only the rows, so save the metadata and the budget here. e->cause needs no saving:
+     * the work ends with dispatcher_drain(), which clears it. */
     struct metadata metadata = e->metadata;
     struct lockstep_replies *events = e->events;
     uint64_t bytes = usage_bytes(e);
@@ -219,6 +227,8 @@ bool run_queue_would_grow(struct entities *e, void (*work)(struct entities *e, c
     /* Kept replies are exempt while they stay within their share of the quota (Y33). Otherwise every message with an
      * idempotency key would count as growth. */
     uint64_t allowed_bytes = bytes + (may_keep ? rows_used_bytes(e->kept_rows) - kept_bytes : 0);
+
+    /* Work that reduces the number of entities is always accepted, so that a full state can be emptied (Y26). */
     bool grows = usage_bytes(e) > allowed_bytes && rows_total(e->rows) >= entities;
 
     rows_undo(e->rows);

@@ -5,7 +5,7 @@
  * a message, change the phase or set the timer are only recorded. turn_take() commits all of these if the handler
  * succeeds, and none otherwise.
  *
- *   find the entity and the rule ─> copy the record ─> call the handler ─┬─ done: store the copy, the phase and the timer
+ *   find the entity and the rule ─> copy the record ─> call the handler ─┬─ done: store the copy, phase and timer
  *                                                                        └─ refused, or a fault: withdraw its messages
  *
  * The handler's arguments are untrusted. The first wrong call sets turn.code, and later calls do nothing.
