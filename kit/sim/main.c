@@ -90,7 +90,8 @@ static void usage(FILE *to)
           "  --keep-going       continue after a failed seed\n"
           "  --trace            print every event\n"
           "  --verbose          print a line for each seed\n"
-          "Exit: 0 all checks passed, 1 a check failed (the replay command is printed), 2 invalid usage or plugin.\n",
+          "Exit: 0 all checks passed, 1 a check failed (the replay command is printed), 2 invalid usage or plugin.\n"
+          "With --seed, a failed check aborts the process instead, so that a debugger stops there.\n",
           to);
 }
 
@@ -237,7 +238,7 @@ static void canary_plan(struct sim_plan *plan, uint64_t seed)
     plan->fault_ns[FAULT_ALL_DOWN] = 5 * SIM_S;
 }
 
-/* Returns the first canary seed that failed a check; 0 = none failed. */
+/* Returns the first canary seed that failed a check; 0 = none did. Exits if a seed cannot be run. */
 static uint64_t canary(void)
 {
     for (uint64_t seed = 1; seed <= CANARY_SEEDS; seed++) {
@@ -248,15 +249,20 @@ static uint64_t canary(void)
             struct run_result result;
             if (freopen("/dev/null", "w", stderr) == NULL) _exit(0);
             canary_plan(&plan, seed);
+            seed_limit_time(SEED_CPU_SECONDS_MAX, SEED_WALL_SECONDS_MAX);
             run_seed(&plan, copies, workload, false, &result);
             _exit(0);
         }
 
         int status = 0;
-        if (child < 0 || waitpid(child, &status, 0) != child) return 0;
+        if (child < 0 || waitpid(child, &status, 0) != child) {
+            perror("lockstep-sim: cannot run the canary");
+            exit(1);
+        }
 
         /* A failed check aborts. Any other way of dying proves nothing. */
         if (WIFSIGNALED(status) && WTERMSIG(status) == SIGABRT) return seed;
+        if (WIFSIGNALED(status)) fprintf(stderr, "canary seed %" PRIu64 ": %s", seed, death_reason(WTERMSIG(status)));
     }
     return 0;
 }
@@ -588,8 +594,7 @@ int main(int argc, char **argv)
 
     uint64_t found = canary();
     if (found == 0) {
-        printf("the canary was not found: %d seeds passed on disks that ignore flushes, so the checks are broken\n",
-               CANARY_SEEDS);
+        printf("the canary was not found: no check failed in %d seeds on disks that ignore flushes\n", CANARY_SEEDS);
         return 1;
     }
     printf("machine %s %s; the canary (disks that lie) was found at its seed %" PRIu64 "\n",
