@@ -13,6 +13,7 @@ test(
   'cli_program',
   python3,
   args: [files('test_program.py'), lockstep_exe, lockstep_faults],
+  depends: machine_kv,
   suite: 'unit',
   env: program_env,
   timeout: 120,
