@@ -109,7 +109,7 @@ bool linkage_describe(const struct linkage *linkage, char *text, size_t capacity
 
         int first_bytes = (int)strcspn(list, ",");
         const char *more = list[first_bytes] != 0 ? ", " LIST_OVERFLOW : "";
-        snprintf(text, capacity, "the machine %s (%.*s%s); %s", kinds[kind].text, first_bytes, list, more,
+        snprintf(text, capacity, "the state machine %s (%.*s%s); %s", kinds[kind].text, first_bytes, list, more,
                  kinds[kind].advice);
         return true;
     }

@@ -200,7 +200,7 @@ class Libraries(ToolchainCase):
     def test_a_node_warns_of_an_exposed_plugin_and_runs_it_as_before(self):
         self.shell(f"cc hall.c libown.a {LINK_BY_HAND} -o exposed.so; lockstep machine build hall.c libown.a")
         exposed = self.root / "exposed.so"
-        warning = "machine has symbols that the server's libraries replace (ZSTD_versionString)"
+        warning = "the state machine has symbols that the server's libraries replace (ZSTD_versionString)"
         node = self.cluster(nodes=1, machine=str(exposed)).start().ready()
         self.environment["LOCKSTEP_ENDPOINTS"] = node.client_endpoint
 
