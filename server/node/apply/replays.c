@@ -11,9 +11,9 @@
  * - The last build of lockstep that agreed with another member, so that a divergence can be traced to a new one (U14).
  * - Whether the replica is "outvoted": a majority has another state, so this replica needs a state transfer (D8).
  *
- * The file is overwritten in place, which works on a full disk. Only a change of the outvoted state is flushed, or
- * retried after an error. Losing another update leaves the previous record: the next replay is then compared at an
- * earlier entry, and a recent abstention may be forgotten. The rules D1 to D8 are in README.md. */
+ * The file is overwritten in place, which works on a full disk. Only a change of the outvoted state or of the
+ * abstention is flushed, or retried after an error. Losing another update leaves the previous record: the next replay
+ * is then compared at an earlier entry. The rules D1 to D8 are in README.md. */
 #include <inttypes.h>
 #include <string.h>
 
@@ -50,6 +50,7 @@ struct node_replays {
     _Atomic bool stores;         /* a write is pending, and the control thread owns `stored` */
     uint64_t store_ns;           /* the earliest time of the next write */
     raft_index flushed_outvoted; /* control thread: replay_record_outvoted() of the record on the disk */
+    raft_index flushed_abstains; /* likewise */
     raft_index alarm;            /* the last replay that differed in this process */
     uint64_t alarm_until_ns;
     raft_index alarm_version; /* the machine-change entry of the version that was active then */
@@ -221,15 +222,17 @@ static void replays_control_work(struct apply *apply)
     int rc = file != NULL ? disk->pwritev(file, &(struct iovec){&r->stored, sizeof r->stored}, 1, 0) : LOCKSTEP_EIO;
 
     /* Flush a change of the outvoted state. If a power failure lost it, the restarted node would serve its wrong
-     * state again (D8). */
+     * state again (D8). A lost abstention would let a copied state outvote the correct one (D7). */
     const raft_index outvoted = replay_record_outvoted(&r->stored);
-    if (outvoted != r->flushed_outvoted) {
+    if (outvoted != r->flushed_outvoted || r->stored.abstains != r->flushed_abstains) {
         if (rc == 0) rc = disk->flush(file, true);
         if (rc == 0) rc = disk->flush_directory(disk->context, apply->options.data_directory);
-        if (rc == 0)
+        if (rc == 0) {
             r->flushed_outvoted = outvoted;
-        else
+            r->flushed_abstains = r->stored.abstains;
+        } else {
             r->stored = (struct replay_record){0}; /* so the loop stores the record again */
+        }
     }
 
     disk->close(file); /* accepts NULL */
@@ -269,6 +272,7 @@ static int replays_open(struct apply *apply)
     if (r->stored.crc == replay_record_crc(&r->stored) && FORMAT_IS_READ(HASHES, r->stored.version))
         r->record = r->stored;
     r->flushed_outvoted = replay_record_outvoted(&r->record);
+    r->flushed_abstains = r->record.abstains;
     return 0;
 }
 

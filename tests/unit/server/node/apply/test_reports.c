@@ -297,6 +297,13 @@ TEST(copy_of_a_disputed_snapshot_makes_no_majority) /* D7 */
     ck_assert_uint_eq(status_of(cluster, other).storage.installs, 1);
     ck_assert_uint_eq(status_of(cluster, follower).counters.state_transfers, 0);
     expect_words(warnings_of(leader), "no majority agrees");
+
+    /* The copy still does not count after a power failure. */
+    cluster_crash(cluster, other);
+    start_node(other);
+    ck_assert_uint_ne(node_replay_abstains(&cluster_node(cluster, other)->apply), 0);
+    cluster_run(cluster, 6 * SECOND);
+    ck_assert_uint_eq(status_of(cluster, follower).counters.state_transfers, 0);
 }
 
 TEST(outvoted_leader_gives_no_snapshot_to_a_follower_that_needs_one) /* D2 */
