@@ -206,15 +206,22 @@ DECLARATION = re.compile(
     r"(?P<comment>^/\*(?s:.*?)\*/\n)? (?P<code>^(?:\#define|[a-zA-Z_]).*\n (?:\n*[ {}].*\n|\#.*\n(?=[ }]))*)?",
     re.MULTILINE | re.VERBOSE,
 )
+PARAMETER = re.compile(r"^(\w[\w, ]*?)  +(.*\n(?: .*\n)*)", re.MULTILINE)
 FUNCTION = re.compile(r"(?!typedef|#)[^({;=]*\b(lockstep_\w+)\(")
 TYPE_OR_MACRO = re.compile(r"((?:struct|enum) lockstep_\w+)(?: \{|;)|#define (\w+)[( ]|typedef .*?(lockstep_\w+)\)?\(")
 
 
 def comment_blocks(comment):
-    """Prose becomes paragraphs. Aligned lines, which are parameters or examples, keep their layout."""
+    """Prose becomes paragraphs, and "name  meaning" a definition. Other aligned lines keep their layout."""
     text = re.sub(r"^(/\*| \*) ?", "", comment.rstrip().removesuffix("*/").rstrip(), flags=re.MULTILINE) + "\n"
     for aligned, prose in re.findall(r"((?:^.*  .*\n)+)|((?:^(?!.*  ).+\n)+)", text, re.MULTILINE):
-        yield fenced(aligned) if aligned else inline(prose)
+        if prose:
+            yield inline(prose)
+        elif PARAMETER.sub("", aligned):
+            yield fenced(aligned)
+        else:
+            for name, meaning in PARAMETER.findall(aligned):
+                yield f"**{name}**\n:   {inline(meaning)}"
 
 
 def c_header(header, undocumented):
