@@ -297,13 +297,6 @@ TEST(copy_of_a_disputed_snapshot_makes_no_majority) /* D7 */
     ck_assert_uint_eq(status_of(cluster, other).storage.installs, 1);
     ck_assert_uint_eq(status_of(cluster, follower).counters.state_transfers, 0);
     expect_words(warnings_of(leader), "no majority agrees");
-
-    /* The copy still does not count after a power failure. */
-    cluster_crash(cluster, other);
-    start_node(other);
-    ck_assert_uint_ne(node_replay_abstains(&cluster_node(cluster, other)->apply), 0);
-    cluster_run(cluster, 6 * SECOND);
-    ck_assert_uint_eq(status_of(cluster, follower).counters.state_transfers, 0);
 }
 
 TEST(outvoted_leader_gives_no_snapshot_to_a_follower_that_needs_one) /* D2 */
@@ -581,6 +574,41 @@ TEST_LOOP(replica_that_has_copied_a_state_does_not_help_a_late_member_to_a_major
     ck_assert_uint_eq(status_of(cluster, follower).counters.state_transfers, 1);
     ck_assert(!status_of(cluster, leader).state_differs);
     ck_assert_uint_eq(status_of(cluster, leader).counters.state_transfers, 0);
+}
+
+TEST(state_transfer_does_not_end_an_abstention_while_states_differ)
+{
+    begin();
+    cluster_kill(cluster, other);
+    answer_by_the_clock(false);
+    replay(follower, false);
+    run_until(replay_alarm(follower), SECOND);
+
+    /* The late member computes a third state, so any state that the follower copies would have two votes. */
+    cluster_clock_set(cluster, 2, false);
+    start_node(other);
+    run_until(status_of(cluster, follower).counters.state_transfers == 1, MINUTE);
+    cluster_run(cluster, 3 * SECOND);
+
+    ck_assert(!status_of(cluster, leader).state_differs && !status_of(cluster, other).state_differs);
+    ck_assert_uint_ne(node_replay_abstains(&cluster_node(cluster, follower)->apply), 0);
+}
+
+/* An unflushed write may survive by chance, so the power fails several times. */
+TEST(abstention_survives_a_power_failure)
+{
+    begin();
+    cluster_kill(cluster, other);
+    make_differ(leader); /* agreement would end the abstention */
+    cluster_run(cluster, 3 * SECOND);
+
+    for (raft_index index = 1; index <= 12; index++) {
+        node_replay_abstain(&cluster_node(cluster, follower)->apply, index);
+        cluster_run(cluster, SECOND);
+        cluster_crash(cluster, follower);
+        start_node(follower);
+        ck_assert_uint_eq(node_replay_abstains(&cluster_node(cluster, follower)->apply), index);
+    }
 }
 
 TEST(member_without_a_state_hash_does_not_give_replays_their_votes_back)
