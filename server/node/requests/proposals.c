@@ -77,7 +77,11 @@ uint64_t node_proposals_log_at_ns(const struct requests *requests)
  * election timeout. If those waits were gaps, each entry would renew all leases, and none would ever expire. */
 static uint64_t log_time_gap_ns(const struct requests *requests)
 {
-    return MAX(requests->options.election_timeout_ns, 2 * raft_commit_latency_ns(requests->raft));
+    /* However slow the commits are, a client must get several chances to keep its session alive. */
+    uint64_t wait_ns_max = requests->machine->sessions.expiry_ns / 4;
+    uint64_t wait_ns = MIN(2 * raft_commit_latency_ns(requests->raft), wait_ns_max);
+
+    return MAX(requests->options.election_timeout_ns, wait_ns);
 }
 
 /* Whether commands enter the log but get no answers, because commits or the state machine have stalled (M8). A state

@@ -281,6 +281,22 @@ TEST_LOOP(silent_session_ends_although_every_commit_is_slow, 0, 4)
     cluster_close(cluster);
 }
 
+TEST(kept_session_survives_commits_that_take_longer_than_its_lifetime)
+{
+    struct cluster *cluster = start(3, 22, 3 * SECOND / 2);
+    uint64_t session = open_session(cluster);
+    unsigned leader = leader_of(cluster);
+    for (unsigned i = 0; i < 3; i++) cluster_flush_time(cluster, i, 2 * SECOND);
+
+    for (unsigned round = 0; round < 300; round++) {
+        cluster_propose_kind(cluster, leader, COMMAND_SESSION_KEEP, session);
+        cluster_run(cluster, SECOND / 10);
+    }
+
+    ck_assert_uint_eq(runner_of(cluster, leader).sessions, 1);
+    cluster_close(cluster);
+}
+
 TEST(no_session_ends_while_the_disk_is_full) /* M8: keep-alives are refused */
 {
     struct cluster_options options = {.nodes = 1,
