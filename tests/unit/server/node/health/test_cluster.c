@@ -177,6 +177,17 @@ TEST(node_that_wants_to_stop_waits_until_the_cluster_can_spare_it) /* O11 */
                       status_of(cluster, leader).runner.applied_position);
 }
 
+TEST(node_that_wants_to_stop_waits_for_a_voter_that_has_the_log_but_is_still_starting)
+{
+    begin();
+    cluster_kill(cluster, other);
+    cluster_machine_delay(cluster, other, 5 * SECOND);
+    start_node(other);
+
+    run_until(may_stop(follower), MINUTE);
+    ck_assert(status_of(cluster, other).runner.started);
+}
+
 TEST(of_two_nodes_that_want_to_stop_only_one_may_but_all_may_stop_together) /* O11 */
 {
     begin();

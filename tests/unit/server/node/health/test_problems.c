@@ -733,6 +733,21 @@ TEST_LOOP(every_problem_is_shown_and_ends, 0, ROWS(cases))
                   MINUTE);
 }
 
+/* A node that has just started has no history of commits, so it cannot measure that voter's lag yet. */
+TEST(restarted_node_does_not_count_a_voter_that_needs_a_snapshot)
+{
+    begin();
+    far_behind(true);
+    run_until(shown(other, PROBLEM_NEEDS_SNAPSHOT) != NULL, 10 * SECOND);
+
+    cluster_kill(cluster, other);
+    start_node(other);
+    for (unsigned step = 0; step < 300; step++) {
+        cluster_run(cluster, 10 * CLUSTER_MS);
+        if (shown(other, PROBLEM_NEEDS_SNAPSHOT) != NULL) ck_assert_uint_eq(view(other)->may_fail, 0);
+    }
+}
+
 TEST(stuck_work_leaves_every_node_ready) /* O9 */
 {
     begin();
