@@ -375,6 +375,10 @@ static void client_handle_answer(struct world *world, struct client *client)
     /* A session that was rejected for lack of space shows progress too, because the command was applied. */
     if (c->error == LOCKSTEP_EFULL && c->position != 0) world->newest_known_call_ns = operation->called_ns;
 
+    /* A full table of keys rejects new ones for up to a minute. Each retry is a new entry in the log, so a client
+     * does not retry once the load is meant to have stopped. */
+    if (world->clients_rest && c->error == LOCKSTEP_EFULL && c->code == SESSIONS_CODE_KEY) late = true;
+
     if (c->error == 0 && operation->what.is_transfer && operation->is_repeated && !late &&
         random_chance(&world->random, 1, 3)) {
         client_back_off(world, client, true); /* the answer is lost on its way */
