@@ -4,6 +4,8 @@ says."""
 
 import pathlib
 import re
+import subprocess
+import sys
 import urllib.error
 import urllib.request
 
@@ -157,6 +159,9 @@ class Package(Case):
             self.assertEqual((placed.read(), events.readline()), (b'{"phase": "placed"}', b'data: "placed"\n'))
         with self.assertRaisesRegex(urllib.error.HTTPError, "409"):
             request(b"{}")
+
+    def test_the_package_can_be_imported_from_a_checkout(self):
+        subprocess.run([sys.executable, "-B", "-c", "import lockstep; lockstep.Client"], cwd=PACKAGE, check=True)
 
     def test_the_installed_package_is_typed_and_does_what_its_guide_shows(self):
         server = self.cluster(nodes=1, machine=build(SHOP / "order.c", self.folder / "order.so")).start().settled()

@@ -6,13 +6,21 @@ conflict with an application's own stubs of the same files, and they tie the pac
 Descriptors in a private pool have neither problem.
 """
 
+import pathlib
+import runpy
 from typing import Any, TypeAlias
 
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 from google.protobuf.internal.enum_type_wrapper import EnumTypeWrapper
 
-from ._descriptors import FILE_DESCRIPTOR_SET
 from ._errors import Invalid
+
+try:
+    from ._descriptors import FILE_DESCRIPTOR_SET
+except ModuleNotFoundError:
+    # The package is imported straight from a checkout, where no build has run the generator.
+    _generator = pathlib.Path(__file__).resolve().parent.with_name("generate.py")
+    FILE_DESCRIPTOR_SET = runpy.run_path(str(_generator))["compile_descriptors"]()
 
 Message: TypeAlias = Any  # the classes exist only at run time
 
