@@ -26,7 +26,7 @@ export interface Booking {
   isReminded?: true;
 }
 
-export const bookings = table<Booking>().index('room', 'from').index('to');
+export const bookings = table<Booking>().index('room', 'from').index('to').watchable();
 
 export const book = command(Series, ({ room, user, from: first, minutes, weeks }) => {
   const series: Booking[] = [];

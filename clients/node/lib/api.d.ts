@@ -300,9 +300,9 @@ export class Machine<M> {
 
   /**
    * Follow the changes of a table, or with `id` those of one row. Resolves once no later change can be missed, so query
-   * the present rows afterwards.
+   * the present rows afterwards. The table must be declared `.watchable()`; a private table reports no changes.
    */
-  watch<N extends Names<M, 'table'>>(
+  watch<N extends Watchable<M>>(
     table: N,
     options?: WatchOptions & { id?: IdOf<TypeOf<M[N], 'row'>> },
   ): Promise<Watch<Change<TypeOf<M[N], 'row'>>>>;
@@ -336,6 +336,10 @@ export interface Issue {
 /** These types read the declarations of the package lockstep-machine. */
 export type Names<M, Kind> = { [N in keyof M]: M[N] extends { kind: Kind } ? N : never }[keyof M] & string;
 export type TypeOf<Export, Which extends string> = Export extends { '~types'?: Record<Which, infer T> } ? T : never;
+/** In the library of lockstep 0.3, a table has no `isWatchable`, and can always be watched. */
+export type Watchable<M> = {
+  [N in Names<M, 'table'>]: M[N] extends { kind: 'table'; isWatchable?: true } ? N : never;
+}[Names<M, 'table'>];
 export type IdOf<Row> = Row extends { id: infer Id } ? Id : never;
 export type Arguments<Export, Options> =
   undefined extends TypeOf<Export, 'input'>

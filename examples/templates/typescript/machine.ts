@@ -3,7 +3,7 @@
 import { command, query, queue, refuse, table, timer } from 'lockstep-machine';
 import * as z from 'zod';
 
-export const seats = table<{ id: number; buyer: string; since: Date }>().index('buyer');
+export const seats = table<{ id: number; buyer: string; since: Date }>().index('buyer').watchable();
 
 const holdRequest = z.object({ seat: z.int().min(1), buyer: z.string().min(1).max(100) });
 

@@ -108,8 +108,10 @@ export class Timer<Key extends Id, Data> extends Part {
 export const timer = <Key extends Id, Data = undefined>(handler: (key: Key, data: Data) => void) =>
   new Timer<Key, Data>(handler);
 
-/** Each of these is a transaction of its own. */
+/** Each handler is a transaction of its own. */
 export interface JobHandlers<Request, Answer> {
+  /** Checks a worker's answer, and gives onAnswer() its output. An invalid answer becomes a dead letter. */
+  answer?: Schema<unknown, Answer>;
   /**
    * A worker has done the job. This runs once, even if the job has run twice. If it throws, the answer becomes a dead
    * letter.
@@ -127,7 +129,12 @@ export class Queue<Request, Answer> extends Part {
 
   constructor(handlers: JobHandlers<Request, Answer>) {
     super();
-    Object.values(handlers).forEach(checked);
+    const { answer, ...functions } = handlers;
+    if (answer && !answer['~standard'])
+      throw new TypeError('the `answer` of a queue must be a Standard Schema, such as z.object({ ... })');
+    if (answer && !handlers.onAnswer) throw new TypeError('a queue with a schema for its answers needs onAnswer()');
+
+    Object.values(functions).forEach(checked);
     this.handlers = handlers;
   }
 

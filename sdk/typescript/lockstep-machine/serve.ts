@@ -118,6 +118,7 @@ export function serve(exports: Record<string, any>, host: Host): Served {
 
   nameParts(exports);
   for (const { schema } of [...methods.command.values(), ...methods.query.values()]) prepare(schema);
+  for (const { handlers } of queues.values()) prepare(handlers.answer);
   const upgrade = new Upgrade([...all<Table<any>>('table').values()], migrations);
 
   function unknownMethod(kind: string, name: string): never {
@@ -146,10 +147,12 @@ export function serve(exports: Record<string, any>, host: Host): Served {
   }
 
   function finishJob(client: string, id: string, name: string, request: string, answer: string): void {
-    const queue = queues.get(name) ?? lacks(`queue ${name}`);
+    const { handlers } = queues.get(name) ?? lacks(`queue ${name}`);
+    if (!handlers.onAnswer) return;
 
     // This state machine wrote the request, but the answer comes from outside, and needs the checks of parse().
-    queue.handlers.onAnswer?.(decode(request), parse(answer), { client, id });
+    const sent = parse(answer);
+    handlers.onAnswer(decode(request), handlers.answer ? validate(handlers.answer, sent) : sent, { client, id });
   }
 
   function failJob(client: string, id: string, name: string, request: string, why: string): void {

@@ -68,6 +68,15 @@ export class Table<Row extends { id: Id }> extends Part {
   declare readonly '~types'?: { row: Row };
   /** @internal */
   readonly indexes: Index[] = [];
+  readonly isWatchable: boolean = false;
+
+  /**
+   * Publish every change, with the whole row, to all clients that may query. Without this, the table is private:
+   * clients see only what your handlers return.
+   */
+  watchable(): this & { readonly isWatchable: true } {
+    return Object.assign(this, { isWatchable: true as const });
+  }
 
   /** Declare an index. An upgrade builds new indexes, and drops those that are gone. */
   index(...fields: [Field<Row>, ...Field<Row>[]]): this {
@@ -191,7 +200,7 @@ export class Table<Row extends { id: Id }> extends Part {
     if (row) host.put(key, text);
     else if (!host.delete(key)) return false;
 
-    host.emit(`${this.name}/${id}`, `{"id":${encode(id)}${row ? `,"row":${text}` : ''}}`);
+    if (this.isWatchable) host.emit(`${this.name}/${id}`, `{"id":${encode(id)}${row ? `,"row":${text}` : ''}}`);
     return true;
   }
 

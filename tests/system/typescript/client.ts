@@ -2,6 +2,7 @@
 // The package for Node.js, with the types of vandal.ts and a running cluster.
 import assert from 'node:assert/strict';
 import { Client, Code, Invalid, Machine } from 'lockstep-client';
+import type { Table } from 'lockstep-machine';
 import type * as Vandal from './vandal.js';
 
 const client = new Client(undefined, { timeoutMs: 120_000 });
@@ -47,3 +48,6 @@ for (const [watch, expected] of [
 }
 await worker.stop();
 await client.close();
+
+// @ts-expect-error: the table is private
+export const watchPrivate = (machine: Machine<{ users: Table<{ id: 1 }> }>) => machine.watch('users');

@@ -191,6 +191,19 @@ test('timers fire in the order of their times, and see their moment as the date'
   );
 });
 
+test('an answer is checked against the schema of its queue, and the handler gets the output', () => {
+  const users = table<User>();
+  const lookups = queue<number, string>({
+    answer: z.string().trim(),
+    onAnswer: (id, email) => users.put({ id, email }),
+  });
+  const [app, run] = machineOf({ users, lookups }).start();
+
+  run(() => [lookups.add(1), lookups.add(2)]);
+  assert.throws(() => app.work('lookups', (id): any => (id === 1 ? ' a ' : 7)), /expected string/);
+  assert.deepEqual(app.rows('users'), [{ id: 1, email: 'a' }]);
+});
+
 test('a broken invariant fails its command', () => {
   const users = table<User>();
   const [app, run] = machineOf({ users, invariant: () => assert.ok(users.count() < 2, 'too many') }).start();

@@ -4,7 +4,7 @@ import { command, query, queue, table, timer } from 'lockstep-machine';
 import { nanoid } from 'nanoid';
 import * as v from 'valibot';
 
-export const notes = table<{ id: string; value: unknown }>();
+export const notes = table<{ id: string; value: unknown }>().watchable();
 const note = (id: string, value: unknown) => notes.put({ id, value }).value;
 const vandalise = (act: () => unknown) => command(() => note('vandal', note('vandal', 'begun') && act()));
 let count = 0;
