@@ -30,7 +30,7 @@
 #define MS_NS        UINT64_C(1000000)
 
 enum { CHUNK_BYTES = 32 << 10, ASK_AGAIN_US = 25000, PROGRESS_MS = 1000, FOLLOWER_MS = 1000, LAST_ANSWER_SECONDS = 3 };
-enum { FOLLOW = 0, CONFIRM = 0, CONFIGURED = 1, LIST = 1 }; /* places in the commands' tables of flags */
+enum { FOLLOW = 0, CONFIRM = 0, CONFIGURED = 1, LIST = 1, FORCE = 2 }; /* places in the commands' tables of flags */
 
 struct action {
     const struct cli *cli;
@@ -481,6 +481,7 @@ static int action_run(const struct cli *cli, Lockstep__V1__MachineAction kind, c
     a.request.action = kind;
     a.request.position = position;
     a.request.follow = kind == ACTION(TRY) && cli->values[FOLLOW] != NULL;
+    a.request.force = is_upgrade && cli->values[FORCE] != NULL;
 
     int code = action_prepare(&a, path);
     if (a.request.follow) signal(SIGINT, follow_on_signal);
@@ -637,6 +638,7 @@ static const struct cli_flag upgrade_flags[] = {
     [CONFIGURED] =
         {"configured", NULL,
          "switch to the plugin that all members were started with; does not require the \"deploy\" permission"},
+    [FORCE] = {"force", NULL, "switch even if pending timers or jobs lose their handlers, and become dead letters"},
     {NULL, NULL, NULL},
 };
 

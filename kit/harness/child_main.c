@@ -210,7 +210,7 @@ static int wrap_restore(void *machine, struct lockstep_reader *reader)
     self.reader = reader;
     poison_fill_stack();
     return table->restore(machine, &(struct lockstep_reader){reader->size, 0, wrap_read, reader->version, wrap_explain,
-                                                             reader->tries_upgrade});
+                                                             reader->tries_upgrade, reader->checks_pending_work});
 }
 
 /* --- the kit's requests --- */
@@ -272,7 +272,8 @@ static void child_main_note_handlers(void)
          at += sizeof(uintptr_t)) {
         uintptr_t member;
         memcpy(&member, (const char *)managed + at, sizeof member);
-        if (at != offsetof(struct lockstep_managed, service) && at != offsetof(struct lockstep_managed, invariant))
+        if (at != offsetof(struct lockstep_managed, service) && at != offsetof(struct lockstep_managed, invariant) &&
+            at != offsetof(struct lockstep_managed, handles))
             child_main_note_handler(member);
     }
 

@@ -379,6 +379,7 @@ const struct lockstep_managed *guard_open(const struct lockstep_managed *definit
         .convert = definition->convert != NULL ? guard_convert : NULL,
         .service = definition->service != NULL ? guard_wrap_service(definition->service) : NULL,
         .invariant = definition->invariant != NULL ? guard_invariant : NULL,
+        .handles = LOCKSTEP_HAS(definition, handles) ? definition->handles : NULL,
     };
     return &guard.table;
 }

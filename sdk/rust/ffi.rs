@@ -12,6 +12,8 @@ pub const LOCKSTEP_METHOD_QUERY: u32 = 2;
 pub const LOCKSTEP_METHOD_NODE_QUERY: u32 = 3;
 pub const LOCKSTEP_METHOD_OPERATOR_COMMAND: u32 = 4;
 pub const LOCKSTEP_METHOD_PIPELINED_COMMAND: u32 = 5;
+pub const LOCKSTEP_WORK_TIMER: u32 = 1;
+pub const LOCKSTEP_WORK_JOB: u32 = 2;
 
 #[derive(Clone, Copy)]
 #[repr(C)]
@@ -124,6 +126,7 @@ pub struct lockstep_managed {
     pub service: Option<&'static lockstep_service>,
     pub invariant: Option<unsafe extern "C" fn(*mut lockstep_state) -> c_int>,
     pub report: Option<unsafe extern "C" fn(*mut lockstep_state)>,
+    pub handles: Option<unsafe extern "C" fn(u32, lockstep_bytes) -> bool>,
 }
 
 #[repr(C)]

@@ -88,6 +88,17 @@ pub struct Job<'call> {
     pub request: &'call [u8],
 }
 
+/// Pending work, for [`Machine::handles`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Work<'call> {
+    /// A timer with this name.
+    Timer(&'call [u8]),
+    /// A job in this queue.
+    Job(&'call str),
+    /// The answer to a job of this queue. Return false for a queue whose answers do not matter.
+    Answer(&'call str),
+}
+
 /// The functions that every call has. None of them changes the map.
 ///
 /// A call only borrows its view, so neither the view nor bytes from the map can outlive the call.
@@ -346,6 +357,9 @@ pub struct Machine {
     /// Set metrics of the state with [`View::metric`]. Each node makes this call after its start, and soon after a
     /// change.
     pub report: Option<fn(&View)>,
+    /// Whether this version knows a timer or a queue. An upgrade or a rollback to this version is rejected while other
+    /// work is pending. Without this function, `on_timer` and `on_answer` are taken to know every name.
+    pub handles: Option<fn(Work) -> bool>,
 }
 
 /// Export a state machine. Write this once, outside any function.

@@ -3,7 +3,7 @@
 //! The public items are only for the macro `machine!`.
 
 use crate::ffi::{self, lockstep_bytes, lockstep_job, lockstep_state};
-use crate::{borrow, borrow_text, c_text, lend, Job, Machine, Method, Refusal, Result, Service, State, View};
+use crate::{borrow, borrow_text, c_text, lend, Job, Machine, Method, Refusal, Result, Service, State, View, Work};
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::mem::size_of;
 use std::os::raw::{c_char, c_int, c_void};
@@ -27,6 +27,7 @@ pub const EMPTY: Machine = Machine {
     service: None,
     invariant: None,
     report: None,
+    handles: None,
 };
 
 /// The beginning of `struct lockstep_machine`. The runtime fills in the rest.
@@ -82,6 +83,7 @@ unsafe extern "C" fn load<D: Definition>(
         service: machine.service.map(service_table::<D>),
         invariant: machine.invariant.and(Some(invariant::<D>)),
         report: machine.report.and(Some(report::<D>)),
+        handles: machine.handles.and(Some(handles::<D>)),
     };
 
     lockstep_managed_load(Box::leak(Box::new(managed)), ret, why, why_capacity)
@@ -160,6 +162,18 @@ unsafe extern "C" fn invariant<D: Definition>(raw: *mut lockstep_state) -> c_int
 
 unsafe extern "C" fn report<D: Definition>(raw: *mut lockstep_state) {
     call(raw, |state| Ok(D::MACHINE.report.unwrap()(state)));
+}
+
+/// After a panic the work counts as unknown, and so is kept as a dead letter.
+unsafe extern "C" fn handles<D: Definition>(kind: u32, name: lockstep_bytes) -> bool {
+    let queue = std::str::from_utf8(borrow(name)).unwrap_or("");
+    let work = match kind {
+        ffi::LOCKSTEP_WORK_TIMER => Work::Timer(borrow(name)),
+        ffi::LOCKSTEP_WORK_JOB => Work::Job(queue),
+        _ => Work::Answer(queue),
+    };
+
+    catch_panic(|| D::MACHINE.handles.unwrap()(work)).unwrap_or(false)
 }
 
 unsafe extern "C" fn handler<D: Definition>(raw: *mut lockstep_state, request: lockstep_bytes) -> c_int {

@@ -37,6 +37,31 @@ const plugin = {
   },
 };
 
+/**
+ * Lists the timers, queues and answers that a state machine handles, for engine_handles(). This function runs in the
+ * bundle. It is not part of the library, because a project may have an older copy of that.
+ */
+function workOf(exports) {
+  let work = '';
+  for (const [name, part] of Object.entries(exports)) {
+    if (part?.kind === 'timer' || part?.kind === 'queue') work += `(${part.kind} ${name})`;
+    if (part?.kind === 'queue' && part.handlers.onAnswer) work += `(answer ${name})`;
+  }
+  return work;
+}
+
+/** The library of lockstep 0.3 publishes every row. Returns the code that keeps its tables private, if necessary. */
+function silenceOldLibrary() {
+  const tables = readFileSync(join(dirname(locate('lockstep-machine')), 'table.ts'), 'utf8');
+  if (tables.includes('watchable')) return '';
+
+  console.error(
+    'warning: tables are now private, so watches report no changes. To declare a table .watchable(), ' +
+      "first copy lockstep-machine/ from a fresh 'lockstep machine new NAME --typescript'",
+  );
+  return 'host.emit = () => {};';
+}
+
 async function bundle() {
   const esbuild = require(locate('esbuild'));
 
@@ -44,7 +69,8 @@ async function bundle() {
   const contents = `import { host } from 'lockstep:globals';
     import { serve } from ${JSON.stringify(join(dirname(locate('lockstep-machine')), 'serve.ts'))};
     import * as exports from ${JSON.stringify(source)};
-    globalThis.lockstep = serve(exports, host);`;
+    ${silenceOldLibrary()}
+    globalThis.lockstep = { ...serve(exports, host), work: (${workOf})(exports) };`;
 
   try {
     return await esbuild.build({

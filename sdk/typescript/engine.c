@@ -36,6 +36,7 @@ static struct {
     const struct script *script;
     struct lockstep_managed definition;
     char version[64];
+    const char *work; /* the result of workOf() in bundle.mjs, in the saved heap */
     JSContext *js;
     JSValue call; /* Served.call of lockstep-machine/serve.ts */
 } engine;
@@ -277,6 +278,20 @@ static int engine_invariant(struct lockstep_state *state)
     return engine_call(state, &(struct call){"invariant", .visits_map = true});
 }
 
+/* A timer's name is that of its export, a slash and its key. */
+static bool engine_handles(enum lockstep_work work, struct lockstep_bytes name)
+{
+    static const char *const kinds[] = {
+        [LOCKSTEP_WORK_TIMER] = "timer", [LOCKSTEP_WORK_JOB] = "queue", [LOCKSTEP_WORK_ANSWER] = "answer"};
+    const char *text = name.at;
+    const char *slash = memchr(text, '/', name.count);
+    const int export_bytes = slash != NULL ? (int)(slash - text) : (int)name.count;
+
+    char item[64];
+    snprintf(item, sizeof item, "(%s %.*s)", kinds[work], export_bytes, text);
+    return strstr(engine.work, item) != NULL;
+}
+
 /* --- the start --- */
 
 static JSRuntime *engine_new_runtime(void)
@@ -343,6 +358,7 @@ static void engine_run_top_level(const uint8_t *bytecode, size_t bytes)
 
     const JSValue served = JS_GetPropertyStr(js, global, "lockstep");
     engine.call = JS_GetPropertyStr(js, served, "call");
+    engine.work = JS_ToCString(js, JS_GetPropertyStr(js, served, "work"));
     snprintf(engine.version, sizeof engine.version, "%s", JS_ToCString(js, JS_GetPropertyStr(js, served, "version")));
     engine.definition = (struct lockstep_managed){
         .size = sizeof engine.definition,
@@ -356,6 +372,7 @@ static void engine_run_top_level(const uint8_t *bytecode, size_t bytes)
         .init = engine_init,
         .convert = engine_convert,
         .invariant = JS_ToBool(js, JS_GetPropertyStr(js, served, "hasInvariant")) ? engine_invariant : NULL,
+        .handles = engine_handles,
     };
 
     /* Collect garbage before saving, so that calls do not start with any. */

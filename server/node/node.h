@@ -379,6 +379,7 @@ struct node_machine_request {
     bool follows;          /* TRY: continue with new commands for as long as the request is repeated */
     bool confirmed;        /* SKIP, UPGRADE: decide even though a member may have answered the command (X5) */
     bool is_dry_run;       /* UPGRADE, CONFIGURED: end after the dry run */
+    bool is_forced;        /* UPGRADE, CONFIGURED: accept a version that lacks a handler for pending work */
     bool is_of_shard;      /* UPGRADE, CONFIGURED, FINALIZE_UPGRADE: the caller knows that the cluster is a shard */
     log_position position; /* SKIP */
     char client[NODE_SOURCE_BYTES_MAX]; /* who asks, for the log */

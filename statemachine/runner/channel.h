@@ -75,6 +75,7 @@ struct runner_setup {
     bool is_dry_run;        /* answers carry the beginning of their command, and every run wakes the node */
     bool verifies;          /* N5: the runner only restores a snapshot, and no client waits for that */
     bool tries_upgrade;     /* this restore is part of the dry run of an upgrade (MS7) */
+    bool checks_work;       /* that dry run also looks for pending work without a handler (MS15) */
     bool is_unconfined;     /* X12: the process keeps the permissions of the node */
 };
 

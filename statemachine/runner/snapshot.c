@@ -753,7 +753,8 @@ void runner_restore(struct runner *runner)
                                      .read = source_read,
                                      .version = runner->setup.written_by,
                                      .explain = source_explain,
-                                     .tries_upgrade = runner->setup.tries_upgrade && runner->setup.converts},
+                                     .tries_upgrade = runner->setup.tries_upgrade && runner->setup.converts,
+                                     .checks_pending_work = runner->setup.checks_work},
                             .runner = runner};
 
     const char *why = "";

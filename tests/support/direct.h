@@ -23,6 +23,7 @@ struct direct {
     const char *client;                /* of the next commands and queries; NULL = no name */
     uint64_t key;                      /* the idempotency key of the next commands; 0 = none */
     bool is_key_brief;
+    bool checks_work;       /* the next restore is part of a dry run that was not forced */
     const char *written_by; /* the version that wrote the next snapshot to restore; NULL = the same */
     uint64_t progress;      /* calls of host->progress() */
 

@@ -175,7 +175,7 @@ class Mistakes(ManagedCase):
     def test_a_forgotten_on_timer_is_named_by_an_upgrade_and_by_the_kit(self):
         self.start_careless().write(b"never")
         without = self.careless("without", "-DHAS_TIMERS=0")
-        self.assertIn("the new file has no .on_timer", self.lockstep("machine", "upgrade", without, code=5))
+        self.assertIn("no handler for the pending timer never", self.lockstep("machine", "upgrade", without, code=5))
         self.assertIn(
             "sets a timer, but LOCKSTEP_MANAGED has no .on_timer",
             process.run([settings.PROGRAM, "machine", "test", without, "-"], stdin=b"never\n")[1],

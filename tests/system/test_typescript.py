@@ -204,6 +204,38 @@ class InACluster(Project):
             self.machine("replay", "--from", self.to, "--query", 'get "math"'), r" math\n.*\n  after +\[-0\.852"
         )
 
+    def test_a_rollback_loses_no_work_and_only_watchable_tables_are_published(self):
+        first = (
+            HEAD
+            + """import { queue } from 'lockstep-machine';
+            export const secrets = table<{ id: string }>(), paid = table<{ id: string }>().watchable();"""
+            + COMMAND
+        )
+        second = (
+            first
+            + """export const refund = timer(() => {});
+            export const charges = queue<string>({ onAnswer: (id) => void paid.put({ id }) });
+            export const order = command(() => { secrets.put({ id: 'hash' }); charges.add('ada'); });
+            export const plan = command(() => refund.set(1, Date.now() + 1e9));"""
+        )
+        self.start(self.build("shop", first + "export const charges = queue();"))
+        self.lockstep("machine", "upgrade", self.build("shop", second, "shop2.so"))
+
+        for command, reason in (("order", "the answers of the queue charges"), ("plan", "the pending timer refund")):
+            self.lockstep("propose", command)
+            code, out = self.run_here(settings.PROGRAM, "machine", "upgrade", "shop.so", "--to", self.to)
+            self.assertEqual(code, 5, out)
+            self.assertRegex(out, f"no handler for {reason}.*--force to turn it into dead letters")
+
+        self.lockstep("machine", "upgrade", "shop.so", "--force")
+        self.assertIn("dead letter", self.lockstep("work", "charges", "--count", "1", "--exec", "true"))
+        self.lockstep("machine", "upgrade", "shop2.so")
+        self.lockstep("dead-letters", "--again", "all")
+
+        events = self.lockstep("watch", "--from", "1", "--count", "3")
+        self.assertIn("paid/ada", events)
+        self.assertNotIn("hash", events)
+
     def test_a_migration_may_take_more_steps_and_make_more_garbage_than_a_command(self):
         first = (
             HEAD

@@ -239,6 +239,10 @@ struct lockstep_reader {
 
     /* Not 0 in the dry run of an upgrade that is not a rollback. restore() may then make further checks. */
     uint32_t tries_upgrade;
+
+    /* Since 0.4; check `size` first. Not 0 in the leader's dry run of an upgrade or a rollback without --force.
+     * restore() may then reject a state with pending work that this version cannot do. */
+    uint64_t checks_pending_work;
 };
 
 struct lockstep_service; /* lockstep/service.h */

@@ -79,6 +79,13 @@ struct lockstep_job {
     struct lockstep_bytes request; /* the bytes of lockstep_job() */
 };
 
+/* The kinds of pending work, for `handles` in struct lockstep_managed. */
+enum lockstep_work {
+    LOCKSTEP_WORK_TIMER = 1,  /* a timer with this name */
+    LOCKSTEP_WORK_JOB = 2,    /* a job in the queue with this name */
+    LOCKSTEP_WORK_ANSWER = 3, /* the answer to such a job; false for a queue whose answers do not matter */
+};
+
 struct lockstep_state;
 
 /* The functions that the inline functions below call. */
@@ -134,8 +141,8 @@ struct lockstep_managed {
                     struct lockstep_bytes bytes) LOCKSTEP_OPTIONAL;
 
     /* A worker has done a job, which is removed. Only the first answer counts. If this call rejects, the answer
-     * becomes a dead letter. So does an answer that is not empty, if this function is missing. After a crash the job
-     * stays, and lockstep's own workers send their answer again as a dead letter. */
+     * becomes a dead letter. If this function is missing, so does an answer that is not empty, or whose job was added
+     * by a version that had this function. After a crash the job stays, and lockstep's own workers send their answer again as a dead letter. */
     int (*on_answer)(struct lockstep_state *state, const struct lockstep_job *job,
                      struct lockstep_bytes answer) LOCKSTEP_OPTIONAL;
 
@@ -165,6 +172,11 @@ struct lockstep_managed {
     /* Set metrics of the state for /metrics, with state->host->metric(). Each node makes this call after its start, and
      * soon after the state has changed. The call may only read, and commands wait meanwhile. */
     void (*report)(struct lockstep_state *state) LOCKSTEP_OPTIONAL;
+
+    /* Since 0.4. Whether this version knows a timer or a queue. An upgrade or a rollback to this version is rejected
+     * while other work is pending. If the operator forces it, that work becomes dead letters. The result must depend
+     * only on the arguments. Without this function, on_timer() and on_answer() are taken to know every name. */
+    bool (*handles)(enum lockstep_work work, struct lockstep_bytes name) LOCKSTEP_OPTIONAL;
 };
 
 /* Export the state machine, outside any namespace: LOCKSTEP_MANAGED("bank", "1", .apply = bank_apply, .query =

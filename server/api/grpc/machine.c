@@ -115,6 +115,7 @@ static void change_machine_message(struct call *call, const uint8_t *bytes, size
                                            .follows = message->follow,
                                            .confirmed = message->confirmed,
                                            .is_dry_run = message->dry_run,
+                                           .is_forced = message->force,
                                            .is_of_shard = message->of_shard,
                                            .position = message->position,
                                            .chunk = message->chunk.data,

@@ -134,6 +134,7 @@ struct child_plan {
 
     bool runs_candidate; /* in a dry run: run this file in place of the version that the log names */
     struct version_id candidate;
+    bool checks_work;         /* the candidate fails if it lacks a handler for pending work (MS15) */
     struct log_point end;     /* in a dry run: stop here; index 0 = nowhere */
     log_position answer_from; /* earlier commands get no answer; UINT64_MAX = all */
 
@@ -261,8 +262,8 @@ struct dry_run_report {
 };
 
 const struct dry_run_report *node_dry_run_report(const struct apply *apply);
-/* Begin the leader's dry run, in place of any other dry run. */
-void node_dry_run_begin(struct apply *apply, const struct version_id *id);
+/* Begin the leader's dry run, in place of any other dry run. is_forced: pending work needs no handler (MS15). */
+void node_dry_run_begin(struct apply *apply, const struct version_id *id, bool is_forced);
 void node_dry_run_end(struct apply *apply);
 /* The version that the dry run tests. Its text is known when the dry run has passed. */
 struct machine_version node_dry_run_version(const struct apply *apply);

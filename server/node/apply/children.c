@@ -750,6 +750,7 @@ static void child_spawn(struct apply *apply, struct child_private *c, const stru
         .is_dry_run = child->plan.is_dry_run,
         .abi_max = child->plan.runs_candidate ? node_format_level(&apply->replication) : 0,
         .tries_upgrade = child->plan.runs_candidate && !version_same(file, &node_record(apply)->previous.id),
+        .checks_work = child->plan.checks_work,
     };
     memcpy(setup.machine, o->plugin->name, sizeof setup.machine);
     memcpy(setup.written_by, c->writer.text, sizeof setup.written_by);

@@ -28,6 +28,7 @@ enum {
 struct node_dry_run {
     struct dry_run_report report;
     bool is_own;                    /* this node asks the others for the dry run */
+    bool checks_work;               /* only on the leader, because all members have the same work (MS15) */
     bool is_try;                    /* `machine try` runs, and report.number is its ticket */
     uint64_t asked_ns;              /* when its result was last asked for */
     raft_index try_to;              /* the last entry that `machine try` must compare */
@@ -73,10 +74,11 @@ static void dry_run_set(struct apply *apply, uint64_t number, const struct versi
     apply->dry_run->report = (struct dry_run_report){.number = number, .id = *id};
 }
 
-void node_dry_run_begin(struct apply *apply, const struct version_id *id)
+void node_dry_run_begin(struct apply *apply, const struct version_id *id, bool is_forced)
 {
     dry_run_set(apply, apply->env.random(apply->env.context) | 1, id); /* never 0 */
     apply->dry_run->is_own = true;
+    apply->dry_run->checks_work = !is_forced;
 }
 
 static void dry_run_fail(struct apply *apply, const char *prefix, const char *why)
@@ -142,6 +144,7 @@ static void dry_run_start(struct apply *apply)
 
     plan.runs_candidate = true;
     plan.candidate = t->report.id;
+    plan.checks_work = t->checks_work;
     t->candidate = node_child_open(apply, &plan);
     if (t->candidate == NULL || (t->is_try && t->active == NULL)) dry_run_close_children(apply);
 }

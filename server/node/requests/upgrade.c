@@ -131,7 +131,7 @@ static void upgrade_begin(struct requests *requests, const struct node_machine_r
     if (version_same(&newest->active.id, &request->id) && !upgrade_is_blocked(requests)) return;
 
     u->step = UPGRADE_DRY_RUN;
-    node_dry_run_begin(&requests->apply, &request->id);
+    node_dry_run_begin(&requests->apply, &request->id, request->is_forced);
 }
 
 static bool report_passed_dry_run(const void *context, const struct report *report)

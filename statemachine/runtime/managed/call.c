@@ -21,9 +21,8 @@
 enum {
     LIST_KEPT_BYTES_MAX = 4 << 20, /* a larger list of changes or events is freed after its call */
     PROGRESS_CHANGES_PER_PAIR = 8,
-    /* Only the entity runtime distinguishes jobs by bucket and owner. */
+    /* Only the entity runtime distinguishes jobs by bucket. */
     JOB_BUCKET = 0,
-    JOB_OWNER = 0,
 };
 
 /* An entry of the undo log. */
@@ -445,9 +444,11 @@ static const char *managed_job(struct lockstep_state *state, const char *queue, 
     if (!call->has_jobs) call->before_jobs = managed->counts;
     call->has_jobs = true;
 
+    const uint64_t owner = managed_handles(managed, LOCKSTEP_WORK_ANSWER, word_of(queue)) ? JOB_AWAITED : 0;
+
     /* Adding a job may emit an event that wakes workers. Buffer that event too, in case the call is undone. */
     managed->events = &call->job_events;
-    jobs_add(&managed->background, queue, JOB_BUCKET, JOB_OWNER, word_of_bytes(request.at, request.count), &job);
+    jobs_add(&managed->background, queue, JOB_BUCKET, owner, word_of_bytes(request.at, request.count), &job);
     managed->events = events;
 
     return lockstep_string(state, bytes_of_word(job_id(&job, id)));

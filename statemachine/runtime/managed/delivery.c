@@ -9,7 +9,7 @@
  *
  * A delivery that cannot be made now stays in the state as text: the name of its client, a zero, and a DeadLetter.
  * That is the form of a dead letter, and of an answer that waits for space.
- * Rules, defined in README.md: MS6 quota; MS13 each-timer-once; MS14 each-answer-once. */
+ * Rules, defined in README.md: MS6 quota; MS13 each-timer-once; MS14 each-answer-once; MS15 work-keeps-its-handler. */
 #include <stdio.h>
 #include <sys/param.h>
 #include <xxhash.h>
@@ -21,6 +21,7 @@ enum { TICK_CHANGES_MAX = 4096 }; /* a tick begins no further work after this ma
 struct delivery {
     struct pb_kept_message message; /* of the kind "timer", "answer" or "failure" */
     struct word client;
+    bool is_optional; /* an answer for which the job's creator had no handler */
 };
 
 static struct pb_dead_letter managed_describe_dead_letter(struct background *b, struct word text)
@@ -34,7 +35,8 @@ static struct pb_dead_letter managed_describe_dead_letter(struct background *b, 
 
 static struct delivery delivery_decode(struct word text)
 {
-    return (struct delivery){managed_describe_dead_letter(NULL, text).message, word_before(text, 0)};
+    return (struct delivery){.message = managed_describe_dead_letter(NULL, text).message,
+                             .client = word_before(text, 0)};
 }
 
 /* Encode a delivery for storage. The result is in managed->written, and is valid until the next delivery is encoded. */
@@ -55,30 +57,52 @@ static struct delivery delivery_of_job(const struct job *job, const char *kind, 
                               .job = job_id(job, id),
                               .request = request,
                               .data = data},
-                             word_of("")};
+                             word_of(""),
+                             .is_optional = job->head.owner != JOB_AWAITED};
 }
 
-static int delivery_call_handler(struct managed *managed, const struct pb_kept_message *message)
+bool managed_handles(const struct managed *managed, enum lockstep_work work, struct word name)
 {
+    const struct lockstep_managed *author = managed->definition;
+    if (work == LOCKSTEP_WORK_TIMER && author->on_timer == NULL) return false;
+    if (work == LOCKSTEP_WORK_ANSWER && author->on_answer == NULL) return false;
+
+    return !LOCKSTEP_HAS(author, handles) || author->handles(work, bytes_of_word(name));
+}
+
+/* Whether this version can take a delivery without losing anything. */
+static bool delivery_has_handler(const struct managed *managed, const struct delivery *delivery)
+{
+    const struct pb_kept_message *message = &delivery->message;
+    if (word_is(message->kind, "timer")) return managed_handles(managed, LOCKSTEP_WORK_TIMER, message->timer);
+    if (!managed_handles(managed, LOCKSTEP_WORK_JOB, message->queue)) return false;
+    if (!word_is(message->kind, "answer")) return managed->definition->on_failure != NULL;
+
+    /* Even an empty answer says that the job is done, so it is dropped only if nobody has ever waited for it. */
+    if (!delivery->is_optional) return managed_handles(managed, LOCKSTEP_WORK_ANSWER, message->queue);
+    return managed->definition->on_answer != NULL || message->data.bytes == 0;
+}
+
+static int delivery_call_handler(struct managed *managed, const struct delivery *delivery)
+{
+    const struct pb_kept_message *message = &delivery->message;
     const struct lockstep_managed *author = managed->definition;
     struct lockstep_state *state = &managed->call.face;
     const struct lockstep_bytes data = bytes_of_word(message->data);
-    const bool is_timer = word_is(message->kind, "timer");
-    const bool is_answer = word_is(message->kind, "answer");
-    if (is_timer && author->on_timer != NULL) return author->on_timer(state, bytes_of_word(message->timer), data);
+
+    if (!delivery_has_handler(managed, delivery)) {
+        managed_call_refuse(&managed->call, LOCKSTEP_NO_RULE,
+                            "this version of the machine has no handler for this %.*s", WORD_SHOWN(message->kind));
+        return 0;
+    }
+    if (word_is(message->kind, "timer")) return author->on_timer(state, bytes_of_word(message->timer), data);
 
     const struct lockstep_job job = {.size = sizeof job,
                                      .id = lockstep_string(state, bytes_of_word(message->job)),
                                      .queue = lockstep_string(state, bytes_of_word(message->queue)),
                                      .request = bytes_of_word(message->request)};
-    if (is_answer && author->on_answer != NULL) return author->on_answer(state, &job, data);
-    if (!is_timer && !is_answer && author->on_failure != NULL) return author->on_failure(state, &job, data);
-
-    /* There is no handler. Only an empty answer can be dropped without losing information. */
-    if (!is_answer || data.count > 0)
-        managed_call_refuse(&managed->call, LOCKSTEP_NO_RULE, "this version of the machine has no on_%.*s()",
-                            WORD_SHOWN(message->kind));
-    return 0;
+    if (!word_is(message->kind, "answer")) return author->on_failure(state, &job, data);
+    return author->on_answer != NULL ? author->on_answer(state, &job, data) : 0;
 }
 
 /* Run a delivery as a call of its own. Returns 0, a rejection code with the reason in `why`, or a negative fault.
@@ -97,7 +121,7 @@ static int delivery_call(struct managed *managed, const struct delivery *deliver
     command.client = client;
 
     (void)managed_call_begin(call, &command, true);
-    const int returned = delivery_call_handler(managed, &delivery->message);
+    const int returned = delivery_call_handler(managed, delivery);
     if (returned == 0) managed_check_quota(managed, before_bytes, growth);
     const int result = managed_call_end(call, returned, managed->events);
 
@@ -128,7 +152,9 @@ static bool delivery_settle(struct managed *managed, struct delivery *delivery, 
                          managed->time_ns + BACKGROUND_RETRY_NS);
 
     if (result <= 0 || result == LOCKSTEP_OVER_QUOTA) return false;
-    delivery_store_dead_letter(managed, delivery, result);
+
+    /* In a dead letter, LOCKSTEP_MALFORMED marks a partial answer. This work is whole, whatever the handler says. */
+    delivery_store_dead_letter(managed, delivery, result == LOCKSTEP_MALFORMED ? LOCKSTEP_NO_RULE : result);
     return true;
 }
 
@@ -160,8 +186,9 @@ static void managed_tick_deliver(struct managed *managed, struct due_row row, bo
     (void)system_row_load(&managed->background, row.type, row.key, managed->loaded, 0, managed->loaded, &record);
     system_row_remove(&managed->background, row.type, row.key);
     struct delivery delivery =
-        is_timer ? (struct delivery){{.kind = word_of("timer"), .timer = row.key, .data = record}, word_of("")}
-                 : delivery_decode(record);
+        is_timer
+            ? (struct delivery){{.kind = word_of("timer"), .timer = row.key, .data = record}, .client = word_of("")}
+            : delivery_decode(record);
 
     if (is_blamed)
         delivery_store_dead_letter(managed, &delivery,
@@ -262,7 +289,84 @@ int32_t managed_finish_job(struct managed *managed, const struct pb_finish_reque
     return REPLY(managed, &(struct pb_finish_response){word_of(managed->why[0] != 0 ? managed->why : "kept")});
 }
 
+/* --- the dry run of an upgrade --- */
+
+static int32_t pending_work_refuse(struct managed *managed, const char *what, struct word name)
+{
+    return REFUSE(managed, LOCKSTEP_NO_RULE,
+                  "the new file has no handler for %s %.*s. Let that work finish, or add --force to turn it into dead "
+                  "letters",
+                  what, WORD_SHOWN(name));
+}
+
+/* A failed job needs no handler, because it waits for an operator. */
+static int32_t pending_work_check_job(struct managed *managed, struct word key)
+{
+    struct job_head job;
+    struct job_queue queue;
+    (void)system_row_read(&managed->background, SYSTEM_ROW_JOB, key, &job, sizeof job);
+    if (job.state == JOB_STATE_FAILED) return 0;
+
+    queue_load(&managed->background, job.queue, &queue);
+    const struct word name = word_of(queue.name);
+    if (!managed_handles(managed, LOCKSTEP_WORK_JOB, name))
+        return pending_work_refuse(managed, "the open jobs of the queue", name);
+    if (job.owner == JOB_AWAITED && !managed_handles(managed, LOCKSTEP_WORK_ANSWER, name))
+        return pending_work_refuse(managed, "the answers of the queue", name);
+    return 0;
+}
+
+static int32_t pending_work_check_answer(struct managed *managed, struct word key)
+{
+    struct word record;
+    (void)system_row_load(&managed->background, MANAGED_ROW_ANSWER, key, managed->loaded, 0, managed->loaded, &record);
+
+    const struct delivery delivery = delivery_decode(record);
+    if (delivery_has_handler(managed, &delivery)) return 0;
+    return pending_work_refuse(managed, "the answers of the queue", delivery.message.queue);
+}
+
+static int32_t pending_work_check_timer(struct managed *managed, struct word name)
+{
+    if (managed_handles(managed, LOCKSTEP_WORK_TIMER, name)) return 0;
+
+    /* The rest of a name is usually a key of the application, and the reason goes into the node's log. */
+    return pending_work_refuse(managed, "the pending timer", word_before(name, '/'));
+}
+
+static int32_t pending_work_check_rows(struct managed *managed, uint8_t type,
+                                       int32_t (*check)(struct managed *managed, struct word key))
+{
+    char buffer[MANAGED_ROW_KEY_BYTES_MAX];
+    struct word key = word_of("");
+    int32_t code = 0;
+
+    while (code == 0 && managed_rows_next(managed, type, buffer, &key)) {
+        managed_call_progresses(&managed->call);
+        code = check(managed, key);
+    }
+    return code;
+}
+
+int32_t managed_check_pending_work(struct managed *managed)
+{
+    int32_t code = pending_work_check_rows(managed, MANAGED_ROW_TIMER, pending_work_check_timer);
+    if (code == 0) code = pending_work_check_rows(managed, SYSTEM_ROW_JOB, pending_work_check_job);
+    if (code == 0) code = pending_work_check_rows(managed, MANAGED_ROW_ANSWER, pending_work_check_answer);
+    return code;
+}
+
 /* --- dead letters --- */
+
+/* Whether a dead letter may hold only a part of an answer; see answer_check(). */
+static bool delivery_is_partial(struct word text)
+{
+    struct pb_dead_letter kept = managed_describe_dead_letter(NULL, text);
+    if (kept.message.code != LOCKSTEP_MALFORMED || !word_is(kept.message.kind, "answer")) return false;
+
+    /* A TypeScript plugin of release 0.3 stores this code for a missing queue too, and only the reason differs. */
+    return !word_take(&kept.why, "this version of the machine has no queue ");
+}
 
 /* Deliver a dead letter again, and remove it if that succeeds. The handler sees the name of the worker that sent the
  * answer, so that a resend does not lend it the operator's identity (Y14). */
@@ -273,7 +377,7 @@ int32_t managed_resend_dead_letter(struct managed *managed, uint64_t id)
     if (code != 0) return code;
 
     const struct delivery delivery = delivery_decode(dead_letter.text);
-    if (delivery.message.code == LOCKSTEP_MALFORMED)
+    if (delivery_is_partial(dead_letter.text))
         return REFUSE(managed, LOCKSTEP_MALFORMED, "the machine cannot take this answer; drop the dead letter");
 
     /* Success frees the dead letter's text, so the handler may add that many bytes even to a full state (MS6). */

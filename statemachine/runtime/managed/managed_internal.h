@@ -24,6 +24,9 @@ enum {
     MANAGED_ROW_ANSWER, /* a job's answer that waits for free space (MS6) */
 };
 
+/* The `owner` of a job that was added by a version with a handler for its answer. Other jobs have 0 (MS15). */
+enum { JOB_AWAITED = 1 };
+
 /* One run of one of the author's functions, and all that the run has done so far. */
 struct managed_call {
     struct lockstep_state face; /* must be first: the author gets a pointer to this member */
@@ -130,6 +133,10 @@ bool managed_row_fits(const struct pair *pair);
 uint64_t managed_rows_count(const struct managed *managed, uint8_t type);
 struct due_row managed_rows_earliest(const struct managed *managed);
 
+/* Advance *key to the next row of a type, or return false. Begin with an empty key. The key is copied to `buffer`. */
+bool managed_rows_next(const struct managed *managed, uint8_t type, char buffer[MANAGED_ROW_KEY_BYTES_MAX],
+                       struct word *key);
+
 /* Log time has fallen from `old_ns` (Y28). O(rows). */
 void managed_rows_rewind(struct managed *managed, uint64_t old_ns);
 
@@ -150,6 +157,13 @@ extern const struct background_hooks managed_hooks;
 void managed_tick(struct managed *managed, bool follows_skip);
 int32_t managed_finish_job(struct managed *managed, const struct pb_finish_request *answer);
 int32_t managed_resend_dead_letter(struct managed *managed, uint64_t id);
+
+/* Whether this version has a handler for the work with this name. */
+bool managed_handles(const struct managed *managed, enum lockstep_work work, struct word name);
+
+/* Look for pending work that this version cannot handle (MS15). Returns 0, or a code with the reason in `why`.
+ * O(timers + jobs). */
+int32_t managed_check_pending_work(struct managed *managed);
 
 /* --- operator.c: the methods of workers and operators (MS8) --- */
 

@@ -98,6 +98,19 @@ uint64_t managed_rows_count(const struct managed *managed, uint8_t type)
     return tree_count(managed->call.rows, &(struct lockstep_range){.prefix = {&type, 1}});
 }
 
+bool managed_rows_next(const struct managed *managed, uint8_t type, char buffer[MANAGED_ROW_KEY_BYTES_MAX],
+                       struct word *key)
+{
+    struct row_keys keys;
+    struct lockstep_range rest = {.prefix = {&type, 1}, .key = row_keys_make(&keys, type, *key)};
+    const struct pair *pair = tree_next(managed->call.rows, &rest);
+    if (pair == NULL) return false;
+
+    key->bytes = pair->key_bytes - 1;
+    key->text = memcpy(buffer, pair->bytes + 1, key->bytes);
+    return true;
+}
+
 struct due_row managed_rows_earliest(const struct managed *managed)
 {
     static const uint8_t due = MANAGED_ROW_DUE;

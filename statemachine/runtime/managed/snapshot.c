@@ -246,11 +246,11 @@ int managed_restore(void *machine, struct lockstep_reader *reader)
     struct managed *managed = machine;
     int rc = managed_read_state(managed, reader);
     if (rc == 0) rc = managed_convert_if_needed(managed, reader);
-    if (rc != 0 || !reader->tries_upgrade) return rc;
+    if (rc != 0) return rc;
 
-    /* Only the dry run of an upgrade rejects timers without a handler. A rollback turns them into dead letters. */
-    if (managed->definition->on_timer != NULL || managed_rows_count(managed, MANAGED_ROW_TIMER) == 0) return 0;
-    return managed_explain(
-        reader, LOCKSTEP_EINVAL,
-        "the state has timers, but the new file has no .on_timer. To drop them, add one that returns 0");
+    /* The check follows convert(), which may cancel timers. A 0.3 server cannot force a rollback, so it checks none. */
+    const bool has_flag = reader->size > offsetof(struct lockstep_reader, checks_pending_work);
+    const bool checks_work = has_flag ? reader->checks_pending_work : reader->tries_upgrade;
+    if (!checks_work || managed_check_pending_work(managed) == 0) return 0;
+    return managed_explain(reader, LOCKSTEP_EINVAL, managed->why);
 }

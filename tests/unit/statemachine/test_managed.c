@@ -634,13 +634,16 @@ TEST(an_outage_ends_no_lease)
     ck_assert_uint_eq(due_ns(), LOCKSTEP_SECONDS(130));
 }
 
+#define NO_HANDLER_FOR_ANSWER "this version of the machine has no handler for this answer"
+
 TEST(timers_and_jobs_outlive_an_upgrade_and_a_version_without_handlers_loses_none)
 {
     says("timer a 5000, job q one, job q two", 0, "1-0-0 2-0-0 ");
     ck_assert_int_eq(restart(&least, "1"), 0);
     (void)shown(NOTATION_COMMAND, ".take q {\"count\":2}");
-    ck_assert_str_eq(finish("1-0-0", word_of("")), "");
-    ck_assert_str_eq(finish("2-0-0", word_of("put b 1")), "this version of the machine has no on_answer()");
+    ck_assert_str_eq(finish("1-0-0", word_of("")), NO_HANDLER_FOR_ANSWER);
+    ck_assert_str_eq(finish("2-0-0", word_of("put b 1")), NO_HANDLER_FOR_ANSWER);
+    operates(".again 1", NO_HANDLER_FOR_ANSWER);
     tick_at(5000, "");
     convert_script = "timer converted 0";
     ck_assert_int_eq(restart(&scripted, "1"), 0);
@@ -648,8 +651,90 @@ TEST(timers_and_jobs_outlive_an_upgrade_and_a_version_without_handlers_loses_non
     machine.time_ns = 5000;
     operates(".again 1", "");
     operates(".again 2", "");
+    operates(".again 3", "");
     ck_assert_str_eq(events, "a= ");
     asked("list b", 0, "b=1 ");
+}
+
+/* Knows the names that begin with "k", and the queue "mail" without its answers. */
+static bool script_handles(enum lockstep_work work, struct lockstep_bytes name)
+{
+    const char first = *(const char *)name.at;
+    return first == 'k' || (first == 'm' && work == LOCKSTEP_WORK_JOB);
+}
+
+static const struct lockstep_managed *selective(void)
+{
+    static struct lockstep_managed definition;
+    definition = scripted;
+    definition.handles = script_handles;
+    return &definition;
+}
+
+static bool passes_dry_run(const struct lockstep_managed *definition)
+{
+    static struct direct candidate;
+    const struct lockstep_machine candidate_table = managed_machine(definition);
+    size_t count;
+    uint8_t *bytes = direct_snapshot(&machine, &count);
+
+    direct_open(&candidate, &candidate_table);
+    candidate.written_by = "1";
+    candidate.checks_work = true;
+    int rc = direct_restore(&candidate, bytes, count, count);
+
+    direct_close(&candidate);
+    free(bytes);
+    return rc == 0;
+}
+
+TEST(a_dry_run_rejects_an_unknown_timer_unless_convert_cancels_it) /* MS15 */
+{
+    says("timer known 5000", 0, "");
+    ck_assert(passes_dry_run(selective()));
+    ck_assert(!passes_dry_run(&least));
+
+    says("timer other 5000", 0, "");
+    ck_assert(!passes_dry_run(selective()));
+    convert_script = "cancel other";
+    ck_assert(passes_dry_run(selective()));
+}
+
+TEST(a_dry_run_rejects_a_version_that_would_lose_an_answer) /* MS15 */
+{
+    says("job known one", 0, "1-0-0 ");
+    ck_assert(passes_dry_run(selective()));
+    ck_assert(!passes_dry_run(&least));
+
+    says("job mail two", 0, "2-0-0 ");
+    ck_assert(!passes_dry_run(selective()));
+}
+
+TEST(a_job_whose_answer_nobody_awaits_needs_only_its_queue) /* MS15 */
+{
+    ck_assert_int_eq(restart(&least, "2"), 0);
+    says("job mail one, job mail two", 0, "1-0-0 2-0-0 ");
+    ck_assert(passes_dry_run(selective()));
+
+    says("job other three", 0, "3-0-0 ");
+    ck_assert(passes_dry_run(&least));
+    ck_assert(!passes_dry_run(selective()));
+
+    (void)shown(NOTATION_COMMAND, ".take mail {\"count\":2}");
+    ck_assert_str_eq(finish("1-0-0", word_of("")), "");
+    ck_assert_str_eq(finish("2-0-0", word_of("data")), NO_HANDLER_FOR_ANSWER);
+}
+
+TEST(work_that_a_handler_calls_malformed_can_be_retried)
+{
+    says("timer A 5000, job q one", 0, "1-0-0 ");
+    operates(".take q", "1-0-0 1 one");
+    ck_assert_str_eq(finish("1-0-0", word_of("reject 1001 called")), "called");
+    tick_at(5000, "return 1001");
+
+    tick_script = "";
+    operates(".again 1", "called");
+    operates(".again 2", "");
 }
 
 TEST(a_lack_of_memory_at_any_step_of_a_tick_is_a_fault_and_leaks_nothing)
