@@ -31,6 +31,8 @@ lib_runtime = static_library(
 
 lib_statemachine = static_library(
   'statemachine',
+  'map/layers.c',
+  'map/layers_range.c',
   'runner/backtrace.c',
   'runner/calls.c',
   'runner/channel.c',

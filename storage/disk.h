@@ -41,6 +41,12 @@ struct disk {
      * change. ENOSPC. Returns 0 also if the file system cannot allocate ahead. */
     int (*reserve)(struct disk_file *file, uint64_t bytes);
 
+    /* Map the first `bytes` of a file that no longer changes, read-only and for random access. The mapping outlives
+     * closing and removing the file. A media error raises SIGBUS. ENOMEM. */
+    int (*map)(struct disk_file *file, uint64_t bytes, const void **ret);
+    void (*unmap)(const void *mapping, uint64_t bytes);
+    void (*read_ahead)(const void *mapped, uint64_t bytes); /* begin to read any part of a mapping */
+
     int (*rename)(void *context, const char *from, const char *to);
     int (*unlink)(void *context, const char *path);         /* a file, or an empty directory */
     int (*make_directory)(void *context, const char *path); /* 0 also if the directory exists */

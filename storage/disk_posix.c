@@ -15,6 +15,7 @@
 #include <string.h>
 #include <sys/file.h>
 #include <sys/ioctl.h>
+#include <sys/mman.h>
 #include <sys/param.h>
 #include <sys/stat.h>
 #include <sys/statfs.h>
@@ -232,6 +233,36 @@ static int posix_disk_reserve(struct disk_file *file, uint64_t bytes)
     return 0;
 }
 
+static int posix_disk_map(struct disk_file *file, uint64_t bytes, const void **ret)
+{
+    void *mapping = mmap(NULL, bytes, PROT_READ, MAP_SHARED, file->fd, 0);
+    if (mapping == MAP_FAILED) return from_errno(errno);
+
+    (void)madvise(mapping, bytes, MADV_RANDOM);
+    *ret = mapping;
+    return 0;
+}
+
+/* In steps, because page faults of other threads wait for munmap(). */
+static void posix_disk_unmap(const void *mapping, uint64_t bytes)
+{
+    enum { STEP_BYTES = 8 << 20 };
+
+    for (uint64_t at = 0; at < bytes; at += STEP_BYTES)
+        (void)munmap((void *)((uintptr_t)mapping + at), MIN(STEP_BYTES, bytes - at));
+}
+
+/* In steps, because the kernel shortens each request to the device's limit for reading ahead. */
+static void posix_disk_read_ahead(const void *mapped, uint64_t bytes)
+{
+    enum { STEP_BYTES = 128 << 10 };
+    const uintptr_t start = (uintptr_t)mapped - (uintptr_t)mapped % (uintptr_t)getpagesize();
+    const uintptr_t end = (uintptr_t)mapped + bytes;
+
+    for (uintptr_t at = start; at < end; at += STEP_BYTES)
+        (void)madvise((void *)at, MIN(STEP_BYTES, end - at), MADV_WILLNEED);
+}
+
 static int posix_disk_rename(void *context, const char *from, const char *to)
 {
     (void)context;
@@ -359,6 +390,9 @@ const struct disk *disk_posix(void)
                                      .drop_cache = posix_disk_drop_cache,
                                      .bypass_cache = posix_disk_bypass_cache,
                                      .reserve = posix_disk_reserve,
+                                     .map = posix_disk_map,
+                                     .unmap = posix_disk_unmap,
+                                     .read_ahead = posix_disk_read_ahead,
                                      .rename = posix_disk_rename,
                                      .unlink = posix_disk_unlink,
                                      .make_directory = posix_disk_make_directory,

@@ -23,6 +23,11 @@ lib_storage = static_library(
   'log/kv_lmdb_check.c',
   'directory/incarnation.c',
   'log/log_work.c',
+  'lsm/batch.c',
+  'lsm/merge.c',
+  'lsm/reader.c',
+  'lsm/record.c',
+  'lsm/writer.c',
   'open.c',
   'directory/record_file.c',
   'log/recovery.c',
@@ -33,7 +38,7 @@ lib_storage = static_library(
   'storage.c',
   'log/table.c',
   'directory/version_file.c',
-  dependencies: [dep_proto, dep_lmdb, dep_zstd, dep_crypto],
+  dependencies: [dep_proto, dep_lmdb, dep_zstd, dep_crypto, dep_xxhash.partial_dependency(compile_args: true)],
   include_directories: inc,
 )
 dep_storage = declare_dependency(

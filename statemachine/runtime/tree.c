@@ -335,6 +335,19 @@ const struct pair *tree_next(const struct tree *tree, const struct lockstep_rang
     return pair != NULL && (span.high.count == 0 || tree_compare_keys(pair_key(pair), span.high) < 0) ? pair : NULL;
 }
 
+const struct pair *tree_at(const struct tree *tree, uint64_t index)
+{
+    const struct tree_node *node = tree->root;
+    if (index >= node->total) return NULL;
+
+    while (!node->is_leaf) {
+        struct tree_node *const *child = node->children;
+        for (; index >= (*child)->total; child++) index -= (*child)->total;
+        node = *child;
+    }
+    return node->pairs[index];
+}
+
 uint64_t tree_count(const struct tree *tree, const struct lockstep_range *range)
 {
     struct tree_span span;

@@ -7,29 +7,7 @@
 #ifndef LOCKSTEP_STATEMACHINE_RUNTIME_TREE_H
 #define LOCKSTEP_STATEMACHINE_RUNTIME_TREE_H
 
-#include "lockstep/state.h"
-
-/* A key with its value. A pair never changes after it was put into a tree. Its bytes are also its form in a
- * snapshot. */
-struct pair {
-    uint32_t key_bytes, value_bytes;
-    uint8_t bytes[]; /* the key, then the value */
-};
-
-static inline struct lockstep_bytes pair_key(const struct pair *pair)
-{
-    return (struct lockstep_bytes){pair->bytes, pair->key_bytes};
-}
-
-static inline struct lockstep_bytes pair_value(const struct pair *pair)
-{
-    return (struct lockstep_bytes){pair->bytes + pair->key_bytes, pair->value_bytes};
-}
-
-static inline size_t pair_bytes(const struct pair *pair)
-{
-    return sizeof *pair + pair->key_bytes + pair->value_bytes;
-}
+#include "base/pair.h"
 
 /* A pair from malloc, whose bytes the caller fills. The sizes must be within the limits of state.h. NULL = out of
  * memory. */
@@ -37,13 +15,6 @@ struct pair *pair_allocate(size_t key_bytes, size_t value_bytes);
 
 /* Below 0 = a comes first; 0 = equal. */
 int tree_compare_keys(struct lockstep_bytes a, struct lockstep_bytes b);
-
-/* Sums over a set of pairs. They do not depend on the order of the pairs, nor on the shape of a tree. */
-struct tree_totals {
-    uint64_t count;
-    uint64_t bytes; /* of keys and values */
-    uint64_t hash;
-};
 
 void tree_totals_add(struct tree_totals *totals, const struct pair *pair);
 
@@ -67,6 +38,9 @@ const struct pair *tree_find(const struct tree *tree, struct lockstep_bytes key)
 
 /* The first pair of the range after range->key, in the range's direction. */
 const struct pair *tree_next(const struct tree *tree, const struct lockstep_range *range);
+
+/* The pair that has `index` pairs before it. */
+const struct pair *tree_at(const struct tree *tree, uint64_t index);
 
 /* The number of pairs that tree_next() would find from here on. */
 uint64_t tree_count(const struct tree *tree, const struct lockstep_range *range);

@@ -130,3 +130,28 @@ int expand_work(struct expand *stream, struct compress_in *in, struct compress_o
     *ret_ended = stream->ended;
     return from_zstd(rc);
 }
+
+static int compress_whole_end(struct compress_in *in, struct compress_out *out, size_t result)
+{
+    if (ZSTD_isError(result)) return from_zstd(result);
+
+    in->done = in->count;
+    out->done += result;
+    return 0;
+}
+
+int compress_whole(struct compress_in *in, struct compress_out *out)
+{
+    const char *from = (const char *)in->bytes + in->done;
+    char *to = (char *)out->bytes + out->done;
+
+    return compress_whole_end(in, out, ZSTD_compress(to, out->capacity - out->done, from, in->count - in->done, LEVEL));
+}
+
+int expand_whole(struct compress_in *in, struct compress_out *out)
+{
+    const char *from = (const char *)in->bytes + in->done;
+    char *to = (char *)out->bytes + out->done;
+
+    return compress_whole_end(in, out, ZSTD_decompress(to, out->capacity - out->done, from, in->count - in->done));
+}

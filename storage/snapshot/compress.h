@@ -39,4 +39,8 @@ void expand_close(struct expand *stream);
  * ECORRUPT: not a zstd stream, or a stream with a larger window than compress_work() uses. ENOMEM */
 int expand_work(struct expand *stream, struct compress_in *in, struct compress_out *out, bool *ret_ended);
 
+/* Compress, or expand, all of `in` as one frame. ENOMEM; ECORRUPT: `out` is too small, or the frame is invalid. */
+int compress_whole(struct compress_in *in, struct compress_out *out);
+int expand_whole(struct compress_in *in, struct compress_out *out);
+
 #endif

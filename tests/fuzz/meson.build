@@ -17,6 +17,7 @@ fuzz_targets = {
   'journal_frame': [dep_storage],
   'backup': [dep_storage],
   'archive': [dep_storage, dep_sim],
+  'lsm': [dep_storage, dep_sim],
   'kv_text': [dep_kv_inside, dep_direct],
   'etcd_api': [dep_etcd_inside],
   'managed': [dep_statemachine, dep_direct, dep_heap],
@@ -36,6 +37,7 @@ fuzz_targets = {
 # Where a target decides what something answers.
 fuzz_link_args = {
   'http_calls': ['-Wl,--wrap=_mark_point'],
+  'lsm': ['-Wl,--wrap=crc32c,--wrap=crc32c_extend'],
   'tail': ['-Wl,--wrap=client_now_ns'],
 }
 
@@ -60,6 +62,7 @@ fuzz_thinning = {
   'etcd_api': '4',
   'tail': '4',
   'http_calls': '10',
+  'lsm': '10',
   'managed': '40',
 }
 

@@ -385,6 +385,22 @@ static int disk_reserve(struct disk_file *file, uint64_t bytes)
     return 0;
 }
 
+/* An inode's memory lives as long as the disk, and moves only when the file grows. */
+static int disk_map(struct disk_file *file, uint64_t bytes, const void **ret)
+{
+    if (!file->sim->powered) return LOCKSTEP_EIO;
+
+    lk_assert(bytes <= file->inode->bytes);
+    *ret = file->inode->now;
+    return 0;
+}
+
+static void disk_ignore_mapping(const void *mapped, uint64_t bytes)
+{
+    (void)mapped;
+    (void)bytes;
+}
+
 static int disk_rename(void *context, const char *from, const char *to)
 {
     struct sim_disk *sim = context;
@@ -504,6 +520,9 @@ struct sim_disk *sim_disk_open(uint64_t seed)
         .drop_cache = disk_drop_cache,
         .bypass_cache = disk_bypass_cache,
         .reserve = disk_reserve,
+        .map = disk_map,
+        .unmap = disk_ignore_mapping,
+        .read_ahead = disk_ignore_mapping,
         .rename = disk_rename,
         .unlink = disk_unlink,
         .make_directory = disk_make_directory,

@@ -238,3 +238,19 @@ TEST(the_host_was_started_once)
     ck_assert_uint_ne(one, 0);
     ck_assert_uint_eq(one, again);
 }
+
+TEST(a_mapping_outlives_its_file)
+{
+    const void *mapping;
+    open_new("a");
+    write_text("hello", 0);
+    ck_assert_int_eq(disk->map(file, 5, &mapping), 0);
+
+    disk->close(file);
+    file = NULL;
+    ck_assert_int_eq(disk->unlink(disk->context, path_of("a")), 0);
+
+    disk->read_ahead((const char *)mapping + 1, 4);
+    ck_assert_mem_eq(mapping, "hello", 5);
+    disk->unmap(mapping, 5);
+}

@@ -5,6 +5,7 @@ foreach name, dependencies : {
   'keys': dep_unit,
   'mailbox': dep_unit_threads,
   'managed': [dep_direct, dep_heap, dep_unit],
+  'layers': [dep_sim, dep_unit, declare_dependency(link_args: '-Wl,--wrap=sstable_at')],
   'managed_operator': [dep_direct, dep_unit],
   'session_buckets': dep_unit,
   'sessions': dep_unit,

@@ -11,6 +11,7 @@ foreach name : [
   'configuration',
   'crash',
   'corruption',
+  'lsm',
   'machine_change',
   'restore',
   'full',

@@ -1,0 +1,507 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* layers.c - lookups, changes and flushes of the layered map. See layers.h; layers_range.c has the ranges.
+ *
+ * Every change looks up the pair that it replaces, because the state's hash must lose that pair. So every record knows
+ * its weight, and a key that no lower layer has never needs a tombstone. */
+#include <stdlib.h>
+
+#include "base/assert.h"
+#include "base/prefetch.h"
+#include "lockstep/errors.h"
+#include "statemachine/map/layers_internal.h"
+
+/* --- memtables --- */
+
+static void memtable_close(struct memtable *memtable)
+{
+    if (memtable == NULL) return;
+
+    for (unsigned space = 0; space < LSM_SPACES; space++)
+        for (unsigned i = 0; i < LAYERS_WEIGHTS; i++) tree_close(memtable->trees[space][i]);
+    free(memtable);
+}
+
+static struct memtable *memtable_open(void)
+{
+    struct memtable *memtable = calloc(1, sizeof *memtable);
+    if (memtable == NULL) return NULL;
+
+    for (unsigned space = 0; space < LSM_SPACES; space++) {
+        for (unsigned i = 0; i < LAYERS_WEIGHTS; i++) {
+            memtable->trees[space][i] = tree_open();
+            if (memtable->trees[space][i] != NULL) continue;
+
+            memtable_close(memtable);
+            return NULL;
+        }
+    }
+    return memtable;
+}
+
+static struct layers_record memtable_find(const struct memtable *memtable, unsigned space, struct lockstep_bytes key)
+{
+    for (int8_t weight = LSM_ADDED; memtable != NULL && weight >= LSM_DELETED; weight--) {
+        const struct tree *tree = memtable_tree(memtable, space, weight);
+        const struct pair *pair = tree_totals(tree)->count > 0 ? tree_find(tree, key) : NULL;
+        if (pair != NULL) return (struct layers_record){.pair = pair, .weight = weight};
+    }
+    return (struct layers_record){0};
+}
+
+/* Replace the record `old` by change->added, either of which may be none, and set change->removed. After an error,
+ * change->added still belongs to the memtable or the change. */
+static int memtable_replace(struct memtable *memtable, const struct layers_record *old, struct layers_change *change)
+{
+    change->removed = NULL;
+    change->removed_weight = old->weight;
+
+    struct tree *new_tree = memtable_tree(memtable, change->space, change->added_weight);
+    if (change->added != NULL && !tree_put(new_tree, change->added, &change->removed)) {
+        change->removed = change->added;
+        return LOCKSTEP_ENOMEM;
+    }
+    if (old->pair == NULL || change->removed != NULL) return 0;
+
+    struct tree *old_tree = memtable_tree(memtable, change->space, old->weight);
+    return tree_remove(old_tree, pair_key(old->pair), &change->removed) ? 0 : LOCKSTEP_ENOMEM;
+}
+
+/* --- lookups --- */
+
+static int layers_find_in_tables(struct layers *layers, struct lsm_key key, struct layers_record *ret)
+{
+    for (size_t i = 0; i < layers->table_count; i++) sstable_find_begin(layers->tables[i], key);
+
+    *ret = (struct layers_record){0};
+    for (size_t i = layers->table_count; i > 0 && ret->pair == NULL; i--) {
+        struct sstable *table = layers->tables[i - 1];
+        struct sstable_entry entry;
+        int rc = sstable_find(table, key, &entry);
+        if (rc != 0) return layers_table_result(layers, table, rc);
+        *ret = layers_table_record(table, entry);
+    }
+    return 0;
+}
+
+/* Find the newest record of a key below the active memtable. */
+static int layers_find_below(struct layers *layers, unsigned space, struct lockstep_bytes key,
+                             struct layers_record *ret)
+{
+    *ret = memtable_find(layers->sealed, space, key);
+    if (ret->pair != NULL || key.count == 0 || key.count > LOCKSTEP_STATE_KEY_BYTES_MAX) return 0;
+
+    return layers_find_in_tables(layers, (struct lsm_key){key.at, (uint32_t)key.count, space}, ret);
+}
+
+int layers_record_read(struct layers *layers, const struct layers_record *record, const struct pair **ret)
+{
+    *ret = NULL;
+    if (!layers_record_is_live(record)) return 0;
+    if (record->table != NULL)
+        return layers_table_result(layers, record->table, sstable_entry_pair(record->table, record->entry, ret));
+
+    *ret = record->pair;
+    return 0;
+}
+
+int layers_get(struct layers *layers, unsigned space, struct lockstep_bytes key, const struct pair **ret)
+{
+    struct layers_record record = memtable_find(layers->active, space, key);
+    int rc = record.pair == NULL ? layers_find_below(layers, space, key, &record) : 0;
+
+    *ret = NULL;
+    return rc == 0 ? layers_record_read(layers, &record, ret) : rc;
+}
+
+struct tree_totals layers_totals(const struct layers *layers, unsigned space)
+{
+    struct tree_totals totals = layers->below.spaces[space];
+    lsm_totals_add(&totals, *tree_totals(memtable_tree(layers->active, space, LSM_ADDED)));
+    lsm_totals_add(&totals, *tree_totals(memtable_tree(layers->active, space, LSM_CHANGED)));
+    return totals;
+}
+
+uint64_t layers_memtable_bytes(const struct layers *layers)
+{
+    struct tree_totals totals = {0};
+    for (unsigned space = 0; space < LSM_SPACES; space++)
+        for (unsigned i = 0; i < LAYERS_WEIGHTS; i++)
+            lsm_totals_add(&totals, *tree_totals(layers->active->trees[space][i]));
+
+    return totals.bytes + totals.count * LOCKSTEP_STATE_OVERHEAD_BYTES;
+}
+
+/* --- changes --- */
+
+/* Find a key's record in the active memtable. If there is none, the change will hide the pair in a lower layer, so take
+ * that pair out of the totals.
+ * ret_is_below  the key is live in the lower layers */
+static int layers_change_begin(struct layers *layers, struct lockstep_bytes key, struct layers_change *change,
+                               struct layers_record *ret_old, bool *ret_is_below)
+{
+    *ret_old = memtable_find(layers->active, change->space, key);
+    *ret_is_below = ret_old->pair != NULL && ret_old->weight != LSM_ADDED;
+    change->existed = layers_record_is_live(ret_old);
+    if (ret_old->pair != NULL) return 0;
+
+    struct layers_record lower;
+    int rc = layers_find_below(layers, change->space, key, &lower);
+    if (rc != 0 || !layers_record_is_live(&lower)) return rc;
+
+    *ret_is_below = true;
+    change->existed = true;
+    change->hidden = lower.table != NULL ? sstable_entry_totals(lower.entry) : lsm_pair_totals(lower.pair);
+
+    struct tree_totals *below = &layers->below.spaces[change->space];
+    below->count -= change->hidden.count;
+    below->bytes -= change->hidden.bytes;
+    below->hash -= change->hidden.hash;
+    return 0;
+}
+
+int layers_put(struct layers *layers, unsigned space, struct pair *pair, struct layers_change *ret)
+{
+    struct layers_record old;
+    bool is_below;
+
+    *ret = (struct layers_change){.space = (uint8_t)space};
+    int rc = layers_change_begin(layers, pair_key(pair), ret, &old, &is_below);
+    if (rc != 0) {
+        free(pair);
+        return rc;
+    }
+
+    if (!ret->existed) layers_gaps_exclude(layers, lsm_pair_key(space, pair));
+    ret->added = pair;
+    ret->added_weight = is_below ? LSM_CHANGED : LSM_ADDED;
+    return memtable_replace(layers->active, &old, ret);
+}
+
+int layers_remove(struct layers *layers, unsigned space, struct lockstep_bytes key, struct layers_change *ret)
+{
+    struct layers_record old;
+    bool is_below;
+
+    *ret = (struct layers_change){.space = (uint8_t)space};
+    int rc = layers_change_begin(layers, key, ret, &old, &is_below);
+    if (rc != 0 || !ret->existed) return rc;
+
+    if (is_below) {
+        ret->added = pair_allocate(key.count, 0);
+        if (ret->added == NULL) return LOCKSTEP_ENOMEM;
+        memcpy(ret->added->bytes, key.at, key.count);
+        ret->added_weight = LSM_DELETED;
+    }
+    return memtable_replace(layers->active, &old, ret);
+}
+
+int layers_undo(struct layers *layers, struct layers_change *change)
+{
+    const struct layers_record current = {.pair = change->added, .weight = change->added_weight};
+
+    /* A scan since the removal may have remembered the key's place as empty. */
+    const struct pair *either = change->added != NULL ? change->added : change->removed;
+    if (change->existed) layers_gaps_exclude(layers, lsm_pair_key(change->space, either));
+
+    lsm_totals_add(&layers->below.spaces[change->space], change->hidden);
+    change->added = change->removed;
+    change->added_weight = change->removed_weight;
+    return memtable_replace(layers->active, &current, change);
+}
+
+int layers_release(struct layers *layers, struct layers_change *change)
+{
+    struct tree *tree = memtable_tree(layers->active, change->space, change->removed_weight);
+    if (!tree_release(tree, change->removed)) return LOCKSTEP_ENOMEM;
+
+    change->removed = NULL;
+    return 0;
+}
+
+/* --- sealing --- */
+
+/* Put a newer record into a memtable, which then owns the pair. Weights add up, as in a compaction. */
+static int memtable_absorb_record(struct memtable *memtable, unsigned space, int weight, struct pair *pair)
+{
+    const struct layers_record old = memtable_find(memtable, space, pair_key(pair));
+    const bool cancels = weight == LSM_DELETED && old.weight == LSM_ADDED;
+    struct layers_change change = {.space = (uint8_t)space};
+
+    /* Only a stray write into a key can add or delete a key twice. The hash reports that. */
+    if (cancels || abs(weight + old.weight) > 1) {
+        free(pair);
+    } else {
+        change.added = pair;
+        change.added_weight = (int8_t)(weight + old.weight);
+    }
+
+    int rc = memtable_replace(memtable, &old, &change);
+    free(change.removed);
+    return rc;
+}
+
+/* Move the records of one keyspace from a newer memtable into a sealed one. */
+static int memtable_absorb(struct memtable *sealed, struct memtable *newer, unsigned space)
+{
+    for (unsigned i = 0; i < LAYERS_WEIGHTS; i++) tree_thaw(sealed->trees[space][i]);
+
+    for (int weight = LSM_DELETED; weight <= LSM_ADDED; weight++) {
+        struct tree *tree = memtable_tree(newer, space, weight);
+        while (tree_totals(tree)->count > 0) {
+            struct pair *pair;
+            if (!tree_remove(tree, pair_key(tree_at(tree, 0)), &pair)) return LOCKSTEP_ENOMEM;
+            if (pair == NULL) break; /* the key was overwritten */
+
+            int rc = memtable_absorb_record(sealed, space, weight, pair);
+            if (rc != 0) return rc;
+        }
+
+        /* Moving a pair hashes it again, which must not conceal a stray write (MS5). */
+        sealed->stray_hashes[space] += tree_totals(tree)->hash;
+    }
+    return 0;
+}
+
+static void memtable_freeze(struct memtable *memtable, struct lsm_sums *ret)
+{
+    *ret = (struct lsm_sums){0};
+
+    for (unsigned space = 0; space < LSM_SPACES; space++) {
+        ret->totals.spaces[space].hash = memtable->stray_hashes[space];
+        for (int weight = LSM_DELETED; weight <= LSM_ADDED; weight++) {
+            struct tree *tree = memtable_tree(memtable, space, weight);
+            const bool was_thawed = tree_freeze(tree);
+            lk_assert(was_thawed);
+
+            lsm_totals_add(&ret->totals.spaces[space], *tree_totals(tree));
+            ret->weights[space] += weight * (int64_t)tree_totals(tree)->count;
+        }
+    }
+}
+
+int layers_seal(struct layers *layers, struct lsm_sums *ret)
+{
+    struct memtable *full = layers->active;
+    struct memtable *empty = memtable_open();
+    if (empty == NULL) return LOCKSTEP_ENOMEM;
+
+    for (unsigned space = 0; space < LSM_SPACES; space++) layers->below.spaces[space] = layers_totals(layers, space);
+    memset(layers->only_trees, 0, sizeof layers->only_trees);
+    layers->active = empty;
+
+    int rc = 0;
+    if (layers->sealed == NULL) {
+        layers->sealed = full;
+    } else {
+        for (unsigned space = 0; rc == 0 && space < LSM_SPACES; space++)
+            rc = memtable_absorb(layers->sealed, full, space);
+        memtable_close(full);
+    }
+
+    if (rc == 0) memtable_freeze(layers->sealed, ret);
+    return rc;
+}
+
+/* --- reading the sealed memtable --- */
+
+enum { PREFETCH_DISTANCE = 8 };
+
+static int memtable_list_pair(void *context, const struct pair *pair)
+{
+    const struct pair ***end = context;
+    **end = pair;
+    ++*end;
+    return 0;
+}
+
+/* Which of the lists begins with the lowest key. An exhausted list is chosen only if all are. */
+static unsigned memtable_lowest_list(const struct pair **lists[LAYERS_WEIGHTS])
+{
+    unsigned lowest = 0;
+    for (unsigned i = 1; i < LAYERS_WEIGHTS; i++) {
+        if (*lists[i] == NULL) continue;
+        if (*lists[lowest] == NULL || tree_compare_keys(pair_key(*lists[i]), pair_key(*lists[lowest])) < 0) lowest = i;
+    }
+    return lowest;
+}
+
+/* Trees have no cursors. So list the pairs of each tree, with NULL at the end, and merge the lists. */
+static int memtable_each(const struct memtable *memtable, unsigned space,
+                         int (*visit)(void *context, struct lsm_record record, const struct pair *pair), void *context)
+{
+    uint64_t count = 0;
+    for (unsigned i = 0; i < LAYERS_WEIGHTS; i++) count += tree_totals(memtable->trees[space][i])->count;
+    if (count == 0) return 0;
+
+    const struct pair **pairs = calloc(count + LAYERS_WEIGHTS + PREFETCH_DISTANCE, sizeof(const struct pair *));
+    if (pairs == NULL) return LOCKSTEP_ENOMEM;
+
+    const struct pair **lists[LAYERS_WEIGHTS];
+    const struct pair **end = pairs;
+    for (unsigned i = 0; i < LAYERS_WEIGHTS; i++) {
+        lists[i] = end;
+        (void)tree_frozen_each(memtable->trees[space][i], memtable_list_pair, &end);
+        end++;
+    }
+
+    int rc = 0;
+    for (uint64_t done = 0; rc == 0 && done < count; done++) {
+        const unsigned lowest = memtable_lowest_list(lists);
+        const char *upcoming = (const void *)lists[lowest][PREFETCH_DISTANCE];
+        if (upcoming != NULL) {
+            __builtin_prefetch(upcoming);
+            __builtin_prefetch(upcoming + CACHE_LINE_BYTES);
+        }
+
+        const struct lsm_record record = {.space = (uint8_t)space, .weight = (int8_t)(LSM_DELETED + (int)lowest)};
+        rc = visit(context, record, *lists[lowest]);
+        lists[lowest]++;
+    }
+
+    free(pairs);
+    return rc;
+}
+
+int layers_sealed_each(const struct layers *layers,
+                       int (*visit)(void *context, struct lsm_record record, const struct pair *pair), void *context)
+{
+    lk_assert(layers->sealed != NULL);
+
+    int rc = 0;
+    for (unsigned space = 0; rc == 0 && space < LSM_SPACES; space++)
+        rc = memtable_each(layers->sealed, space, visit, context);
+    return rc;
+}
+
+/* --- SSTables --- */
+
+struct layers_garbage {
+    struct memtable *memtable;
+    struct sstable *tables[LSM_TABLES_MAX];
+};
+
+void layers_garbage_free(struct layers_garbage *garbage)
+{
+    if (garbage == NULL) return;
+
+    memtable_close(garbage->memtable);
+    for (size_t i = 0; i < LSM_TABLES_MAX; i++) sstable_close(garbage->tables[i]);
+    free(garbage);
+}
+
+/* Take a table out of the garbage, if it is there. */
+static struct sstable *layers_garbage_take(struct layers_garbage *garbage, const struct sstable_info *info)
+{
+    for (size_t i = 0; i < LSM_TABLES_MAX; i++) {
+        struct sstable *table = garbage->tables[i];
+        if (table == NULL || memcmp(sstable_about(table), info, sizeof *info) != 0) continue;
+
+        garbage->tables[i] = NULL;
+        return table;
+    }
+    return NULL;
+}
+
+/* Fill `ret` with tables from the garbage, and open the others. After an error, those are closed again. */
+static int layers_open_tables(struct layers *layers, const struct lsm_tables *tables, struct layers_garbage *garbage,
+                              struct sstable *ret[LSM_TABLES_MAX])
+{
+    struct sstable *opened[LSM_TABLES_MAX] = {0};
+
+    for (size_t i = 0; i < tables->count; i++) {
+        ret[i] = layers_garbage_take(garbage, &tables->infos[i]);
+        if (ret[i] != NULL) continue;
+
+        int rc = sstable_open(tables->disk, tables->directory, &tables->infos[i], SSTABLE_MAPPED, &opened[i]);
+        if (rc != 0) {
+            layers->failed_table = tables->infos[i].id;
+            for (size_t earlier = 0; earlier < i; earlier++) sstable_close(opened[earlier]);
+            return rc;
+        }
+        ret[i] = opened[i];
+    }
+    return 0;
+}
+
+int layers_adopt(struct layers *layers, const struct lsm_tables *tables, bool covers_sealed,
+                 struct layers_garbage **ret_garbage)
+{
+    lk_assert(tables->count <= LSM_TABLES_MAX);
+    struct layers_garbage *garbage = calloc(1, sizeof *garbage);
+    if (garbage == NULL) return LOCKSTEP_ENOMEM;
+
+    struct sstable *adopted[LSM_TABLES_MAX] = {0};
+    memcpy(garbage->tables, layers->tables, sizeof garbage->tables);
+    int rc = layers_open_tables(layers, tables, garbage, adopted);
+    if (rc != 0) {
+        free(garbage);
+        return rc;
+    }
+
+    /* The gaps stay valid, because the pairs are the same. */
+    memcpy(layers->tables, adopted, sizeof adopted);
+    layers->table_count = tables->count;
+    layers->has_position = false;
+    if (tables->count > 0) memset(layers->only_trees, 0, sizeof layers->only_trees);
+
+    if (covers_sealed) {
+        garbage->memtable = layers->sealed;
+        layers->sealed = NULL;
+    }
+
+    if (ret_garbage != NULL)
+        *ret_garbage = garbage;
+    else
+        layers_garbage_free(garbage);
+    return 0;
+}
+
+int layers_restore(struct layers *layers, const struct lsm_tables *tables, const struct lsm_totals *totals)
+{
+    lk_assert(layers_only_tree(layers, 0) != NULL);
+    lk_assert(layers_memtable_bytes(layers) == 0);
+
+    int rc = layers_adopt(layers, tables, false, NULL);
+    if (rc == 0) layers->below = *totals;
+    return rc;
+}
+
+uint64_t layers_failed_table(const struct layers *layers)
+{
+    return layers->failed_table;
+}
+
+uint64_t layers_table_at(const struct layers *layers, const void *address)
+{
+    for (size_t i = 0; i < layers->table_count; i++)
+        if (sstable_contains(layers->tables[i], address)) return sstable_about(layers->tables[i])->id;
+    return 0;
+}
+
+/* --- open and close --- */
+
+struct layers *layers_open(void)
+{
+    struct layers *layers = calloc(1, sizeof *layers);
+    if (layers == NULL) return NULL;
+
+    layers->active = memtable_open();
+    if (layers->active == NULL) {
+        free(layers);
+        return NULL;
+    }
+
+    for (unsigned space = 0; space < LSM_SPACES; space++)
+        layers->only_trees[space] = memtable_tree(layers->active, space, LSM_ADDED);
+    return layers;
+}
+
+void layers_close(struct layers *layers)
+{
+    if (layers == NULL) return;
+
+    for (size_t i = 0; i < layers->table_count; i++) sstable_close(layers->tables[i]);
+    memtable_close(layers->sealed);
+    memtable_close(layers->active);
+    free(layers);
+}

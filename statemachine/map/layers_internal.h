@@ -1,0 +1,77 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* layers_internal.h - the state that layers.c and layers_range.c share. */
+#ifndef LOCKSTEP_STATEMACHINE_MAP_LAYERS_INTERNAL_H
+#define LOCKSTEP_STATEMACHINE_MAP_LAYERS_INTERNAL_H
+
+#include "statemachine/map/layers.h"
+
+enum { LAYERS_WEIGHTS = 3, LAYERS_GAPS = 8 };
+
+/* A tree for each weight, so that the trees' counts give the sum of the weights in any range. No key is in two. */
+struct memtable {
+    struct tree *trees[LSM_SPACES][LAYERS_WEIGHTS];
+    uint64_t stray_hashes[LSM_SPACES]; /* not 0 = a memtable that was merged into this one had been overwritten */
+};
+
+static inline struct tree *memtable_tree(const struct memtable *memtable, unsigned space, int weight)
+{
+    return memtable->trees[space][weight - LSM_DELETED];
+}
+
+/* A record in any layer. */
+struct layers_record {
+    const struct pair *pair; /* NULL = none. In an SSTable, only the key may be read */
+    int8_t weight;
+    struct sstable *table; /* NULL = in a memtable */
+    struct sstable_entry entry;
+};
+
+/* A range without live keys: from `low` up to, but not including, `high`. */
+struct layers_gap {
+    bool reverse; /* the direction of the search that has found it */
+    struct lsm_bound low, high;
+};
+
+struct layers {
+    struct tree *only_trees[LSM_SPACES]; /* must be first, for layers_only_tree() */
+    struct memtable *active;
+    struct memtable *sealed;                /* or NULL. Its trees are frozen */
+    struct sstable *tables[LSM_TABLES_MAX]; /* the oldest first */
+    size_t table_count;
+    struct lsm_totals below; /* of the live pairs in lower layers that the active memtable does not hide */
+    uint64_t failed_table;
+
+    /* The last bound of a scan, and how many records of each table come before it. */
+    bool has_position;
+    struct lsm_bound position;
+    uint64_t counts_before[LSM_TABLES_MAX];
+
+    uint64_t gap_count; /* ever remembered; a new gap replaces the oldest */
+    struct layers_gap gaps[LAYERS_GAPS];
+};
+
+/* Pass on the result of a call on a table, and remember the table if it is an error. */
+static inline int layers_table_result(struct layers *layers, const struct sstable *table, int rc)
+{
+    if (rc != 0) layers->failed_table = sstable_about(table)->id;
+    return rc;
+}
+
+static inline struct layers_record layers_table_record(struct sstable *table, struct sstable_entry entry)
+{
+    if (entry.record == NULL) return (struct layers_record){0};
+    return (struct layers_record){lsm_record_pair(entry.record), entry.record->weight, table, entry};
+}
+
+static inline bool layers_record_is_live(const struct layers_record *record)
+{
+    return record->pair != NULL && record->weight != LSM_DELETED;
+}
+
+/* The record's whole pair, or NULL if it is not live. */
+int layers_record_read(struct layers *layers, const struct layers_record *record, const struct pair **ret);
+
+/* Shrink the gaps that contain this key, which has come into existence. */
+void layers_gaps_exclude(struct layers *layers, struct lsm_key key);
+
+#endif

@@ -1,0 +1,561 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* reader.c - reads an SSTable. See sstable.h and format.h.
+ *
+ * A reader keeps its last path through the B+tree. The blocks on it are private copies, which are checked once. The
+ * kernel may evict a mapped page and read it again, so bytes in the mapping are checked each time they are returned.
+ * No size or offset from the file is trusted, even under a valid checksum. */
+#include <stdlib.h>
+#include <sys/param.h>
+
+#include "base/buffer.h"
+#include "base/prefetch.h"
+#include "lockstep/errors.h"
+#include "storage/lsm/format.h"
+
+enum {
+    PAGE_BYTES = 4096,
+    SCAN_LEAVES_MIN = 16, /* so many adjacent leaves in a row are taken for a scan */
+};
+
+struct reader_block {
+    struct sstable_child place;
+    unsigned count; /* 0 = no block is loaded */
+    const struct lsm_record *records[SSTABLE_BLOCK_CELLS_MAX];
+    uint8_t bytes[SSTABLE_BLOCK_BYTES_MAX];
+};
+
+struct reader_index {
+    struct lsm_key first_key;
+    struct sstable_index place;
+};
+
+/* Bytes of a buffered table. */
+struct reader_window {
+    struct buffer bytes;
+    uint64_t offset;
+};
+
+struct sstable {
+    const struct disk *disk;
+    struct sstable_footer footer;
+
+    const uint8_t *mapping; /* NULL = the table is buffered */
+    struct disk_file *file;
+    struct reader_window leaves, others;
+
+    uint8_t *list; /* holds the keys of `indexes` */
+    struct reader_index *indexes;
+
+    /* From sstable_find_begin(). */
+    const struct sstable_index *find_index; /* NULL = the key comes before all records */
+    struct sstable_hash find_hash;
+
+    struct reader_block *path; /* the leaf first, the root last */
+    unsigned adjacent_leaves;
+    uint64_t ahead_group; /* around which the last read-ahead was */
+};
+
+/* --- bytes --- */
+
+static bool reader_has_range(const struct sstable *table, uint64_t offset, uint64_t bytes)
+{
+    const uint64_t file_bytes = table->footer.info.file_bytes;
+    return offset % _Alignof(struct pair) == 0 && offset <= file_bytes && bytes <= file_bytes - offset;
+}
+
+static int reader_fill_window(struct sstable *table, struct reader_window *window, uint64_t offset, size_t bytes)
+{
+    buffer_clear(&window->bytes);
+    uint8_t *to = buffer_claim(&window->bytes, bytes);
+    if (to == NULL) return LOCKSTEP_ENOMEM;
+
+    size_t read_bytes;
+    int rc = table->disk->pread(table->file, to, bytes, offset, &read_bytes);
+    if (rc != 0) return rc == LOCKSTEP_EIO ? LOCKSTEP_ECORRUPT : rc;
+    if (read_bytes != bytes) return LOCKSTEP_ECORRUPT;
+
+    buffer_commit(&window->bytes, bytes);
+    window->offset = offset;
+    return 0;
+}
+
+/* Get unchecked bytes. Those of a buffered table stay valid until the window is used again. */
+static int reader_view(struct sstable *table, struct reader_window *window, uint64_t offset, uint64_t bytes,
+                       const uint8_t **ret)
+{
+    if (!reader_has_range(table, offset, bytes)) return LOCKSTEP_ECORRUPT;
+    if (table->mapping != NULL) {
+        *ret = table->mapping + offset;
+        return 0;
+    }
+
+    const uint64_t window_end = window->offset + buffer_count(&window->bytes);
+    if (offset < window->offset || offset + bytes > window_end) {
+        /* Read ahead only if this read continues the last one. */
+        const bool is_sequential = offset >= window->offset && offset <= lsm_padded(window_end);
+        const uint64_t ahead = is_sequential ? MIN(SSTABLE_GROUP_BYTES / 2, table->footer.info.file_bytes - offset) : 0;
+        int rc = reader_fill_window(table, window, offset, MAX(bytes, ahead));
+        if (rc != 0) return rc;
+    }
+
+    *ret = buffer_bytes(&window->bytes) + (offset - window->offset);
+    return 0;
+}
+
+static bool reader_is_intact(const struct sstable *table, uint64_t offset, const void *part, size_t bytes)
+{
+    return little_get32(part) == sstable_crc(&table->footer, offset, part, bytes);
+}
+
+/* Copy a part that begins with its crc, and check the copy. */
+static int reader_copy(struct sstable *table, struct reader_window *window, uint64_t offset, size_t bytes, void *to)
+{
+    const uint8_t *from;
+    int rc = reader_view(table, window, offset, bytes, &from);
+    if (rc != 0) return rc;
+
+    memcpy(to, from, bytes);
+    return reader_is_intact(table, offset, to, bytes) ? 0 : LOCKSTEP_ECORRUPT;
+}
+
+/* The size of the cell at the start of these bytes; 0 = there is no valid cell. */
+static size_t reader_measure_cell(const uint8_t *cell, uint64_t available_bytes)
+{
+    if (available_bytes < SSTABLE_CELL_HEAD_BYTES) return 0;
+
+    const struct lsm_record *record = sstable_cell_record(cell);
+    const struct pair *pair = lsm_record_pair(record);
+    const size_t bytes = sstable_cell_bytes(pair);
+    return lsm_record_is_valid(*record, pair) && bytes <= available_bytes ? bytes : 0;
+}
+
+/* Check a leaf's cell in the mapping. */
+static int reader_mapped_cell(const struct sstable *table, uint64_t offset, const struct lsm_record **ret)
+{
+    if (!reader_has_range(table, offset, SSTABLE_CELL_HEAD_BYTES)) return LOCKSTEP_ECORRUPT;
+
+    const uint8_t *cell = table->mapping + offset;
+    __builtin_prefetch(cell + CACHE_LINE_BYTES);
+    const size_t bytes = reader_measure_cell(cell, table->footer.info.file_bytes - offset);
+    if (bytes == 0 || !reader_is_intact(table, offset, cell, bytes)) return LOCKSTEP_ECORRUPT;
+
+    *ret = sstable_cell_record(cell);
+    return 0;
+}
+
+/* Values are not aligned, so a struct in a value must be copied out. */
+static void reader_unpack(const struct lsm_record *record, void *to, size_t bytes)
+{
+    memcpy(to, pair_value(lsm_record_pair(record)).at, bytes);
+}
+
+/* --- hash indexes --- */
+
+static uint64_t reader_line_offset(const struct sstable_index *index, uint64_t number)
+{
+    return index->offset + number * sizeof(struct sstable_line);
+}
+
+void sstable_find_begin(struct sstable *table, struct lsm_key key)
+{
+    lk_assert(table->mapping != NULL);
+
+    size_t low = 0;
+    size_t high = table->footer.index_count;
+    while (low < high) {
+        const size_t middle = (low + high) / 2;
+        if (lsm_key_compare(table->indexes[middle].first_key, key) <= 0)
+            low = middle + 1;
+        else
+            high = middle;
+    }
+
+    table->find_index = low > 0 ? &table->indexes[low - 1].place : NULL;
+    if (table->find_index == NULL) return;
+
+    table->find_hash = sstable_key_hash(table->footer.seed, key);
+    const uint64_t home = sstable_home_line(table->find_hash, table->find_index->line_count);
+    __builtin_prefetch(table->mapping + reader_line_offset(table->find_index, home));
+}
+
+int sstable_find(struct sstable *table, struct lsm_key key, struct sstable_entry *ret)
+{
+    const struct sstable_index *index = table->find_index;
+    *ret = (struct sstable_entry){0};
+    if (index == NULL) return 0;
+
+    uint64_t number = sstable_home_line(table->find_hash, index->line_count);
+    for (uint64_t probes = 0; probes < index->line_count; probes++) {
+        const uint64_t line_offset = reader_line_offset(index, number);
+        const struct sstable_line *line = (const void *)(table->mapping + line_offset);
+        if (!reader_is_intact(table, line_offset, line, sizeof *line)) return LOCKSTEP_ECORRUPT;
+
+        for (unsigned slot = 0; slot < SSTABLE_LINE_SLOTS; slot++) {
+            if (line->tags[slot] != table->find_hash.tag) continue;
+
+            struct sstable_entry entry = {.offset = index->base + line->places[slot]};
+            int rc = reader_mapped_cell(table, entry.offset, &entry.record);
+            if (rc != 0) return rc;
+            if (lsm_key_compare(lsm_record_key(entry.record), key) != 0) continue;
+
+            *ret = entry;
+            return 0;
+        }
+
+        if (line->tags[SSTABLE_LINE_SLOTS - 1] == 0) return 0;
+        number = (number + 1) % index->line_count;
+    }
+    return LOCKSTEP_ECORRUPT; /* a writer always leaves free slots */
+}
+
+bool sstable_index_extent(const struct sstable *table, size_t number, uint64_t *ret_offset, uint64_t *ret_bytes)
+{
+    if (number >= table->footer.index_count) return false;
+
+    *ret_offset = table->indexes[number].place.offset;
+    *ret_bytes = table->indexes[number].place.line_count * sizeof(struct sstable_line);
+    return true;
+}
+
+/* --- the B+tree --- */
+
+/* A page fault reads only its own page. So a scan, in either direction, asks for the groups around the next leaf. */
+static void reader_read_ahead(struct sstable *table, const struct sstable_child *leaf)
+{
+    const struct sstable_child *last = &table->path[0].place;
+    const bool is_adjacent = leaf->offset == last->offset + last->bytes || leaf->offset + leaf->bytes == last->offset;
+    table->adjacent_leaves = is_adjacent ? table->adjacent_leaves + 1 : 0;
+
+    const uint64_t group = leaf->offset / SSTABLE_GROUP_BYTES;
+    if (table->adjacent_leaves < SCAN_LEAVES_MIN || group == table->ahead_group) return;
+
+    const uint64_t from = (MAX(group, 1) - 1) * SSTABLE_GROUP_BYTES;
+    const uint64_t to = MIN((group + 2) * SSTABLE_GROUP_BYTES, table->footer.info.file_bytes);
+    table->disk->read_ahead(table->mapping + from, to - from);
+    table->ahead_group = group;
+}
+
+static int reader_load_block(struct sstable *table, unsigned height, const struct sstable_child *place)
+{
+    struct reader_block *block = &table->path[height];
+    const bool is_leaf = height == 0;
+    if (block->count > 0 && block->place.offset == place->offset) return 0;
+
+    block->count = 0;
+    if (place->bytes <= SSTABLE_CRC_BYTES || place->bytes > sizeof block->bytes) return LOCKSTEP_ECORRUPT;
+    int rc = reader_copy(table, is_leaf ? &table->leaves : &table->others, place->offset, place->bytes, block->bytes);
+    if (rc != 0) return rc;
+    if (is_leaf && table->mapping != NULL) reader_read_ahead(table, place);
+
+    unsigned count = 0;
+    for (size_t at = SSTABLE_CRC_BYTES; at < place->bytes;) {
+        const size_t bytes = reader_measure_cell(block->bytes + at, place->bytes - at);
+        if (bytes == 0 || count == SSTABLE_BLOCK_CELLS_MAX) return LOCKSTEP_ECORRUPT;
+
+        const struct lsm_record *record = sstable_cell_record(block->bytes + at);
+        if (!is_leaf && lsm_record_pair(record)->value_bytes != sizeof *place) return LOCKSTEP_ECORRUPT;
+        block->records[count++] = record;
+        at += bytes;
+    }
+
+    block->place = *place;
+    block->count = count;
+    return 0;
+}
+
+static struct sstable_child reader_child(const struct reader_block *block, unsigned slot)
+{
+    struct sstable_child child;
+    reader_unpack(block->records[slot], &child, sizeof child);
+    return child;
+}
+
+/* What a search looks for: a bound or, without one, the record with this index. */
+struct reader_goal {
+    const struct lsm_key *bound;
+    uint64_t index;
+};
+
+/* The number of cells before the bound, or of children that begin at or before the index. */
+static unsigned reader_search_block(const struct reader_block *block, struct reader_goal goal)
+{
+    unsigned low = 0;
+    unsigned high = block->count;
+    while (low < high) {
+        const unsigned middle = (low + high) / 2;
+        const bool is_before = goal.bound != NULL
+                                   ? lsm_key_compare(lsm_record_key(block->records[middle]), *goal.bound) < 0
+                                   : reader_child(block, middle).before.count <= goal.index;
+        if (is_before)
+            low = middle + 1;
+        else
+            high = middle;
+    }
+    return low;
+}
+
+static int reader_descend(struct sstable *table, struct reader_goal goal)
+{
+    struct sstable_child place = table->footer.root;
+    for (unsigned height = table->footer.height - 1;; height--) {
+        int rc = reader_load_block(table, height, &place);
+        if (rc != 0 || height == 0) return rc;
+
+        const unsigned before = reader_search_block(&table->path[height], goal);
+        place = reader_child(&table->path[height], MAX(before, 1) - 1);
+    }
+}
+
+int sstable_seek(struct sstable *table, struct lsm_key bound, struct sstable_rank *ret)
+{
+    const struct reader_goal goal = {.bound = &bound};
+    const struct reader_block *leaf = &table->path[0];
+    *ret = (struct sstable_rank){0};
+    if (table->footer.height == 0) return 0;
+
+    /* The loaded leaf is enough if it has records on both sides of the bound. */
+    unsigned before = reader_search_block(leaf, goal);
+    if (before == 0 || before == leaf->count) {
+        int rc = reader_descend(table, goal);
+        if (rc != 0) return rc;
+        before = reader_search_block(leaf, goal);
+    }
+
+    *ret = leaf->place.before;
+    ret->count += before;
+    for (unsigned i = 0; i < before; i++) ret->weight += leaf->records[i]->weight;
+    return 0;
+}
+
+static bool reader_leaf_has(const struct reader_block *leaf, uint64_t index)
+{
+    return index >= leaf->place.before.count && index - leaf->place.before.count < leaf->count;
+}
+
+int sstable_at(struct sstable *table, uint64_t index, struct sstable_entry *ret)
+{
+    const struct reader_block *leaf = &table->path[0];
+    *ret = (struct sstable_entry){0};
+    if (index >= table->footer.info.records.count) return 0;
+
+    if (!reader_leaf_has(leaf, index)) {
+        int rc = reader_descend(table, (struct reader_goal){.index = index});
+        if (rc != 0) return rc;
+        if (!reader_leaf_has(leaf, index)) return LOCKSTEP_ECORRUPT;
+    }
+
+    ret->record = leaf->records[index - leaf->place.before.count];
+    const uint8_t *cell = (const uint8_t *)ret->record - SSTABLE_CRC_BYTES;
+    ret->offset = leaf->place.offset + (uint64_t)(cell - leaf->bytes);
+    return 0;
+}
+
+/* --- entries --- */
+
+struct tree_totals sstable_entry_totals(struct sstable_entry entry)
+{
+    const struct pair *pair = lsm_record_pair(entry.record);
+    if (!sstable_is_large(pair)) return lsm_pair_totals(pair);
+
+    struct sstable_stub stub;
+    reader_unpack(entry.record, &stub, sizeof stub);
+    return (struct tree_totals){1, (uint64_t)pair->key_bytes + pair->value_bytes, stub.hash};
+}
+
+static int reader_large_pair(struct sstable *table, const struct lsm_record *record, const struct pair **ret)
+{
+    const struct pair *sizes = lsm_record_pair(record);
+    const size_t bytes = pair_bytes(sizes);
+    struct sstable_stub stub;
+    reader_unpack(record, &stub, sizeof stub);
+
+    const uint8_t *view;
+    int rc = reader_view(table, &table->others, stub.offset, bytes, &view);
+    if (rc != 0) return rc;
+
+    /* One read from the disk, instead of a page fault with a read for every page (DK6). */
+    if (table->mapping != NULL && bytes > PAGE_BYTES) table->disk->read_ahead(view, bytes);
+
+    const struct pair *pair = (const void *)view;
+    if (memcmp(pair, sizes, sizeof *sizes) != 0 || lsm_pair_totals(pair).hash != stub.hash) return LOCKSTEP_ECORRUPT;
+
+    *ret = pair;
+    return 0;
+}
+
+int sstable_entry_pair(struct sstable *table, struct sstable_entry entry, const struct pair **ret)
+{
+    const struct lsm_record *record = entry.record;
+    if (sstable_is_large(lsm_record_pair(record))) return reader_large_pair(table, record, ret);
+
+    /* The copy of a leaf does not live long enough. */
+    if (table->mapping != NULL && !sstable_contains(table, record)) {
+        int rc = reader_mapped_cell(table, entry.offset, &record);
+        if (rc != 0) return rc;
+    }
+
+    *ret = lsm_record_pair(record);
+    return 0;
+}
+
+/* --- checking --- */
+
+static int reader_check_record(struct sstable *table, uint64_t index, uint64_t *checked_bytes)
+{
+    struct sstable_entry entry;
+    const struct pair *pair;
+
+    int rc = sstable_at(table, index, &entry);
+    if (rc == 0) rc = sstable_entry_pair(table, entry, &pair);
+    if (rc == 0) *checked_bytes += pair_bytes(pair);
+    return rc;
+}
+
+static int reader_check_index(struct sstable *table, const struct sstable_index *index, uint64_t *checked_bytes)
+{
+    struct sstable_line line;
+    int rc = 0;
+
+    for (uint64_t number = 0; rc == 0 && number < index->line_count; number++)
+        rc = reader_copy(table, &table->others, reader_line_offset(index, number), sizeof line, &line);
+    *checked_bytes += index->line_count * sizeof line;
+    return rc;
+}
+
+/* The position counts the records, and then the hash indexes. */
+int sstable_check(struct sstable *table, uint64_t *position, size_t budget_bytes)
+{
+    const uint64_t record_count = table->footer.info.records.count;
+
+    for (uint64_t bytes = 0; *position < record_count + table->footer.index_count; ++*position) {
+        if (bytes > budget_bytes) return 0;
+
+        int rc = *position < record_count
+                     ? reader_check_record(table, *position, &bytes)
+                     : reader_check_index(table, &table->indexes[*position - record_count].place, &bytes);
+        if (rc != 0) return rc;
+    }
+
+    *position = SSTABLE_CHECKED;
+    return 0;
+}
+
+/* --- open and close --- */
+
+static int reader_load_footer(struct sstable *table, const struct sstable_info *info)
+{
+    struct sstable_footer *footer = &table->footer;
+    uint64_t file_bytes;
+    int rc = table->disk->size(table->file, &file_bytes);
+    if (rc != 0) return rc;
+    if (file_bytes != info->file_bytes || file_bytes < sizeof *footer) return LOCKSTEP_ECORRUPT;
+
+    footer->info = *info;
+    rc = reader_copy(table, &table->others, file_bytes - sizeof *footer, sizeof *footer, footer);
+    if (rc != 0) return rc;
+    if (footer->magic != SSTABLE_MAGIC || memcmp(&footer->info, info, sizeof *info) != 0) return LOCKSTEP_ECORRUPT;
+    if (footer->version != SSTABLE_VERSION) return LOCKSTEP_EVERSION;
+
+    const bool is_empty = info->records.count == 0;
+    if (footer->height > SSTABLE_HEIGHT_MAX || (footer->height == 0) != is_empty) return LOCKSTEP_ECORRUPT;
+
+    table->path = calloc(MAX(footer->height, 1), sizeof *table->path);
+    return table->path != NULL ? 0 : LOCKSTEP_ENOMEM;
+}
+
+static int reader_load_list(struct sstable *table)
+{
+    const struct sstable_footer *footer = &table->footer;
+    if (!reader_has_range(table, footer->list_offset, SSTABLE_CRC_BYTES + sizeof *footer)) return LOCKSTEP_ECORRUPT;
+
+    const size_t list_bytes = footer->info.file_bytes - sizeof *footer - footer->list_offset;
+    if (footer->index_count > list_bytes / SSTABLE_CELL_HEAD_BYTES) return LOCKSTEP_ECORRUPT;
+
+    table->list = malloc(list_bytes);
+    table->indexes = calloc(MAX(footer->index_count, 1), sizeof *table->indexes);
+    if (table->list == NULL || table->indexes == NULL) return LOCKSTEP_ENOMEM;
+
+    int rc = reader_copy(table, &table->others, footer->list_offset, list_bytes, table->list);
+    if (rc != 0) return rc;
+
+    size_t at = SSTABLE_CRC_BYTES;
+    for (size_t i = 0; i < footer->index_count; i++) {
+        struct sstable_index *index = &table->indexes[i].place;
+        const size_t bytes = reader_measure_cell(table->list + at, list_bytes - at);
+        if (bytes == 0) return LOCKSTEP_ECORRUPT;
+
+        const struct lsm_record *record = sstable_cell_record(table->list + at);
+        if (lsm_record_pair(record)->value_bytes != sizeof *index) return LOCKSTEP_ECORRUPT;
+        table->indexes[i].first_key = lsm_record_key(record);
+        reader_unpack(record, index, sizeof *index);
+
+        const uint64_t index_bytes = index->line_count * sizeof(struct sstable_line);
+        if (index->line_count > UINT32_MAX || !reader_has_range(table, index->offset, index_bytes))
+            return LOCKSTEP_ECORRUPT;
+        at += bytes;
+    }
+    return 0;
+}
+
+static int reader_map_file(struct sstable *table)
+{
+    const void *mapping;
+    int rc = table->disk->map(table->file, table->footer.info.file_bytes, &mapping);
+    if (rc != 0) return rc;
+
+    table->mapping = mapping;
+    table->ahead_group = UINT64_MAX;
+    table->disk->close(table->file);
+    table->file = NULL;
+    return 0;
+}
+
+int sstable_open(const struct disk *disk, const char *directory, const struct sstable_info *info,
+                 enum sstable_access access, struct sstable **ret)
+{
+    struct sstable *table = calloc(1, sizeof *table);
+    if (table == NULL) return LOCKSTEP_ENOMEM;
+
+    table->disk = disk;
+    buffer_open(&table->leaves.bytes, INT32_MAX);
+    buffer_open(&table->others.bytes, INT32_MAX);
+
+    /* Map the file last, so that opening it never raises SIGBUS. */
+    char path[PATH_MAX];
+    int rc = sstable_path(path, directory, info->id);
+    if (rc == 0) rc = disk->open(disk->context, path, DISK_READ_ONLY, &table->file);
+    if (rc == 0) rc = reader_load_footer(table, info);
+    if (rc == 0) rc = reader_load_list(table);
+    if (rc == 0 && access == SSTABLE_MAPPED) rc = reader_map_file(table);
+    if (rc != 0) {
+        sstable_close(table);
+        return rc == LOCKSTEP_EIO ? LOCKSTEP_ECORRUPT : rc;
+    }
+
+    *ret = table;
+    return 0;
+}
+
+void sstable_close(struct sstable *table)
+{
+    if (table == NULL) return;
+
+    if (table->mapping != NULL) table->disk->unmap(table->mapping, table->footer.info.file_bytes);
+    table->disk->close(table->file);
+    buffer_close(&table->leaves.bytes);
+    buffer_close(&table->others.bytes);
+    free(table->indexes);
+    free(table->list);
+    free(table->path);
+    free(table);
+}
+
+const struct sstable_info *sstable_about(const struct sstable *table)
+{
+    return &table->footer.info;
+}
+
+bool sstable_contains(const struct sstable *table, const void *address)
+{
+    return table->mapping != NULL && (uintptr_t)address - (uintptr_t)table->mapping < table->footer.info.file_bytes;
+}

@@ -1,0 +1,453 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* test_layers.c - fuzzes the layered map and the LSM tree below it against plain trees. A memtable of a few KiB is
+ * flushed to tiny SSTables, across rollbacks, dropped flushes, compactions, transfers, restarts and flipped bits. */
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "base/random.h"
+#include "kit/sim/host/sim_disk.h"
+#include "lockstep/errors.h"
+#include "statemachine/map/layers.h"
+#include "storage/lsm/batch.h"
+#include "tests/support/unit.h"
+
+#define OK(call) ck_assert_int_eq((call), 0)
+
+enum { KEYS = 400, CHANGES_MAX = 1024, MEMTABLE_BYTES = 6000 };
+
+static const unsigned spaces[] = {0, 0, 0, 1, LSM_SPACES - 1};
+
+static struct world {
+    struct random random;
+    struct sim_disk *disk;
+    struct layers *layers;
+    struct tree *model[LSM_SPACES];
+
+    struct layers_change changes[CHANGES_MAX];
+    struct pair *model_old[CHANGES_MAX], *model_new[CHANGES_MAX];
+    size_t change_count;
+
+    struct sstable_info infos[LSM_TABLES_MAX];
+    size_t table_count;
+    uint64_t last_id;
+    struct lsm_totals stored;
+
+    bool is_sealed;
+    struct lsm_sums sealed_sums;
+    struct lsm_totals sealed_state;
+} w;
+
+static uint64_t record_reads;
+
+int __real_sstable_at(struct sstable *table, uint64_t index, struct sstable_entry *ret);
+int __wrap_sstable_at(struct sstable *table, uint64_t index, struct sstable_entry *ret);
+int __wrap_sstable_at(struct sstable *table, uint64_t index, struct sstable_entry *ret)
+{
+    record_reads++;
+    return __real_sstable_at(table, index, ret);
+}
+
+static void setup(void)
+{
+    w = (struct world){.disk = sim_disk_open(1), .layers = layers_open()};
+    random_seed(&w.random, 1);
+    for (unsigned space = 0; space < LSM_SPACES; space++) w.model[space] = tree_open();
+}
+
+static void teardown(void)
+{
+    for (unsigned space = 0; space < LSM_SPACES; space++) tree_close(w.model[space]);
+    layers_close(w.layers);
+    sim_disk_close(w.disk);
+    w = (struct world){0};
+}
+
+TEST_FIXTURE(setup, teardown);
+
+static unsigned below(uint64_t limit)
+{
+    return (unsigned)random_below(&w.random, limit);
+}
+
+/* Keys ascend with their numbers. Each odd key extends its predecessor by zeros, some up to the longest key. */
+static struct lockstep_bytes key_of(unsigned number)
+{
+    static uint8_t keys[8][LOCKSTEP_STATE_KEY_BYTES_MAX + 8];
+    static unsigned turn;
+    uint8_t *key = keys[turn++ % 8];
+
+    key[0] = (uint8_t)(number / 128);
+    key[1] = (uint8_t)(0xc0 + number % 128 / 2);
+    return (struct lockstep_bytes){key, number % 194 == 1 ? LOCKSTEP_STATE_KEY_BYTES_MAX : 2 + number % 2};
+}
+
+/* --- changes --- */
+
+static void change(unsigned space, unsigned number, bool is_put)
+{
+    const struct lockstep_bytes key = key_of(number);
+    const size_t i = w.change_count++;
+    struct pair *pair = pair_allocate(key.count, below(40) == 0 ? 1020 + below(10) : below(12));
+    memcpy(pair->bytes, key.at, key.count);
+    random_fill(&w.random, pair->bytes + key.count, pair->value_bytes);
+
+    w.model_new[i] = is_put ? pair : NULL;
+    if (is_put) {
+        struct pair *copy = memcpy(pair_allocate(key.count, pair->value_bytes), pair, pair_bytes(pair));
+        OK(layers_put(w.layers, space, copy, &w.changes[i]));
+        ck_assert(tree_put(w.model[space], pair, &w.model_old[i]));
+    } else {
+        free(pair);
+        OK(layers_remove(w.layers, space, key, &w.changes[i]));
+        ck_assert(tree_remove(w.model[space], key, &w.model_old[i]));
+    }
+    ck_assert(w.changes[i].existed == (w.model_old[i] != NULL));
+}
+
+static void roll_back(void)
+{
+    for (size_t i = w.change_count; i-- > 0;) {
+        struct tree *model = w.model[w.changes[i].space];
+        OK(layers_undo(w.layers, &w.changes[i]));
+        if (w.model_old[i] != NULL)
+            ck_assert(tree_put(model, w.model_old[i], &w.model_old[i]));
+        else if (w.model_new[i] != NULL)
+            ck_assert(tree_remove(model, pair_key(w.model_new[i]), &w.model_old[i]));
+    }
+}
+
+static void end_call(void)
+{
+    for (size_t i = 0; i < w.change_count; i++) {
+        OK(layers_release(w.layers, &w.changes[i]));
+        free(w.model_old[i]);
+    }
+    w.change_count = 0;
+
+    for (unsigned space = 0; space < LSM_SPACES; space++) {
+        const struct tree_totals totals = layers_totals(w.layers, space);
+        ck_assert(memcmp(&totals, tree_totals(w.model[space]), sizeof totals) == 0);
+    }
+}
+
+/* --- reads, which fail or give the model's answer --- */
+
+static void expect_pair(const struct pair *pair, const struct pair *expected)
+{
+    ck_assert((pair == NULL) == (expected == NULL));
+    if (pair == NULL) return;
+
+    ck_assert_uint_eq(pair_bytes(pair), pair_bytes(expected));
+    ck_assert(memcmp(pair, expected, pair_bytes(pair)) == 0);
+}
+
+static int compare_get(unsigned space, struct lockstep_bytes key)
+{
+    const struct pair *pair;
+    int rc = layers_get(w.layers, space, key, &pair);
+    if (rc == 0) expect_pair(pair, tree_find(w.model[space], key));
+    return rc;
+}
+
+static int compare_range(unsigned space, struct lockstep_range range, unsigned steps)
+{
+    uint64_t count;
+    int rc = layers_count(w.layers, space, &range, &count);
+    if (rc != 0) return rc;
+    ck_assert_uint_eq(count, tree_count(w.model[space], &range));
+
+    for (unsigned step = 0; step < steps; step++) {
+        const struct pair *pair;
+        rc = layers_next(w.layers, space, &range, &pair);
+        if (rc != 0) return rc;
+
+        expect_pair(pair, tree_next(w.model[space], &range));
+        if (pair == NULL) break;
+        range.key = pair_key(pair);
+    }
+    return 0;
+}
+
+static struct lockstep_bytes random_bound(void)
+{
+    struct lockstep_bytes key = key_of(below(KEYS));
+    if (below(3) == 0) key.count = 1;
+    if (below(20) == 0) key.count = LOCKSTEP_STATE_KEY_BYTES_MAX + below(3);
+
+    return below(4) == 0 ? key : (struct lockstep_bytes){0};
+}
+
+static void random_reads(unsigned space)
+{
+    struct lockstep_range range = {.reverse = below(2)};
+    range.prefix = random_bound();
+    range.from = random_bound();
+    range.to = random_bound();
+    range.key = random_bound();
+
+    OK(compare_range(space, range, below(20) == 0 ? KEYS : 3));
+    OK(compare_get(space, key_of(below(KEYS))));
+    OK(compare_get(space, random_bound()));
+}
+
+static void random_call(void)
+{
+    const unsigned space = spaces[below(sizeof spaces / sizeof *spaces)];
+
+    for (unsigned left = 1 + below(4); left > 0; left--) {
+        const unsigned first = below(KEYS);
+        const unsigned count = below(10) == 0 ? below(KEYS / 2) : 1;
+        const bool is_put = below(2);
+        for (unsigned i = 0; i < count; i++) change(space, (first + i) % KEYS, is_put);
+        random_reads(space);
+    }
+
+    if (below(4) == 0) roll_back();
+    end_call();
+}
+
+/* --- the node's work --- */
+
+static struct lsm_tables tables_from(size_t first)
+{
+    return (struct lsm_tables){sim_disk(w.disk), "state", w.infos + first, w.table_count - first};
+}
+
+static struct sstable_target new_target(void)
+{
+    const uint64_t seed = random_u64(&w.random);
+    return (struct sstable_target){sim_disk(w.disk), "state", ++w.last_id, seed, .is_tiny = below(4) > 0};
+}
+
+/* Replace the tables from `first` on. */
+static void publish(size_t first, struct sstable_info info, bool covers_sealed)
+{
+    for (size_t i = first; i < w.table_count; i++) OK(sstable_remove(sim_disk(w.disk), "state", w.infos[i].id));
+    w.infos[first] = info;
+    w.table_count = first + 1;
+
+    const struct lsm_tables tables = tables_from(0);
+    OK(layers_adopt(w.layers, &tables, covers_sealed, NULL));
+}
+
+static void seal(void)
+{
+    OK(layers_seal(w.layers, &w.sealed_sums));
+    for (unsigned space = 0; space < LSM_SPACES; space++) w.sealed_state.spaces[space] = *tree_totals(w.model[space]);
+    w.is_sealed = true;
+}
+
+static int feed_record(void *writer, struct lsm_record record, const struct pair *pair)
+{
+    const size_t bytes = pair_bytes(pair);
+    const size_t split = below(bytes);
+
+    OK(sstable_writer_feed(writer, &record, sizeof record));
+    OK(sstable_writer_feed(writer, pair, split));
+    OK(sstable_writer_feed(writer, (const char *)pair + split, bytes - split));
+    return sstable_writer_feed(writer, "\0\0\0", lsm_padded(bytes) - bytes);
+}
+
+/* false = the records do not have the sums that were promised. */
+static bool flush_sealed(void)
+{
+    const struct sstable_target target = new_target();
+    struct sstable_writer *writer;
+    struct sstable_info info;
+
+    OK(sstable_writer_open(&target, &writer));
+    OK(layers_sealed_each(w.layers, feed_record, writer));
+    OK(sstable_writer_finish(writer, &info));
+    const bool is_intact = memcmp(sstable_writer_sums(writer), &w.sealed_sums, sizeof w.sealed_sums) == 0;
+    sstable_writer_close(writer);
+
+    publish(w.table_count, info, true);
+    w.stored = w.sealed_state;
+    w.is_sealed = false;
+    return is_intact;
+}
+
+static void flush_all(void)
+{
+    seal();
+    ck_assert(flush_sealed());
+}
+
+static int compact(size_t first, struct sstable_info *ret)
+{
+    const struct lsm_tables inputs = tables_from(first);
+    const struct sstable_target target = new_target();
+    struct lsm_compaction *compaction = NULL;
+    struct lsm_compaction_progress progress = {0};
+
+    int rc = lsm_compaction_open(&inputs, &target, first == 0 ? &w.stored : NULL, &compaction);
+    while (rc == 0 && !progress.is_done) rc = lsm_compaction_step(compaction, below(500), &progress);
+    lsm_compaction_close(compaction);
+
+    *ret = progress.output;
+    return rc;
+}
+
+static void transfer(void)
+{
+    const struct lsm_tables tables = tables_from(0);
+    const struct sstable_target target = new_target();
+    struct lsm_export *export;
+    struct lsm_import *import;
+    OK(lsm_export_open(&tables, &export));
+    OK(lsm_import_open(&(struct lsm_import_options){.expected = w.stored, .target = &target}, &import));
+
+    const struct lsm_import_progress *progress = lsm_import_progress(import);
+    while (!progress->is_done) {
+        struct lockstep_bytes batch;
+        OK(lsm_export_batch(export, progress->cursor, below(1000), &batch));
+        if (below(5) == 0) continue; /* lost */
+
+        OK(lsm_import_batch(import, batch));
+        ck_assert_int_eq(lsm_import_batch(import, batch), LOCKSTEP_EGONE);
+    }
+
+    publish(0, progress->output, false);
+    lsm_import_close(import);
+    lsm_export_close(export);
+}
+
+static int restart(void)
+{
+    const struct lsm_tables tables = tables_from(0);
+    layers_close(w.layers);
+    w.layers = layers_open();
+    return layers_restore(w.layers, &tables, &w.stored);
+}
+
+static int check_table(const struct sstable_info *info)
+{
+    struct sstable *table = NULL;
+    int rc = sstable_open(sim_disk(w.disk), "state", info, SSTABLE_BUFFERED, &table);
+    for (uint64_t position = 0; rc == 0 && position != SSTABLE_CHECKED;) rc = sstable_check(table, &position, 300);
+
+    sstable_close(table);
+    return rc;
+}
+
+static int compare_everything(void)
+{
+    int rc = 0;
+    for (unsigned space = 0; rc == 0 && space < LSM_SPACES; space++) {
+        if (tree_totals(w.model[space])->count == 0) continue;
+
+        for (unsigned number = 0; rc == 0 && number < KEYS; number++) rc = compare_get(space, key_of(number));
+        if (rc == 0) rc = compare_range(space, (struct lockstep_range){.reverse = below(2)}, KEYS + 1);
+    }
+    return rc;
+}
+
+/* Returns whether a read has noticed the flipped bit. The node's own check must then find it, too. */
+static bool read_with_a_flipped_bit(void)
+{
+    const struct sstable_info *info = &w.infos[below(w.table_count)];
+    char path[64] = "state/";
+    uint64_t bytes;
+    sstable_name(path + strlen(path), info->id);
+    uint8_t *byte = sim_disk_bytes(w.disk, path, &bytes) + below(info->file_bytes);
+    const uint8_t bit = (uint8_t)(1 << below(8));
+
+    *byte ^= bit;
+    int rc = restart();
+    if (rc == 0) rc = compare_everything();
+    if (rc != 0) {
+        ck_assert_int_eq(rc, LOCKSTEP_ECORRUPT);
+        ck_assert_uint_eq(layers_failed_table(w.layers), info->id);
+        ck_assert_int_eq(check_table(info), LOCKSTEP_ECORRUPT);
+    }
+
+    struct sstable_info output;
+    const int compacted = compact(0, &output);
+    ck_assert(compacted == 0 || compacted == LOCKSTEP_ECORRUPT);
+
+    *byte ^= bit;
+    OK(check_table(info));
+    return rc != 0;
+}
+
+static void random_history(unsigned calls)
+{
+    for (unsigned call = 0; call < calls; call++) {
+        random_call();
+
+        /* Sealing twice in a row is what follows a dropped flush. */
+        if (layers_memtable_bytes(w.layers) >= MEMTABLE_BYTES) seal();
+        if (w.is_sealed && below(4) == 0) ck_assert(flush_sealed());
+
+        struct sstable_info output;
+        size_t first = lsm_compaction_choose(w.infos, w.table_count, below(3), lsm_totals_sum(&w.stored), UINT64_MAX);
+        if (first < w.table_count && below(20) == 0) {
+            OK(compact(first, &output));
+            publish(first, output, false);
+        }
+
+        if (below(150) == 0) transfer();
+        if (below(150) == 0) {
+            flush_all();
+            sim_disk_power_cut(w.disk);
+            sim_disk_power_on(w.disk);
+            OK(restart());
+        }
+    }
+}
+
+TEST_LOOP(every_answer_count_and_hash_equals_that_of_a_plain_tree, 0, 4)
+{
+    random_seed(&w.random, unit_seed(1) * 4 + (uint64_t)_i);
+    random_history((unsigned)unit_rounds(1000));
+    OK(compare_everything());
+}
+
+TEST(a_flipped_bit_never_gives_a_wrong_answer)
+{
+    unsigned noticed = 0;
+    random_seed(&w.random, unit_seed(1));
+
+    for (uint64_t round = 0; round < unit_rounds(10); round++) {
+        random_history(30);
+        flush_all();
+        for (unsigned flip = 0; flip < 20; flip++) noticed += read_with_a_flipped_bit();
+        OK(restart());
+    }
+    ck_assert_uint_gt(noticed, 0);
+}
+
+TEST_LOOP(a_long_run_of_tombstones_is_skipped_and_then_remembered, 0, 2)
+{
+    enum { COUNT = 8000 };
+    const struct lockstep_range range = {.reverse = _i};
+    const unsigned survivor = range.reverse ? 0 : COUNT - 1;
+
+    for (unsigned i = 0; i < 2 * COUNT; i++) {
+        if (i != COUNT + survivor) change(0, i % COUNT, i < COUNT);
+        if (i % 1000 == 999) end_call();
+        if (i % COUNT == COUNT - 1) flush_all();
+    }
+
+    record_reads = 0;
+    OK(compare_range(0, range, 1));
+    ck_assert_uint_lt(record_reads, 300);
+
+    record_reads = 0;
+    OK(compare_range(0, range, 1));
+    ck_assert_uint_le(record_reads, 2);
+}
+
+TEST_LOOP(a_stray_write_into_the_memtable_is_not_flushed_unnoticed, 0, 2)
+{
+    const bool follows_dropped_flush = _i;
+    if (follows_dropped_flush) seal();
+
+    change(0, 2, true);
+    struct pair *pair = w.changes[0].added;
+    end_call();
+    pair->bytes[pair->key_bytes + pair->value_bytes - 1] ^= 1;
+
+    seal();
+    ck_assert(!flush_sealed());
+}

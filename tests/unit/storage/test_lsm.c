@@ -1,0 +1,243 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* test_lsm.c - limits, failures and the compaction policy of storage/lsm/. statemachine/test_layers.c compares its
+ * answers with a model. */
+#include <endian.h>
+#include <stdlib.h>
+
+#include "base/random.h"
+#include "kit/sim/host/sim_disk.h"
+#include "lockstep/errors.h"
+#include "storage/lsm/batch.h"
+#include "tests/support/unit.h"
+
+#define OK(call) ck_assert_int_eq((call), 0)
+#define FIRST    "state/0000000000000001.sst"
+
+static struct sim_disk *sim;
+static struct pair *pair;
+static struct sstable_info infos[LSM_TABLES_MAX];
+static struct lsm_tables tables;
+static struct lsm_totals written; /* of the newest table */
+
+static void setup(void)
+{
+    sim = sim_disk_open(1);
+    pair = calloc(1, LSM_RECORD_BYTES_MAX);
+    tables = (struct lsm_tables){sim_disk(sim), "state", infos, 0};
+}
+
+static void teardown(void)
+{
+    free(pair);
+    sim_disk_close(sim);
+    pair = NULL;
+    sim = NULL;
+}
+
+TEST_FIXTURE(setup, teardown);
+
+static struct sstable_target next_target(void)
+{
+    return (struct sstable_target){.disk = tables.disk, .directory = "state", .id = tables.count + 1, .seed = 7};
+}
+
+static const struct pair *pair_of(uint32_t number, uint32_t key_bytes, uint32_t value_bytes)
+{
+    *pair = (struct pair){key_bytes, value_bytes};
+    memcpy(pair->bytes, &(uint32_t){htobe32(number)}, sizeof number);
+    return pair;
+}
+
+static int write_table(uint32_t count, uint32_t key_bytes, uint32_t value_bytes, int8_t weight)
+{
+    const struct sstable_target target = next_target();
+    struct sstable_writer *writer = NULL;
+
+    int rc = sstable_writer_open(&target, &writer);
+    for (uint32_t i = 0; rc == 0 && i < count; i++)
+        rc = sstable_writer_add(writer, (struct lsm_record){.weight = weight}, pair_of(i, key_bytes, value_bytes));
+    if (rc == 0) rc = sstable_writer_finish(writer, &infos[tables.count]);
+    if (rc == 0) {
+        written = sstable_writer_sums(writer)->totals;
+        tables.count++;
+    }
+
+    sstable_writer_close(writer);
+    return rc;
+}
+
+static int compact(const struct lsm_totals *state)
+{
+    enum { BUDGET_BYTES = 1000 };
+    const struct sstable_target target = next_target();
+    struct lsm_compaction *compaction = NULL;
+    struct lsm_compaction_progress progress = {0};
+
+    int rc = lsm_compaction_open(&tables, &target, state, &compaction);
+    while (rc == 0 && !progress.is_done) {
+        const uint64_t before = progress.read_bytes;
+        rc = lsm_compaction_step(compaction, BUDGET_BYTES, &progress);
+        ck_assert_uint_lt(progress.read_bytes - before, 2 * BUDGET_BYTES);
+    }
+
+    lsm_compaction_close(compaction);
+    return rc;
+}
+
+static int transfer(void)
+{
+    struct lsm_export *export;
+    struct lsm_import *import;
+    OK(lsm_export_open(&tables, &export));
+    OK(lsm_import_open(&(struct lsm_import_options){.expected = written}, &import));
+
+    int rc = 0;
+    while (rc == 0 && !lsm_import_progress(import)->is_done) {
+        struct lockstep_bytes batch;
+        OK(lsm_export_batch(export, lsm_import_progress(import)->cursor, SIZE_MAX, &batch));
+        rc = lsm_import_batch(import, batch);
+    }
+
+    lsm_import_close(import);
+    lsm_export_close(export);
+    return rc;
+}
+
+TEST(the_largest_incompressible_pairs_are_stored_and_transferred)
+{
+    struct random random;
+    random_seed(&random, 1);
+    random_fill(&random, pair, LSM_RECORD_BYTES_MAX);
+
+    OK(write_table(2, LOCKSTEP_STATE_KEY_BYTES_MAX, LOCKSTEP_STATE_VALUE_BYTES_MAX, LSM_ADDED));
+    OK(transfer());
+}
+
+TEST(an_import_with_other_totals_fails)
+{
+    OK(write_table(100, LOCKSTEP_STATE_KEY_BYTES_MAX, 1024, LSM_ADDED));
+    OK(transfer());
+
+    written.spaces[0].hash++;
+    ck_assert_int_eq(transfer(), LOCKSTEP_ECORRUPT);
+}
+
+TEST(opening_and_searching_a_table_reads_no_large_value)
+{
+    struct sstable *table;
+    struct sstable_entry entry;
+    OK(write_table(10, 16, 100000, LSM_ADDED));
+
+    OK(sstable_open(tables.disk, "state", &infos[0], SSTABLE_BUFFERED, &table));
+    OK(sstable_at(table, 9, &entry));
+    ck_assert_uint_eq(sstable_entry_totals(entry).hash, lsm_pair_totals(pair).hash);
+    ck_assert_uint_lt(sim_disk_usage(sim)->read_bytes, 1000);
+    sstable_close(table);
+}
+
+TEST(another_file_under_the_same_name_is_rejected)
+{
+    struct sstable *table;
+    OK(write_table(10, 16, 64, LSM_ADDED));
+    const struct sstable_info original = infos[0];
+
+    tables.count = 0;
+    pair->bytes[20] = 1;
+    OK(write_table(10, 16, 64, LSM_ADDED));
+    ck_assert_int_eq(sstable_open(tables.disk, "state", &original, SSTABLE_MAPPED, &table), LOCKSTEP_ECORRUPT);
+}
+
+TEST(a_writer_rejects_invalid_records)
+{
+    ck_assert_int_eq(write_table(2, 1, 0, LSM_ADDED), LOCKSTEP_EPROTO); /* the same key twice */
+    ck_assert_int_eq(write_table(1, 0, 0, LSM_ADDED), LOCKSTEP_EPROTO);
+    ck_assert_int_eq(write_table(1, LOCKSTEP_STATE_KEY_BYTES_MAX + 1, 0, LSM_ADDED), LOCKSTEP_EPROTO);
+    ck_assert_int_eq(write_table(1, 4, LOCKSTEP_STATE_VALUE_BYTES_MAX + 1, LSM_ADDED), LOCKSTEP_EPROTO);
+    ck_assert_int_eq(write_table(1, 4, 1, LSM_DELETED), LOCKSTEP_EPROTO);
+    ck_assert_int_eq(write_table(1, 4, 0, 2), LOCKSTEP_EPROTO);
+}
+
+TEST(a_writer_on_a_full_disk_fails_and_leaves_no_file)
+{
+    uint64_t bytes;
+    for (uint64_t capacity = 0; capacity < 400000; capacity += 99000) {
+        sim_disk_capacity(sim, capacity);
+        ck_assert_int_eq(write_table(4000, 16, 64, LSM_ADDED), LOCKSTEP_ENOSPC);
+        ck_assert_ptr_null(sim_disk_bytes(sim, FIRST, &bytes));
+    }
+
+    sim_disk_capacity(sim, sstable_estimate_bytes((struct tree_totals){.count = 4000, .bytes = 4000 * 80}));
+    sim_disk_full_at(sim, SIM_DISK_FULL_AT_FLUSH);
+    ck_assert_int_eq(write_table(4000, 16, 64, LSM_ADDED), LOCKSTEP_ENOSPC);
+    sim_disk_full_at(sim, SIM_DISK_FULL_AT_NAMES);
+    ck_assert_int_eq(write_table(4000, 16, 64, LSM_ADDED), LOCKSTEP_ENOSPC);
+    OK(write_table(4000, 16, 64, LSM_ADDED));
+}
+
+TEST(a_full_compaction_must_give_the_totals_of_the_state)
+{
+    OK(write_table(500, 16, 64, LSM_ADDED));
+    OK(write_table(500, 16, 8, LSM_CHANGED));
+    OK(compact(&written));
+
+    written.spaces[0].hash++;
+    ck_assert_int_eq(compact(&written), LOCKSTEP_EMACHINE);
+    ck_assert_ptr_null(sim_disk_bytes(sim, "state/0000000000000003.sst", &(uint64_t){0}));
+}
+
+TEST(a_compaction_rejects_a_key_that_was_added_twice)
+{
+    OK(write_table(5, 16, 64, LSM_ADDED));
+    OK(write_table(1, 16, 64, LSM_ADDED));
+    ck_assert_int_eq(compact(NULL), LOCKSTEP_EMACHINE);
+}
+
+/* --- the policy --- */
+
+static struct sstable_info info_of(uint64_t mib)
+{
+    const struct tree_totals records = {.bytes = mib << 20};
+    return (struct sstable_info){.file_bytes = sstable_estimate_bytes(records), .records = records};
+}
+
+TEST(a_growing_state_keeps_few_tables_and_is_rewritten_few_times)
+{
+    enum { FLUSHES = 1000 };
+    size_t count = 0;
+    uint64_t written_mib = FLUSHES;
+
+    for (uint64_t flushed = 1; flushed <= FLUSHES; flushed++) {
+        infos[count++] = info_of(1);
+        ck_assert_uint_le(count, 16);
+
+        const size_t first = lsm_compaction_choose(infos, count, 0, info_of(flushed).records, UINT64_MAX);
+        if (first == count) continue;
+
+        uint64_t mib = 0;
+        while (count > first) mib += infos[--count].records.bytes >> 20;
+        infos[count++] = info_of(mib);
+        written_mib += mib;
+    }
+    ck_assert_uint_le(written_mib, 6 * FLUSHES);
+}
+
+TEST(garbage_is_compacted_fully_unless_space_or_a_running_compaction_forbids_it)
+{
+    infos[0] = info_of(100);
+    for (size_t i = 1; i <= 4; i++) infos[i] = info_of(1);
+
+    ck_assert_uint_eq(lsm_compaction_choose(infos, 4, 0, info_of(60).records, UINT64_MAX), 4);
+    ck_assert_uint_eq(lsm_compaction_choose(infos, 5, 0, info_of(60).records, UINT64_MAX), 1);
+    ck_assert_uint_eq(lsm_compaction_choose(infos, 5, 0, info_of(50).records, UINT64_MAX), 0);
+    ck_assert_uint_eq(lsm_compaction_choose(infos, 5, 1, info_of(50).records, UINT64_MAX), 1);
+    ck_assert_uint_eq(lsm_compaction_choose(infos, 5, 0, info_of(50).records, 10 << 20), 1);
+    ck_assert_uint_eq(lsm_compaction_choose(infos, 5, 0, info_of(50).records, 1 << 20), 5);
+}
+
+TEST(many_tables_are_compacted_even_if_no_sizes_are_similar)
+{
+    enum { COUNT = 24 };
+    for (size_t i = 0; i < COUNT; i++) infos[i] = info_of(1u << (COUNT - i));
+
+    ck_assert_uint_lt(lsm_compaction_choose(infos, COUNT, 0, info_of(2u << COUNT).records, UINT64_MAX), COUNT - 1);
+}
