@@ -24,10 +24,11 @@ struct format_levels {
 /* Each row defines NAME_VERSION, the newest layout, and NAME_VERSION_BEFORE, the layout at FORMAT_LEVEL_MIN. */
 #define FORMAT(name, newest, before) name##_VERSION = (newest), name##_VERSION_BEFORE = (before)
 enum {
-    /* The files of a data directory. STORAGE covers `identity` and the state record in data.mdb. The files `lock`,
+    /* The files of a data directory. STORAGE covers `identity`. The files `lock`,
      * `crashes` and `backed-up` have no layout: only their existence, size and age matter. plugins/ holds unmodified
      * plugins. audit.log and divergence-INDEX/ are for operators, and no node reads them. */
-    FORMAT(STORAGE, 200, 200),       /* storage/directory/identity.c, storage/log/table.c */
+    FORMAT(STORAGE, 200, 200),       /* storage/directory/identity.c */
+    FORMAT(STATE_RECORD, 400, 200),  /* storage/log/table.h */
     FORMAT(BOOT, 200, 200),          /* storage/directory/boot.h */
     FORMAT(JOURNAL, 200, 200),       /* storage/log/journal.h */
     FORMAT(FRAME, 200, 200),         /* storage/log/frame.h */

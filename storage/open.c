@@ -636,6 +636,8 @@ static int replacement_adopt(struct opening *o)
     const struct entry_base last = {.index = table->last_index, .crc = table->last_crc};
     o->restarts_log = snapshot->base.index > last.index;
     table->snapshot = *snapshot;
+    table->manifest = o->options->replacement->manifest;
+    table->manifest.oldest_ns = snapshot->base.time_ns;
     table->base = o->restarts_log ? last : snapshot->base;
     return 0;
 }
@@ -1049,6 +1051,8 @@ static struct storage *storage_allocate(const struct storage_options *options)
     s->kv = options->kv;
     s->disk = options->disk;
     snprintf(s->directory, sizeof s->directory, "%s", options->directory);
+    snprintf(s->tables.directory, sizeof s->tables.directory, "%s/" MANIFEST_DIRECTORY, options->directory);
+    s->tables.seed = options->random_id;
     s->ring_bytes = options->ring_bytes;
     s->group = options->group;
     s->wake = options->wake;
@@ -1070,6 +1074,7 @@ int storage_receiver_open(const struct storage_options *options, struct storage 
 
     s->install.bytes = malloc(SNAPSHOT_INSTALL_BYTES_MAX);
     int rc = s->install.bytes != NULL ? storage_incoming_recover(s) : LOCKSTEP_ENOMEM;
+    if (rc == 0) rc = storage_tables_recover(s, NULL);
     if (rc != 0) {
         storage_close(s);
         return rc;
@@ -1178,6 +1183,7 @@ void storage_close(struct storage *s)
     if (s->map != NULL) s->kv->close(s->map);
     mpsc_close(&s->requests);
     storage_snapshot_close(s);
+    storage_tables_close(s);
     ring_close(s->ring);
     pthread_mutex_destroy(&s->boot_lock);
     pthread_mutex_destroy(&s->newest_lock);

@@ -22,6 +22,7 @@
 #include "storage/log/journal.h"
 #include "storage/directory/record_file.h"
 #include "storage/snapshot/file.h"
+#include "storage/snapshot/tables_state.h"
 #include "storage/storage.h"
 #include "storage/log/table.h"
 
@@ -233,6 +234,8 @@ struct storage {
     _Atomic int failed;
     _Atomic(const char *) failed_why;
     _Atomic uint64_t flushes, entry_count, entry_bytes, transactions, relocations, snapshots, installs;
+
+    struct storage_tables tables;
 };
 
 /* J5: bytes of the journal that are reserved for hard state and installs. */
@@ -289,8 +292,10 @@ int storage_grow(struct storage *storage, uint64_t bytes);
 /* In a single transaction, store entries up to `last` (in the ring, pinned), the newest durable hard state, and the
  * checkpoint. Log thread.
  * snapshot  of entry `last`: replaces the whole log, and these entries are not stored. NULL: store the entries
+ * manifest  of that snapshot
  * Every error is final but ENOSPC, which changes nothing. */
-int storage_transaction(struct storage *storage, raft_index last, const struct storage_snapshot *snapshot);
+int storage_transaction(struct storage *storage, raft_index last, const struct storage_snapshot *snapshot,
+                        const struct manifest *manifest);
 
 /* Make the error of a transaction final, with a sentence that fits the error, and wake the loop. Any thread. */
 void storage_transaction_failed(struct storage *storage, int error);

@@ -350,6 +350,8 @@ void storage_status_read(const struct storage *s, struct storage_status *ret)
     raft_index entry = atomic_load_explicit(&s->corrupt_entry, memory_order_relaxed);
     if (storage_snapshot_is_corrupt(s, ret->snapshot)) ret->corrupt_snapshot = ret->snapshot;
     if (entry > ret->base) ret->corrupt_entry = entry;
+
+    if (s->tables.is_used) storage_tables_status_read(s, &ret->tables);
 }
 
 /* --- the reader --------------------------------------------------------------------------------------------------- */
@@ -576,9 +578,17 @@ int storage_pin_open(struct storage_reader *reader, struct storage_pin *ret)
 
     struct snapshot_file *file = NULL;
     struct snapshot_file_header header;
-    int rc = newest_open(reader, &file, &header);
+    struct manifest manifest;
+    int rc;
+
+    /* A newer snapshot may come into force between the two steps. */
+    do {
+        snapshot_file_close(file);
+        rc = newest_open(reader, &file, &header);
+    } while (rc == 0 && storage_manifest_of(s, STORAGE_SNAPSHOT_NEWEST, &header.is, &manifest) != 0);
+
     if (rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_EIO) corruption_note(s, &s->corrupt_snapshot, index);
-    if (rc == 0) *ret = (struct storage_pin){file, header.is, header.chunk_bytes};
+    if (rc == 0) *ret = (struct storage_pin){file, header.is, header.chunk_bytes, manifest, s};
     return rc;
 }
 
@@ -594,6 +604,9 @@ int storage_pin_read(struct storage *s, const struct storage_pin *pin, uint64_t 
 
 void storage_pin_close(struct storage_pin *pin)
 {
+    if (pin->file == NULL) return;
+
+    storage_manifest_replace(pin->storage, &pin->manifest, NULL);
     snapshot_file_close(pin->file);
     pin->file = NULL;
 }

@@ -23,8 +23,9 @@
 #include "storage/log/log.h"
 #include "storage/log/ring.h"
 #include "storage/snapshot/snapshot.h"
+#include "storage/snapshot/tables.h"
 
-enum storage_thread { STORAGE_LOOP, STORAGE_JOURNAL, STORAGE_LOG };
+enum storage_thread { STORAGE_LOOP, STORAGE_JOURNAL, STORAGE_LOG, STORAGE_SNAPSHOTS };
 
 /* J7: an entry that is corrupt or missing here, to be fetched from any node that has it. header_crc identifies the
  * entry. All entries from `first` on may be supplied together, because each entry names its predecessor. */
@@ -46,6 +47,7 @@ enum { STORAGE_MISSING_MAX = 16 /* reported at a time */ };
 struct storage_replacement {
     struct storage_snapshot snapshot;
     struct storage_install_configuration configuration;
+    struct manifest manifest; /* from storage_incoming_manifest() */
 };
 
 struct storage_options {
@@ -79,7 +81,7 @@ struct storage_options {
 
     const struct disk *disk;
     const struct kv *kv;
-    /* Wakes a thread: JOURNAL or LOG have a new request, or LOOP has a completion. Called from any thread. */
+    /* Wakes a thread: LOOP has a completion, or another thread has new work. Called from any thread. */
     void (*wake)(void *context, enum storage_thread thread);
     void *wake_context;
 
@@ -246,6 +248,7 @@ struct storage_status {
     bool journal_full; /* no space for the journal's next frame: nothing becomes durable until there is */
     /* data.mdb has no space to grow: entries stay in ring and journal, and appends fail when those are full. */
     bool log_stalled;
+    struct storage_tables_status tables;
 };
 void storage_status_read(const struct storage *storage, struct storage_status *ret);
 

@@ -144,7 +144,8 @@ static int put_entries(struct storage *s, struct kv_txn *txn, raft_index last, b
     return 0;
 }
 
-int storage_transaction(struct storage *s, raft_index last, const struct storage_snapshot *snapshot)
+int storage_transaction(struct storage *s, raft_index last, const struct storage_snapshot *snapshot,
+                        const struct manifest *manifest)
 {
     struct table_state next = s->table;
     struct entry_base base = s->stored_base;
@@ -166,6 +167,7 @@ int storage_transaction(struct storage *s, raft_index last, const struct storage
     rc = put_entries(s, txn, last, snapshot != NULL, &next, &base);
     if (rc == 0 && snapshot != NULL) {
         next.snapshot = *snapshot;
+        next.manifest = *manifest;
         next.base = snapshot->base;
         next.entries_bytes = 0;
         rc = table_runs_trim(s->kv, txn, &next, true);
@@ -255,7 +257,7 @@ static bool log_move_entries(struct storage *s, raft_index last, uint64_t bytes,
     }
 
     int rc = storage_grow(s, bytes);
-    if (rc == 0) rc = storage_transaction(s, last, NULL);
+    if (rc == 0) rc = storage_transaction(s, last, NULL, NULL);
     ring_unpin(s->ring, RING_PIN_LOG);
 
     if (rc == LOCKSTEP_ENOSPC && bytes != 0 && !s->transactions_small) {

@@ -32,12 +32,20 @@ struct state_bytes {
     uint32_t zero;
     uint64_t flushed_seq, run_count, configuration_index, entries_bytes, install_index;
     struct snapshot_bytes snapshot;
+    uint8_t manifest[sizeof(struct manifest)];
 } __attribute__((packed));
 static_assert(offsetof(struct state_bytes, base) == 72, "as documented");
 static_assert(offsetof(struct state_bytes, last_index) == 112, "as documented");
 static_assert(offsetof(struct state_bytes, flushed_seq) == 160, "as documented");
 static_assert(offsetof(struct state_bytes, snapshot) == 200, "as documented");
-static_assert(sizeof(struct state_bytes) == 248, "as documented");
+static_assert(offsetof(struct state_bytes, manifest) == 248, "as documented");
+
+/* The size of a state record with this many SSTables. */
+static size_t state_record_bytes(uint64_t table_count)
+{
+    const size_t manifest_bytes = offsetof(struct manifest, tables) + table_count * sizeof(struct sstable_info);
+    return offsetof(struct state_bytes, manifest) + (table_count != 0 ? manifest_bytes : 0);
+}
 
 struct run_bytes {
     uint64_t term;
@@ -67,8 +75,12 @@ int table_state_read(const struct kv *kv, struct kv_txn *txn, struct table_state
      * length. */
     if (bytes.magic != STATE_MAGIC || bytes.crc != storage_record_crc(value, count)) return LOCKSTEP_ECORRUPT;
     *ret = (struct table_state){.format = bytes.format};
-    if (!FORMAT_IS_READ(STORAGE, bytes.format)) return LOCKSTEP_EVERSION;
-    if (count != sizeof bytes || bytes.zero != 0) return LOCKSTEP_ECORRUPT;
+    if (!FORMAT_IS_READ(STATE_RECORD, bytes.format)) return LOCKSTEP_EVERSION;
+
+    struct manifest manifest;
+    memcpy(&manifest, bytes.manifest, sizeof manifest);
+    if (manifest.count > MANIFEST_TABLES_MAX || count != state_record_bytes(manifest.count) || bytes.zero != 0)
+        return LOCKSTEP_ECORRUPT;
 
     *ret = (struct table_state){.format = bytes.format,
                                 .group = bytes.group,
@@ -90,14 +102,17 @@ int table_state_read(const struct kv *kv, struct kv_txn *txn, struct table_state
                                 .configuration_index = bytes.configuration_index,
                                 .entries_bytes = bytes.entries_bytes,
                                 .install_index = bytes.install_index,
-                                .snapshot = snapshot_from_bytes(&bytes.snapshot)};
+                                .snapshot = snapshot_from_bytes(&bytes.snapshot),
+                                .manifest = manifest};
     return 0;
 }
 
 int table_state_write(const struct kv *kv, struct kv_txn *txn, const struct table_state *state)
 {
+    /* SSTables exist only at a level that has them. Without any, the previous release can read the record. */
+    const uint32_t level = state->manifest.count != 0 ? STATE_RECORD_VERSION : FORMAT_LEVEL_MIN;
     struct state_bytes bytes = {.magic = STATE_MAGIC,
-                                .format = FORMAT_WRITTEN(STORAGE, FORMAT_LEVEL_MIN),
+                                .format = FORMAT_WRITTEN(STATE_RECORD, level),
                                 .group = state->group,
                                 .member_id = state->member_id,
                                 .journal_id = state->journal_id,
@@ -121,8 +136,10 @@ int table_state_write(const struct kv *kv, struct kv_txn *txn, const struct tabl
                                 .install_index = state->install_index,
                                 .snapshot = snapshot_to_bytes(&state->snapshot)};
 
-    bytes.crc = storage_record_crc(&bytes, sizeof bytes);
-    return kv->put(txn, TABLE_STATE, STATE_KEY, &bytes, sizeof bytes);
+    const size_t count = state_record_bytes(state->manifest.count);
+    memcpy(bytes.manifest, &state->manifest, sizeof bytes.manifest);
+    bytes.crc = storage_record_crc(&bytes, count);
+    return kv->put(txn, TABLE_STATE, STATE_KEY, &bytes, count);
 }
 
 int table_finish(const struct kv *kv, struct kv_txn *txn, int error)

@@ -9,6 +9,7 @@
  *        72 base: index, term, next_position, time_ns, crc (u32)   108 last_crc u32  112 last_index
  *       120 checkpoint: seq, boot, lap, offset, crc (u32)  156 zero u32  160 flushed_seq  168 run_count
  *       176 configuration_index  184 entries_bytes  192 install_index  200 snapshot (snapshot/file.h)
+ *       248 only with SSTables: struct manifest (snapshot/manifest.h), without its unused rows
  * run     0 term u64  8 crc u32 (first index, term)  12 zero u32
  * configuration: as in its entry; the row stays when the entry is compacted (R6) */
 #ifndef LOCKSTEP_STORAGE_LOG_TABLE_H
@@ -50,6 +51,7 @@ struct table_state {
     /* Entries in frames before this install's record are dead; 0 = the checkpoint has passed the record. */
     raft_index install_index;
     struct storage_snapshot snapshot; /* in force; index 0 = none */
+    struct manifest manifest;         /* of that snapshot */
 };
 
 /* ENOTFOUND: never written; ECORRUPT; EVERSION: see ret->format. */

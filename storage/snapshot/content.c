@@ -82,3 +82,8 @@ int storage_content_read(struct storage_content *content, void *to, size_t capac
     *ret_count = out.done;
     return 0;
 }
+
+const struct storage_snapshot *storage_content_snapshot(const struct storage_content *content)
+{
+    return &content->is;
+}

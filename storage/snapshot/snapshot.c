@@ -57,22 +57,9 @@ void storage_snapshot_close(struct storage *s)
     taking_free(s);
 }
 
-/* Handle an error of a snapshot file. ENOSPC (J8) and ENOMEM are temporary; any other error is final (R8). Any
- * thread. */
-static int file_error(struct storage *s, int rc)
-{
-    if (rc == 0 || rc == LOCKSTEP_ENOSPC || rc == LOCKSTEP_ENOMEM) return rc;
-
-    storage_fail(
-        s, LOCKSTEP_EIO,
-        "a snapshot file could not be written, flushed, renamed or removed: replace the disk, then start again");
-    s->wake(s->wake_context, STORAGE_LOOP);
-    return LOCKSTEP_EIO;
-}
-
 static int file_remove(struct storage *s, const char *name)
 {
-    return file_error(s, snapshot_file_remove(s->disk, s->directory, name));
+    return storage_file_error(s, snapshot_file_remove(s->disk, s->directory, name));
 }
 
 /* --- taking: one thread ------------------------------------------------------------------------------------------- */
@@ -88,7 +75,7 @@ int storage_snapshot_begin(struct storage *s, const struct entry_base *base)
     if (rc == 0) rc = snapshot_file_create(s->disk, s->directory, SNAPSHOT_NAME_TAKEN, &s->taking.file);
     if (rc != 0) {
         taking_free(s);
-        return file_error(s, rc);
+        return storage_file_error(s, rc);
     }
 
     s->taking.number = s->taking.count = 0;
@@ -125,7 +112,7 @@ static int taken_compress(struct storage *s, const void *bytes, size_t count, bo
         if (rc == 0 && chunk_complete) rc = taken_chunk_write(s);
     }
 
-    return file_error(s, rc);
+    return storage_file_error(s, rc);
 }
 
 int storage_snapshot_write(struct storage *s, const void *bytes, size_t count)
@@ -148,7 +135,7 @@ static int taken_finish(struct storage *s)
 
     rc = snapshot_file_write_header(s->taking.file, &header);
     if (rc == 0) rc = snapshot_file_flush(s->taking.file);
-    return file_error(s, rc);
+    return storage_file_error(s, rc);
 }
 
 int storage_snapshot_finish(struct storage *s, struct storage_snapshot *ret)
@@ -166,8 +153,11 @@ int storage_snapshot_end(struct storage *s, bool keep)
     bool complete = keep && rc == 0;
 
     taking_free(s);
-    if (!complete) (void)file_remove(s, SNAPSHOT_NAME_TAKEN);
-    atomic_store_explicit(&s->snapshot_failed, rc != 0, memory_order_relaxed);
+    if (!complete) {
+        (void)file_remove(s, SNAPSHOT_NAME_TAKEN);
+        storage_flush_end(s);
+    }
+    atomic_store_explicit(&s->snapshot_failed, rc != 0 && rc != LOCKSTEP_EPROTO, memory_order_relaxed);
 
     /* release: pairs with the acquire in taken_activate(), and in storage_snapshot_begin(). */
     atomic_store_explicit(&s->taken, complete ? TAKEN_COMPLETE : TAKEN_NONE, memory_order_release);
@@ -357,7 +347,11 @@ static void newest_show(struct storage *s)
 {
     pthread_mutex_lock(&s->newest_lock);
     s->newest = s->table.snapshot;
+    storage_manifest_replace_locked(s, &s->tables.newest, &s->table.manifest);
+    s->tables.counts.changes++;
     pthread_mutex_unlock(&s->newest_lock);
+
+    if (s->tables.is_used) s->wake(s->wake_context, STORAGE_SNAPSHOTS); /* a compaction may be due */
 }
 
 /* Remove the file of a replaced snapshot, unless the new snapshot is of the same entry and so has the same file
@@ -371,11 +365,19 @@ static void replaced_file_remove(struct storage *s, const struct storage_snapsho
     (void)file_remove(s, name);
 }
 
+struct stored_state {
+    const struct storage_snapshot *snapshot;
+    const struct manifest *manifest;
+};
+
 static int fill_snapshot(struct storage *s, struct kv_txn *txn, struct table_state *next, void *context)
 {
     (void)s;
     (void)txn;
-    next->snapshot = *(const struct storage_snapshot *)context;
+
+    const struct stored_state *state = context;
+    next->snapshot = *state->snapshot;
+    next->manifest = *state->manifest;
     return 0;
 }
 
@@ -392,12 +394,12 @@ static void compact_begin(struct storage *s)
 
 /* Restart the log after the snapshot, skipping the entries that the disk had no space for (J8). Otherwise the
  * snapshot would wait for those entries, and the entries for the space that the snapshot frees. */
-static int log_replace(struct storage *s, const struct storage_snapshot *is)
+static int log_replace(struct storage *s, const struct storage_snapshot *is, const struct manifest *manifest)
 {
     raft_index base_before = atomic_load_explicit(&s->base_index, memory_order_relaxed);
     atomic_store_explicit(&s->base_index, is->base.index, memory_order_release);
     int rc = storage_grow(s, 0);
-    if (rc == 0) rc = storage_transaction(s, is->base.index, is);
+    if (rc == 0) rc = storage_transaction(s, is->base.index, is, manifest);
     if (rc != 0) {
         atomic_store_explicit(&s->base_index, base_before, memory_order_release);
         return transact_failed(s, rc);
@@ -413,16 +415,19 @@ static int log_replace(struct storage *s, const struct storage_snapshot *is)
  * sure that data.mdb either holds the snapshot's last entry or has no space for that entry.
  *
  * Returns false if the disk is full, in which case the new snapshot is discarded, or after a fatal error. */
-static bool newest_replace(struct storage *s, const char *name, const struct storage_snapshot *is)
+static bool newest_replace(struct storage *s, const char *name, const struct storage_snapshot *is,
+                           const struct manifest *manifest)
 {
     struct storage_snapshot before = s->table.snapshot, next = *is;
 
-    if (file_error(s, snapshot_file_publish(s->disk, s->directory, name, is->base.index)) != 0) {
+    if (storage_file_error(s, snapshot_file_publish(s->disk, s->directory, name, is->base.index)) != 0) {
         (void)file_remove(s, name);
         return false;
     }
 
-    int rc = next.base.index > s->table.last_index ? log_replace(s, &next) : transact(s, 0, fill_snapshot, &next);
+    struct stored_state state = {&next, manifest};
+    int rc =
+        next.base.index > s->table.last_index ? log_replace(s, &next, manifest) : transact(s, 0, fill_snapshot, &state);
 
     /* Only ENOSPC guarantees that the transaction changed nothing. After another error, the state record on disk may
      * name the new file, so both files stay. */
@@ -461,16 +466,52 @@ static bool taken_activate(struct storage *s)
 
     /* A newer snapshot from the leader may have been installed while this one was being written. Going back to the
      * older snapshot would leave a gap before the log (T41). */
+    const struct manifest manifest = storage_flush_manifest(s);
     if (is->base.index <= newest && !heals)
         (void)file_remove(s, SNAPSHOT_NAME_TAKEN);
-    else if (newest_replace(s, SNAPSHOT_NAME_TAKEN, is))
+    else if (newest_replace(s, SNAPSHOT_NAME_TAKEN, is, &manifest))
         atomic_fetch_add_explicit(&s->snapshots, 1, memory_order_relaxed);
     else
         atomic_store_explicit(&s->snapshot_failed, true, memory_order_relaxed);
 
+    storage_flush_end(s);
     atomic_store_explicit(&s->taken, TAKEN_NONE, memory_order_release);
     s->wake(s->wake_context, STORAGE_LOOP);
     return true;
+}
+
+/* Put the output of a finished compaction of SSTables into force. Returns false if there is none, or if it has to
+ * wait. */
+static bool compacted_activate(struct storage *s)
+{
+    if (!s->tables.is_used) return false;
+
+    pthread_mutex_lock(&s->newest_lock);
+    const struct table_compaction *finished = s->tables.finished;
+    pthread_mutex_unlock(&s->newest_lock);
+    if (finished == NULL) return false;
+
+    struct manifest manifest = s->table.manifest;
+    if (storage_compaction_apply(finished, &manifest)) {
+        struct stored_state state = {&s->table.snapshot, &manifest};
+        if (transact(s, 0, fill_snapshot, &state) != 0) return false;
+        newest_show(s);
+    }
+
+    pthread_mutex_lock(&s->newest_lock);
+    s->tables.finished = NULL;
+    s->tables.counts.compactions++;
+    pthread_mutex_unlock(&s->newest_lock);
+    s->wake(s->wake_context, STORAGE_SNAPSHOTS);
+    return true;
+}
+
+/* The manifest that comes into force with the incoming snapshot. */
+static struct manifest incoming_manifest(struct storage *s)
+{
+    struct manifest manifest;
+    if (storage_incoming_manifest(s, &manifest)) manifest.oldest_ns = s->incoming.header.is.base.time_ns;
+    return manifest;
 }
 
 /* Copy the progress of the incoming snapshot to where the loop reads it. No lock is needed, because this runs only
@@ -487,6 +528,7 @@ static int incoming_drop(struct storage *s)
 {
     snapshot_file_close(s->incoming.file);
     s->incoming = (struct incoming){0};
+    storage_manifest_replace(s, &s->tables.incoming, NULL);
     return file_remove(s, SNAPSHOT_NAME_INCOMING);
 }
 
@@ -553,7 +595,7 @@ static void command_chunk(struct storage *s)
     else if (is_new)
         (void)incoming_drop(s);
 
-    rc = file_error(s, rc);
+    rc = storage_file_error(s, rc);
     atomic_store_explicit(&s->install_full, rc == LOCKSTEP_ENOSPC, memory_order_relaxed);
 }
 
@@ -565,6 +607,7 @@ static int fill_install(struct storage *s, struct kv_txn *txn, struct table_stat
     (void)context;
 
     next->snapshot = s->incoming.header.is;
+    next->manifest = incoming_manifest(s);
     next->base = next->snapshot.base;
     next->last_index = next->base.index;
     next->last_crc = next->base.crc;
@@ -588,7 +631,7 @@ static bool command_install(struct storage *s)
     /* An earlier attempt may have renamed the file, and then found no space for the transaction. */
     if (!in->published) {
         int rc = snapshot_file_publish(s->disk, s->directory, SNAPSHOT_NAME_INCOMING, in->header.is.base.index);
-        if (file_error(s, rc) == LOCKSTEP_EIO) return true;
+        if (storage_file_error(s, rc) == LOCKSTEP_EIO) return true;
         s->snapshot_stalled = rc != 0;
         if (rc != 0) return false;
         in->published = true;
@@ -606,6 +649,7 @@ static bool command_install(struct storage *s)
     snapshot_file_close(in->file);
     *in = (struct incoming){0};
     newest_show(s);
+    storage_manifest_replace(s, &s->tables.incoming, NULL);
     replaced_file_remove(s, &before);
 
     s->install_seq = 0;
@@ -623,11 +667,13 @@ static bool command_install(struct storage *s)
  * (J7). */
 static void command_beside(struct storage *s)
 {
+    const struct manifest manifest = incoming_manifest(s);
     struct incoming in = s->incoming;
     snapshot_file_close(in.file);
     s->incoming = (struct incoming){0};
-    if (newest_replace(s, SNAPSHOT_NAME_INCOMING, &in.header.is))
+    if (newest_replace(s, SNAPSHOT_NAME_INCOMING, &in.header.is, &manifest))
         atomic_fetch_add_explicit(&s->installs, 1, memory_order_relaxed);
+    storage_manifest_replace(s, &s->tables.incoming, NULL);
 }
 
 /* Run the loop's pending command. Returns whether a command was completed. */
@@ -774,6 +820,7 @@ int storage_receive_drop(struct storage *s)
 {
     storage_install_drop(s);
     (void)run_command(s);
+    while (storage_tables_delete_step(s)) continue;
     return storage_failed(s, NULL);
 }
 
@@ -895,6 +942,7 @@ int storage_snapshot_recover(struct storage *s)
     uint64_t key = 0;
 
     int rc = files_clean(s);
+    if (rc == 0) rc = storage_tables_recover(s, &table->manifest);
     if (rc == 0) rc = storage_incoming_recover(s);
     if (rc == 0) rc = s->kv->begin_read(s->map, &txn);
     if (rc != 0) return rc;
@@ -911,5 +959,5 @@ int storage_snapshot_recover(struct storage *s)
 
 bool storage_snapshot_work(struct storage *s)
 {
-    return run_command(s) || taken_activate(s) || compaction_step(s);
+    return run_command(s) || taken_activate(s) || compacted_activate(s) || compaction_step(s);
 }

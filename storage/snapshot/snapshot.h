@@ -15,6 +15,7 @@
 
 #include "proto/log/entry.h"
 #include "storage/configuration.h"
+#include "storage/snapshot/manifest.h"
 
 struct storage;
 struct storage_reader;
@@ -82,6 +83,8 @@ struct storage_pin {
     struct snapshot_file *file; /* NULL = closed */
     struct storage_snapshot is;
     uint32_t chunk_bytes;
+    struct manifest manifest; /* pinned too */
+    struct storage *storage;
 };
 
 /* Pin the newest snapshot, and read its chunks. Arguments and errors as for storage_chunk_read(). */
@@ -106,6 +109,9 @@ void storage_content_close(struct storage_content *content); /* takes NULL */
  * Errors as for storage_chunk_read(); ECORRUPT also if intact chunks do not expand; EGONE:
  * another snapshot has replaced this one. */
 int storage_content_read(struct storage_content *content, void *to, size_t capacity, size_t *ret_count);
+
+/* The snapshot that the bytes so far belong to. */
+const struct storage_snapshot *storage_content_snapshot(const struct storage_content *content);
 
 /* --- installing: the loop --- */
 

@@ -9,6 +9,7 @@
 #include "base/crc32c.h"
 #include "lockstep/errors.h"
 #include "storage/snapshot/file.h"
+#include "tests/support/exerciser_tables.h"
 
 /* Like an assertion, but prints a sentence, because tests run this code in separate processes. */
 #define require(condition, ...)                                                                                        \
@@ -246,6 +247,8 @@ void exerciser_read(struct exerciser *l, struct exerciser_view *view)
     l->known[view->base] = recovered->base;
     check_snapshot(store, reader);
     check_files(store);
+    const char *wrong = exerciser_tables_check(store);
+    require(wrong == NULL, "%s", wrong);
     struct entry_base chain = recovered->base;
     for (raft_index i = view->base + 1; i <= view->last; i++) {
         struct entry_header header;
@@ -377,12 +380,13 @@ static void do_snapshot(struct exerciser *l)
     struct storage_status status;
     struct ring_slot slot;
     storage_status_read(storage, &status);
-    if (l->promise->commit <= status.snapshot || storage_installing(storage)) return;
+    if (l->promise->commit <= status.snapshot || storage_installing(storage) || status.tables.delays_flushes) return;
     raft_index index = random_between(l->dice, status.snapshot + 1, l->promise->commit);
     if (ring_find(l->store->ring, index, &slot) != 0 || l->known[index].crc != slot.header_crc) return;
     if (storage_snapshot_begin(storage, &l->known[index]) != 0) return;
     uint64_t count = content_bytes(l->known[index].crc);
     content(l->known[index].crc, bytes);
+    exerciser_tables_flush(l->store, l->known[index].crc);
     for (uint64_t at = 0; at < count;) {
         uint64_t now = random_between(l->dice, 1, count - at);
         if (storage_snapshot_write(storage, bytes + at, now) != 0) break;
@@ -443,6 +447,7 @@ static void do_install(struct exerciser *l)
     }
     /* The core makes the term durable before an install. Entries and votes need not be durable. */
     if (l->store->hard_state.term != l->durable_term) return;
+    if (exerciser_tables_receive(l->store, l->offered.base.crc) != 0) return;
     take(l, &(struct exerciser_note){.type = EXERCISER_INSTALL_ASKED, .install = l->offered.base});
     storage_install(storage, &none);
 }
@@ -538,6 +543,7 @@ void exerciser_turn(struct exerciser *l)
     } else {
         do_install(l);
     }
+    exerciser_tables_work(l->store, 8);
     look_for_install(l);
     exerciser_note_acked(l);
 }
@@ -548,5 +554,7 @@ void exerciser_end(struct exerciser *l)
     storage_status_read(l->store->storage, &status);
     l->counts.frames += status.flushes; /* each frame takes at least a page */
     l->counts.relocations += status.relocations;
+    l->counts.flushes += status.tables.flushes;
+    l->counts.compactions += status.tables.compactions;
     l->counts.refusals += !storage_persist_fits(l->store->storage, 16384);
 }

@@ -12,6 +12,8 @@
  * is requested, the log after the snapshot may be empty. Once the install is reported, that log must be empty. Nothing
  * of the old log comes back, however much of the journal was not flushed (J4, T38, T40, T50).
  *
+ * Most snapshots also have SSTables, which are flushed, received and compacted (exerciser_tables.h).
+ *
  * Only notes change a promise, so the notes up to some moment give the promise at that moment. The disk may be
  * simulated (tests/unit/storage/test_crash.c) or real (tests/model/powercut). A violation is printed on stderr and aborts.
  * One thread. */
@@ -84,7 +86,7 @@ size_t exerciser_note_bytes(const struct exerciser_note *note);
 
 /* Counts of the cases that the exerciser reached, so that a test that reaches none does not pass. */
 struct exerciser_counts {
-    uint64_t snapshots, installs, resumed, frames, relocations, refusals;
+    uint64_t snapshots, installs, resumed, frames, relocations, refusals, flushes, compactions;
 };
 
 struct exerciser {

@@ -30,6 +30,8 @@ uint64_t workers_now_ns(void)
 void workers_wake(void *context, enum storage_thread thread)
 {
     (void)context;
+    if (thread == STORAGE_SNAPSHOTS) return; /* the tests do that work themselves */
+
     struct worker *worker = &workers[thread];
     pthread_mutex_lock(&worker->lock);
     worker->woken = true;

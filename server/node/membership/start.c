@@ -13,8 +13,10 @@
 
 static void storage_wake(void *context, enum storage_thread thread)
 {
-    static const enum node_thread threads[] = {
-        [STORAGE_LOOP] = NODE_LOOP, [STORAGE_JOURNAL] = NODE_JOURNAL, [STORAGE_LOG] = NODE_LOG};
+    static const enum node_thread threads[] = {[STORAGE_LOOP] = NODE_LOOP,
+                                               [STORAGE_JOURNAL] = NODE_JOURNAL,
+                                               [STORAGE_LOG] = NODE_LOG,
+                                               [STORAGE_SNAPSHOTS] = NODE_SNAPSHOTS};
     const struct common *common = context;
     node_wake(common, threads[thread]);
 }

@@ -43,6 +43,8 @@ enum {
     FREE_BYTES_MIN = 128 << 20, /* space for the few small directories that exist at a time */
     RECORDED_ONE_IN = 80,       /* an opening makes about 80 calls; the chance halves at the next depth */
     NOTE_IDENTITY = 100,
+    NOTE_FLUSH, /* these two are only counted */
+    NOTE_COMPACTION,
 };
 
 /* The directory's identity is promised, too. */
@@ -69,7 +71,7 @@ static struct {
     bool quiet;               /* failures are expected */
     char base[PATH_BYTES / 4];
     uint64_t images, images_in_recovery, processes, failures;
-    uint64_t acknowledged, installs, bases_moved; /* totals over all processes */
+    uint64_t acknowledged, installs, bases_moved, flushes, compactions; /* totals over all processes */
 } run = {.world_first = 1};
 
 static struct store store;
@@ -151,6 +153,17 @@ static void close_node(struct identity_directory *held)
     identity_close(held);
 }
 
+/* Note the flushes and compactions of SSTables since `before`. */
+static void note_tables(struct storage_tables_status *before)
+{
+    struct storage_status now;
+    storage_status_read(store.storage, &now);
+
+    if (now.tables.flushes != before->flushes) recorder_note(&(uint32_t){NOTE_FLUSH}, sizeof(uint32_t));
+    if (now.tables.compactions != before->compactions) recorder_note(&(uint32_t){NOTE_COMPACTION}, sizeof(uint32_t));
+    *before = now.tables;
+}
+
 /* Run a process until the process is killed or the turns are over. A world's first process is killed during the start,
  * at a different call in each world. */
 static void work(const char *root, uint64_t world, uint64_t process, uint64_t seed, struct promised *promised)
@@ -164,8 +177,10 @@ static void work(const char *root, uint64_t world, uint64_t process, uint64_t se
     else if (random_chance(&dice, 7, 8))
         recorder_kill_after(random_below(&dice, random_chance(&dice, 1, 2) ? 60 : 400));
     struct identity_directory *held = open_node(root, seed, promised, true);
+    struct storage_tables_status tables = {0};
     for (uint64_t i = 0; i < turns && exerciser_goes_on(&exerciser); i++) {
         exerciser_turn(&exerciser);
+        note_tables(&tables);
         const char *why = NULL;
         if (storage_failed(store.storage, &why) != 0) give_up("failed", why);
     }
@@ -387,6 +402,9 @@ static void take_note(struct promised *promised, const struct trace_record *reco
     char why[512];
     uint32_t type;
     memcpy(&type, trace_payload(record), sizeof type);
+    run.flushes += type == NOTE_FLUSH;
+    run.compactions += type == NOTE_COMPACTION;
+    if (type == NOTE_FLUSH || type == NOTE_COMPACTION) return;
     if (type == NOTE_IDENTITY) {
         memcpy(&promised->identity, trace_payload(record), sizeof promised->identity);
         return;
@@ -598,7 +616,9 @@ int main(int count, char **words)
                " times\n%" PRIu64 " images, %" PRIu64 " of them in a recovery; %" PRIu64 " failed\n",
                run.processes, run.acknowledged, run.installs, run.bases_moved, run.images, run.images_in_recovery,
                run.failures);
+        printf("%" PRIu64 " memtable flushes, %" PRIu64 " compactions\n", run.flushes, run.compactions);
         bool enough = run.images < 5000 || (run.installs > 0 && run.bases_moved > 0);
+        enough &= run.images < 250 || run.compactions > 0;
         if (!enough) printf("the processes reached too little to say anything\n");
         status = run.failures != 0 || !enough;
     }

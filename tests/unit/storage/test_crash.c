@@ -99,6 +99,9 @@ TEST(every_crash_leaves_a_prefix_with_all_that_was_acknowledged) /* J1 to J5, T4
     printf("snapshots %lu, bases moved %lu, installs %lu, taken up again %lu\n",
            (unsigned long)exerciser.counts.snapshots, (unsigned long)bases_moved,
            (unsigned long)exerciser.counts.installs, (unsigned long)exerciser.counts.resumed);
+    printf("memtable flushes %lu, compactions %lu\n", (unsigned long)exerciser.counts.flushes,
+           (unsigned long)exerciser.counts.compactions);
+    ck_assert_uint_gt(exerciser.counts.compactions, worlds);
     ck_assert_uint_gt(recovery_crashes, 0);
     ck_assert_uint_gt(laps, 0);
     ck_assert_uint_gt(exerciser.counts.relocations, 0);

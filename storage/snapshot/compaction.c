@@ -1,0 +1,194 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* compaction.c - schedules the compactions of SSTables (DK8), and the other background work on them.
+ * Thread: the one that takes snapshots. Each step is short, so a flush never waits for long.
+ *
+ * The running compactions form a stack. While a large one is under way, newer tables may become due, and are then
+ * compacted first. Otherwise a full compaction would let tables pile up for minutes.
+ *
+ * The log thread puts a finished output into force. The inputs may be gone from the manifest by then, for example
+ * after a state transfer, and the output is then dropped. */
+#include "base/assert.h"
+#include "lockstep/errors.h"
+#include "storage/state.h"
+
+#define COMPACTION_RETRY_NS (10 * STORAGE_STALL_RETRY_NS)
+
+/* The position of these adjacent tables in the manifest; manifest->count = it lacks at least one of them. */
+static size_t compaction_locate(const struct manifest *inputs, const struct manifest *manifest)
+{
+    for (size_t at = 0; at + inputs->count <= manifest->count; at++)
+        if (memcmp(&manifest->tables[at], inputs->tables, inputs->count * sizeof *inputs->tables) == 0) return at;
+    return manifest->count;
+}
+
+bool storage_compaction_apply(const struct table_compaction *c, struct manifest *manifest)
+{
+    const struct manifest before = *manifest;
+    const size_t at = compaction_locate(&c->inputs, &before);
+    if (at == before.count) return false;
+
+    manifest->count = at;
+    manifest->tables[manifest->count++] = c->progress.output;
+    for (size_t i = at + c->inputs.count; i < before.count; i++) manifest->tables[manifest->count++] = before.tables[i];
+
+    if (c->is_full) manifest->oldest_ns = c->time_ns;
+    return true;
+}
+
+/* End the last compaction of the stack. Its output is deleted unless it has come into force. */
+static void compaction_pop(struct storage *s)
+{
+    struct storage_tables *t = &s->tables;
+    struct table_compaction *c = &t->compactions[--t->compaction_count];
+
+    lsm_compaction_close(c->work);
+    storage_table_release(s, c->output_id);
+
+    pthread_mutex_lock(&s->newest_lock);
+    storage_manifest_replace_locked(s, &c->inputs, NULL);
+    if (c->is_full) t->flushed_bytes_max = 0;
+    pthread_mutex_unlock(&s->newest_lock);
+    s->wake(s->wake_context, STORAGE_LOOP);
+}
+
+static void compaction_fail(struct storage *s, const struct table_compaction *c, int rc, uint64_t now_ns)
+{
+    struct storage_tables *t = &s->tables;
+
+    /* With wrong totals, all checksums are right, so no check could tell which input is to blame. */
+    const bool blames_inputs = rc != LOCKSTEP_ENOSPC && rc != LOCKSTEP_ENOMEM && rc != LOCKSTEP_EIO;
+    for (size_t i = 0; blames_inputs && i < c->inputs.count; i++)
+        storage_table_set_health(s, c->inputs.tables[i].id, rc == LOCKSTEP_EMACHINE ? TABLE_CORRUPT : TABLE_SUSPECT);
+    if (!blames_inputs) (void)storage_file_error(s, rc);
+
+    /* Much smaller compactions may still succeed, and keep the number of tables down. */
+    t->output_bytes_max = MIN(t->output_bytes_max, c->progress.written_bytes) / 2;
+    t->retry_ns = now_ns + COMPACTION_RETRY_NS;
+    compaction_pop(s);
+}
+
+/* --- choosing --- */
+
+/* The oldest table that a new compaction may take: the one after all that are being compacted, or may be corrupt. */
+static size_t compaction_first_free(const struct storage *s)
+{
+    const struct storage_tables *t = &s->tables;
+    size_t first = 0;
+
+    if (t->compaction_count > 0) {
+        const struct manifest *inputs = &t->compactions[t->compaction_count - 1].inputs;
+        first = MIN(compaction_locate(inputs, &t->newest) + inputs->count, t->newest.count);
+    }
+
+    for (size_t i = first; i < t->newest.count; i++)
+        if (storage_table_find(s, t->newest.tables[i].id)->health != TABLE_TRUSTED) first = i + 1;
+    return first;
+}
+
+/* The oldest table to compact with all newer ones, within this much space; the manifest's count = none. */
+static size_t compaction_choose(const struct storage *s, uint64_t space_bytes)
+{
+    const struct manifest *m = &s->tables.newest;
+    const struct tree_totals state = lsm_totals_sum(&m->state);
+    const size_t first = compaction_first_free(s);
+    if (first == m->count || space_bytes == 0) return m->count;
+
+    /* Only a full compaction erases all deleted data, and reads every record. If log time was rewound, the difference
+     * wraps, and the tables count as old. */
+    const bool is_old = s->keep_ns != 0 && s->newest.base.time_ns - m->oldest_ns >= s->keep_ns;
+    if (is_old && first == 0 && sstable_estimate_bytes(state) <= space_bytes) return 0;
+
+    return lsm_compaction_choose(m->tables, m->count, first, state, space_bytes);
+}
+
+/* Push a compaction on the stack, if one is due. The caller holds newest_lock. */
+static void compaction_push_due(struct storage *s, uint64_t space_bytes)
+{
+    struct storage_tables *t = &s->tables;
+    const size_t from = compaction_choose(s, space_bytes);
+    if (t->compaction_count == 0) t->counts.compaction_full = from > compaction_choose(s, UINT64_MAX);
+    if (from == t->newest.count || t->compaction_count == TABLE_COMPACTIONS_MAX) return;
+
+    struct manifest inputs = {.count = t->newest.count - from, .state = t->newest.state};
+    memcpy(inputs.tables, &t->newest.tables[from], inputs.count * sizeof *inputs.tables);
+
+    struct table_compaction *c = &t->compactions[t->compaction_count++];
+    *c = (struct table_compaction){.is_full = from == 0, .time_ns = s->newest.base.time_ns};
+    storage_manifest_replace_locked(s, &c->inputs, &inputs);
+    if (c->is_full) t->flushed_before_bytes = t->counts.flushed_bytes;
+}
+
+/* --- working --- */
+
+static int compaction_open(struct storage *s, struct table_compaction *c)
+{
+    const struct lsm_tables inputs = storage_tables_of(s, &c->inputs);
+    struct sstable_target output;
+    int rc = storage_table_new(s, &output);
+    if (rc != 0) return rc;
+
+    c->output_id = output.id;
+    return lsm_compaction_open(&inputs, &output, c->is_full ? &c->inputs.state : NULL, &c->work);
+}
+
+static void compaction_advance(struct storage *s, struct table_compaction *c, uint64_t now_ns)
+{
+    struct storage_tables *t = &s->tables;
+    const uint64_t written_before = c->progress.written_bytes;
+
+    int rc = c->work == NULL ? compaction_open(s, c) : 0;
+    if (rc == 0) rc = lsm_compaction_step(c->work, s->chunk_bytes, &c->progress);
+    if (rc != 0) {
+        compaction_fail(s, c, rc, now_ns);
+        return;
+    }
+
+    pthread_mutex_lock(&s->newest_lock);
+    t->counts.compacted_bytes += c->progress.written_bytes - written_before;
+    if (c->progress.is_done) t->finished = c;
+
+    /* A full compaction frees its inputs only at its end. Limiting the flushes until then bounds the disk usage
+     * (DK9). */
+    const bool delayed_flushes = t->counts.flushed_bytes > t->flushed_bytes_max;
+    if (c->is_full) t->flushed_bytes_max = t->flushed_before_bytes + c->progress.read_bytes / 2;
+    const bool resumes_flushes = delayed_flushes && t->counts.flushed_bytes <= t->flushed_bytes_max;
+    pthread_mutex_unlock(&s->newest_lock);
+
+    if (resumes_flushes) s->wake(s->wake_context, STORAGE_LOOP);
+    if (c->progress.is_done) s->wake(s->wake_context, STORAGE_LOG);
+}
+
+/* Returns false if there is nothing to do. */
+static bool compactions_step(struct storage *s, uint64_t now_ns)
+{
+    struct storage_tables *t = &s->tables;
+    const struct table_compaction *last = t->compaction_count > 0 ? &t->compactions[t->compaction_count - 1] : NULL;
+    if (now_ns >= t->retry_ns) t->output_bytes_max = UINT64_MAX;
+
+    pthread_mutex_lock(&s->newest_lock);
+    const bool awaits_log = t->finished != NULL;
+    const bool is_over =
+        last != NULL && (last->progress.is_done || compaction_locate(&last->inputs, &t->newest) == t->newest.count);
+    if (!is_over) compaction_push_due(s, t->output_bytes_max);
+    pthread_mutex_unlock(&s->newest_lock);
+    if (awaits_log || t->compaction_count == 0) return false;
+
+    if (is_over)
+        compaction_pop(s);
+    else
+        compaction_advance(s, &t->compactions[t->compaction_count - 1], now_ns);
+    return true;
+}
+
+uint64_t storage_tables_work(struct storage *s, uint64_t cache_bytes, uint64_t now_ns)
+{
+    if (!s->tables.is_used || s->failed != 0) return UINT64_MAX;
+    if (storage_tables_delete_step(s)) return 0;
+
+    bool has_worked = storage_tables_check_step(s);
+    has_worked |= storage_tables_read_ahead_step(s, cache_bytes);
+    has_worked |= compactions_step(s, now_ns);
+
+    /* Nothing wakes this thread when disk space becomes free. */
+    return has_worked ? 0 : STORAGE_STALL_RETRY_NS;
+}

@@ -1,0 +1,94 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* scans.c - reads whole SSTables in the background: to check a suspect file, and to fill the page cache after a start.
+ * Thread: the one that takes snapshots. Neither scan pins its files, because a deleted file needs no scan. */
+#include "lockstep/errors.h"
+#include "storage/state.h"
+
+/* --- checking --- */
+
+/* The id is 0 if no file is suspect. */
+static struct sstable_info scan_find_suspect(struct storage *s)
+{
+    struct sstable_info suspect = {0};
+
+    pthread_mutex_lock(&s->newest_lock);
+    for (size_t i = 0; i < s->tables.file_count; i++)
+        if (s->tables.files[i].health == TABLE_SUSPECT) suspect = s->tables.files[i].info;
+    pthread_mutex_unlock(&s->newest_lock);
+
+    return suspect;
+}
+
+bool storage_tables_check_step(struct storage *s)
+{
+    struct table_check *check = &s->tables.check;
+    const struct sstable_info info = check->table != NULL ? *sstable_about(check->table) : scan_find_suspect(s);
+    if (info.id == 0) return false;
+
+    int rc = 0;
+    if (check->table == NULL) rc = sstable_open(s->disk, s->tables.directory, &info, SSTABLE_BUFFERED, &check->table);
+    if (rc == 0) rc = sstable_check(check->table, &check->position, SNAPSHOT_CHUNK_BYTES);
+    if (rc == 0 && check->position != SSTABLE_CHECKED) return true;
+
+    sstable_close(check->table);
+    *check = (struct table_check){0};
+    if (rc == LOCKSTEP_ENOMEM) return false; /* the file stays suspect */
+
+    storage_table_set_health(s, info.id, rc == 0 ? TABLE_TRUSTED : TABLE_CORRUPT);
+    return true;
+}
+
+/* --- reading ahead --- */
+
+/* Open the next extent of the current visit. false = the visit is over, or the file has been compacted.
+ * Every lookup reads the hash indexes, so those come first. Newer tables have the keys that were used last. */
+static bool scan_open_extent(struct storage *s, struct table_read_ahead *ahead)
+{
+    const uint64_t count = ahead->manifest.count;
+    const struct sstable_info *info = &ahead->manifest.tables[count - 1 - ahead->visit % count];
+    uint64_t offset = 0, bytes = info->file_bytes;
+    bool has_extent = ahead->extent == 0;
+
+    if (ahead->visit < count) {
+        struct sstable *table = NULL;
+        int rc = sstable_open(s->disk, s->tables.directory, info, SSTABLE_BUFFERED, &table);
+        has_extent = rc == 0 && sstable_index_extent(table, ahead->extent, &offset, &bytes);
+        sstable_close(table);
+    }
+
+    char name[SSTABLE_NAME_BYTES], path[STORAGE_PATH_BYTES_MAX];
+    sstable_name(name, info->id);
+    if (!has_extent || storage_path(path, s->tables.directory, name) != 0) return false;
+
+    ahead->extent++;
+    ahead->offset = offset;
+    ahead->end = offset + bytes;
+    return s->disk->open(s->disk->context, path, DISK_READ_ONLY, &ahead->file) == 0;
+}
+
+bool storage_tables_read_ahead_step(struct storage *s, uint64_t cache_bytes)
+{
+    struct table_read_ahead *ahead = &s->tables.ahead;
+    if (ahead->file == NULL) {
+        if (ahead->visit == 2 * ahead->manifest.count || ahead->read_bytes >= cache_bytes) return false;
+        if (scan_open_extent(s, ahead)) return true;
+
+        ahead->visit++;
+        ahead->extent = 0;
+        return true;
+    }
+
+    /* Unlike advice to the kernel, a read waits for the disk. So the state machine's reads meet no long queue. */
+    uint8_t ignored[SNAPSHOT_CHUNK_BYTES];
+    const size_t wanted = MIN(sizeof ignored, ahead->end - ahead->offset);
+    size_t count;
+    int rc = s->disk->pread(ahead->file, ignored, wanted, ahead->offset, &count);
+    ahead->offset += wanted;
+    ahead->read_bytes += wanted;
+
+    if (rc != 0 || ahead->offset == ahead->end || ahead->read_bytes >= cache_bytes) {
+        s->disk->close(ahead->file);
+        ahead->file = NULL;
+    }
+    return true;
+}

@@ -1,0 +1,109 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* tables_state.h - the part of struct storage that concerns SSTables. Private to storage/. */
+#ifndef LOCKSTEP_STORAGE_SNAPSHOT_TABLES_STATE_H
+#define LOCKSTEP_STORAGE_SNAPSHOT_TABLES_STATE_H
+
+#include "storage/directory/record_file.h"
+#include "storage/snapshot/tables.h"
+
+enum table_health { TABLE_TRUSTED, TABLE_SUSPECT, TABLE_CORRUPT };
+
+struct table_file {
+    struct sstable_info info; /* only the id until the file is part of a manifest */
+    uint32_t references;      /* 0 = the file is about to be deleted */
+    enum table_health health;
+};
+
+/* A compaction of the tables of `inputs`, which is pinned. Its `state` is that of the manifest that they came from. */
+struct table_compaction {
+    struct lsm_compaction *work;
+    struct manifest inputs;
+    bool is_full;
+    uint64_t time_ns; /* the log time of the newest snapshot at the beginning */
+    uint64_t output_id;
+    struct lsm_compaction_progress progress;
+};
+
+/* A compaction is suspended while newer tables are compacted. Each level is several times smaller than the last. */
+enum { TABLE_COMPACTIONS_MAX = 8 };
+
+struct storage_tables {
+    char directory[STORAGE_PATH_BYTES_MAX + sizeof MANIFEST_DIRECTORY];
+    uint64_t seed;
+    bool is_closing;
+    _Atomic uint64_t last_id; /* of files and generations */
+    _Atomic bool is_used;     /* a file has existed since the start; until then, the status needs no lock */
+
+    /* --- under newest_lock. The manifests are pinned. --- */
+    struct table_file *files;
+    size_t file_count;
+    struct manifest newest, incoming, taken;
+    struct storage_tables_status counts;     /* only the fields that cannot be derived from the others */
+    const struct table_compaction *finished; /* waits for the log thread; NULL = none */
+    uint64_t flushed_bytes_max;              /* DK9: flushes wait while counts.flushed_bytes is higher; 0 = no limit */
+
+    /* --- the thread that takes snapshots; `flush` is handed over with TAKEN_COMPLETE --- */
+    struct table_flush {
+        struct sstable_writer *writer;
+        uint64_t id; /* of the new table; 0 = none so far */
+        uint64_t base_generation, generation;
+    } flush;
+
+    struct table_compaction compactions[TABLE_COMPACTIONS_MAX]; /* a stack: only the last one advances */
+    unsigned compaction_count;
+    uint64_t flushed_before_bytes;       /* counts.flushed_bytes when the full compaction began */
+    uint64_t output_bytes_max, retry_ns; /* after a failure, compactions must be smaller until this time */
+
+    struct table_check {
+        struct sstable *table; /* NULL = no check runs */
+        uint64_t position;
+    } check;
+
+    struct table_read_ahead {
+        struct manifest manifest; /* as of the start; not pinned */
+        uint64_t visit;           /* each table is visited twice: for its hash indexes, and for the rest */
+        size_t extent;            /* the next one in this visit */
+        struct disk_file *file;
+        uint64_t offset, end; /* the rest of the current extent */
+        uint64_t read_bytes;
+    } ahead;
+};
+
+/* tables.c */
+
+/* Opener: continue after the highest id in the directory. With a manifest, which must be final, put it in force and
+ * remove all other files. EIO, ENOMEM. */
+int storage_tables_recover(struct storage *storage, const struct manifest *manifest);
+void storage_tables_close(struct storage *storage);
+
+/* As storage_manifest_replace(), for a caller that holds newest_lock. */
+void storage_manifest_replace_locked(struct storage *storage, struct manifest *pin, const struct manifest *by);
+/* NULL = there is no such file. The caller holds newest_lock. */
+struct table_file *storage_table_find(const struct storage *storage, uint64_t id);
+void storage_table_set_health(struct storage *storage, uint64_t id, enum table_health health);
+void storage_tables_status_read(const struct storage *storage, struct storage_tables_status *ret);
+
+/* Delete one file that has no reference. false = there is none. */
+bool storage_tables_delete_step(struct storage *storage);
+
+/* Handle an error in writing a snapshot or an SSTable, and return it. ENOSPC (J8), ENOMEM and EPROTO only fail that
+ * file; any other error is final, and becomes EIO (R8). */
+int storage_file_error(struct storage *storage, int rc);
+
+/* flush.c */
+
+/* The manifest that comes into force with the snapshot that this node has taken. Log thread. */
+struct manifest storage_flush_manifest(const struct storage *storage);
+/* That snapshot is in force, or was dropped. */
+void storage_flush_end(struct storage *storage);
+
+/* compaction.c */
+
+/* Replace the inputs of a finished compaction by its output. false = the manifest no longer has them. */
+bool storage_compaction_apply(const struct table_compaction *compaction, struct manifest *manifest);
+
+/* scans.c: each returns false if it has nothing to do. */
+bool storage_tables_check_step(struct storage *storage);
+bool storage_tables_read_ahead_step(struct storage *storage, uint64_t cache_bytes);
+
+#endif
