@@ -45,7 +45,7 @@ enum {
     FORMAT(ENTRY, 200, 200),          /* proto/log/entry.h */
     FORMAT(CONFIGURATION, 200, 200),  /* storage/configuration.c */
     FORMAT(BOOTSTRAP, 200, 200),      /* storage/directory/identity.c */
-    FORMAT(SNAPSHOT_STATE, 200, 200), /* statemachine/runner/snapshot.c */
+    FORMAT(SNAPSHOT_STATE, 400, 200), /* statemachine/runner/snapshot.c */
     FORMAT(SESSIONS, 200, 200),       /* statemachine/runner/sessions.c, statemachine/runner/keys.c */
 
     /* Between running processes. PEER_HEADER also covers the fields and the body of its message. */

@@ -8,7 +8,7 @@
  *
  * The shared memory begins with the page, which holds the wake-up flags. The channel follows, with the queues to and
  * from the node, and with the board, which holds the setup and the runner's status. Besides these, the process has
- * only a read-only mapping of the log, and none of the node's files or sockets. */
+ * only read-only mappings of the log and the SSTables, and none of the node's other files or sockets. */
 #include "server/machine_process.h"
 
 #include <fcntl.h>
@@ -19,6 +19,7 @@
 #include <string.h>
 #include <sys/eventfd.h>
 #include <sys/mman.h>
+#include <sys/param.h>
 #include <sys/prctl.h>
 #include <sys/resource.h>
 #include <sys/stat.h>
@@ -32,6 +33,7 @@
 #include "statemachine/runner/crash.h"
 
 static struct machine_page *page;
+static char state_directory[PATH_MAX];
 static struct {
     uint8_t *at;
     size_t bytes;
@@ -135,7 +137,7 @@ static void machine_process_load(struct channel_board *board, const char *direct
      * before plugin_load(), because loading already runs the plugin's constructors. */
     if (!setup->is_unconfined) {
         confinement_guard_pipes();
-        rc = confinement_enter(why, sizeof why);
+        rc = confinement_enter_reading(state_directory, why, sizeof why);
         if (rc != 0) machine_process_fail(board, CAUSE_PROCESS, rc, why);
     }
 
@@ -255,6 +257,23 @@ static bool machine_process_has_grown(void *context)
     return bytes > memory->entry_bytes + limit_bytes / 8;
 }
 
+/* Some kernels and file systems count no blocks, but all count major page faults. */
+static uint64_t machine_process_disk_read_bytes(void *context)
+{
+    enum { BLOCK_BYTES = 512 };
+    struct rusage usage;
+    (void)context;
+
+    if (getrusage(RUSAGE_THREAD, &usage) != 0) return 0;
+    return MAX((uint64_t)usage.ru_inblock * BLOCK_BYTES, (uint64_t)usage.ru_majflt * (uint64_t)getpagesize());
+}
+
+static void machine_process_exit(void *context)
+{
+    (void)context;
+    _exit(1);
+}
+
 void machine_process_main(int argc, char **argv)
 {
     struct memory_limit limit = {0};
@@ -265,7 +284,11 @@ void machine_process_main(int argc, char **argv)
                              .snapshotting = machine_process_snapshotting,
                              .now_ns = page_now_ns,
                              .has_memory = machine_process_has_memory,
-                             .has_grown = machine_process_has_grown};
+                             .has_grown = machine_process_has_grown,
+                             .disk = disk_posix(),
+                             .state_directory = state_directory,
+                             .disk_read_bytes = machine_process_disk_read_bytes,
+                             .exit = machine_process_exit};
     struct stat memory;
     static struct plugin plugin;
     struct runner *runner = NULL;
@@ -289,11 +312,13 @@ void machine_process_main(int argc, char **argv)
 
     /* Map the log before machine_process_load() enters the sandbox. */
     if (log_mapping_open(argv[2], board->setup.map_bytes)) env.log_at = log_mapping_at;
+    snprintf(state_directory, sizeof state_directory, "%s/" MANIFEST_DIRECTORY, argv[2]);
     machine_process_load(board, argv[2], &plugin);
 
     int rc = runner_open(board, &plugin.machine, &env, &runner);
     if (rc == 0 && park_thread_start(&writer, "ls-writer", writer_run, runner) != 0) rc = LOCKSTEP_ENOMEM;
     if (rc != 0) machine_process_fail(board, CAUSE_PROCESS, rc, "");
+    crash_watch_runner(runner);
 
     /* Everything allocated so far belongs to the runner, and is the baseline for the memory limit. */
     page->runner_bytes = limit.runner_bytes = process_memory_read(getpid()).data_bytes;

@@ -122,6 +122,8 @@ struct lockstep_runtime {
     /* For a debugger, between two commands: the whole value of a key in the map, until the next command. false = the
      * key is absent. */
     bool (*find)(void *machine, struct lockstep_bytes key, struct lockstep_bytes *ret_value);
+    /* Since 0.4. Not 0: the runtime keeps its pairs in host->map (host_map.h). */
+    uint64_t uses_map;
 };
 
 #define RUNTIME_NO_METHOD                                                                                              \
@@ -136,6 +138,11 @@ static inline const struct lockstep_runtime *runtime_of(const struct lockstep_ma
 {
     static const struct lockstep_runtime none;
     return table->runtime != NULL ? table->runtime : &none;
+}
+
+static inline bool runtime_uses_map(const struct lockstep_runtime *runtime)
+{
+    return runtime->size > offsetof(struct lockstep_runtime, uses_map) && runtime->uses_map != 0;
 }
 
 /* The author's definition; NULL = the state machine is of another kind. */

@@ -74,11 +74,11 @@ struct array {
 };
 
 /* A map from number to number, with linear probing. Key 0 marks an empty slot. */
-struct pair {
+struct number_pair {
     uint64_t key, value;
 };
-struct map {
-    struct pair *pairs;
+struct number_map {
+    struct number_pair *pairs;
     uint64_t capacity, used;
 };
 
@@ -101,9 +101,9 @@ struct truth {
     struct array chain[SIM_NODES_MAX]; /* uint32_t crc by index: the entries seen on this node, in this incarnation */
     struct raft_configuration configuration; /* the newest that is committed; empty before the first bootstrap */
     raft_index chain_last[SIM_NODES_MAX];
-    struct map attempts; /* payload hash -> allowed copies in the log, minus actual copies */
-    struct map queries;  /* (position, query) -> reply hash */
-    uint64_t cluster_id; /* from the first complete bootstrap record; 0 = none yet */
+    struct number_map attempts; /* payload hash -> allowed copies in the log, minus actual copies */
+    struct number_map queries;  /* (position, query) -> reply hash */
+    uint64_t cluster_id;        /* from the first complete bootstrap record; 0 = none yet */
     uint64_t iterations;
 };
 
@@ -122,12 +122,12 @@ static void *array_item(struct array *array, uint64_t i, size_t bytes)
 #define ITEM(array, i, type) ((type *)array_item(&(array), (i), sizeof(type)))
 
 /* The value for a key, inserted as 0 if absent. The pointer is valid until the next call. */
-static uint64_t *map_find(struct map *map, uint64_t key)
+static uint64_t *map_find(struct number_map *map, uint64_t key)
 {
     if (key == 0) key = 1;
 
     if (2 * map->used >= map->capacity) {
-        struct map old = *map;
+        struct number_map old = *map;
         map->capacity = old.capacity == 0 ? 1024 : 2 * old.capacity;
         map->used = 0;
         map->pairs = calloc(map->capacity, sizeof *map->pairs);
@@ -587,7 +587,7 @@ void checks_forget_from(struct world *world, log_position position)
 
     transfers_forget_from(world, position);
     free(truth->queries.pairs);
-    truth->queries = (struct map){0};
+    truth->queries = (struct number_map){0};
 }
 
 /* Forget all entries after those that the survivor keeps. Their terms, indexes and positions will be used again. */

@@ -613,13 +613,14 @@ void witness_open(struct world *world)
 {
     static const char *const contents[SIM_VERSIONS] = {"version 1", "version 2", "version 3", "version 4", "version 5"};
     /* The kind stays RUNTIME_NONE, so that the node verifies the snapshots, which the witness may falsify. */
-    static struct lockstep_runtime runtime = {.size = sizeof runtime, .answer = witness_answer};
+    static struct lockstep_runtime runtimes[SIM_VERSIONS];
+    struct lockstep_runtime runtime = {.size = sizeof runtime, .answer = witness_answer};
     const struct lockstep_machine *inner = copies_fresh(world->copies, 0);
     runtime.recall_key = runtime_of(inner)->recall_key != NULL ? witness_recall_key : NULL;
 
     struct lockstep_machine table = {
         .size = sizeof table,
-        .abi = inner->abi,
+        .abi = FORMAT_LEVEL_MIN, /* so that clusters of the previous level are upgraded, too */
         .name = inner->name,
         .open = witness_open_machine,
         .close = witness_close_machine,
@@ -628,13 +629,16 @@ void witness_open(struct world *world)
         .query = inner->query != NULL ? witness_query : NULL,
         .hash = witness_hash,
         .restore = witness_restore,
-        .runtime = inner->runtime != NULL ? &runtime : NULL,
         .due_ns = inner->due_ns != NULL ? witness_due_ns : NULL,
     };
 
     for (unsigned version = 0; version < SIM_VERSIONS; version++) {
-        bool spools = copies_fresh(witness_copies(world, version), 0)->snapshot_begin == NULL ||
-                      (world->plan.spools >> version & 1) != 0;
+        const struct lockstep_machine *real = copies_fresh(witness_copies(world, version), 0);
+        runtime.uses_map = runtime_uses_map(runtime_of(real));
+        runtimes[version] = runtime;
+        table.runtime = real->runtime != NULL ? &runtimes[version] : NULL;
+
+        bool spools = real->snapshot_begin == NULL || (world->plan.spools >> version & 1) != 0;
         table.snapshot_begin = spools ? NULL : witness_snapshot_begin;
         table.snapshot_write = spools ? witness_snapshot_spool : witness_snapshot_write;
         table.snapshot_end = spools ? NULL : witness_snapshot_end;

@@ -5,7 +5,7 @@
 
 use std::os::raw::{c_char, c_int, c_void};
 
-pub const LOCKSTEP_MACHINE_ABI: u32 = 200;
+pub const LOCKSTEP_RUNTIME_ABI: u32 = 400;
 pub const LOCKSTEP_EINVAL: c_int = -4;
 pub const LOCKSTEP_METHOD_COMMAND: u32 = 1;
 pub const LOCKSTEP_METHOD_QUERY: u32 = 2;

@@ -43,7 +43,7 @@ impl Export {
     pub const fn of<D: Definition>() -> Self {
         Self {
             size: size_of::<Self>() as u32,
-            abi: ffi::LOCKSTEP_MACHINE_ABI,
+            abi: ffi::LOCKSTEP_RUNTIME_ABI,
             definition: None,
             load: load::<D>,
         }

@@ -17,17 +17,19 @@
 #include "base/bucket.h"
 #include "base/reply.h"
 #include "proto/log/entry.h"
+#include "statemachine/map/map.h"
 #include "statemachine/runtime.h"
 #include "statemachine/runner/mailbox.h"
 #include "statemachine/runner/metrics.h"
 #include "statemachine/runner/service_table.h"
 #include "statemachine/runner/sessions.h"
 #include "storage/configuration.h"
+#include "storage/snapshot/manifest.h"
 
 enum {
     /* Space for two of the longest answers, so that one always fits, even if the queue's end must stay unused. */
     RUNNER_REPLIES_BYTES_MIN = 4 * LOCKSTEP_REPLY_BYTES_MAX,
-    CHANNEL_STATE_BYTES_MAX = 1 << 16, /* of a RECORD_STATE */
+    CHANNEL_STATE_BYTES_MAX = 1 << 16, /* of a RECORD_STATE or a RECORD_MEMTABLE */
     CHANNEL_ECHO_BYTES_MAX = 64,
     CHANNEL_TAGS_MAX = 16384,     /* maximum number of open queries */
     CHANNEL_TEXT_BYTES_MAX = 512, /* of a log line or a reason, with the final 0 */
@@ -58,6 +60,7 @@ struct runner_setup {
     uint64_t snapshot_after_bytes; /* minimum log bytes between snapshots (N1); 0 = only on request */
     uint64_t log_bytes_max;        /* maximum log bytes between snapshots; 0 = no limit */
     uint64_t snapshot_age_ns;      /* maximum log time between snapshots; 0 = no limit */
+    uint64_t memtable_bytes;       /* the first flush needs a memtable of this size; 0 = never */
     /* A suspect follows the entry snapshot_index. If reaching that entry took at least snapshot_worth_ns, the runner
      * pauses there for a snapshot, so that another crash does not repeat the replay (N7). */
     raft_index snapshot_index;
@@ -108,6 +111,7 @@ enum runner_flag {
     RUNNER_HAS_RUNTIME = 256,   /* N5: a runtime compares its hash with the bytes that it writes */
     RUNNER_SPOOLS = 512,        /* N6: the state machine writes its snapshots into memory, between two commands */
     RUNNER_MAPS_LOG = 1024,     /* J9: the runner can read a RECORD_MAPPED_ENTRY */
+    RUNNER_USES_MAP = 2048,     /* DK1: the state machine keeps its pairs in the runner's map */
 };
 
 /* The use of a snapshot, from the least urgent to the most urgent. */
@@ -136,6 +140,13 @@ struct channel_board {
     _Atomic raft_index copied_index;   /* J9: the mapped entries up to this index are in the inbox now */
     _Atomic uint32_t watched;          /* wake the node for new events */
     _Atomic uint32_t application_step; /* enum application_step; the runner writes it, too */
+    _Atomic uint64_t stall_bytes;      /* begin no entry while the memtable has this size; 0 = no limit */
+    /* An offer of SSTables. While manifest_offered equals manifest_taken, the node may fill the next three members,
+     * and then increments manifest_offered. The offer for a snapshot to restore comes before state_ready. */
+    _Atomic uint64_t manifest_offered;
+    struct manifest manifest;
+    uint32_t manifest_crc; /* crc32c() of `manifest` */
+    uint32_t flush_result; /* enum flush_result. After a flush, no snapshot begins until an offer has its result */
     struct runner_setup setup;
 
     /* Written by the runner. */
@@ -153,6 +164,10 @@ struct channel_board {
     _Atomic uint64_t shards; /* the runtime writes these two */
     _Atomic uint32_t served_epochs[BUCKETS];
     _Atomic uint64_t snapshot_interval, apply_ns;
+    _Atomic uint64_t manifest_taken; /* the runner uses no file of an earlier offer any more */
+    _Atomic uint64_t memtable_bytes; /* without a memtable that is being flushed; 0 if none can be flushed */
+    _Atomic uint32_t stalled;        /* commands wait because of stall_bytes */
+    _Atomic uint64_t corrupt_table;  /* with CAUSE_STATE: the unreadable SSTable; UINT64_MAX = unknown; 0 = none */
     struct hash_board hashes, checkpoint, replayed;
     _Atomic raft_index reply_reset_index;
     _Atomic uint64_t writer_steps;  /* odd while the writer thread is in the state machine */
@@ -189,6 +204,7 @@ enum record_type {
     RECORD_LARGE_CHUNK,
     RECORD_LARGE_END,    /* the last chunk */
     RECORD_MAPPED_ENTRY, /* J9: the offset of an entry in data.mdb as a u64, then space for a copy of the entry */
+    RECORD_MEMTABLE,     /* the next bytes of a flush (storage/lsm/record.h); after the last RECORD_STATE */
 };
 
 struct state_begin {
@@ -196,6 +212,8 @@ struct state_begin {
     uint32_t base_crc;      /* channel_base_crc() from the time when that entry was applied */
     uint32_t purpose;       /* enum state_purpose */
     uint64_t spool_ns;      /* N6: how long snapshot_write() has taken before this record */
+    uint32_t flushes;       /* the snapshot has no pairs, and the memtable follows as RECORD_MEMTABLE */
+    struct lsm_sums sums;   /* of the records of that memtable */
 };
 
 struct query_record {

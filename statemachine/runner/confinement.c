@@ -93,7 +93,7 @@ static void environment_erase(void)
 /* --- Landlock --- */
 
 /* Restrict reading to the files that a plugin needs. Returns 0 or an errno. */
-static int landlock_enter(const char *program)
+static int landlock_enter(const char *program, const char *directory)
 {
     /* The loader's files; the process itself, for backtraces; the limits of memory (X11); and the time zones. */
     const char *const readable[] = {"/etc/ld.so.cache",
@@ -110,6 +110,7 @@ static int landlock_enter(const char *program)
                                     "/proc/meminfo",
                                     "/sys/fs/cgroup",
                                     "/usr/share/zoneinfo",
+                                    directory,
                                     program,
                                     program != NULL ? CONFINEMENT_INPUT : NULL};
 
@@ -123,7 +124,9 @@ static int landlock_enter(const char *program)
     int ruleset = (int)syscall(SYS_landlock_create_ruleset, &handled, sizeof handled, 0);
     if (ruleset < 0) return errno;
 
-    for (size_t i = 0; i < COUNT(readable) && readable[i] != NULL; i++) {
+    for (size_t i = 0; i < COUNT(readable); i++) {
+        if (readable[i] == NULL) continue;
+
         const struct landlock_path_beneath_attr rule = {.allowed_access = LANDLOCK_ACCESS_FS_READ_FILE,
                                                         .parent_fd = open(readable[i], O_PATH | O_CLOEXEC)};
         if (rule.parent_fd < 0) continue;
@@ -254,8 +257,9 @@ static void confinement_exit(int status, void *context)
     _exit(status);
 }
 
-/* Apply all restrictions. `program` is the binary that may still be executed, or NULL. Returns 0 or an errno. */
-static int confinement_restrict(const char *program)
+/* Apply all restrictions. `program` is the binary that may still be executed, and `directory` has further files
+ * that may be read; each may be NULL. Returns 0 or an errno. */
+static int confinement_restrict(const char *program, const char *directory)
 {
     struct __user_cap_header_struct header = {.version = _LINUX_CAPABILITY_VERSION_3};
     const struct __user_cap_data_struct none[_LINUX_CAPABILITY_U32S_3] = {{0}};
@@ -274,7 +278,7 @@ static int confinement_restrict(const char *program)
 
     /* Landlock comes first, because the seccomp filter forbids its system calls. */
     int error = prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) == 0 ? 0 : errno;
-    if (error == 0 && host_has_landlock()) error = landlock_enter(program);
+    if (error == 0 && host_has_landlock()) error = landlock_enter(program, directory);
     if (error == 0 && host_has_seccomp()) error = filters_enter(program);
     return error;
 }
@@ -283,7 +287,7 @@ void confinement_execute(const char *const *arguments, size_t memory_bytes)
 {
     /* Set the memory limit last. This forked process may already exceed the limit, and building the filters needs to
      * allocate. */
-    if (confinement_restrict(arguments[0]) != 0) _exit(1);
+    if (confinement_restrict(arguments[0], NULL) != 0) _exit(1);
     (void)setrlimit(RLIMIT_DATA, &(struct rlimit){memory_bytes, memory_bytes});
     (void)execve(arguments[0], (char *const *)(uintptr_t)arguments, (char *[]){NULL});
     _exit(1);
@@ -291,7 +295,12 @@ void confinement_execute(const char *const *arguments, size_t memory_bytes)
 
 int confinement_enter(char *why, size_t why_capacity)
 {
-    int error = confinement_restrict(NULL);
+    return confinement_enter_reading(NULL, why, why_capacity);
+}
+
+int confinement_enter_reading(const char *directory, char *why, size_t why_capacity)
+{
+    int error = confinement_restrict(NULL, directory);
     if (error == 0) return 0;
 
     return text_fail(

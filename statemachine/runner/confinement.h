@@ -26,6 +26,9 @@ bool confinement_is_wanted(void);
  * Returns 0; EIO: the host has rejected, `why` says so, and the caller must not load the file. */
 int confinement_enter(char *why, size_t why_capacity);
 
+/* The same, but the process may also read the present and future files of a directory, which must exist by now. */
+int confinement_enter_reading(const char *directory, char *why, size_t why_capacity);
+
 /* Execute a program that parses untrusted input, under the same confinement; exit on failure. arguments[0] is the
  * program's path. The program may reopen its standard input as CONFINEMENT_INPUT, and may allocate memory_bytes. */
 _Noreturn void confinement_execute(const char *const *arguments, size_t memory_bytes);

@@ -18,6 +18,7 @@ enum { SIGNAL_STACK_BYTES = 64 << 10, UNWOUND_FRAMES_MAX = 1 << 20 /* a corrupt 
 static struct {
     struct channel_board *board;
     const struct plugin *plugin;
+    struct runner *runner;
     char *path;
     struct sigaction inherited[NSIG];
 } watched;
@@ -81,7 +82,9 @@ static void crash_on_crash(int number, siginfo_t *about, void *context)
 {
     mcontext_t *registers = &((ucontext_t *)context)->uc_mcontext;
     mcontext_t at_crash = *registers;
-    (void)about;
+
+    /* A failed read of a mapped file raises SIGBUS, possibly in the state machine's own code. */
+    if (number == SIGBUS && watched.runner != NULL && !is_writer) runner_on_bus_error(watched.runner, about->si_addr);
 
     plugin_rename(watched.plugin, watched.path);
     crash_undo_null_call(registers);
@@ -129,6 +132,11 @@ void crash_watch(struct channel_board *board, const struct plugin *plugin, char 
         (void)sigaction(numbers[i], &on_crash, &watched.inherited[numbers[i]]);
     (void)sigaction(CRASH_SIGNAL_HANG, &on_hang, NULL);
     (void)atexit(crash_record_cause);
+}
+
+void crash_watch_runner(struct runner *runner)
+{
+    watched.runner = runner;
 }
 
 void crash_watch_writer(void)

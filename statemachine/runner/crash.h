@@ -6,8 +6,8 @@
 
 #include <signal.h>
 
-#include "statemachine/runner/channel.h"
 #include "statemachine/runner/plugin.h"
+#include "statemachine/runner/runner.h"
 
 /* At this signal the process records the backtrace of a call that hangs, and continues. */
 #define CRASH_SIGNAL_HANG SIGUSR2
@@ -17,6 +17,9 @@
  * plugin  zeroed; plugin_load() fills it later
  * path    of the plugin, for a core dump. All three pointers must stay valid. */
 void crash_watch(struct channel_board *board, const struct plugin *plugin, char *path);
+
+/* Let this runner decide whether a SIGBUS is an error of the disk; NULL = none does. */
+void crash_watch_runner(struct runner *runner);
 
 /* The calling thread is the writer of snapshots (X8). */
 void crash_watch_writer(void);

@@ -4,7 +4,8 @@
  *   runner.c     applies entries, answers queries, publishes hashes
  *   calls.c      serves the calls of the state machine's service
  *   events.c     passes events and commands to the node, for watchers
- *   snapshot.c   freezes, writes and restores the state */
+ *   snapshot.c   freezes, writes and restores the state
+ *   tables.c     takes manifests, stalls writes, reports unreadable SSTables */
 #ifndef LOCKSTEP_STATEMACHINE_RUNNER_INTERNAL_H
 #define LOCKSTEP_STATEMACHINE_RUNNER_INTERNAL_H
 
@@ -26,6 +27,7 @@ enum {
     QUERIES_A_STEP_MAX = 256,
     /* wake the loop after this many answers, so that the first answers of a slow batch need not wait for its end */
     ANSWERS_A_WAKE = 256,
+    RUNNER_MAP_LEVEL = 400, /* the format level from which a snapshot has sections for the map */
 };
 
 enum { ANSWER_BYTES_MAX = sizeof(struct answer_record) + LOCKSTEP_REPLY_BYTES_MAX + CHANNEL_ECHO_BYTES_MAX };
@@ -101,6 +103,16 @@ struct step_run {
  * -> WRITTEN -> NONE (state machine thread: release the frozen state) */
 enum frozen { FROZEN_NONE, FROZEN_FREEZING, FROZEN_READY, FROZEN_WRITTEN };
 
+struct runner_tables {
+    bool awaits_flush;          /* a flush has begun, and the node has not offered its result yet */
+    bool must_stall;            /* the memtable has reached board->stall_bytes */
+    volatile bool are_changing; /* SSTables are being opened and closed; read by a signal handler */
+    uint64_t file_bytes;        /* of all SSTables */
+
+    /* The last check of env.disk_read_bytes(), the call that made it, and where that call's credit ends (DK15). */
+    uint64_t checked_ns, read_bytes, call, read_bytes_max;
+};
+
 struct runner {
     struct runner_setup setup;
     struct runner_env env;
@@ -111,6 +123,7 @@ struct runner {
     struct lockstep_host services;          /* the functions that the plugin may call */
     pthread_mutex_t lines_lock;             /* both threads write log lines */
     void *machine;                          /* the instance that table.open() returned */
+    struct map *map;                        /* NULL = the state machine keeps its data itself */
 
     /* Only for the state machine thread. */
     bool opened;  /* open() has succeeded, so close() must be called */
@@ -118,11 +131,13 @@ struct runner {
     bool stopped; /* a fault has occurred, and nothing more is applied or answered */
     bool parked;  /* the next entry has an unknown type; queries are still answered */
     bool at_end;  /* the runner has reached the position at which another runner takes over */
+    bool stalled; /* no entry is begun until the memtable has been flushed */
     bool has_refused_metric;
     bool has_pause_limit;        /* the memory limit is still set for a snapshot that pauses commands (X13) */
     log_position pause_position; /* see runner_pause_at() */
     raft_index copied_index;     /* board->copied_index at the start of the run (J9) */
     struct run run;
+    struct runner_tables tables;
     struct lockstep_replies replies; /* given to the state machine's apply */
     struct query_run query;
     char refusal[sizeof RUNTIME_PLAIN + 16]; /* the error for a method call if there is no runtime */
@@ -158,6 +173,8 @@ struct runner {
         struct lockstep_hash state_hash, sessions_hash, reply_hash;
         struct runner_configuration configuration;
         uint32_t format_level;
+        uint32_t flags; /* of the snapshot's head */
+        struct lsm_totals map_totals;
         uint64_t bytes;          /* size of the snapshot; runner_write() sets it at the end */
         const char *failure;     /* why the snapshot cannot be completed; NULL = it can */
         uint64_t sessions_bytes; /* upper bound on the memory needed to copy the sessions */
@@ -207,7 +224,26 @@ void runner_events_add(struct lockstep_replies *replies, const void *name, size_
 /* Record the current command with its answer. */
 void runner_events_add_command(struct runner *runner, const struct reply *answer);
 
+/* tables.c; for the state machine thread */
+/* Create runner->map. ENOMEM. */
+int runner_map_open(struct runner *runner);
+
+/* Whether snapshots have sections for the map. Below RUNNER_MAP_LEVEL, the pairs follow the runtime's bytes. */
+bool runner_stores_map(const struct runner *runner);
+
+/* Take the node's offer of a manifest, if there is one. Call this between runs. A failure stops the runner. */
+void runner_tables_take_offer(struct runner *runner);
+
+/* Whether a snapshot for the disk would flush the memtable now. */
+bool runner_memtable_is_flushed(const struct runner *runner);
+
+/* Show the memtable's size to the node, and begin or end a write stall. Call this between runs. */
+void runner_memtable_publish(struct runner *runner);
+
 /* snapshot.c; for the state machine thread */
+/* Whether the state is the one after a whole entry, as a snapshot for the disk needs it. */
+bool runner_is_between_entries(const struct runner *runner);
+
 /* Restore the snapshot in the inbox, if the setup announces one. A failure stops the runner. */
 void runner_restore(struct runner *runner);
 

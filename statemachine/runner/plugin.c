@@ -42,7 +42,7 @@ enum {
     MACHINE_BYTES_MIN = offsetof(struct lockstep_machine, name),
     DESCRIBE_SECONDS_MAX = 30,
 };
-static_assert(LOCKSTEP_MACHINE_ABI <= FORMAT_LEVEL, "an ABI is a format level");
+static_assert(LOCKSTEP_MACHINE_ABI <= FORMAT_LEVEL && LOCKSTEP_RUNTIME_ABI <= FORMAT_LEVEL, "an ABI is a format level");
 static_assert(offsetof(struct lockstep_machine, definition) == 8, "size and abi come first, for ever");
 static_assert(sizeof(struct lockstep_machine) % sizeof(void *) == 0, "nothing but pointers after them");
 

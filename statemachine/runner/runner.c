@@ -19,7 +19,7 @@
  *
  * A "run" is the work of one runner_work(): consecutive entries of the inbox, which apply() sees as a batch. A run ends
  *   - where the inbox has no further entry, after RUN_ENTRY_BYTES or RUN_NS, at the end that the node has set, or at
- *     a pause;
+ *     a pause or a write stall;
  *   - after a checkpoint or an index that is a multiple of HASH_EVERY (H3), or before an entry of an unknown type;
  *   - before a command if the longest possible reply would not fit into `answers` (H6). The node wakes this thread when
  *     there is space again;
@@ -338,7 +338,7 @@ static void leave_entry(struct runner *runner)
      * runner_snapshot_after() first: that call also advances runner->base. */
     run->complete = runner_snapshot_after(runner, &run->header, run->entry) || run->at_checkpoint ||
                     is_hash_index(runner, run->header.index) || run->bytes >= RUN_ENTRY_BYTES ||
-                    run->spent_ns >= RUN_NS;
+                    run->spent_ns >= RUN_NS || runner->tables.must_stall;
 }
 
 /* Move the cursor to the next command, finishing and entering entries as needed. Returns false if the run has no
@@ -807,7 +807,7 @@ static bool has_entries(struct runner *runner)
 {
     struct mailbox_record record;
     return !runner->stopped && !runner->parked && !runner->at_end && runner->board->paused_index == 0 &&
-           !is_at_pause(runner) && mailbox_peek(&runner->channel.inbox, &record);
+           !runner->stalled && !is_at_pause(runner) && mailbox_peek(&runner->channel.inbox, &record);
 }
 
 /* Apply one run with at most one call of apply(), and publish the progress to the node. The top of this file lists
@@ -834,6 +834,7 @@ static void apply_run(struct runner *runner)
         if (rc != 0) runner_stop(runner, CAUSE_RETURNED, rc, "");
         if (!run->ended) runner_stop(runner, CAUSE_EARLY_RETURN, 0, "");
         runner_publish_due(runner);
+        if (runner->map != NULL) map_tidy(runner->map);
         runner_enter(runner, CALL_NONE);
 
         /* A suspect's answer is still unpublished, and is only released now that apply() has succeeded (H7). */
@@ -999,7 +1000,9 @@ static bool query_publish_next(struct runner *runner)
         place = mailbox_claim(&runner->channel.answers, ANSWER_BYTES_MAX);
     else if (!query_take_next(runner, &place, &reply, &began_ns))
         return false;
-    if (place == NULL) return false;
+
+    /* A query that has met an unreadable SSTable has a wrong result. */
+    if (place == NULL || runner->stopped) return false;
 
     enum record_type type = RECORD_QUERIED;
     if (runner->step.is_pending) {
@@ -1069,10 +1072,12 @@ static void runner_start(struct runner *runner)
     runner_enter(runner, runner->setup.restores ? CALL_RESTORE : CALL_OPEN);
     runner_publish_due(runner);
     runner_enter(runner, CALL_NONE);
+    if (runner->stopped) return;
 
     log_position next = is_within_entry(runner) ? runner->setup.first_position : runner->base.next_position;
     if (runner->base.index != 0) board_set(&runner->board->applied_position, next - 1);
     runner_publish_applied(runner);
+    runner_memtable_publish(runner);
     if (!is_within_entry(runner)) runner_publish_hashes(runner);
 
     snprintf(runner->board->version, sizeof runner->board->version, "%s", runner->table.version);
@@ -1086,6 +1091,7 @@ static void runner_start(struct runner *runner)
     if (runner->env.log_at != NULL) flags |= RUNNER_MAPS_LOG;
     if (runner->runtime->kind == RUNTIME_ENTITIES) flags |= RUNNER_HAS_ENTITIES;
     if (runner->runtime->kind != RUNTIME_NONE) flags |= RUNNER_HAS_RUNTIME;
+    if (runner->map != NULL) flags |= RUNNER_USES_MAP;
     board_flag(runner, flags);
     runner_wake_node(runner);
 }
@@ -1101,6 +1107,7 @@ static void runner_describe_application(struct runner *runner)
     runner_enter(runner, CALL_REPORT);
     if (runner->runtime->report != NULL && !runner->setup.without_report) runner->runtime->report(runner->machine, to);
     runner_enter(runner, CALL_NONE);
+    if (runner->stopped) return;
 
     to->totals.time_ns = runner->base.time_ns;
     to->totals.spent_ns = runner_clock_ns(runner) - began_ns;
@@ -1118,6 +1125,9 @@ bool runner_work(struct runner *runner)
 
     if (runner->board->application_step == APPLICATION_WANTED) runner_describe_application(runner);
     bool more = runner_snapshot_step(runner);
+    if (runner->stopped) return false;
+
+    runner_memtable_publish(runner);
     more |= queries_answer_some(runner);
     if (runner->large_step.is_pending) more |= large_step_pass_chunk(runner);
     if (runner->unannounced > 0) runner_wake_node(runner);
@@ -1209,11 +1219,13 @@ int runner_open(void *memory, const struct lockstep_machine *table, const struct
 
     int rc = sessions_open(&runner->setup.sessions, XXH3_64bits(constants->secret, sizeof constants->secret),
                            &runner->sessions);
+    if (rc == 0 && runtime_uses_map(runner->runtime)) rc = runner_map_open(runner);
     if (rc != 0) {
         runner_close(runner);
         return rc;
     }
 
+    if (runner->map != NULL) runner->services.map = map_face(runner->map);
     *ret = runner;
     return 0;
 }
@@ -1224,6 +1236,7 @@ void runner_close(struct runner *runner)
 
     runner_snapshot_close(runner);
     if (runner->opened) runner->table.close(runner->machine);
+    map_close(runner->map);
     runner_calls_close(runner);
     sessions_close(runner->sessions);
     pthread_mutex_destroy(&runner->lines_lock);

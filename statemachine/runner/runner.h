@@ -43,6 +43,17 @@ struct runner_env {
     /* The address of this offset in a read-only mapping of data.mdb (J9). Only on the state machine thread. May be
      * NULL. */
     const uint8_t *(*log_at)(void *context, uint64_t offset);
+
+    /* Where the SSTables are. May be NULL if no manifest is ever offered. */
+    const struct disk *disk;
+    const char *state_directory;
+
+    /* How much the calling thread has read from the disk, not counting the page cache (DK15). May be NULL. */
+    uint64_t (*disk_read_bytes)(void *context);
+
+    /* Terminate the process, because the map has failed; the fault is on the board. If this is NULL, the current call
+     * continues with wrong results from the map, and its output is dropped. */
+    void (*exit)(void *context);
 };
 
 /* Make a runner; the first runner_work() opens the state machine. `memory` is a prepared channel. The channel and
@@ -56,8 +67,12 @@ void runner_close(struct runner *runner);
  * immediately. */
 bool runner_work(struct runner *runner);
 
-/* Write the frozen state into the channel, if a state is frozen. Equal states give equal bytes. */
+/* Write the frozen state into the channel, if a state is frozen. Equal states give equal bytes, unless only one has
+ * been flushed. Also frees what the map no longer needs. */
 void runner_write(struct runner *runner);
+
+/* For a handler of SIGBUS. If the address is in an SSTable, report that as the fault, and call env->exit. */
+void runner_on_bus_error(struct runner *runner, const void *address);
 
 /* --- for a debugger, between two calls of runner_work(); no node calls these --- */
 
@@ -84,11 +99,15 @@ struct runner_configuration {
     uint8_t bytes[CONFIGURATION_BYTES_MAX];
 };
 
-/* runner_snapshot_peek() never needs more than this many bytes of a snapshot. */
-enum { RUNNER_PEEK_BYTES = 256 + CONFIGURATION_BYTES_MAX };
+/* The functions below never need more than this many bytes of a snapshot. */
+enum { RUNNER_PEEK_BYTES = 256 + CONFIGURATION_BYTES_MAX + sizeof(struct lsm_totals) };
 /* Read the last entry and the checked configuration from the beginning of a snapshot, without a state machine. Any
  * thread. ECORRUPT; EFOREIGN: the snapshot is not of the state machine with this name; EVERSION. */
 int runner_snapshot_peek(const uint8_t *bytes, size_t count, const char *machine, struct entry_base *ret_base,
                          struct runner_configuration *ret_configuration);
+
+/* Read whether a snapshot needs SSTables, and the totals of its map; they are zero if it has no map. Any thread.
+ * ECORRUPT; EVERSION. */
+int runner_snapshot_peek_map(const uint8_t *bytes, size_t count, bool *ret_flushed, struct lsm_totals *ret_totals);
 
 #endif

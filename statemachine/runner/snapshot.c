@@ -16,11 +16,16 @@
  *
  *   a snapshot   head (168 bytes), then sections: {kind u32, zero u32}, then runs {bytes u32, bytes}; a run of 0
  *   bytes ends the section
- *                sections: configuration {index u64, body} · sessions · machine · end
- *   head         0 magic u32  4 crc u32 (bytes 8..)  8 version u32  12 flags u32 (1: the state machine has a hash)
+ *                sections: configuration {index u64, body} · [totals] · sessions · [memtable] · machine · end
+ *   head         0 magic u32  4 crc u32 (bytes 8..)  8 version u32  12 flags u32 (enum head_flag)
  *               16 index  24 term  32 next_position  40 time_ns  48 entry crc u32
  *               52 crc u32 of configuration and sessions
  *               56 state hash  72 sessions' hash  88 reply hash: two u64 each   104 machine's name, ended with zeros
+ *   totals       struct lsm_totals of the whole map
+ *   memtable     records as in storage/lsm/record.h; none if the snapshot flushes them
+ *
+ * At format level 200, a managed state machine's pairs follow its runtime's bytes in the section `machine`. A plugin
+ * that keeps its pairs itself is shown that form, whatever the snapshot has.
  *
  * Sections consist of runs, because the size of the state machine's state is not known in advance.
  * Rules, defined in ../README.md: N1 when-due; N2 content; N4 checked-input; N6 spooled. */
@@ -37,7 +42,6 @@
 
 enum {
     MAGIC = 0x4e53534c, /* "LSSN" */
-    FLAG_HASH = 1,
     CRC_FROM = 8,
     RUN_BYTES_MAX = 1 << 16,
     FREEZE_STEP_BYTES = 256 << 10, /* takes about 50 us of the state machine's time */
@@ -48,7 +52,20 @@ enum {
  * fifth of all bytes written to disk are snapshots (thesis 5.1.2). */
 enum { LOG_PER_SNAPSHOT = 4 };
 
-enum section { SECTION_END, SECTION_CONFIGURATION, SECTION_SESSIONS, SECTION_MACHINE };
+enum section {
+    SECTION_END,
+    SECTION_CONFIGURATION,
+    SECTION_SESSIONS,
+    SECTION_MACHINE,
+    SECTION_TOTALS,
+    SECTION_MEMTABLE
+};
+
+enum head_flag {
+    FLAG_HASH = 1,    /* the state machine has a hash */
+    FLAG_MAP = 2,     /* the snapshot has the sections `totals` and `memtable` */
+    FLAG_FLUSHED = 4, /* SSTables lie below that memtable */
+};
 
 struct head {
     uint32_t magic, crc, version, flags;
@@ -109,6 +126,18 @@ static int apply_configuration(struct runner *runner, raft_index index, const ui
     return 0;
 }
 
+/* The map has only one frozen memtable, so a flush lasts until the node has answered it. */
+static bool snapshot_is_in_progress(const struct runner *runner)
+{
+    return runner->frozen != FROZEN_NONE || runner->tables.awaits_flush;
+}
+
+bool runner_is_between_entries(const struct runner *runner)
+{
+    return !runner->run.in_entry && runner->base.index != 0 &&
+           runner->setup.first_position <= runner->base.next_position;
+}
+
 bool runner_snapshot_after(struct runner *runner, const struct entry_header *header, const uint8_t *entry)
 {
     base_set(runner, entry_base_after(header));
@@ -141,7 +170,7 @@ bool runner_snapshot_after(struct runner *runner, const struct entry_header *hea
      * state now, so that the next runner does not have to repeat that replay (N7). */
     bool precedes_suspect =
         header->index == runner->setup.snapshot_index && unsaved_ns >= runner->setup.snapshot_worth_ns;
-    runner->snapshot_due = runner->setup.snapshot_after_bytes != 0 && runner->frozen == FROZEN_NONE &&
+    runner->snapshot_due = runner->setup.snapshot_after_bytes != 0 && !snapshot_is_in_progress(runner) &&
                            ((is_due && board->snapshot_allowed) || precedes_suspect);
     return runner->snapshot_due;
 }
@@ -154,9 +183,7 @@ bool runner_snapshot_after(struct runner *runner, const struct entry_header *hea
 static enum state_purpose purpose_take(struct runner *runner)
 {
     uint32_t wanted = runner->board->snapshot_wanted;
-    bool is_between_entries =
-        !runner->run.in_entry && runner->base.index != 0 && runner->setup.first_position <= runner->base.next_position;
-    bool possible = wanted == STATE_FOR_SUCCESSOR || is_between_entries;
+    bool possible = wanted == STATE_FOR_SUCCESSOR || runner_is_between_entries(runner);
 
     /* The node may replace its request concurrently. Clear only the request that was read. */
     if (wanted != STATE_UNWANTED && possible &&
@@ -176,6 +203,7 @@ static void frozen_hand_over(struct runner *runner)
 }
 
 #define SNAPSHOT_WRITE_FAILED "snapshot_write() returned an error"
+#define MAP_WRITE_FAILED      "out of memory while writing the map"
 
 /* The writer that snapshot_write() gets if the state machine has no snapshot_begin(). It buffers the output in
  * memory, so that commands do not wait for the disk or the network (N6). */
@@ -227,6 +255,24 @@ static const char *freeze_machine(struct runner *runner)
     return runner->machine_is_frozen ? NULL : "snapshot_begin() returned an error";
 }
 
+/* Preserve the map for the writer thread. Only a snapshot for the disk flushes. Any other carries the memtable, and
+ * its reader opens the same SSTables (DK13). Returns NULL on success, or the reason for the failure. */
+static const char *freeze_map(struct runner *runner)
+{
+    struct state_begin *begin = &runner->frozen_info.begin;
+    const bool flushes = begin->purpose == STATE_FOR_STORAGE && runner_memtable_is_flushed(runner);
+    if (map_freeze(runner->map, flushes) != 0) return "out of memory while freezing the map";
+
+    runner->frozen_info.map_totals = map_all_totals(runner->map);
+    if (runner_stores_map(runner)) runner->frozen_info.flags |= FLAG_MAP;
+    if (flushes || map_has_tables(runner->map)) runner->frozen_info.flags |= FLAG_FLUSHED;
+
+    runner->tables.awaits_flush = flushes;
+    begin->flushes = flushes;
+    begin->sums = *map_frozen_sums(runner->map);
+    return NULL;
+}
+
 void runner_snapshot_set_limit(struct runner *runner)
 {
     runner->has_pause_limit = runner->board->paused_index != 0;
@@ -253,6 +299,7 @@ static void freeze(struct runner *runner, enum state_purpose purpose)
     runner->frozen_info.begin =
         (struct state_begin){.base = runner->base, .base_crc = runner->base_crc, .purpose = purpose};
     runner->frozen_info.bytes = 0;
+    runner->frozen_info.flags = runner->table.hash != NULL ? FLAG_HASH : 0;
     runner->frozen_info.configuration = runner->configuration;
     runner->frozen_info.format_level = runner->format_level;
     runner->frozen_info.reply_hash = runner->reply_hash;
@@ -264,6 +311,7 @@ static void freeze(struct runner *runner, enum state_purpose purpose)
     runner_enter(runner, CALL_SNAPSHOT);
     const char *failure = freeze_machine(runner);
     runner_enter(runner, CALL_NONE);
+    if (failure == NULL && runner->map != NULL) failure = freeze_map(runner);
     if (failure == NULL && sessions_freeze(runner->sessions) != 0) failure = "out of memory while copying the sessions";
     runner->frozen_info.failure = failure;
     if (failure == NULL) {
@@ -296,6 +344,7 @@ static void frozen_release(struct runner *runner)
     if (was_frozen) runner->table.snapshot_end(runner->machine, runner->frozen_machine);
     runner_enter(runner, CALL_NONE);
 
+    if (runner->map != NULL) map_thaw(runner->map);
     spool_drain(&runner->spool, NULL); /* not empty if the snapshot was never written */
     runner->has_pause_limit = false;
     if (runner->env.snapshotting != NULL) runner->env.snapshotting(runner->env.context, false, 0);
@@ -311,7 +360,10 @@ bool runner_snapshot_step(struct runner *runner)
         frozen_release(runner);
     }
 
-    enum state_purpose purpose = runner->frozen == FROZEN_NONE ? purpose_take(runner) : STATE_UNWANTED;
+    if (!runner->stopped) runner_tables_take_offer(runner);
+    if (runner->stopped) return false;
+
+    enum state_purpose purpose = snapshot_is_in_progress(runner) ? STATE_UNWANTED : purpose_take(runner);
     if (purpose != STATE_UNWANTED) freeze(runner, purpose);
 
     if (runner->frozen != FROZEN_FREEZING) return false;
@@ -333,6 +385,7 @@ struct sink {
     struct runner *runner;
     uint64_t written; /* total bytes sent to the node */
     uint32_t held;    /* bytes buffered for the current run */
+    bool flushes;     /* the snapshot is complete, and the bytes are those of the flushed memtable */
     uint8_t bytes[RUN_BYTES_MAX];
 };
 static_assert((int)RUN_BYTES_MAX <= (int)CHANNEL_STATE_BYTES_MAX, "a run fits into a record");
@@ -360,8 +413,13 @@ static void sink_send(struct sink *sink, const void *bytes, size_t count)
 static void sink_flush_run(struct sink *sink)
 {
     if (sink->held == 0) return;
-    sink_send(sink, &sink->held, sizeof sink->held);
-    sink_send(sink, sink->bytes, sink->held);
+
+    if (sink->flushes) {
+        state_put(sink->runner, RECORD_MEMTABLE, sink->bytes, sink->held);
+    } else {
+        sink_send(sink, &sink->held, sizeof sink->held);
+        sink_send(sink, sink->bytes, sink->held);
+    }
     sink->held = 0;
 }
 
@@ -371,6 +429,14 @@ static int sink_write(struct lockstep_writer *writer, const void *bytes, size_t 
 {
     struct sink *sink = (struct sink *)(void *)writer;
     const uint8_t *from = bytes;
+
+    /* Fast path: most writes are short, and do not fill the run. */
+    if (count < sizeof sink->bytes - sink->held) {
+        sink->held += (uint32_t)count;
+        copy_bytes(sink->bytes + sink->held - count, bytes, count);
+        return 0;
+    }
+
     while (count > 0) {
         size_t capacity = sizeof sink->bytes - sink->held;
         size_t copied = count < capacity ? count : capacity;
@@ -397,16 +463,15 @@ static void section_end(struct sink *sink)
     sink_send(sink, &none, sizeof none);
 }
 
-/* Write the header and all sections of the frozen state. Returns 0, or the error from the state machine's
- * snapshot_write(). */
-static int state_write(struct runner *runner, struct sink *sink)
+/* Write the header and all sections of the frozen state. Returns NULL on success, or the reason for the failure. */
+static const char *state_write(struct runner *runner, struct sink *sink)
 {
     const struct entry_base *base = &runner->frozen_info.begin.base;
     const struct runner_configuration *configuration = &runner->frozen_info.configuration;
     struct head head = {
         .magic = MAGIC,
         .version = FORMAT_WRITTEN(SNAPSHOT_STATE, runner->frozen_info.format_level),
-        .flags = runner->table.hash != NULL ? FLAG_HASH : 0,
+        .flags = runner->frozen_info.flags,
         .index = base->index,
         .term = base->term,
         .next_position = base->next_position,
@@ -427,25 +492,55 @@ static int state_write(struct runner *runner, struct sink *sink)
     sink_write(&sink->face, configuration->bytes, configuration->count);
     section_end(sink);
 
+    /* The totals come early, for runner_snapshot_peek_map(). */
+    const bool has_map = (head.flags & FLAG_MAP) != 0;
+    if (has_map) {
+        section_begin(sink, SECTION_TOTALS);
+        sink_write(&sink->face, &runner->frozen_info.map_totals, sizeof runner->frozen_info.map_totals);
+        section_end(sink);
+    }
+
     section_begin(sink, SECTION_SESSIONS);
     sink_write(&sink->face, runner->frozen_sessions, runner->frozen_sessions_bytes);
     section_end(sink);
+
+    if (has_map) {
+        section_begin(sink, SECTION_MEMTABLE);
+        if (!runner->frozen_info.begin.flushes && map_write(runner->map, MAP_AS_RECORDS, &sink->face) != 0)
+            return MAP_WRITE_FAILED;
+        section_end(sink);
+    }
 
     section_begin(sink, SECTION_MACHINE);
     spool_drain(&runner->spool, &sink->face); /* empty if the state machine has frozen its state */
     if (runner->machine_is_frozen) {
         int rc = runner->table.snapshot_write(runner->machine, runner->frozen_machine, &sink->face);
-        if (rc != 0) return rc;
+        if (rc != 0) return SNAPSHOT_WRITE_FAILED;
     }
+    if (runner->map != NULL && !has_map && map_write(runner->map, MAP_AS_PAIRS, &sink->face) != 0)
+        return MAP_WRITE_FAILED;
     section_end(sink);
 
     section_begin(sink, SECTION_END);
     runner->frozen_info.bytes = sink->written;
-    return 0;
+    return NULL;
+}
+
+/* Send the memtable after the snapshot. Returns like state_write(). */
+static const char *state_write_flush(struct runner *runner, struct sink *sink)
+{
+    sink->flushes = true;
+    if (map_write(runner->map, MAP_AS_RECORDS, &sink->face) != 0) return MAP_WRITE_FAILED;
+
+    sink_flush_run(sink);
+    return NULL;
 }
 
 void runner_write(struct runner *runner)
 {
+    /* A plugin that keeps its pairs itself has a map only during its restore, and leaves no garbage. */
+    if (runtime_uses_map(runner->runtime)) map_collect(runner->map);
+
     /* acquire: pairs with the release in frozen_hand_over() */
     if (atomic_load_explicit(&runner->frozen, memory_order_acquire) != FROZEN_READY) return;
     tsan_acquire(&runner->frozen);
@@ -455,7 +550,8 @@ void runner_write(struct runner *runner)
     state_put(runner, RECORD_STATE_BEGIN, &runner->frozen_info.begin, sizeof runner->frozen_info.begin);
 
     const char *failure = runner->frozen_info.failure;
-    if (failure == NULL && state_write(runner, &sink) != 0) failure = SNAPSHOT_WRITE_FAILED;
+    if (failure == NULL) failure = state_write(runner, &sink);
+    if (failure == NULL && runner->frozen_info.begin.flushes) failure = state_write_flush(runner, &sink);
     if (failure == NULL)
         state_put(runner, RECORD_STATE_END, NULL, 0);
     else
@@ -481,6 +577,7 @@ struct source {
     uint64_t taken;                   /* total bytes consumed */
     uint32_t run_left;                /* unread bytes of the current run */
     bool ended;                       /* the run of 0 bytes was read */
+    struct map_cursor pairs;          /* see source_read_with_pairs() */
     char why[CHANNEL_TEXT_BYTES_MAX]; /* the state machine's reason for an error */
 };
 
@@ -562,6 +659,22 @@ static int source_read(struct lockstep_reader *reader, void *to, size_t capacity
     return 0;
 }
 
+/* Implements lockstep_reader.read for a plugin that keeps its pairs itself: the map's pairs follow the section. */
+static int source_read_with_pairs(struct lockstep_reader *reader, void *to, size_t capacity, size_t *ret_count)
+{
+    struct source *source = (struct source *)(void *)reader;
+    struct runner *runner = source->runner;
+    const int rc = source_read(reader, to, capacity, ret_count);
+    if (rc != 0 || !source->ended) return rc;
+
+    *ret_count = map_cursor_read(runner->map, &source->pairs, to, capacity);
+    source->taken += *ret_count;
+    if (*ret_count > 0) runner->services.progress(runner);
+
+    if (runner->stopped) source->error = LOCKSTEP_ECORRUPT;
+    return source->error;
+}
+
 static void source_explain(struct lockstep_reader *reader, const char *why)
 {
     struct source *source = (struct source *)(void *)reader;
@@ -575,7 +688,7 @@ static bool section_open(struct source *source, enum section kind)
     uint32_t words[2];
     if (!source_take(source, words, sizeof words)) return false;
 
-    if (words[0] > SECTION_MACHINE)
+    if (words[0] > SECTION_MEMTABLE)
         source->error = LOCKSTEP_EVERSION;
     else if (words[0] != kind || words[1] != 0)
         source->error = LOCKSTEP_ECORRUPT;
@@ -591,7 +704,7 @@ static bool section_close(struct source *source)
 {
     uint8_t more;
     size_t count = 0;
-    if (source->error == 0 && !source->ended) (void)source_read(&source->face, &more, 1, &count);
+    if (source->error == 0) (void)source->face.read(&source->face, &more, 1, &count);
     if (source->error == 0 && count != 0) source->error = LOCKSTEP_ECORRUPT;
     return source->error == 0;
 }
@@ -626,6 +739,17 @@ static bool read_configuration(struct source *source, struct runner_configuratio
     return true;
 }
 
+static bool read_totals(struct source *source, const struct head *head, struct lsm_totals *ret)
+{
+    size_t count = 0;
+    memset(ret, 0, sizeof *ret);
+    if ((head->flags & FLAG_MAP) == 0) return true;
+
+    if (section_open(source, SECTION_TOTALS) && section_bytes(source, ret, sizeof *ret, &count) && count != sizeof *ret)
+        source->error = LOCKSTEP_ECORRUPT;
+    return source->error == 0;
+}
+
 /* Read and restore the sessions. `crc` is the checksum of the configuration, and extending it over the sessions must
  * give `parts_crc`.
  *
@@ -655,11 +779,34 @@ static bool read_sessions(struct source *source, struct sessions *sessions, uint
     return source->error == 0;
 }
 
+/* Replace the pairs that open() has put by those of the snapshot (DK2). A plugin that keeps its pairs itself needs a
+ * map, too, until it has read them. */
+static int read_map(struct runner *runner, struct source *source, const struct head *head,
+                    const struct lsm_totals *totals)
+{
+    int rc = runner->map != NULL ? map_clear(runner->map) : 0;
+    if (rc != 0 || (head->flags & FLAG_MAP) == 0) return rc;
+
+    if (runner->map == NULL) rc = runner_map_open(runner);
+    if (rc != 0) return rc;
+
+    runner_tables_take_offer(runner);
+    const bool is_flushed = (head->flags & FLAG_FLUSHED) != 0;
+    if (runner->stopped || map_has_tables(runner->map) != is_flushed) return LOCKSTEP_ECORRUPT;
+
+    if (!section_open(source, SECTION_MEMTABLE)) return source->error;
+    return map_read(runner->map, &source->face, totals);
+}
+
 /* Let the state machine restore itself from its section. An error from restore() is blamed on the state machine only
  * if all reads succeeded; otherwise the snapshot is at fault. */
 static bool read_machine(struct runner *runner, struct source *source)
 {
     if (!section_open(source, SECTION_MACHINE)) return false;
+
+    const bool takes_pairs = runner->map != NULL && !runtime_uses_map(runner->runtime);
+    if (takes_pairs) source->face.read = source_read_with_pairs;
+
     int rc = runner->table.restore(runner->machine, &source->face);
     if (source->error == 0 && rc != 0) {
         runner_stop(runner, CAUSE_RETURNED, rc, source->why);
@@ -673,15 +820,19 @@ static bool hashes_equal(struct lockstep_hash a, struct lockstep_hash b)
     return a.low == b.low && a.high == b.high;
 }
 
-/* Read and check the head. */
+/* Read and check the head. A `machine` of NULL accepts any name. */
 static int read_state_head(struct source *source, const char *machine, struct head *head)
 {
     if (!source_take(source, head, sizeof *head)) return source->error;
     if (head->magic != MAGIC || head->crc != state_head_crc(head)) return LOCKSTEP_ECORRUPT;
-    if (!FORMAT_IS_READ(SNAPSHOT_STATE, head->version) || (head->flags & ~(uint32_t)FLAG_HASH) != 0)
+
+    const bool is_known = head->version == FORMAT_LEVEL_FIRST || head->version >= RUNNER_MAP_LEVEL;
+    const uint32_t flags = head->version >= RUNNER_MAP_LEVEL ? FLAG_HASH | FLAG_MAP | FLAG_FLUSHED : FLAG_HASH;
+    if (!is_known || !FORMAT_IS_READ(SNAPSHOT_STATE, head->version) || (head->flags & ~flags) != 0)
         return LOCKSTEP_EVERSION;
     if (head->machine[sizeof head->machine - 1] != 0 || head->index == 0) return LOCKSTEP_ECORRUPT;
-    return strcmp(head->machine, machine) == 0 ? 0 : LOCKSTEP_EFOREIGN;
+    if ((head->flags & (FLAG_MAP | FLAG_FLUSHED)) == FLAG_FLUSHED) return LOCKSTEP_ECORRUPT;
+    return machine == NULL || strcmp(head->machine, machine) == 0 ? 0 : LOCKSTEP_EFOREIGN;
 }
 
 static struct entry_base state_head_base(const struct head *head)
@@ -692,7 +843,7 @@ static struct entry_base state_head_base(const struct head *head)
 int runner_snapshot_peek(const uint8_t *bytes, size_t count, const char *machine, struct entry_base *ret_base,
                          struct runner_configuration *ret_configuration)
 {
-    struct source source = {.at = bytes, .left = count};
+    struct source source = {.face.read = source_read, .at = bytes, .left = count};
     struct configuration checked;
     struct head head;
     int rc = read_state_head(&source, machine, &head);
@@ -704,6 +855,19 @@ int runner_snapshot_peek(const uint8_t *bytes, size_t count, const char *machine
     if (ret_configuration->index == 0) return 0;
 
     return configuration_read(ret_configuration->bytes, ret_configuration->count, &checked);
+}
+
+int runner_snapshot_peek_map(const uint8_t *bytes, size_t count, bool *ret_flushed, struct lsm_totals *ret_totals)
+{
+    struct source source = {.face.read = source_read, .at = bytes, .left = count};
+    struct runner_configuration configuration;
+    struct head head;
+    const int rc = read_state_head(&source, NULL, &head);
+    if (rc != 0) return rc;
+    if (!read_configuration(&source, &configuration) || !read_totals(&source, &head, ret_totals)) return source.error;
+
+    *ret_flushed = (head.flags & FLAG_FLUSHED) != 0;
+    return 0;
 }
 
 /* Restore all sections. *ret_why always describes the stage in progress, and so explains any error.
@@ -728,10 +892,19 @@ static int read_state(struct runner *runner, struct source *source, const char *
         rc = apply_configuration(runner, configuration.index, configuration.bytes, configuration.count);
     if (rc != 0) return rc;
 
+    *ret_why = "the totals of its map are invalid";
+    struct lsm_totals totals;
+    if (!read_totals(source, &head, &totals)) return source->error;
+
     *ret_why = "its sessions are invalid";
     if (!read_sessions(source, runner->sessions, configuration_crc(&configuration), head.parts_crc))
         return source->error;
     if (!hashes_equal(sessions_hash(runner->sessions), head.sessions_hash)) return LOCKSTEP_ECORRUPT;
+
+    *ret_why = "its map cannot be loaded";
+    rc = read_map(runner, source, &head, &totals);
+    if (rc == LOCKSTEP_ENOMEM) runner_stop(runner, CAUSE_RETURNED, rc, ""); /* the snapshot is not at fault (X11) */
+    if (rc != 0) return rc;
 
     *ret_why = "restore() must read exactly the bytes that snapshot_write() wrote";
     if (!read_machine(runner, source)) return source->error;
@@ -760,6 +933,11 @@ void runner_restore(struct runner *runner)
     const char *why = "";
     int rc = runner->setup.restores ? read_state(runner, &source, &why) : 0;
     if (rc != 0) runner_stop(runner, CAUSE_STATE, rc, why);
+
+    if (!runtime_uses_map(runner->runtime)) {
+        map_close(runner->map);
+        runner->map = NULL;
+    }
 
     runner_enter(runner, CALL_NONE);
     (void)mailbox_release(&runner->channel.inbox); /* the end of the start wakes the node anyway */

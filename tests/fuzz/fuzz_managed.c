@@ -7,6 +7,7 @@
 #include <sys/param.h>
 
 #include "base/assert.h"
+#include "statemachine/map/map_internal.h"
 #include "statemachine/runtime/managed/managed_internal.h"
 #include "tests/fuzz/input.h"
 #include "tests/support/direct.h"
@@ -138,8 +139,8 @@ static struct managed_call *the_call(void)
 
 static void check_tree(void)
 {
-    tree_check(the_call()->tree);
-    lk_assert(memcmp(tree_totals(the_call()->tree), &model.totals, sizeof model.totals) == 0);
+    tree_check(layers_only_tree(machine.map->layers, MANAGED_PAIRS));
+    lk_assert(memcmp(the_call()->totals[MANAGED_PAIRS], &model.totals, sizeof model.totals) == 0);
 }
 
 static void check_value(struct lockstep_bytes value, uint8_t expected)
@@ -167,7 +168,7 @@ static void check_frozen(void)
     if (frozen == NULL) return;
     struct comparison comparison = {{.size = sizeof comparison.face, .write = comparison_write},
                                     model_snapshot(&frozen_model)};
-    lk_assert(table.snapshot_write(machine.machine, frozen, &comparison.face) == 0);
+    lk_assert(direct_write(&machine, frozen, &comparison.face) == 0);
     lk_assert(comparison.left.count == 0);
 }
 
@@ -312,7 +313,7 @@ static void count_event(struct lockstep_replies *replies, const void *name, size
 
 static void play_freeze_or_thaw(void)
 {
-    if (frozen != NULL) table.snapshot_end(machine.machine, frozen);
+    if (frozen != NULL) direct_thaw(&machine, frozen);
     frozen = frozen == NULL ? direct_freeze(&machine) : NULL;
     frozen_model = model;
 }
@@ -353,7 +354,7 @@ static void play_command(void)
     if (machine.code != 0) model = before;
     if (!lacks_memory) return;
     lk_assert(machine.outcome == LOCKSTEP_FATAL);
-    tree_check(the_call()->tree);
+    tree_check(layers_only_tree(machine.map->layers, MANAGED_PAIRS));
     check_frozen(); /* the writer's thread goes on until the process ends */
     machine_close();
     machine_open(0);

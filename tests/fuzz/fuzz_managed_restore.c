@@ -5,6 +5,7 @@
 #include <stdlib.h>
 
 #include "base/assert.h"
+#include "statemachine/map/map_internal.h"
 #include "statemachine/runtime/managed/managed_internal.h"
 #include "tests/fuzz/input.h"
 #include "tests/support/direct.h"
@@ -32,7 +33,7 @@ static bool snapshot_make(struct input input, bool is_rows, struct buffer *to)
         memcpy(pair->bytes, input.at, count);
         tree_totals_add(&totals, pair);
         lk_assert(buffer_append(to, pair, pair_bytes(pair)));
-        is_sound = is_sound && (!is_rows || key.count == 0 || managed_row_fits(pair));
+        is_sound = is_sound && (!is_rows || key.count == 0 || managed_row_fits(key, pair->value_bytes));
         free(pair);
         is_sound = is_sound && key.count <= LOCKSTEP_STATE_KEY_BYTES_MAX && tree_compare_keys(last, key) < 0;
         last = key;
@@ -68,8 +69,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
     lk_assert((rc == LOCKSTEP_ENOMEM) == lacks_memory);
     lk_assert((rc == 0) == (is_sound && !lacks_memory));
     lk_assert(rc == 0 || lacks_memory || machine.reply[0] != 0); /* the operator gets a reason */
-    const struct tree *map = ((struct managed *)machine.machine)->call.tree;
-    if (map != NULL) tree_check(map);
+    tree_check(layers_only_tree(machine.map->layers, MANAGED_PAIRS));
     if (rc == 0) {
         uint8_t *again = direct_snapshot(&machine, &count);
         lk_assert(count == buffer_count(&snapshot));

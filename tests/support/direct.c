@@ -7,6 +7,7 @@
 
 #include "base/assert.h"
 #include "lockstep/errors.h"
+#include "statemachine/map/map.h"
 #include "statemachine/records/json.h"
 #include "statemachine/runtime.h"
 
@@ -72,6 +73,10 @@ void direct_open(struct direct *direct, const struct lockstep_machine *table)
                                           .secret = secret};
     direct->batch = (struct lockstep_batch){.size = sizeof direct->batch, .next = take};
     direct->replies = (struct lockstep_replies){.size = sizeof direct->replies, .answer = answer};
+    if (runtime_uses_map(runtime_of(table))) {
+        lk_assert(map_open(&(struct map_env){.host = &direct->host}, &direct->map) == 0);
+        direct->host.map = map_face(direct->map);
+    }
     int rc = table->open(&direct->host, &direct->machine);
     lk_assert(rc == 0);
 }
@@ -79,6 +84,7 @@ void direct_open(struct direct *direct, const struct lockstep_machine *table)
 void direct_close(struct direct *direct)
 {
     direct->table->close(direct->machine);
+    map_close(direct->map);
 }
 
 /* Copy the bytes to an odd address at the very end of a new buffer. The caller frees *ret_buffer. */
@@ -279,16 +285,29 @@ void *direct_freeze(struct direct *direct)
 {
     void *frozen = NULL;
     int rc = direct->table->snapshot_begin != NULL ? direct->table->snapshot_begin(direct->machine, &frozen) : 0;
+    if (rc == 0 && direct->map != NULL) rc = map_freeze(direct->map, false);
     lk_assert(rc == 0);
     return frozen;
+}
+
+int direct_write(struct direct *direct, void *frozen, struct lockstep_writer *writer)
+{
+    const int rc = direct->table->snapshot_write(direct->machine, frozen, writer);
+    return rc == 0 && direct->map != NULL ? map_write(direct->map, MAP_AS_PAIRS, writer) : rc;
+}
+
+void direct_thaw(struct direct *direct, void *frozen)
+{
+    if (direct->table->snapshot_end != NULL) direct->table->snapshot_end(direct->machine, frozen);
+    if (direct->map != NULL) map_thaw(direct->map);
 }
 
 uint8_t *direct_frozen_bytes(struct direct *direct, void *frozen, size_t *ret_bytes)
 {
     struct sink sink = {.face = {.size = sizeof sink.face, .write = sink_write}};
-    int rc = direct->table->snapshot_write(direct->machine, frozen, &sink.face);
+    int rc = direct_write(direct, frozen, &sink.face);
     lk_assert(rc == 0);
-    if (direct->table->snapshot_end != NULL) direct->table->snapshot_end(direct->machine, frozen);
+    direct_thaw(direct, frozen);
     *ret_bytes = sink.count;
     return sink.bytes;
 }
@@ -334,5 +353,6 @@ int direct_restore(struct direct *direct, const uint8_t *bytes, size_t count, si
         .at = bytes,
         .left = count,
         .chunk = chunk};
-    return direct->table->restore(direct->machine, &source.face);
+    const int rc = direct->map != NULL ? map_clear(direct->map) : 0;
+    return rc != 0 ? rc : direct->table->restore(direct->machine, &source.face);
 }

@@ -16,6 +16,7 @@ struct direct {
     const struct lockstep_machine *table;
     void *machine;
     struct lockstep_host host;
+    struct map *map;   /* NULL = the machine uses none */
     uint64_t position; /* of the last command; one entry a command */
     uint64_t time_ns;  /* of the next commands; 0 = a microsecond for each position */
     uint64_t resumed_ns;
@@ -53,6 +54,9 @@ struct lockstep_hash direct_hash(struct direct *direct);
 uint8_t *direct_snapshot(struct direct *direct, size_t *ret_bytes);
 /* Take a snapshot in two steps: freeze the state, then write the frozen state out and release it. */
 void *direct_freeze(struct direct *direct);
+/* Write a frozen state as at format level 200: the map's pairs follow the machine's bytes. */
+int direct_write(struct direct *direct, void *frozen, struct lockstep_writer *writer);
+void direct_thaw(struct direct *direct, void *frozen);
 uint8_t *direct_frozen_bytes(struct direct *direct, void *frozen, size_t *ret_bytes);
 /* Restore into a newly opened machine, in chunks of at most `chunk` bytes. Returns the result of restore; the
  * machine's explanation becomes the reply. */

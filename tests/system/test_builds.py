@@ -203,6 +203,15 @@ class Upgrade(Case):
         node.program = self.new.path
         node.start()
 
+    def to_new_plugin_and_back(self, name):
+        """Each restore compares the pairs with the hashes that the other release's runtime has written."""
+        self.clusters[0].ready()
+        for words, program in ((["--configured"], self.new), ([self.old.build / f"{name}.so"], self.old)):
+            self.ask("machine", "upgrade", *words)
+            active = json.loads(self.ask("machine", "versions", "-o", "json"))["active"]
+            self.assertEqual(active["runtime"], f"managed {program.facts['version']}")
+            self.goes_on()
+
     def check_equal(self):
         for cluster in self.clusters:
             cluster.wait_equal()
@@ -242,12 +251,17 @@ class Kv(Upgrade):
             Load(self, [*self.old.python, "-c", KV_CLIENT, self.reach()[1]], "", counts_on),
         ]
         self.forward_back_forward_and_finalize()
-        cluster.ready()
-        self.ask("machine", "upgrade", "--configured")
-        self.goes_on()
+        self.to_new_plugin_and_back("kv")
         counts = [load.finish() for load in self.loads]
         self.assertEqual([int(self.ask("query", f"get {key}")) for key in ("count", "keyed")], counts)
         self.check_equal()
+
+        before = cluster.leader().status_now().state_hash
+        self.assertTrue(before)
+        for plugin in ("--configured", self.old.build / "kv.so"):
+            self.ask("machine", "upgrade", plugin)
+            self.check_equal()
+            self.assertEqual(cluster.leader().status_now().state_hash, before)
         say(f"{counts} commands, none lost or refused")
 
     def test_a_machine_that_only_the_new_program_loads_waits_for_the_level(self):
@@ -301,6 +315,7 @@ class Etcd(Upgrade):
         self.addCleanup(self.clients.close)
         self.addCleanup(self.probe.close)
         self.forward_back_forward_and_finalize()
+        self.to_new_plugin_and_back("etcd-api")
         self.clients.wait_for_every_node()
         until(lambda: not self.probe.call("Lease/LeaseLeases").leases, settings.timeout(30), "all leases end")
         last_revision = self.clients.finish()

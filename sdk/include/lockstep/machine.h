@@ -42,8 +42,10 @@
 extern "C" {
 #endif
 
-/* The oldest release that runs a plugin built with this header: 10000 * major + 100 * minor. */
+/* The oldest release that runs a plugin built with this header: 10000 * major + 100 * minor. The first number is for
+ * a plain state machine, and the second for one with a runtime. */
 #define LOCKSTEP_MACHINE_ABI    200
+#define LOCKSTEP_RUNTIME_ABI    400
 #define LOCKSTEP_MACHINE_SYMBOL "lockstep_machine"
 
 /* The longest reply. This limit is fixed, not a setting: with different limits, nodes could give different replies. */
@@ -176,6 +178,8 @@ struct lockstep_replies {
     const char *client;
 };
 
+struct lockstep_map; /* belongs to lockstep */
+
 /* Functions that lockstep offers to the state machine. Valid until close() returns. */
 struct lockstep_host {
     uint32_t size;
@@ -209,6 +213,9 @@ struct lockstep_host {
 
     /* The cluster's id now, as in struct lockstep_command. For queries; no command may depend on the result. */
     uint64_t (*cluster_id)(void *context);
+
+    /* Since 0.4. The ordered map in which a runtime keeps the state. NULL for a plain state machine. */
+    struct lockstep_map *map;
 };
 
 /* 128 bits that stand for the whole state. Equal states must have equal hashes on every host; different states
@@ -337,7 +344,7 @@ __attribute__((visibility("hidden"))) int lockstep_entities_load(const void *def
 
 #define LOCKSTEP_WITH_RUNTIME(its_load, its_definition)                                                                \
     const struct lockstep_machine lockstep_machine = {.size = sizeof(struct lockstep_machine),                         \
-                                                      .abi = LOCKSTEP_MACHINE_ABI,                                     \
+                                                      .abi = LOCKSTEP_RUNTIME_ABI,                                     \
                                                       .definition = &(its_definition),                                 \
                                                       .load = (its_load)}
 

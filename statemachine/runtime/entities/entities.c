@@ -445,7 +445,7 @@ struct lockstep_machine entities_machine(const struct lockstep_entities *definit
 
     return (struct lockstep_machine){
         .size = sizeof(struct lockstep_machine),
-        .abi = LOCKSTEP_MACHINE_ABI,
+        .abi = LOCKSTEP_RUNTIME_ABI,
         .name = definition->name,
         .version = definition->version,
         .open = entities_open,

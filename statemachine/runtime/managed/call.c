@@ -2,14 +2,13 @@
 /* call.c - implements the API of lockstep/state.h, and makes each call of the author's code atomic.
  *
  * A "call" is one run of one of the author's functions, between managed_call_begin() and managed_call_end(). A
- * change goes into the tree immediately, so the call reads its own writes. The replaced pair (a key with its value)
- * moves to an undo log. That allows a rollback if the call is rejected, and keeps earlier results of lockstep_get()
- * valid until the call ends. Events are buffered, and published only on success (MS2 and MS3 in README.md).
+ * change goes into the host's map immediately, so the call reads its own writes. The end of the call commits the
+ * changes, or rolls them back. Events are buffered, and published only on success (MS2 and MS3 in README.md).
  *
  * The API returns no error codes for the author to check. The first misuse is recorded in call->failure, and
  * overrides whatever the author's function returns.
  *
- * Thread: the state machine thread. Owns: the trees, and a call's reply, events, scratch memory and undo log. */
+ * Thread: the state machine thread. Owns: a call's reply, events and scratch memory. */
 #include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -19,17 +18,10 @@
 #include "statemachine/runtime/managed/managed_internal.h"
 
 enum {
-    LIST_KEPT_BYTES_MAX = 4 << 20, /* a larger list of changes or events is freed after its call */
+    LIST_KEPT_BYTES_MAX = 4 << 20, /* a larger list of events is freed after its call */
     PROGRESS_CHANGES_PER_PAIR = 8,
     /* Only the entity runtime distinguishes jobs by bucket. */
     JOB_BUCKET = 0,
-};
-
-/* An entry of the undo log. */
-struct change {
-    struct tree *tree;
-    struct pair *removed;     /* belongs to the call; NULL = the key was absent */
-    const struct pair *added; /* NULL = the key was deleted */
 };
 
 /* The header of a buffered event. The event's name and content follow it. */
@@ -105,117 +97,42 @@ void managed_call_progresses(const struct managed_call *call)
     call->face.host->progress(call->face.host->context);
 }
 
-static struct change *managed_changes(struct managed_call *call, size_t *ret_count)
+/* Only a bounded number of changes count as progress, so that an endless loop still times out (MS11). */
+static inline void managed_change_begin(struct managed_call *call)
 {
-    *ret_count = buffer_count(&call->changes) / sizeof(struct change);
-    return (struct change *)(void *)call->changes.memory;
+    if (call->progress_left == 0) return;
+
+    call->progress_left--;
+    managed_call_progresses(call);
 }
 
-/* Roll the call's changes back, newest first. Returns false if memory runs out.
- *
- * Each entry's `removed` then holds the pair that the call had added, so managed_changes_release() frees the right
- * pairs after a rollback as well as after a commit. */
-static bool managed_changes_undo(struct managed_call *call)
+/* Each KiB of the value counts as a further change against the budget of a tick. */
+static inline void managed_change_end(struct managed_call *call, size_t value_bytes)
 {
-    size_t count;
-    struct change *changes = managed_changes(call, &count);
+    call->change_count += 1 + value_bytes / 1024;
 
-    while (count > 0) {
-        struct change *change = &changes[--count];
-        managed_call_progresses(call);
-
-        bool is_undone = change->removed != NULL ? tree_put(change->tree, change->removed, &change->removed)
-                                                 : tree_remove(change->tree, pair_key(change->added), &change->removed);
-        if (!is_undone) return false;
-    }
-    return true;
+    /* Outside a call nothing is ever undone. */
+    if (!call->is_open && call->map->commit(call->map) != 0) managed_call_fail_no_memory(call);
 }
 
-/* Release the pairs that the undo log owns. Returns false if memory runs out; the log then keeps the remaining
- * pairs. */
-static inline bool managed_changes_release(struct managed_call *call)
+void managed_call_put(struct managed_call *call, enum managed_keyspace keyspace, struct lockstep_bytes key,
+                      struct lockstep_bytes value)
 {
-    size_t count;
-    struct change *changes = managed_changes(call, &count);
-    for (size_t i = 0; i < count; i++) {
-        if (!tree_release(changes[i].tree, changes[i].removed)) return false;
-        changes[i].removed = NULL;
-        managed_call_progresses(call);
-    }
-    return true;
-}
-
-/* Reserve an undo entry before the tree is changed, so that no change can go unrecorded. The log only grows by whole
- * entries, so they are aligned. */
-static inline struct change *managed_change_claim(struct managed_call *call)
-{
-    /* Only a bounded number of changes count as progress, so that an endless loop still times out (MS11). */
-    if (call->progress_left > 0) {
-        call->progress_left--;
-        managed_call_progresses(call);
-    }
-
-    return (struct change *)(void *)buffer_claim(&call->changes, sizeof(struct change));
-}
-
-/* Add the claimed entry to the undo log. Each KiB of the value counts as a further change against the budget of a
- * tick. */
-static void managed_change_commit(struct managed_call *call, size_t bytes)
-{
-    call->change_count += 1 + bytes / 1024;
-    buffer_commit(&call->changes, sizeof(struct change));
-    if (call->is_open) return;
-
-    /* Outside a call nothing is ever undone, so release the old pair now. */
-    if (managed_changes_release(call))
-        buffer_clear(&call->changes);
+    managed_change_begin(call);
+    if (call->map->put(call->map, keyspace, key, value) == 0)
+        managed_change_end(call, value.count);
     else
         managed_call_fail_no_memory(call);
 }
 
-/* Insert a pair and take ownership. A NULL pair means that its allocation failed. */
-static void managed_call_store(struct managed_call *call, struct tree *tree, struct pair *pair)
+bool managed_call_remove(struct managed_call *call, enum managed_keyspace keyspace, struct lockstep_bytes key)
 {
-    struct change *change = managed_change_claim(call);
-    if (change == NULL || pair == NULL || !tree_put(tree, pair, &change->removed)) {
-        free(pair);
-        managed_call_fail_no_memory(call);
-        return;
-    }
+    managed_change_begin(call);
+    const int value_bytes = call->map->remove(call->map, keyspace, key);
+    if (value_bytes == LOCKSTEP_ENOMEM) managed_call_fail_no_memory(call);
+    if (value_bytes < 0) return false;
 
-    change->tree = tree;
-    change->added = pair;
-    managed_change_commit(call, pair->value_bytes);
-}
-
-void managed_call_put(struct managed_call *call, struct tree *tree, struct lockstep_bytes key,
-                      const struct lockstep_bytes *parts, size_t part_count)
-{
-    size_t value_bytes = 0;
-    for (size_t i = 0; i < part_count; i++) value_bytes += parts[i].count;
-
-    struct pair *pair = tree_allocate_pair(tree, key.count, value_bytes);
-    if (pair != NULL) {
-        uint8_t *end = mempcpy(pair->bytes, key.at, key.count);
-        for (size_t i = 0; i < part_count; i++)
-            if (parts[i].count > 0) end = mempcpy(end, parts[i].at, parts[i].count);
-    }
-
-    managed_call_store(call, tree, pair);
-}
-
-bool managed_call_remove(struct managed_call *call, struct tree *tree, struct lockstep_bytes key)
-{
-    struct change *change = managed_change_claim(call);
-    if (change == NULL || !tree_remove(tree, key, &change->removed)) {
-        managed_call_fail_no_memory(call);
-        return false;
-    }
-    if (change->removed == NULL) return false;
-
-    change->tree = tree;
-    change->added = NULL;
-    managed_change_commit(call, change->removed->value_bytes);
+    managed_change_end(call, (size_t)value_bytes);
     return true;
 }
 
@@ -224,9 +141,11 @@ bool managed_call_remove(struct managed_call *call, struct tree *tree, struct lo
 static bool managed_get(struct lockstep_state *state, struct lockstep_bytes key, struct lockstep_bytes *ret_value)
 {
     struct managed_call *call = managed_call_of(state);
-    const struct pair *pair = managed_call_allows_key(call, key) ? tree_find(call->tree, key) : NULL;
-    if (pair != NULL && ret_value != NULL) *ret_value = pair_value(pair);
-    return pair != NULL;
+    if (!managed_call_allows_key(call, key)) return false;
+
+    const struct lockstep_bytes value = call->map->get(call->map, MANAGED_PAIRS, key);
+    if (value.at != NULL && ret_value != NULL) *ret_value = value;
+    return value.at != NULL;
 }
 
 static void managed_put(struct lockstep_state *state, struct lockstep_bytes key, struct lockstep_bytes value)
@@ -236,19 +155,14 @@ static void managed_put(struct lockstep_state *state, struct lockstep_bytes key,
         !managed_call_allows_size(call, "a value", value.count, 0, LOCKSTEP_STATE_VALUE_BYTES_MAX))
         return;
 
-    struct pair *pair = tree_allocate_pair(call->tree, key.count, value.count);
-    if (pair != NULL) {
-        uint8_t *after_key = copy_bytes(pair->bytes, key.at, key.count);
-        copy_bytes(after_key, value.at, value.count);
-    }
-    managed_call_store(call, call->tree, pair);
+    managed_call_put(call, MANAGED_PAIRS, key, value);
 }
 
 static bool managed_remove(struct lockstep_state *state, struct lockstep_bytes key)
 {
     struct managed_call *call = managed_call_of(state);
     return managed_call_allows_change(call, "lockstep_delete") && managed_call_allows_key(call, key) &&
-           managed_call_remove(call, call->tree, key);
+           managed_call_remove(call, MANAGED_PAIRS, key);
 }
 
 /* Implements lockstep_next(). A failed call finds no further pairs. Otherwise a query that loops until it has
@@ -256,18 +170,13 @@ static bool managed_remove(struct lockstep_state *state, struct lockstep_bytes k
 static bool managed_next(struct lockstep_state *state, struct lockstep_range *range)
 {
     struct managed_call *call = managed_call_of(state);
-    const struct pair *pair = call->failure == 0 ? tree_next(call->tree, range) : NULL;
-    if (pair == NULL) return false;
-
-    range->key = pair_key(pair);
-    range->value = pair_value(pair);
-    return true;
+    return call->failure == 0 && call->map->next(call->map, MANAGED_PAIRS, range);
 }
 
 static uint64_t managed_count(struct lockstep_state *state, const struct lockstep_range *range)
 {
     struct managed_call *call = managed_call_of(state);
-    return call->failure == 0 ? tree_count(call->tree, range) : 0;
+    return call->failure == 0 ? call->map->count(call->map, MANAGED_PAIRS, range) : 0;
 }
 
 static struct lockstep_usage managed_usage(struct lockstep_state *state)
@@ -440,7 +349,7 @@ static const char *managed_job(struct lockstep_state *state, const char *queue, 
         call->failure != 0)
         return "";
 
-    /* The job counters are outside the trees, so the undo log does not cover them. */
+    /* The job counters are outside the map, so a rollback does not cover them. */
     if (!call->has_jobs) call->before_jobs = managed->counts;
     call->has_jobs = true;
 
@@ -485,7 +394,8 @@ struct lockstep_state *managed_call_begin(struct managed_call *call, const struc
     call->may_change = may_change;
     call->has_jobs = false;
 
-    call->progress_left = PROGRESS_CHANGES_PER_PAIR * (tree_totals(call->tree)->count + tree_totals(call->rows)->count);
+    call->progress_left =
+        PROGRESS_CHANGES_PER_PAIR * (call->totals[MANAGED_PAIRS]->count + call->totals[MANAGED_ROWS]->count);
     call->failure = 0;
     call->reply_bytes = 0;
     return &call->face;
@@ -535,41 +445,33 @@ int managed_call_end(struct managed_call *call, int returned, struct lockstep_re
 
     /* Only a rejection is undone. After a fault the state is discarded anyway. */
     if (result > 0 && call->has_jobs) managed_of_call(call)->counts = call->before_jobs;
-    if ((result > 0 && !managed_changes_undo(call)) || !managed_changes_release(call)) {
+    const int rc = result > 0 ? call->map->rollback(call->map) : call->map->commit(call->map);
+    if (rc != 0) {
         managed_call_fail_no_memory(call);
         return LOCKSTEP_ENOMEM;
     }
 
     if (result == 0 && events != NULL) managed_events_publish(call, events);
 
-    managed_list_clear(&call->changes);
     managed_list_clear(&call->events);
     managed_scratch_free(call);
     return result;
 }
 
-bool managed_call_open(struct managed_call *call, const struct lockstep_host *host)
+void managed_call_open(struct managed_call *call, const struct lockstep_host *host)
 {
     memset(call, 0, offsetof(struct managed_call, scratch));
     call->face = (struct lockstep_state){.size = sizeof call->face, .calls = &managed_calls, .host = host};
-    buffer_open(&call->changes, SIZE_MAX / 4);
     buffer_open(&call->events, SIZE_MAX / 4);
     call->job_events.event = managed_hold_job_event;
     call->no_command = (struct lockstep_command){.size = sizeof call->no_command, .client = ""};
 
-    call->tree = tree_open();
-    call->rows = tree_open();
-    return call->tree != NULL && call->rows != NULL;
+    call->map = host->map;
+    for (unsigned i = 0; i < MANAGED_KEYSPACES; i++) call->totals[i] = call->map->totals(call->map, i);
 }
 
 void managed_call_close(struct managed_call *call)
 {
-    size_t count;
-    struct change *changes = managed_changes(call, &count);
-    for (size_t i = 0; i < count; i++) free(changes[i].removed);
-    buffer_close(&call->changes);
     buffer_close(&call->events);
     managed_scratch_free(call);
-    tree_close(call->tree);
-    tree_close(call->rows);
 }

@@ -207,7 +207,7 @@ static void managed_tick_do_work(struct background *b, bool is_blamed)
     char key[MANAGED_ROW_KEY_BYTES_MAX];
     uint64_t number = 0;
 
-    /* The key points into the tree, which the work is about to change. */
+    /* The key points into the map, which the work is about to change. */
     row.key.text = memcpy(key, row.key.text, row.key.bytes);
     memcpy(&number, key, MIN(row.key.bytes, sizeof number));
 

@@ -10,7 +10,6 @@
  * that stops the runner.
  *
  * Thread: the state machine thread. Owns: struct managed. */
-#include <malloc.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/param.h>
@@ -18,8 +17,6 @@
 
 #include "base/text.h"
 #include "statemachine/runtime/managed/managed_internal.h"
-
-enum { TRIM_BYTES_MIN = 16 << 20 };
 
 #define MANAGED_ONLY_SERVICE "this machine is a gRPC service; call its methods with a stub, grpcurl or curl"
 
@@ -94,31 +91,10 @@ static void managed_run_request(struct managed *managed, const struct lockstep_c
     managed_answer_request(managed, code, replies);
 }
 
-/* Keep a later malloc_trim() short (MS12). glibc keeps freed chunks in an unsorted list, and malloc_trim() visits
- * each one. A request that no cache can serve moves up to 10,000 chunks into their size bins, and malloc_trim()
- * skips the bins of small chunks. */
-static void managed_sort_free_chunks(void)
-{
-    void *volatile page = malloc(4096);
-    free(page);
-}
-
-/* Return memory to the system after the state has shrunk substantially (MS12). free() alone only releases the end of
- * the heap. */
-static void managed_return_memory(struct managed *managed)
-{
-    uint64_t bytes = managed_usage_bytes(managed);
-    uint64_t peak_bytes = MAX(managed->peak_bytes, bytes);
-    bool has_shrunk = peak_bytes - bytes > MAX(peak_bytes / 8, TRIM_BYTES_MIN);
-    managed->peak_bytes = has_shrunk ? bytes : peak_bytes;
-    if (has_shrunk) (void)malloc_trim(0);
-}
-
 static int managed_apply(void *machine, struct lockstep_batch *batch, struct lockstep_replies *replies)
 {
     struct managed *managed = machine;
     managed->events = replies->event != NULL ? replies : NULL;
-    if (managed_usage_bytes(managed) < managed->peak_bytes) managed_sort_free_chunks();
 
     for (const struct lockstep_command *command; (command = batch->next(batch)) != NULL;) {
         const uint64_t old_ns = managed->time_ns;
@@ -135,7 +111,6 @@ static int managed_apply(void *machine, struct lockstep_batch *batch, struct loc
             managed_run_request(managed, command, replies);
     }
 
-    managed_return_memory(managed);
     return 0;
 }
 
@@ -210,16 +185,16 @@ static uint64_t managed_due_ns(void *machine)
     return background_due_ns(&managed->background, managed_rows_earliest(managed).due_ns);
 }
 
-/* The trees maintain their hashes incrementally, so hashing the state takes constant time (MS4). */
+/* The map maintains its hashes incrementally, so hashing the state takes constant time (MS4). */
 static struct lockstep_hash managed_hash(void *machine)
 {
     const struct managed *managed = machine;
     const struct {
         uint64_t quota_bytes, rows;
         struct background_state counts;
-    } rest = {managed->quota_bytes, tree_totals(managed->call.rows)->hash, managed->counts};
+    } rest = {managed->quota_bytes, managed->call.totals[MANAGED_ROWS]->hash, managed->counts};
 
-    const uint64_t pairs = tree_totals(managed->call.tree)->hash;
+    const uint64_t pairs = managed->call.totals[MANAGED_PAIRS]->hash;
     const XXH128_hash_t hash = XXH3_128bits(&rest, sizeof rest);
     return (struct lockstep_hash){pairs + hash.low64, pairs + hash.high64};
 }
@@ -256,9 +231,9 @@ static int managed_open(const struct lockstep_host *host, void **ret_machine)
     managed->definition = host->definition;
     managed->hooks = &managed_hooks;
     managed->state = &managed->counts;
+    managed_call_open(&managed->call, host);
 
-    int rc = managed_call_open(&managed->call, host) ? 0 : LOCKSTEP_ENOMEM;
-    if (rc == 0 && managed->definition->init != NULL) rc = managed_init(managed);
+    const int rc = managed->definition->init != NULL ? managed_init(managed) : 0;
     if (rc != 0) {
         managed_close(managed);
         return rc;
@@ -280,13 +255,14 @@ const struct lockstep_runtime managed_runtime = {
     .answer = managed_query_method,
     .report = managed_report,
     .find = managed_find,
+    .uses_map = true,
 };
 
 struct lockstep_machine managed_machine(const struct lockstep_managed *definition)
 {
     return (struct lockstep_machine){
         .size = sizeof(struct lockstep_machine),
-        .abi = LOCKSTEP_MACHINE_ABI,
+        .abi = LOCKSTEP_RUNTIME_ABI,
         .name = definition->name,
         .version = definition->version,
         .open = managed_open,
@@ -307,14 +283,6 @@ struct lockstep_machine managed_machine(const struct lockstep_managed *definitio
     };
 }
 
-/* Tune glibc's malloc to avoid long pauses, and to avoid a system call for each large value. */
-static void managed_tune_malloc(void)
-{
-    (void)mallopt(M_MXFAST, 0); /* or millions of deleted pairs would be merged in a single pause */
-    (void)mallopt(M_MMAP_THRESHOLD, 2 * LOCKSTEP_STATE_VALUE_BYTES_MAX);
-    (void)mallopt(M_TRIM_THRESHOLD, 4 * LOCKSTEP_STATE_VALUE_BYTES_MAX);
-}
-
 int lockstep_managed_load(const void *definition, struct lockstep_machine *ret, char *why, size_t why_capacity)
 {
     const struct lockstep_managed *managed = definition;
@@ -326,8 +294,6 @@ int lockstep_managed_load(const void *definition, struct lockstep_machine *ret, 
         if (service->methods[i].handler == NULL && service->methods[i].path != NULL)
             return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "its method %s needs a handler",
                              service->methods[i].path);
-
-    managed_tune_malloc();
 
     /* An older server may have a shorter table. */
     const struct lockstep_machine table = managed_machine(managed);

@@ -5,9 +5,9 @@
 
 #include "base/buffer.h"
 #include "lockstep/service.h"
+#include "statemachine/host_map.h"
 #include "statemachine/runtime/background/background.h"
 #include "statemachine/runtime/managed/managed.h"
-#include "statemachine/runtime/tree.h"
 
 enum {
     SCRATCH_INLINE_BYTES = 64 << 10,
@@ -27,11 +27,15 @@ enum {
 /* The `owner` of a job that was added by a version with a handler for its answer. Other jobs have 0 (MS15). */
 enum { JOB_AWAITED = 1 };
 
+/* The keyspaces of the host's map: the author's pairs, and the system rows. */
+enum managed_keyspace { MANAGED_PAIRS, MANAGED_ROWS, MANAGED_KEYSPACES };
+
 /* One run of one of the author's functions, and all that the run has done so far. */
 struct managed_call {
     struct lockstep_state face; /* must be first: the author gets a pointer to this member */
-    struct tree *tree, *rows;   /* the map, and the system rows */
-    bool is_open;               /* false: the runtime itself changes the rows, and nothing is undone */
+    struct lockstep_map *map;
+    const struct map_totals *totals[MANAGED_KEYSPACES];
+    bool is_open; /* false: the runtime itself changes the rows, and nothing is undone */
     bool may_change, has_jobs;
     struct background_state before_jobs; /* if has_jobs: the counters to restore on undo */
     struct lockstep_replies job_events;  /* buffers the events of queues together with the author's */
@@ -41,7 +45,7 @@ struct managed_call {
     int failure;
     uint64_t progress_left; /* how many more changes count as progress (MS11) */
     uint64_t change_count;  /* since the start; a change counts once more for each KiB */
-    struct buffer changes, events;
+    struct buffer events;
     struct scratch_chunk *scratch_chunks; /* from malloc, the newest first */
     size_t scratch_used_bytes, reply_bytes;
     _Alignas(max_align_t) uint8_t scratch[SCRATCH_INLINE_BYTES];
@@ -50,16 +54,15 @@ struct managed_call {
 
 struct managed {
     const struct lockstep_managed *definition;
-    uint64_t quota_bytes;           /* replicated, like the trees. 0 = no operator has set a quota */
+    uint64_t quota_bytes;           /* replicated, like the map. 0 = no operator has set a quota */
     struct background_state counts; /* replicated */
 
     /* The current command. */
     const struct lockstep_command *command;
     uint64_t tick_first_change; /* call.change_count when the tick began */
 
-    /* These only decide what the operator sees, and when memory goes back. */
+    /* This only decides what the operator sees. */
     uint64_t refused_bytes; /* the growth that the quota last rejected; 0 = a later command did grow the state */
-    uint64_t peak_bytes;    /* MS12: the highest usage since memory was last given back */
 
     /* The rest is large, so open does not zero all of it. The members of struct background are members of this
      * struct, too. */
@@ -68,6 +71,7 @@ struct managed {
         struct background;
     };
     char loaded[SYSTEM_ROW_BYTES_MAX], written[SYSTEM_ROW_BYTES_MAX]; /* a row's record; the text of a delivery */
+    uint8_t row_value[sizeof(uint64_t) + SYSTEM_ROW_BYTES_MAX];       /* of the row that is being stored */
     struct managed_call call;
 };
 
@@ -83,8 +87,7 @@ static inline struct lockstep_bytes bytes_of_word(struct word word)
 
 /* --- call.c --- */
 
-/* false = out of memory; close the call anyway. */
-bool managed_call_open(struct managed_call *call, const struct lockstep_host *host);
+void managed_call_open(struct managed_call *call, const struct lockstep_host *host);
 void managed_call_close(struct managed_call *call);
 
 /* Begin a call, and return the argument for the author's function. command: NULL = there is none. */
@@ -102,11 +105,10 @@ __attribute__((format(printf, 3, 4))) void managed_call_refuse(struct managed_ca
  * more. */
 int managed_call_end(struct managed_call *call, int returned, struct lockstep_replies *events);
 
-/* Change one of the call's trees, without a check of sizes. The value consists of the parts. A lack of memory sets
- * call->failure. */
-void managed_call_put(struct managed_call *call, struct tree *tree, struct lockstep_bytes key,
-                      const struct lockstep_bytes *parts, size_t part_count);
-bool managed_call_remove(struct managed_call *call, struct tree *tree, struct lockstep_bytes key);
+/* Change the map, without a check of sizes. A lack of memory sets call->failure. */
+void managed_call_put(struct managed_call *call, enum managed_keyspace keyspace, struct lockstep_bytes key,
+                      struct lockstep_bytes value);
+bool managed_call_remove(struct managed_call *call, enum managed_keyspace keyspace, struct lockstep_bytes key);
 
 /* Tells the node's watchdog that the call is not hung (MS11). */
 void managed_call_progresses(const struct managed_call *call);
@@ -125,11 +127,11 @@ void managed_rows_write(struct background *b, uint8_t type, struct word key, str
                         uint64_t due_ns);
 void managed_rows_remove(struct background *b, uint8_t type, struct word key);
 
-/* The row in a pair of call.rows. false = the pair is NULL, or is no row. */
-bool managed_row_read(const struct pair *pair, struct system_row *ret);
+/* The row in a value of MANAGED_ROWS. false = the value is absent, or is no row. */
+bool managed_row_read(struct lockstep_bytes value, struct system_row *ret);
 
-/* Whether a pair with a key may be stored in call.rows. */
-bool managed_row_fits(const struct pair *pair);
+/* Whether a pair with a key may be stored in MANAGED_ROWS. */
+bool managed_row_fits(struct lockstep_bytes key, size_t value_bytes);
 uint64_t managed_rows_count(const struct managed *managed, uint8_t type);
 struct due_row managed_rows_earliest(const struct managed *managed);
 

@@ -11,20 +11,20 @@ enum {
     PAGE_ITEM_BYTES_MAX = LOCKSTEP_STATE_KEY_BYTES_MAX + MANAGED_LISTED_BYTES_MAX + 32,
 };
 
-static struct pb_stored_pair managed_describe_pair(const struct pair *pair, bool is_timer)
+static struct pb_stored_pair managed_describe_pair(const struct lockstep_range *pair, bool is_timer)
 {
-    struct word key = word_of_bytes(pair->bytes, pair->key_bytes);
-    struct system_row row = {word_of_bytes(pair_value(pair).at, pair->value_bytes), 0};
+    struct word key = word_of_bytes(pair->key.at, pair->key.count);
+    struct system_row row = {word_of_bytes(pair->value.at, pair->value.count), 0};
     if (is_timer) {
         key = word_between(key.text + 1, key.text + key.bytes); /* without the row's type */
-        (void)managed_row_read(pair, &row);
+        (void)managed_row_read(pair->value, &row);
     }
 
     return (struct pb_stored_pair){
         key, row.record.bytes, {row.record.text, MIN(row.record.bytes, MANAGED_LISTED_BYTES_MAX)}, row.due_ns};
 }
 
-/* Turn a prefix or a start key of the request into a key of the tree, in `to`. Timers are stored under their row
+/* Turn a prefix or a start key of the request into a key of the map, in `to`. Timers are stored under their row
  * type followed by their name. */
 static struct lockstep_bytes managed_list_bound(const struct pb_list_keys_request *request, struct word key, char *to)
 {
@@ -41,7 +41,8 @@ static int32_t managed_list_keys(struct managed *managed, const struct pb_list_k
     if (MAX(request->prefix.bytes, request->after.bytes) > LOCKSTEP_STATE_KEY_BYTES_MAX)
         return REFUSE(managed, LOCKSTEP_MALFORMED, "a key has at most %d bytes", LOCKSTEP_STATE_KEY_BYTES_MAX);
 
-    const struct tree *tree = request->timers ? managed->call.rows : managed->call.tree;
+    struct lockstep_map *map = managed->call.map;
+    const enum managed_keyspace keyspace = request->timers ? MANAGED_ROWS : MANAGED_PAIRS;
     struct lockstep_range range = {.prefix = managed_list_bound(request, request->prefix, prefix),
                                    .key = managed_list_bound(request, request->after, after)};
     const char *full = managed->reply + sizeof managed->reply - 2 * PAGE_ITEM_BYTES_MAX;
@@ -49,15 +50,13 @@ static int32_t managed_list_keys(struct managed *managed, const struct pb_list_k
 
     /* Concatenated protobuf messages merge, so the response can be written one pair at a time. */
     for (; count_left > 0 && managed->reply_end <= full; count_left--) {
-        const struct pair *pair = tree_next(tree, &range);
-        if (pair == NULL) break;
+        if (!map->next(map, keyspace, &range)) break;
 
-        const struct pb_stored_pair item = managed_describe_pair(pair, request->timers);
+        const struct pb_stored_pair item = managed_describe_pair(&range, request->timers);
         (void)REPLY(managed, &(struct pb_list_keys_response){.pairs = PB_ITEMS(&item, 1)});
-        range.key = pair_key(pair);
     }
 
-    return REPLY(managed, &(struct pb_list_keys_response){.left = tree_count(tree, &range)});
+    return REPLY(managed, &(struct pb_list_keys_response){.left = map->count(map, keyspace, &range)});
 }
 
 static int32_t managed_describe_usage(struct managed *managed)
@@ -65,7 +64,7 @@ static int32_t managed_describe_usage(struct managed *managed)
     const struct pb_usage usage = {.bytes = managed_usage_bytes(managed),
                                    .quota = managed_quota_bytes(managed),
                                    .managed = true,
-                                   .keys = tree_totals(managed->call.tree)->count,
+                                   .keys = managed->call.totals[MANAGED_PAIRS]->count,
                                    .timers = managed_rows_count(managed, MANAGED_ROW_TIMER),
                                    .jobs = managed->counts.jobs - managed->counts.failed_jobs,
                                    .failed_jobs = managed->counts.failed_jobs,
@@ -119,8 +118,8 @@ void managed_report(void *machine, struct application *ret)
 {
     struct managed *managed = machine;
     uint64_t bytes = managed_usage_bytes(managed), quota_bytes = managed_quota_bytes(managed);
-    uint64_t keys = tree_totals(managed->call.tree)->count;
-    uint64_t average_bytes = bytes / MAX(keys + tree_totals(managed->call.rows)->count, 1);
+    uint64_t keys = managed->call.totals[MANAGED_PAIRS]->count;
+    uint64_t average_bytes = bytes / MAX(keys + managed->call.totals[MANAGED_ROWS]->count, 1);
 
     ret->totals = (struct application_totals){
         .bytes = bytes,

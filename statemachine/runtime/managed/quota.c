@@ -11,7 +11,7 @@
 
 uint64_t managed_usage_bytes(const struct managed *managed)
 {
-    const struct tree_totals *map = tree_totals(managed->call.tree), *rows = tree_totals(managed->call.rows);
+    const struct map_totals *map = managed->call.totals[MANAGED_PAIRS], *rows = managed->call.totals[MANAGED_ROWS];
     return map->bytes + rows->bytes + LOCKSTEP_STATE_OVERHEAD_BYTES * (map->count + rows->count);
 }
 

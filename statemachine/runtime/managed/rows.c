@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* rows.c - the system rows of a managed state machine, in a second tree. So they are undone, hashed and written like
- * the map's pairs.
+/* rows.c - the system rows of a managed state machine, in a second keyspace. So they are undone, hashed and stored
+ * like the author's pairs.
  *
  * A system row holds the runtime's own data: a timer, a job or a dead letter. A row with a due time has a second
  * pair, whose key begins with that time. The first of those pairs is therefore the next work for a tick.
@@ -13,6 +13,7 @@
  * A row from a snapshot is untrusted. Rule, defined in statemachine/runtime/background/README.md: Y28 rewind. */
 #include <endian.h>
 
+#include "base/copy.h"
 #include "statemachine/runtime/managed/managed_internal.h"
 
 enum { DUE_BYTES = 1 + sizeof(uint64_t) };
@@ -48,20 +49,25 @@ static bool row_has_timer(uint8_t type, uint64_t due_ns)
     return due_ns != NEVER || type == MANAGED_ROW_TIMER;
 }
 
-bool managed_row_read(const struct pair *pair, struct system_row *ret)
+bool managed_row_read(struct lockstep_bytes value, struct system_row *ret)
 {
-    if (pair == NULL || pair->value_bytes < sizeof ret->due_ns) return false;
+    if (value.count < sizeof ret->due_ns || value.count > sizeof ret->due_ns + SYSTEM_ROW_BYTES_MAX) return false;
 
-    const char *value = pair_value(pair).at;
-    memcpy(&ret->due_ns, value, sizeof ret->due_ns);
-    ret->record = word_between(value + sizeof ret->due_ns, value + pair->value_bytes);
+    const char *bytes = value.at;
+    memcpy(&ret->due_ns, bytes, sizeof ret->due_ns);
+    ret->record = word_between(bytes + sizeof ret->due_ns, bytes + value.count);
     return true;
+}
+
+static bool managed_row_get(const struct managed_call *call, struct lockstep_bytes row_key, struct system_row *ret)
+{
+    return managed_row_read(call->map->get(call->map, MANAGED_ROWS, row_key), ret);
 }
 
 bool managed_rows_find(const struct background *b, uint8_t type, struct word key, struct system_row *ret)
 {
     struct row_keys keys;
-    return managed_row_read(tree_find(managed_of(b)->call.rows, row_keys_make(&keys, type, key)), ret);
+    return managed_row_get(&managed_of(b)->call, row_keys_make(&keys, type, key), ret);
 }
 
 void managed_rows_write(struct background *b, uint8_t type, struct word key, struct word head, struct word text,
@@ -71,14 +77,19 @@ void managed_rows_write(struct background *b, uint8_t type, struct word key, str
     struct row_keys keys;
     struct system_row old = {.due_ns = NEVER};
     const struct lockstep_bytes row_key = row_keys_make(&keys, type, key);
-    const bool had_timer = managed_row_read(tree_find(call->rows, row_key), &old) && row_has_timer(type, old.due_ns);
+    const bool had_timer = managed_row_get(call, row_key, &old) && row_has_timer(type, old.due_ns);
 
-    const struct lockstep_bytes value[] = {{&due_ns, sizeof due_ns}, bytes_of_word(head), bytes_of_word(text)};
-    managed_call_put(call, call->rows, row_key, value, sizeof value / sizeof *value);
+    uint8_t *value = managed_of(b)->row_value;
+    lk_assert(head.bytes + text.bytes <= SYSTEM_ROW_BYTES_MAX);
+    uint8_t *end = copy_bytes(value, &due_ns, sizeof due_ns);
+    end = copy_bytes(end, head.text, head.bytes);
+    end = copy_bytes(end, text.text, text.bytes);
+    managed_call_put(call, MANAGED_ROWS, row_key, (struct lockstep_bytes){value, (size_t)(end - value)});
 
     if (had_timer && old.due_ns == due_ns) return;
-    if (had_timer) (void)managed_call_remove(call, call->rows, row_keys_due(&keys, old.due_ns));
-    if (row_has_timer(type, due_ns)) managed_call_put(call, call->rows, row_keys_due(&keys, due_ns), NULL, 0);
+    if (had_timer) (void)managed_call_remove(call, MANAGED_ROWS, row_keys_due(&keys, old.due_ns));
+    if (row_has_timer(type, due_ns))
+        managed_call_put(call, MANAGED_ROWS, row_keys_due(&keys, due_ns), lockstep_text(""));
 }
 
 void managed_rows_remove(struct background *b, uint8_t type, struct word key)
@@ -87,15 +98,16 @@ void managed_rows_remove(struct background *b, uint8_t type, struct word key)
     struct row_keys keys;
     struct system_row old;
     const struct lockstep_bytes row_key = row_keys_make(&keys, type, key);
-    if (!managed_row_read(tree_find(call->rows, row_key), &old)) return;
+    if (!managed_row_get(call, row_key, &old)) return;
 
-    (void)managed_call_remove(call, call->rows, row_key);
-    if (row_has_timer(type, old.due_ns)) (void)managed_call_remove(call, call->rows, row_keys_due(&keys, old.due_ns));
+    (void)managed_call_remove(call, MANAGED_ROWS, row_key);
+    if (row_has_timer(type, old.due_ns)) (void)managed_call_remove(call, MANAGED_ROWS, row_keys_due(&keys, old.due_ns));
 }
 
 uint64_t managed_rows_count(const struct managed *managed, uint8_t type)
 {
-    return tree_count(managed->call.rows, &(struct lockstep_range){.prefix = {&type, 1}});
+    struct lockstep_map *map = managed->call.map;
+    return map->count(map, MANAGED_ROWS, &(struct lockstep_range){.prefix = {&type, 1}});
 }
 
 bool managed_rows_next(const struct managed *managed, uint8_t type, char buffer[MANAGED_ROW_KEY_BYTES_MAX],
@@ -103,33 +115,38 @@ bool managed_rows_next(const struct managed *managed, uint8_t type, char buffer[
 {
     struct row_keys keys;
     struct lockstep_range rest = {.prefix = {&type, 1}, .key = row_keys_make(&keys, type, *key)};
-    const struct pair *pair = tree_next(managed->call.rows, &rest);
-    if (pair == NULL) return false;
+    if (!managed->call.map->next(managed->call.map, MANAGED_ROWS, &rest) || !managed_row_fits(rest.key, 0))
+        return false;
 
-    key->bytes = pair->key_bytes - 1;
-    key->text = memcpy(buffer, pair->bytes + 1, key->bytes);
+    key->bytes = rest.key.count - 1;
+    key->text = memcpy(buffer, (const char *)rest.key.at + 1, key->bytes);
     return true;
 }
 
 struct due_row managed_rows_earliest(const struct managed *managed)
 {
     static const uint8_t due = MANAGED_ROW_DUE;
-    const struct tree *rows = managed->call.rows;
-    const struct pair *pair =
-        tree_totals(rows)->count != 0 ? tree_next(rows, &(struct lockstep_range){.prefix = {&due, 1}}) : NULL;
-    uint64_t big_endian;
-    if (pair == NULL || pair->key_bytes <= DUE_BYTES) return (struct due_row){.due_ns = NEVER};
+    const struct due_row none = {.due_ns = NEVER};
+    if (managed->call.totals[MANAGED_ROWS]->count == 0) return none;
 
-    memcpy(&big_endian, pair->bytes + 1, sizeof big_endian);
-    return (struct due_row){be64toh(big_endian), pair->bytes[DUE_BYTES],
-                            word_of_bytes(pair->bytes + DUE_BYTES + 1, pair->key_bytes - DUE_BYTES - 1)};
+    struct lockstep_map *map = managed->call.map;
+    struct lockstep_range first = {.prefix = {&due, 1}};
+    if (!map->next(map, MANAGED_ROWS, &first)) return none;
+    if (first.key.count <= DUE_BYTES || first.key.count > MANAGED_ROW_KEY_BYTES_MAX) return none;
+
+    const uint8_t *key = first.key.at;
+    uint64_t big_endian;
+    memcpy(&big_endian, key + 1, sizeof big_endian);
+    return (struct due_row){be64toh(big_endian), key[DUE_BYTES],
+                            word_of_bytes(key + DUE_BYTES + 1, first.key.count - DUE_BYTES - 1)};
 }
 
 /* A row's key must leave space for the prefix of its index entry. */
-bool managed_row_fits(const struct pair *pair)
+bool managed_row_fits(struct lockstep_bytes key, size_t value_bytes)
 {
-    return pair->key_bytes <= MANAGED_ROW_KEY_BYTES_MAX - (pair->bytes[0] != MANAGED_ROW_DUE ? DUE_BYTES : 0u) &&
-           pair->value_bytes <= MANAGED_ROW_BYTES_MAX;
+    const uint8_t type = *(const uint8_t *)key.at;
+    return key.count <= MANAGED_ROW_KEY_BYTES_MAX - (type != MANAGED_ROW_DUE ? DUE_BYTES : 0u) &&
+           value_bytes <= MANAGED_ROW_BYTES_MAX;
 }
 
 void managed_rows_rewind(struct managed *managed, uint64_t old_ns)
@@ -138,14 +155,16 @@ void managed_rows_rewind(struct managed *managed, uint64_t old_ns)
     struct row_keys keys;
     struct lockstep_range rest = {.from = {&(uint8_t){MANAGED_ROW_DUE + 1}, 1}};
 
-    for (const struct pair *pair; (pair = tree_next(managed->call.rows, &rest)) != NULL;) {
-        const uint8_t type = pair->bytes[0];
+    while (managed->call.map->next(managed->call.map, MANAGED_ROWS, &rest)) {
+        const uint8_t *key = rest.key.at;
+        const uint8_t type = key[0];
         struct system_row row;
+        if (!managed_row_fits(rest.key, 0)) continue;
 
         /* Rewriting the row frees the pair, so the iteration key and the record must be copies. */
-        rest.key = row_keys_make(&keys, type, word_of_bytes(pair->bytes + 1, pair->key_bytes - 1));
+        rest.key = row_keys_make(&keys, type, word_of_bytes(key + 1, rest.key.count - 1));
         managed_call_progresses(&managed->call);
-        if (!managed_row_read(pair, &row) || (row.due_ns == NEVER && type != SYSTEM_ROW_JOB)) continue;
+        if (!managed_row_read(rest.value, &row) || (row.due_ns == NEVER && type != SYSTEM_ROW_JOB)) continue;
 
         row.record.text = memcpy(managed->loaded, row.record.text, row.record.bytes);
         if (type == SYSTEM_ROW_JOB) jobs_rewind(b, managed->loaded, row.record.bytes);

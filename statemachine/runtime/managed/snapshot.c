@@ -1,14 +1,16 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* snapshot.c - writes the state of a managed state machine, restores it, and lets a new version convert it.
- * Thread: the state machine thread; managed_snapshot_write() runs on the writer thread, and reads only the frozen
- * state.
+ * Thread: the state machine thread; managed_snapshot_write() runs on the writer thread, and reads only its argument.
  *
- *   a snapshot   struct managed_head, each struct pair of the map, and each struct pair of the system rows
- *   the pairs of a tree are in the order of their keys
+ * The host stores the map, so the runtime writes only struct managed_head. In a snapshot of format level 200, the
+ * pairs follow that head: first the author's and then the system rows, each in the order of their keys.
  *
- * Rules, defined in README.md: MS5 checked-while-written; MS7 same-map-after-upgrade. */
+ *   a pair   key_bytes u32, value_bytes u32, the key, the value
+ *
+ * Rule, defined in README.md: MS7 same-map-after-upgrade. */
 #include <stdio.h>
 #include <stdlib.h>
+#include <sys/param.h>
 #include <xxhash.h>
 
 #include "base/assert.h"
@@ -20,7 +22,7 @@ enum { MANAGED_MAGIC = 0x534d534c }; /* "LSMS" */
 struct managed_head {
     uint32_t magic, version;
     uint64_t quota_bytes, time_ns;
-    struct tree_totals map, rows;
+    struct map_totals map, rows;
     struct background_state counts;
     uint64_t checksum; /* of the other members, because the state's hash does not cover time_ns */
 };
@@ -31,7 +33,7 @@ uint64_t managed_head_checksum(const void *head)
     return XXH3_64bits(head, offsetof(struct managed_head, checksum));
 }
 
-static bool managed_totals_equal(const struct tree_totals *a, const struct tree_totals *b)
+static bool managed_totals_equal(const struct map_totals *a, const struct map_totals *b)
 {
     return memcmp(a, b, sizeof *a) == 0;
 }
@@ -44,18 +46,12 @@ int managed_snapshot_begin(void *machine, void **ret_snapshot)
     struct managed_head *head = malloc(sizeof *head);
     if (head == NULL) return LOCKSTEP_ENOMEM;
 
-    if (!tree_freeze(managed->call.tree)) {
-        free(head);
-        return LOCKSTEP_EINVAL;
-    }
-    (void)tree_freeze(managed->call.rows);
-
     *head = (struct managed_head){MANAGED_MAGIC,
                                   managed_runtime.version.format,
                                   managed->quota_bytes,
                                   managed->time_ns,
-                                  *tree_totals(managed->call.tree),
-                                  *tree_totals(managed->call.rows),
+                                  *managed->call.totals[MANAGED_PAIRS],
+                                  *managed->call.totals[MANAGED_ROWS],
                                   managed->counts,
                                   0};
     head->checksum = managed_head_checksum(head);
@@ -63,44 +59,15 @@ int managed_snapshot_begin(void *machine, void **ret_snapshot)
     return 0;
 }
 
-struct managed_output {
-    struct lockstep_writer *writer;
-    struct tree_totals totals; /* of the pairs that were written */
-};
-
-static int managed_write_pair(void *context, const struct pair *pair)
-{
-    struct managed_output *output = context;
-    tree_totals_add(&output->totals, pair);
-    return output->writer->write(output->writer, pair, pair_bytes(pair));
-}
-
 int managed_snapshot_write(void *machine, void *snapshot, struct lockstep_writer *writer)
 {
-    const struct managed *managed = machine;
-    const struct managed_head *head = snapshot;
-    struct managed_output map = {.writer = writer}, rows = {.writer = writer};
-
-    /* Hash the pairs again while writing them, to detect memory corruption. */
-    int rc = writer->write(writer, head, sizeof *head);
-    if (rc == 0) rc = tree_frozen_each(managed->call.tree, managed_write_pair, &map);
-    if (rc == 0) rc = tree_frozen_each(managed->call.rows, managed_write_pair, &rows);
-    if (rc != 0 || (managed_totals_equal(&map.totals, &head->map) && managed_totals_equal(&rows.totals, &head->rows)))
-        return rc;
-
-    /* A corrupt snapshot must never replace the log (MS5). Abort, so that the node restarts from the previous
-     * snapshot. */
-    const struct lockstep_host *host = managed->call.face.host;
-    host->log(host->context, "the map in memory is corrupt; a machine must not write to the bytes that lockstep_get() "
-                             "and lockstep_next() return");
-    abort();
+    (void)machine;
+    return writer->write(writer, snapshot, sizeof(struct managed_head));
 }
 
 void managed_snapshot_end(void *machine, void *snapshot)
 {
-    struct managed *managed = machine;
-    tree_thaw(managed->call.tree);
-    tree_thaw(managed->call.rows);
+    (void)machine;
     free(snapshot);
 }
 
@@ -122,46 +89,58 @@ static int managed_read(struct lockstep_reader *reader, void *to, size_t bytes)
     return 0;
 }
 
-/* Read one pair, append it to the tree, and update *last_key. Keys must be strictly increasing, because
- * tree_append() does not search for their place. */
-static int managed_read_pair(struct lockstep_reader *reader, struct tree *tree, bool is_row,
-                             struct lockstep_bytes *last_key)
+struct managed_key {
+    size_t count;
+    uint8_t bytes[LOCKSTEP_STATE_KEY_BYTES_MAX];
+};
+
+static bool managed_key_follows(struct lockstep_bytes key, const struct managed_key *last)
 {
-    struct pair sizes;
-    int rc = managed_read(reader, &sizes, sizeof sizes);
-    if (rc != 0) return rc;
-    if (sizes.key_bytes > LOCKSTEP_STATE_KEY_BYTES_MAX || sizes.value_bytes > LOCKSTEP_STATE_VALUE_BYTES_MAX)
-        return managed_explain(reader, LOCKSTEP_ECORRUPT, "a key or a value in the snapshot is too long");
-
-    struct pair *pair = pair_allocate(sizes.key_bytes, sizes.value_bytes);
-    if (pair == NULL) return LOCKSTEP_ENOMEM;
-
-    rc = managed_read(reader, pair->bytes, pair_bytes(pair) - sizeof *pair);
-    if (rc == 0 && tree_compare_keys(*last_key, pair_key(pair)) >= 0)
-        rc = managed_explain(reader, LOCKSTEP_ECORRUPT, "the keys in the snapshot are out of order");
-    if (rc == 0 && is_row && !managed_row_fits(pair))
-        rc = managed_explain(reader, LOCKSTEP_ECORRUPT, "a timer or a job in the snapshot is too long");
-    if (rc == 0 && !tree_append(tree, pair)) rc = LOCKSTEP_ENOMEM;
-
-    if (rc == 0)
-        *last_key = pair_key(pair);
-    else
-        free(pair);
-    return rc;
+    const int order = memcmp(key.at, last->bytes, MIN(key.count, last->count));
+    return order != 0 ? order > 0 : key.count > last->count;
 }
 
-/* Replace *tree, which holds the result of init(), by a tree from the snapshot. The pairs must add up to the count,
- * size and hash in `totals`. */
-static int managed_read_tree(struct lockstep_reader *reader, const struct tree_totals *totals, bool is_rows,
-                             struct tree **tree)
+/* Read one pair into the map, and update *last. No call is open, so the call's buffers hold the pair meanwhile. */
+static int managed_read_pair(struct managed_call *call, struct lockstep_reader *reader, enum managed_keyspace keyspace,
+                             struct managed_key *last)
 {
-    struct lockstep_bytes last_key = {0};
+    static_assert(sizeof call->scratch >= LOCKSTEP_STATE_KEY_BYTES_MAX, "any key fits");
+    static_assert(sizeof call->reply >= LOCKSTEP_STATE_VALUE_BYTES_MAX, "any value fits");
 
-    tree_close(*tree);
-    *tree = tree_open();
-    int rc = *tree != NULL ? 0 : LOCKSTEP_ENOMEM;
-    for (uint64_t i = 0; rc == 0 && i < totals->count; i++) rc = managed_read_pair(reader, *tree, is_rows, &last_key);
-    if (rc != 0 || managed_totals_equal(tree_totals(*tree), totals)) return rc;
+    uint32_t sizes[2];
+    int rc = managed_read(reader, sizes, sizeof sizes);
+    if (rc != 0) return rc;
+
+    const struct lockstep_bytes key = {call->scratch, sizes[0]}, value = {call->reply, sizes[1]};
+    if (key.count > LOCKSTEP_STATE_KEY_BYTES_MAX || value.count > LOCKSTEP_STATE_VALUE_BYTES_MAX)
+        return managed_explain(reader, LOCKSTEP_ECORRUPT, "a key or a value in the snapshot is too long");
+
+    rc = managed_read(reader, call->scratch, key.count);
+    if (rc == 0) rc = managed_read(reader, call->reply, value.count);
+    if (rc != 0) return rc;
+
+    if (!managed_key_follows(key, last))
+        return managed_explain(reader, LOCKSTEP_ECORRUPT, "the keys in the snapshot are out of order");
+    if (keyspace == MANAGED_ROWS && !managed_row_fits(key, value.count))
+        return managed_explain(reader, LOCKSTEP_ECORRUPT, "a timer or a job in the snapshot is too long");
+
+    last->count = key.count;
+    memcpy(last->bytes, key.at, key.count);
+
+    rc = call->map->put(call->map, keyspace, key, value);
+    return rc != 0 ? rc : call->map->commit(call->map);
+}
+
+/* Check a keyspace against the totals in the head. If the host has restored no pairs, they follow in the snapshot. */
+static int managed_read_keyspace(struct managed_call *call, struct lockstep_reader *reader,
+                                 enum managed_keyspace keyspace, const struct map_totals *totals)
+{
+    const uint64_t count = call->totals[keyspace]->count == 0 ? totals->count : 0;
+    struct managed_key last = {0};
+    int rc = 0;
+
+    for (uint64_t i = 0; rc == 0 && i < count; i++) rc = managed_read_pair(call, reader, keyspace, &last);
+    if (rc != 0 || managed_totals_equal(call->totals[keyspace], totals)) return rc;
     return managed_explain(reader, LOCKSTEP_ECORRUPT, MANAGED_WRONG_HASH);
 }
 
@@ -185,8 +164,8 @@ static int managed_read_state(struct managed *managed, struct lockstep_reader *r
     managed->time_ns = head.time_ns;
     managed->counts = head.counts;
 
-    rc = managed_read_tree(reader, &head.map, false, &managed->call.tree);
-    if (rc == 0) rc = managed_read_tree(reader, &head.rows, true, &managed->call.rows);
+    rc = managed_read_keyspace(&managed->call, reader, MANAGED_PAIRS, &head.map);
+    if (rc == 0) rc = managed_read_keyspace(&managed->call, reader, MANAGED_ROWS, &head.rows);
 
     /* Trailing bytes are corruption too. */
     uint8_t extra;
@@ -248,9 +227,7 @@ int managed_restore(void *machine, struct lockstep_reader *reader)
     if (rc == 0) rc = managed_convert_if_needed(managed, reader);
     if (rc != 0) return rc;
 
-    /* The check follows convert(), which may cancel timers. A 0.3 server cannot force a rollback, so it checks none. */
-    const bool has_flag = reader->size > offsetof(struct lockstep_reader, checks_pending_work);
-    const bool checks_work = has_flag ? reader->checks_pending_work : reader->tries_upgrade;
-    if (!checks_work || managed_check_pending_work(managed) == 0) return 0;
+    /* The check follows convert(), which may cancel timers. */
+    if (!reader->checks_pending_work || managed_check_pending_work(managed) == 0) return 0;
     return managed_explain(reader, LOCKSTEP_EINVAL, managed->why);
 }

@@ -123,6 +123,7 @@ def raise_level(tree):
         ),
         ("base/formats.h", r"FORMAT\(SNAPSHOT_STATE, (\d+), \d+\)", rf"FORMAT(SNAPSHOT_STATE, {new}, \1)"),
         ("sdk/include/lockstep/machine.h", r"(LOCKSTEP_MACHINE_ABI +)\d+", rf"\g<1>{new}"),
+        ("sdk/include/lockstep/machine.h", r"(LOCKSTEP_RUNTIME_ABI +)\d+", rf"\g<1>{new}"),
     ):
         text, count = re.subn(before, after, (tree / name).read_text())
         assert count == 1, f"{name} lacks {before}"

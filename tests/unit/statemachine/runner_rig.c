@@ -203,6 +203,7 @@ void rig_open(struct runner_rig *rig)
         .hash = probe_hash,
     };
     rig->setup = (struct runner_setup){
+        .format_level = FORMAT_LEVEL,
         .constants.first_quota_bytes = LOCKSTEP_QUOTA_BYTES_DEFAULT,
         .replies_bytes = RUNNER_REPLIES_BYTES_MIN,
         .queries_bytes = 4096,
@@ -231,6 +232,10 @@ int rig_prepare(struct runner_rig *rig)
                                    .wait = rig_wait,
                                    .log_at = rig->log_at,
                                    .snapshotting = rig->snapshotting,
+                                   .disk = disk_posix(),
+                                   .state_directory = rig->state_directory,
+                                   .disk_read_bytes = rig->disk_read_bytes,
+                                   .exit = rig->exit,
                                    .now_ns = rig->look_ns != 0 ? rig_now_ns : NULL};
     rig_stop(rig);
     void *memory = mmap(NULL, channel_bytes(&rig->setup), PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);

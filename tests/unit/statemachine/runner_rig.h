@@ -57,6 +57,9 @@ struct runner_rig {
     uint64_t look_ns, now_ns; /* look_ns passes at each look at the clock; 0 = the runner has no clock */
     const uint8_t *(*log_at)(void *rig, uint64_t offset); /* for the runner_env */
     void (*snapshotting)(void *rig, bool active, uint64_t sessions_bytes);
+    uint64_t (*disk_read_bytes)(void *rig);
+    void (*exit)(void *rig);
+    const char *state_directory;
     bool has_threads; /* otherwise the runner must never wait */
     _Atomic unsigned node_wakes, wakes[RUNNER_THREADS], waits[RUNNER_THREADS];
     sem_t node_doorbell, doorbells[RUNNER_THREADS]; /* posted at each wake */

@@ -488,7 +488,7 @@ static int outgoing_take(struct lockstep_writer *writer, const void *bytes, size
 static void *outgoing_run(void *context)
 {
     struct outgoing *to = context;
-    to->rc = machine.table->snapshot_write(machine.machine, to->frozen, &to->face);
+    to->rc = direct_write(&machine, to->frozen, &to->face);
     return NULL;
 }
 
@@ -529,7 +529,7 @@ TEST(kv_state_that_is_frozen_stays_while_another_thread_writes_it_and_everything
         ck_assert_mem_eq(to.bytes, expected, expected_count);
         if (round % 3 == 2) /* changes made during the freeze must leave a valid state */
             for (unsigned i = 0; i < keys; i++) change_anything(&random, keys);
-        machine.table->snapshot_end(machine.machine, to.frozen);
+        direct_thaw(&machine, to.frozen);
         free(to.bytes);
         free(expected);
         for (unsigned i = 0; i < keys; i++) change_anything(&random, keys); /* reuses the snapshot's memory */

@@ -13,6 +13,7 @@
 #include <unistd.h>
 
 #include "base/assert.h"
+#include "statemachine/map/map.h"
 #include "statemachine/runtime/background/reason.h"
 #include "tests/support/direct.h"
 #include "tests/support/heap.h"
@@ -784,14 +785,21 @@ int malloc_trim(size_t pad)
     return 1;
 }
 
+/* A batch of one command, as the runner applies it. */
+static void says_and_tidies(const char *script)
+{
+    says(script, 0, "");
+    map_tidy(machine.map);
+}
+
 TEST(memory_goes_back_when_the_map_has_shrunk) /* MS12 */
 {
     trims = 0;
-    says("fill 20 *1000000", 0, "");
-    says("delete key1", 0, "");
+    says_and_tidies("fill 20 *1000000");
+    says_and_tidies("delete key1");
     ck_assert_uint_eq(trims, 0);
-    says("drain", 0, "");
-    says("put a 1", 0, "");
+    says_and_tidies("drain");
+    says_and_tidies("put a 1");
     ck_assert_uint_eq(trims, 1);
 }
 
@@ -810,11 +818,12 @@ static unsigned unsorted_free_chunks(void)
 
 TEST(deletes_pile_up_no_work_for_the_return_of_memory) /* MS12 */
 {
-    says("fill 60000 *200", 0, "");
+    says_and_tidies("fill 60000 *200");
     for (unsigned i = 0; i < 60000; i += 2) {
         char command[32];
         snprintf(command, sizeof command, "delete key%u", i);
         lk_assert(direct_say(&machine, command) == 0); /* check's own assertions allocate memory */
+        map_tidy(machine.map);
     }
     ck_assert_uint_lt(unsorted_free_chunks(), 100);
 }
@@ -970,11 +979,11 @@ TEST(a_snapshot_stops_at_the_writers_error_and_only_one_is_open)
 {
     struct lockstep_writer writer = {.size = sizeof writer, .write = write_until_full};
     says("fill 100 *100000", 0, "");
-    void *frozen = direct_freeze(&machine), *second;
-    ck_assert_int_eq(table.snapshot_begin(machine.machine, &second), LOCKSTEP_EINVAL);
+    void *frozen = direct_freeze(&machine);
+    ck_assert_int_eq(map_freeze(machine.map, false), LOCKSTEP_EINVAL);
     writes_left = 3;
-    ck_assert_int_eq(table.snapshot_write(machine.machine, frozen, &writer), LOCKSTEP_EFULL);
-    table.snapshot_end(machine.machine, frozen);
+    ck_assert_int_eq(direct_write(&machine, frozen, &writer), LOCKSTEP_EFULL);
+    direct_thaw(&machine, frozen);
 }
 
 static int line_pipe[2];
@@ -1044,7 +1053,7 @@ TEST(a_freeze_keeps_at_most_the_frozen_state_and_later_changes_free_that)
         says("fill 2000 *100, return 1", 1, "");
     }
     ck_assert_int_lt(heap_bytes - empty_bytes, state_bytes * 22 / 10);
-    table.snapshot_end(machine.machine, frozen);
+    direct_thaw(&machine, frozen);
     for (int i = 0; i < 200; i++) says("delete absent", 0, "");
     ck_assert_int_lt(heap_bytes - empty_bytes, state_bytes * 101 / 100);
 }
@@ -1057,7 +1066,7 @@ TEST(few_large_changes_do_not_pile_up_behind_the_many_small_pairs_of_an_earlier_
     for (int i = 0; i < 10; i++) {
         void *frozen = direct_freeze(&machine);
         says(i == 0 ? "fill 2000" : "put large *1000000", 0, "");
-        table.snapshot_end(machine.machine, frozen);
+        direct_thaw(&machine, frozen);
         ck_assert_int_lt(heap_bytes - empty_bytes, state_bytes * 22 / 10);
     }
 }

@@ -1,0 +1,348 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* map.c - implements struct lockstep_map: reads, changes, and their commit or rollback.
+ *
+ * A change takes effect immediately, and the record that it replaces moves to the undo log. That allows a rollback,
+ * and keeps the results of earlier reads valid until the commit (DK2).
+ *
+ * Until its first flush a map is "plain": each keyspace is one tree. Small states never leave that condition, so each
+ * operation goes straight to the tree, and has a separate function for the layered case.
+ *
+ * Thread: the state machine thread. Owns: the layers and the undo log. */
+#include <malloc.h>
+#include <stdlib.h>
+#include <sys/param.h>
+
+#include "base/copy.h"
+#include "statemachine/map/map_internal.h"
+
+enum {
+    CHANGES_KEPT_BYTES_MAX = 4 << 20, /* a larger undo log is freed when it is empty */
+    READS_PER_REPORT = 8,
+};
+
+static struct map *map_of(struct lockstep_map *face)
+{
+    return (struct map *)(void *)face;
+}
+
+/* The tree of a keyspace; NULL = the map is not plain. */
+static inline struct tree *map_plain_tree(const struct map *map, uint32_t keyspace)
+{
+    lk_assert(keyspace < MAP_KEYSPACES);
+    return layers_only_tree(map->layers, keyspace);
+}
+
+void map_fail(struct map *map, int error)
+{
+    map->has_failed = true;
+    map->env.on_failure(map->env.host->context, layers_failed_table(map->layers), error);
+}
+
+/* Handle the result of a search in the layers. Returns whether the search has succeeded. */
+static bool map_search_end(struct map *map, int rc)
+{
+    if (rc != 0) map_fail(map, rc);
+    if (++map->read_count % READS_PER_REPORT == 0) map->env.on_reads(map->env.host->context);
+    return rc == 0;
+}
+
+/* --- reads --- */
+
+__attribute__((noinline)) static const struct pair *map_get_layered(struct map *map, uint32_t keyspace,
+                                                                    struct lockstep_bytes key)
+{
+    const struct pair *pair = NULL;
+    if (map->has_failed) return NULL;
+
+    return map_search_end(map, layers_get(map->layers, keyspace, key, &pair)) ? pair : NULL;
+}
+
+static struct lockstep_bytes map_on_get(struct lockstep_map *face, uint32_t keyspace, struct lockstep_bytes key)
+{
+    struct map *map = map_of(face);
+    const struct tree *tree = map_plain_tree(map, keyspace);
+    const struct pair *pair = tree != NULL ? tree_find(tree, key) : map_get_layered(map, keyspace, key);
+    return pair != NULL ? pair_value(pair) : (struct lockstep_bytes){NULL, 0};
+}
+
+const struct pair *map_next_pair(struct map *map, uint32_t keyspace, const struct lockstep_range *range)
+{
+    const struct tree *tree = map_plain_tree(map, keyspace);
+    if (tree != NULL) return tree_next(tree, range);
+    if (map->has_failed) return NULL;
+
+    const struct pair *pair = NULL;
+    return map_search_end(map, layers_next(map->layers, keyspace, range, &pair)) ? pair : NULL;
+}
+
+static bool map_on_next(struct lockstep_map *face, uint32_t keyspace, struct lockstep_range *range)
+{
+    const struct pair *pair = map_next_pair(map_of(face), keyspace, range);
+    if (pair == NULL) return false;
+
+    range->key = pair_key(pair);
+    range->value = pair_value(pair);
+    return true;
+}
+
+static uint64_t map_on_count(struct lockstep_map *face, uint32_t keyspace, const struct lockstep_range *range)
+{
+    struct map *map = map_of(face);
+    const struct tree *tree = map_plain_tree(map, keyspace);
+    if (tree != NULL) return tree_count(tree, range);
+    if (map->has_failed) return 0;
+
+    uint64_t count = 0;
+    return map_search_end(map, layers_count(map->layers, keyspace, range, &count)) ? count : 0;
+}
+
+static const struct map_totals *map_on_totals(struct lockstep_map *face, uint32_t keyspace)
+{
+    lk_assert(keyspace < MAP_KEYSPACES);
+    return &map_of(face)->totals[keyspace];
+}
+
+/* --- changes --- */
+
+/* Reserve an entry of the undo log before the map is changed, so that no change can go unrecorded. The log only
+ * grows by whole entries, so they are aligned. NULL = out of memory. */
+static inline struct layers_change *map_change_claim(struct map *map)
+{
+    return (struct layers_change *)(void *)buffer_claim(&map->changes, sizeof(struct layers_change));
+}
+
+static inline void map_change_end_plain(struct map *map, struct layers_change *change, uint32_t keyspace,
+                                        struct pair *removed, struct pair *added)
+{
+    *change = (struct layers_change){.removed = removed,
+                                     .added = added,
+                                     .space = (uint8_t)keyspace,
+                                     .removed_weight = LSM_ADDED,
+                                     .added_weight = LSM_ADDED};
+    buffer_commit(&map->changes, sizeof *change);
+    map_totals_set(map, keyspace, *tree_totals(layers_only_tree(map->layers, keyspace)));
+}
+
+/* A failed change enters the undo log too, because it may own a record. */
+static int map_change_end_layered(struct map *map, uint32_t keyspace, int rc)
+{
+    buffer_commit(&map->changes, sizeof(struct layers_change));
+
+    /* The runtime reports a lack of memory itself, because a command that needs too much can be at fault (X11). */
+    map->has_failed = rc != 0;
+    if (rc == LOCKSTEP_ENOMEM || !map_search_end(map, rc)) return LOCKSTEP_ENOMEM;
+
+    map_totals_set(map, keyspace, layers_totals(map->layers, keyspace));
+    return 0;
+}
+
+static inline void map_pair_fill(struct pair *pair, struct lockstep_bytes key, struct lockstep_bytes value)
+{
+    uint8_t *after_key = copy_bytes(pair->bytes, key.at, key.count);
+    copy_bytes(after_key, value.at, value.count);
+}
+
+__attribute__((noinline)) static int map_put_layered(struct map *map, uint32_t keyspace, struct lockstep_bytes key,
+                                                     struct lockstep_bytes value)
+{
+    struct layers_change *change = map->has_failed ? NULL : map_change_claim(map);
+    struct pair *pair = change != NULL ? pair_allocate(key.count, value.count) : NULL;
+    if (pair == NULL) return LOCKSTEP_ENOMEM;
+
+    map_pair_fill(pair, key, value);
+    return map_change_end_layered(map, keyspace, layers_put(map->layers, keyspace, pair, change));
+}
+
+static int map_on_put(struct lockstep_map *face, uint32_t keyspace, struct lockstep_bytes key,
+                      struct lockstep_bytes value)
+{
+    struct map *map = map_of(face);
+    struct tree *tree = map_plain_tree(map, keyspace);
+    if (tree == NULL) return map_put_layered(map, keyspace, key, value);
+
+    struct pair *pair = tree_allocate_pair(tree, key.count, value.count);
+    if (pair == NULL) return LOCKSTEP_ENOMEM;
+    map_pair_fill(pair, key, value);
+
+    struct layers_change *change = map_change_claim(map);
+    if (change == NULL || !tree_put(tree, pair, &change->removed)) {
+        free(pair);
+        return LOCKSTEP_ENOMEM;
+    }
+
+    map_change_end_plain(map, change, keyspace, change->removed, pair);
+    return 0;
+}
+
+static int map_remove_layered(struct map *map, uint32_t keyspace, struct lockstep_bytes key,
+                              struct layers_change *change)
+{
+    const uint64_t before_bytes = map->totals[keyspace].bytes;
+    if (map->has_failed) return LOCKSTEP_ENOMEM;
+
+    int rc = layers_remove(map->layers, keyspace, key, change);
+    if (rc == 0 && !change->existed) {
+        (void)map_search_end(map, rc);
+        return LOCKSTEP_ENOTFOUND;
+    }
+
+    /* The totals give the size of the value, which need not be read from the disk (DK6). */
+    rc = map_change_end_layered(map, keyspace, rc);
+    return rc != 0 ? rc : (int)(before_bytes - map->totals[keyspace].bytes - key.count);
+}
+
+static int map_on_remove(struct lockstep_map *face, uint32_t keyspace, struct lockstep_bytes key)
+{
+    struct map *map = map_of(face);
+    struct tree *tree = map_plain_tree(map, keyspace);
+    struct layers_change *change = map_change_claim(map);
+    if (change == NULL) return LOCKSTEP_ENOMEM;
+    if (tree == NULL) return map_remove_layered(map, keyspace, key, change);
+
+    if (!tree_remove(tree, key, &change->removed)) return LOCKSTEP_ENOMEM;
+    if (change->removed == NULL) return LOCKSTEP_ENOTFOUND;
+
+    map_change_end_plain(map, change, keyspace, change->removed, NULL);
+    return (int)change->removed->value_bytes;
+}
+
+/* --- commit and rollback. Both take time in proportion to the changes, and so report progress (MS11). --- */
+
+static struct layers_change *map_changes(struct map *map, size_t *ret_count)
+{
+    *ret_count = buffer_count(&map->changes) / sizeof(struct layers_change);
+    return (struct layers_change *)(void *)map->changes.memory;
+}
+
+static int map_on_commit(struct lockstep_map *face)
+{
+    struct map *map = map_of(face);
+    size_t count;
+    struct layers_change *changes = map_changes(map, &count);
+
+    for (size_t i = 0; i < count; i++) {
+        if (layers_release(map->layers, &changes[i]) != 0) return LOCKSTEP_ENOMEM;
+        map->env.host->progress(map->env.host->context);
+    }
+
+    buffer_clear(&map->changes);
+    if (map->changes.capacity_bytes > CHANGES_KEPT_BYTES_MAX) {
+        buffer_close(&map->changes);
+        buffer_open(&map->changes, SIZE_MAX / 4);
+    }
+    return 0;
+}
+
+static int map_on_rollback(struct lockstep_map *face)
+{
+    struct map *map = map_of(face);
+    size_t count;
+    struct layers_change *changes = map_changes(map, &count);
+    if (map->has_failed) return LOCKSTEP_ENOMEM;
+
+    while (count > 0) {
+        struct layers_change *change = &changes[--count];
+        map->env.host->progress(map->env.host->context);
+
+        map->has_failed = layers_undo(map->layers, change) != 0;
+        if (map->has_failed) return LOCKSTEP_ENOMEM;
+        map_totals_set(map, change->space, layers_totals(map->layers, change->space));
+    }
+
+    /* Each entry now owns the record that its change had added. */
+    return map_on_commit(face);
+}
+
+/* --- memory --- */
+
+uint64_t map_memtable_bytes(const struct map *map)
+{
+    if (!map_is_plain(map)) return layers_memtable_bytes(map->layers) + (map->is_flushing ? 0 : map->sealed_bytes);
+
+    uint64_t bytes = 0;
+    for (unsigned i = 0; i < MAP_KEYSPACES; i++)
+        bytes += map->totals[i].bytes + map->totals[i].count * LOCKSTEP_STATE_OVERHEAD_BYTES;
+    return bytes;
+}
+
+/* Keep a later malloc_trim() short. glibc keeps freed chunks in an unsorted list, and malloc_trim() visits each one. A
+ * request that no cache can serve moves up to 10,000 chunks into their size bins, and malloc_trim() skips the bins of
+ * small chunks. */
+static void map_sort_free_chunks(void)
+{
+    void *volatile page = malloc(4096);
+    free(page);
+}
+
+/* free() alone only releases the end of the heap. A map that is flushed returns its memory in map_collect(). */
+void map_tidy(struct map *map)
+{
+    if (!map_is_plain(map)) return;
+
+    const uint64_t bytes = map_memtable_bytes(map);
+    if (bytes < map->peak_bytes) map_sort_free_chunks();
+
+    const uint64_t peak_bytes = MAX(map->peak_bytes, bytes);
+    const bool has_shrunk = peak_bytes - bytes > MAX(peak_bytes / 8, MAP_TRIM_BYTES_MIN);
+    map->peak_bytes = has_shrunk ? bytes : peak_bytes;
+    if (has_shrunk) (void)malloc_trim(0);
+}
+
+/* Tune glibc's malloc to avoid long pauses, and to avoid a system call for each large value. */
+static void map_tune_malloc(void)
+{
+    (void)mallopt(M_MXFAST, 0); /* or millions of deleted pairs would be merged in a single pause */
+    (void)mallopt(M_MMAP_THRESHOLD, 2 * LOCKSTEP_STATE_VALUE_BYTES_MAX);
+    (void)mallopt(M_TRIM_THRESHOLD, 4 * LOCKSTEP_STATE_VALUE_BYTES_MAX);
+}
+
+/* --- open and close --- */
+
+int map_open(const struct map_env *env, struct map **ret)
+{
+    struct map *map = calloc(1, sizeof *map);
+    if (map == NULL) return LOCKSTEP_ENOMEM;
+
+    map->face = (struct lockstep_map){
+        .size = sizeof map->face,
+        .get = map_on_get,
+        .put = map_on_put,
+        .remove = map_on_remove,
+        .next = map_on_next,
+        .count = map_on_count,
+        .totals = map_on_totals,
+        .commit = map_on_commit,
+        .rollback = map_on_rollback,
+    };
+    map->env = *env;
+    buffer_open(&map->changes, SIZE_MAX / 4);
+
+    map->layers = layers_open();
+    if (map->layers == NULL) {
+        map_close(map);
+        return LOCKSTEP_ENOMEM;
+    }
+
+    map_tune_malloc();
+    *ret = map;
+    return 0;
+}
+
+struct lockstep_map *map_face(struct map *map)
+{
+    return &map->face;
+}
+
+void map_close(struct map *map)
+{
+    if (map == NULL) return;
+
+    size_t count;
+    struct layers_change *changes = map_changes(map, &count);
+    for (size_t i = 0; i < count; i++) free(changes[i].removed);
+    buffer_close(&map->changes);
+
+    map_collect(map);
+    layers_close(map->layers);
+    free(map);
+}

@@ -1,0 +1,159 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* tables.c - connects the runner's map with the SSTables of its node.
+ *
+ * The node writes all files, and decides when to flush, compact and stall. It "offers" each new manifest on the
+ * board, and keeps the files of the previous one until the runner has taken the offer. An offer also carries the
+ * result of a flush: only then is the flushed memtable freed, or merged back.
+ *
+ * Thread: the state machine thread. Owns: the map.
+ * Rules, defined in ../map/README.md: DK13 upgrade-shares-SSTables; DK15 cold-is-not-hung; DK20 disk-is-no-command. */
+#include <string.h>
+
+#include "base/crc32c.h"
+#include "statemachine/runner/internal.h"
+
+/* Asking how much was read from the disk takes a system call, so it is done at most this often. */
+enum { DISK_CHECK_NS = 10000000 };
+
+/* --- unreadable SSTables --- */
+
+/* Stop the runner before any result of the current call is published. The fault names no call, so that the node
+ * blames neither a command nor a query (DK20). */
+static void runner_tables_fail(void *context, uint64_t table_id, int error)
+{
+    struct runner *runner = context;
+    if (runner->stopped) return;
+
+    runner_enter(runner, CALL_NONE);
+    if (error == LOCKSTEP_ENOMEM) {
+        runner->board->out_of_memory = true;
+        runner_stop(runner, CAUSE_PROCESS, error, "out of memory for the map");
+    } else {
+        runner->board->corrupt_table = table_id != 0 ? table_id : UINT64_MAX;
+        runner_stop(runner, CAUSE_STATE, error, "an SSTable in " MANIFEST_DIRECTORY "/ cannot be read");
+    }
+
+    if (runner->env.exit != NULL) runner->env.exit(runner->env.context);
+}
+
+void runner_on_bus_error(struct runner *runner, const void *address)
+{
+    if (runner->tables.are_changing) {
+        runner_tables_fail(runner, 0, LOCKSTEP_EIO);
+        return;
+    }
+
+    const uint64_t table_id = runner->map != NULL ? map_table_at(runner->map, address) : 0;
+    if (table_id != 0) runner_tables_fail(runner, table_id, LOCKSTEP_EIO);
+}
+
+/* --- slow SSTables --- */
+
+/* Report progress if the current call has read from the disk since the last check. An endless loop may read forever,
+ * so a call gets credit only for as many bytes as all SSTables have (DK15). */
+static void runner_tables_on_reads(void *context)
+{
+    struct runner *runner = context;
+    struct runner_tables *tables = &runner->tables;
+    if (runner->env.disk_read_bytes == NULL) return;
+
+    const uint64_t now_ns = runner_clock_ns(runner);
+    if (now_ns - tables->checked_ns < DISK_CHECK_NS) return;
+    tables->checked_ns = now_ns;
+
+    /* Each command of a batch counts as a call of its own. */
+    const uint64_t call = runner->board->call_number + runner->board->commands;
+    const uint64_t read_bytes = runner->env.disk_read_bytes(runner->env.context);
+    if (call != tables->call) tables->read_bytes_max = read_bytes + tables->file_bytes;
+    tables->call = call;
+
+    if (read_bytes > tables->read_bytes && read_bytes <= tables->read_bytes_max) runner->services.progress(runner);
+    tables->read_bytes = read_bytes;
+}
+
+/* --- manifests --- */
+
+static bool runner_offer_is_valid(const struct runner *runner, const struct manifest *manifest, uint32_t result)
+{
+    if (crc32c(manifest, sizeof *manifest) != runner->board->manifest_crc) return false;
+    if (manifest->count > MANIFEST_TABLES_MAX) return false;
+    return result == FLUSH_NONE || (runner->tables.awaits_flush && result <= FLUSH_DROPPED);
+}
+
+static void runner_tables_adopt(struct runner *runner, const struct manifest *manifest, enum flush_result result)
+{
+    struct runner_tables *tables = &runner->tables;
+    const struct lsm_tables files = {runner->env.disk, runner->env.state_directory, manifest->tables, manifest->count};
+
+    tables->are_changing = true;
+    map_set_tables(runner->map, &files, &manifest->state, result);
+    tables->are_changing = false;
+    runner->env.wake(runner->env.context, RUNNER_WRITER); /* for map_collect() */
+
+    if (result != FLUSH_NONE) tables->awaits_flush = false;
+    tables->file_bytes = 0;
+    for (size_t i = 0; i < manifest->count; i++) tables->file_bytes += manifest->tables[i].file_bytes;
+}
+
+void runner_tables_take_offer(struct runner *runner)
+{
+    struct channel_board *board = runner->board;
+    const uint64_t offered = board->manifest_offered;
+    if (offered == board->manifest_taken) return;
+
+    /* The writer thread may still read the flushed memtable. It wakes this thread when it is done. */
+    const uint32_t result = board->flush_result;
+    if (result != FLUSH_NONE && runner->frozen != FROZEN_NONE) return;
+
+    /* The state machine may have overwritten the offer, which is no reason to doubt the files. */
+    const struct manifest manifest = board->manifest;
+    if (!runner_offer_is_valid(runner, &manifest, result))
+        runner_stop(runner, CAUSE_GARBAGE, 0, "");
+    else if (runner->map != NULL)
+        runner_tables_adopt(runner, &manifest, (enum flush_result)result);
+    if (runner->stopped) return;
+
+    board->manifest_taken = offered;
+    runner->unannounced++;
+}
+
+/* --- the memtable --- */
+
+bool runner_stores_map(const struct runner *runner)
+{
+    return runner->map != NULL && runner->format_level >= RUNNER_MAP_LEVEL;
+}
+
+bool runner_memtable_is_flushed(const struct runner *runner)
+{
+    const uint64_t limit_bytes = runner->setup.memtable_bytes;
+    if (!runner_stores_map(runner)) return false;
+    return map_has_tables(runner->map) || (limit_bytes != 0 && map_memtable_bytes(runner->map) >= limit_bytes);
+}
+
+void runner_memtable_publish(struct runner *runner)
+{
+    struct channel_board *board = runner->board;
+    if (!runner_stores_map(runner)) return;
+
+    const uint64_t bytes = map_memtable_bytes(runner->map);
+    const uint64_t limit_bytes = runner->setup.memtable_bytes;
+    if (bytes >= limit_bytes && board->memtable_bytes < limit_bytes) runner->unannounced++;
+    atomic_store_explicit(&board->memtable_bytes, bytes, memory_order_relaxed);
+
+    /* Only a flush ends a stall, so the runner stalls only where it can take a snapshot. */
+    const uint64_t stall_bytes = board->stall_bytes;
+    runner->tables.must_stall = stall_bytes != 0 && bytes >= stall_bytes;
+    runner->stalled = runner->tables.must_stall && runner_is_between_entries(runner);
+    if (board->stalled == runner->stalled) return;
+
+    board->stalled = runner->stalled;
+    runner->unannounced++;
+}
+
+int runner_map_open(struct runner *runner)
+{
+    const struct map_env env = {
+        .host = &runner->services, .on_failure = runner_tables_fail, .on_reads = runner_tables_on_reads};
+    return map_open(&env, &runner->map);
+}

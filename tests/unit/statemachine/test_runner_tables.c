@@ -1,0 +1,473 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* test_runner_tables.c - the runner's side of flushes, write stalls and disk errors. The machine is kv, the SSTables
+ * are real files, and the test plays the node. */
+#include "tests/support/kv_inside.h"
+#include "tests/support/unit.h"
+#include "tests/unit/statemachine/runner_rig.h"
+
+#include <fcntl.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+#include "base/crc32c.h"
+#include "statemachine/runner/confinement.h"
+#include "statemachine/runner/crash.h"
+
+enum { MEMTABLE_BYTES = 1000, RUNTIME_HEAD_BYTES = 200 };
+
+static struct runner_rig rig;
+static struct manifest manifest;
+static char directory[64];
+
+struct bytes {
+    size_t count;
+    uint8_t at[1 << 16];
+};
+
+static struct {
+    struct state_begin begin;
+    struct bytes snapshot, memtable;
+} taken;
+
+static void setup(void)
+{
+    ck_assert_ptr_nonnull(mkdtemp(strcpy(directory, "/tmp/lockstep-tables-XXXXXX")));
+    manifest = (struct manifest){0};
+
+    rig_open(&rig);
+    rig.machine = kv_machine();
+    rig.setup.memtable_bytes = MEMTABLE_BYTES;
+    rig.state_directory = directory;
+    rig_start(&rig);
+}
+
+static void teardown(void)
+{
+    rig_close(&rig);
+    memset(&rig, 0, sizeof rig); /* after a failure, check runs the teardown twice */
+    unit_folder_remove(directory);
+}
+
+TEST_FIXTURE(setup, teardown);
+
+/* --- the node --- */
+
+static void apply(const char *command)
+{
+    entry(&rig, command);
+    rig_commit(&rig);
+    rig_run(&rig);
+}
+
+/* Twenty keys exceed MEMTABLE_BYTES. */
+static void fill(unsigned count)
+{
+    for (unsigned i = 0; i < count; i++) {
+        char command[64];
+        snprintf(command, sizeof command, "put key%u value%u", i, i);
+        apply(command);
+    }
+}
+
+/* The reply to a query, or "none" if it is rejected. */
+static const char *ask(const char *query)
+{
+    static char reply[64];
+    struct runner_answer answer;
+    ck_assert(rig_ask(&rig, (struct query_record){0}, query));
+    rig_run(&rig);
+
+    ck_assert(rig_answer(&rig, &answer));
+    snprintf(reply, sizeof reply, "%.*s", (int)answer.reply.body_bytes, (const char *)answer.reply.body);
+    return answer.reply.code == 0 ? reply : "none";
+}
+
+/* Ask for a snapshot, and collect it in `taken`. Returns whether the runner has written one. */
+static bool take(enum state_purpose purpose)
+{
+    struct mailbox_record record = {.type = 0};
+    rig.channel.board->snapshot_wanted = purpose;
+    rig_run(&rig);
+    runner_write(rig.runner);
+
+    memset(&taken, 0, sizeof taken);
+    for (; mailbox_peek(&rig.channel.state, &record); mailbox_pass(&rig.channel.state)) {
+        if (record.type == RECORD_STATE_BEGIN) memcpy(&taken.begin, record.bytes, sizeof taken.begin);
+        if (record.type != RECORD_STATE && record.type != RECORD_MEMTABLE) continue;
+
+        struct bytes *to = record.type == RECORD_STATE ? &taken.snapshot : &taken.memtable;
+        ck_assert_uint_le(to->count + record.count, sizeof to->at);
+        memcpy(to->at + to->count, record.bytes, record.count);
+        to->count += record.count;
+    }
+
+    (void)mailbox_release(&rig.channel.state);
+    rig_run(&rig);
+    return record.type == RECORD_STATE_END;
+}
+
+static void offer(enum flush_result result)
+{
+    struct channel_board *board = rig.channel.board;
+    ck_assert_uint_eq(board->manifest_taken, board->manifest_offered);
+
+    board->manifest = manifest;
+    board->manifest_crc = crc32c(&manifest, sizeof manifest);
+    board->flush_result = result;
+    board->manifest_offered++;
+}
+
+/* Add the memtable of `taken` to the manifest. */
+static void store(void)
+{
+    const struct sstable_target target = {disk_posix(), directory, .id = manifest.count + 1, .is_temporary = true};
+    struct sstable_writer *writer;
+    bool is_flushed;
+
+    ck_assert_int_eq(runner_snapshot_peek_map(taken.snapshot.at, taken.snapshot.count, &is_flushed, &manifest.state),
+                     0);
+    ck_assert(is_flushed && taken.begin.flushes);
+
+    ck_assert_int_eq(sstable_writer_open(&target, &writer), 0);
+    ck_assert_int_eq(sstable_writer_feed(writer, taken.memtable.at, taken.memtable.count), 0);
+    ck_assert_mem_eq(sstable_writer_sums(writer), &taken.begin.sums, sizeof taken.begin.sums);
+    ck_assert_int_eq(sstable_writer_finish(writer, &manifest.tables[manifest.count++]), 0);
+    sstable_writer_close(writer);
+}
+
+static void flush(void)
+{
+    ck_assert(take(STATE_FOR_STORAGE));
+    store();
+    offer(FLUSH_STORED);
+    rig_run(&rig);
+}
+
+/* Start another runner from `taken` and the manifest. The restore compares the state's hash. */
+static bool restart(void)
+{
+    rig.setup.restores = true;
+    rig_start(&rig);
+    offer(FLUSH_NONE);
+    ck_assert(mailbox_put(&rig.channel.inbox, RECORD_STATE, taken.snapshot.at, taken.snapshot.count));
+    ck_assert(mailbox_put(&rig.channel.inbox, RECORD_STATE_END, NULL, 0));
+    rig.channel.board->state_ready = true;
+    rig.given = taken.begin.base.index;
+
+    rig_run(&rig);
+    return rig_status(&rig).started;
+}
+
+static bool holds(const struct bytes *bytes, const char *text)
+{
+    return memmem(bytes->at, bytes->count, text, strlen(text)) != NULL;
+}
+
+/* After fill(), give the memtable a record of each weight. */
+static void change(void)
+{
+    apply("del key1");
+    apply("put key2 changed");
+    apply("put new added");
+}
+
+static void expect_changed(void)
+{
+    ck_assert_str_eq(ask("get key0"), "value0");
+    ck_assert_str_eq(ask("get key1"), "none");
+    ck_assert_str_eq(ask("get key2"), "changed");
+    ck_assert_str_eq(ask("get new"), "added");
+}
+
+/* --- flushes --- */
+
+TEST(snapshots_hold_the_pairs_until_the_memtable_is_full_and_flush_from_then_on)
+{
+    fill(3);
+    ck_assert(take(STATE_FOR_STORAGE));
+    ck_assert(!taken.begin.flushes && holds(&taken.snapshot, "value0"));
+
+    fill(20);
+    flush();
+    ck_assert(!holds(&taken.snapshot, "value0"));
+    ck_assert_uint_eq(rig.channel.board->memtable_bytes, 0);
+
+    change();
+    flush();
+    ck_assert(!holds(&taken.memtable, "value0"));
+    ck_assert(restart());
+    expect_changed();
+}
+
+TEST(no_snapshot_begins_until_a_flush_is_answered_and_a_dropped_one_joins_the_next)
+{
+    fill(20);
+    ck_assert(take(STATE_FOR_STORAGE));
+    change();
+    ck_assert(!take(STATE_FOR_STORAGE));
+
+    rig.channel.board->snapshot_wanted = STATE_UNWANTED;
+    offer(FLUSH_DROPPED);
+    expect_changed();
+    ck_assert_uint_ge(rig.channel.board->memtable_bytes, MEMTABLE_BYTES);
+
+    flush();
+    ck_assert(restart());
+    expect_changed();
+}
+
+TEST(a_cluster_of_the_previous_level_neither_flushes_nor_stalls)
+{
+    rig.setup.format_level = FORMAT_LEVEL_FIRST;
+    rig_start(&rig);
+    rig.channel.board->stall_bytes = 1;
+    fill(20);
+    change();
+
+    ck_assert(take(STATE_FOR_STORAGE));
+    ck_assert(!taken.begin.flushes);
+    ck_assert(restart());
+    expect_changed();
+}
+
+TEST(a_full_memtable_stalls_commands_but_neither_queries_nor_the_flush)
+{
+    rig.channel.board->stall_bytes = MEMTABLE_BYTES;
+    fill(20);
+    ck_assert(rig.channel.board->stalled);
+    ck_assert_str_eq(ask("get key19"), "none");
+
+    flush();
+    ck_assert(!rig.channel.board->stalled);
+    ck_assert_str_eq(ask("get key19"), "value19");
+}
+
+TEST(a_successor_gets_only_the_memtable_and_needs_the_same_sstables) /* DK13 */
+{
+    fill(20);
+    flush();
+    apply("del key1");
+    ck_assert(take(STATE_FOR_DRY_RUN));
+    change();
+
+    ck_assert(take(STATE_FOR_SUCCESSOR));
+    ck_assert(!taken.begin.flushes && !holds(&taken.snapshot, "value0"));
+    ck_assert(restart());
+    expect_changed();
+
+    manifest.state.spaces[0].hash++;
+    ck_assert(!restart());
+    manifest.count = 0;
+    ck_assert(!restart());
+}
+
+/* --- a plugin that keeps its pairs itself --- */
+
+static struct bytes old_state;
+
+static int old_open(const struct lockstep_host *host, void **ret_machine)
+{
+    ck_assert_ptr_null(host->map);
+    *ret_machine = NULL;
+    return 0;
+}
+
+static int old_restore(void *machine, struct lockstep_reader *reader)
+{
+    size_t count;
+    int rc;
+    (void)machine;
+
+    old_state.count = 0;
+    while ((rc = reader->read(reader, old_state.at + old_state.count, 7, &count)) == 0 && count > 0)
+        old_state.count += count;
+    return rc;
+}
+
+static int old_write(void *machine, void *snapshot, struct lockstep_writer *writer)
+{
+    (void)machine, (void)snapshot;
+    return writer->write(writer, old_state.at, old_state.count);
+}
+
+TEST(an_old_plugin_gets_the_pairs_of_all_layers_and_a_new_one_takes_them_back)
+{
+    static const char first_pair[] = "\4\0\0\0\6\0\0\0key0value0";
+    fill(20);
+    flush();
+    change();
+    const struct lockstep_hash hash = rig_status(&rig).state_hash;
+    ck_assert(take(STATE_FOR_SUCCESSOR));
+
+    rig.machine = (struct lockstep_machine){.name = "kv",
+                                            .version = "1",
+                                            .open = old_open,
+                                            .close = free,
+                                            .snapshot_write = old_write,
+                                            .restore = old_restore};
+    ck_assert(restart());
+    ck_assert_mem_eq(old_state.at + RUNTIME_HEAD_BYTES, first_pair, sizeof first_pair - 1);
+    ck_assert(take(STATE_FOR_STORAGE));
+
+    manifest.count = 0;
+    rig.machine = kv_machine();
+    ck_assert(restart());
+    ck_assert_uint_eq(rig_status(&rig).state_hash.low, hash.low);
+    expect_changed();
+}
+
+/* --- DK20: unreadable SSTables --- */
+
+static const char *first_table_path(void)
+{
+    static char path[128];
+    char name[SSTABLE_NAME_BYTES];
+    sstable_name(name, 1);
+    snprintf(path, sizeof path, "%s/%s", directory, name);
+    return path;
+}
+
+static void first_table_corrupt(const char *text)
+{
+    static uint8_t bytes[1 << 16];
+    const int fd = open(first_table_path(), O_RDWR | O_CLOEXEC);
+    const ssize_t count = read(fd, bytes, sizeof bytes);
+    ck_assert_int_gt(count, 0);
+
+    const uint8_t *place = memmem(bytes, (size_t)count, text, strlen(text));
+    ck_assert_ptr_nonnull(place);
+    ck_assert_int_eq(pwrite(fd, "X", 1, place - bytes), 1);
+    close(fd);
+}
+
+static void expect_first_table_blamed(int error)
+{
+    expect_fault(&rig, CAUSE_STATE, error);
+    ck_assert_int_eq(rig.channel.board->fault.call, CALL_NONE);
+    ck_assert_uint_eq(rig.channel.board->corrupt_table, 1);
+    ck_assert(!rig_answer(&rig, &(struct runner_answer){0}));
+}
+
+static const struct {
+    bool is_query;
+    const char *text;
+} readers[] = {{true, "get key7"}, {true, "list key"}, {false, "get key7"}, {false, "put key7 x"}, {false, "del key7"}};
+
+TEST_LOOP(a_call_that_meets_a_corrupt_record_is_neither_answered_nor_blamed, 0, sizeof readers / sizeof *readers)
+{
+    fill(20);
+    flush();
+    first_table_corrupt("value7");
+
+    rig.channel.board->answer_from = 1;
+    if (readers[_i].is_query)
+        ck_assert(rig_ask(&rig, (struct query_record){0}, readers[_i].text));
+    else
+        apply(readers[_i].text);
+    rig_run(&rig);
+
+    expect_first_table_blamed(LOCKSTEP_ECORRUPT);
+    ck_assert_uint_eq(rig_status(&rig).applied_position, 20);
+}
+
+TEST(a_missing_sstable_is_named)
+{
+    fill(20);
+    flush();
+    ck_assert_int_eq(unlink(first_table_path()), 0);
+    ck_assert(!restart());
+    expect_first_table_blamed(LOCKSTEP_ENOTFOUND);
+}
+
+TEST(an_overwritten_offer_is_no_fault_of_the_disk)
+{
+    offer(FLUSH_NONE);
+    rig.channel.board->manifest.count++;
+    rig_run(&rig);
+    expect_fault(&rig, CAUSE_GARBAGE, 0);
+}
+
+static void exit_process(void *context)
+{
+    (void)context;
+    _exit(0);
+}
+
+/* Let a confined copy of this process do the runner's work. The channel is shared with it. */
+static void run_confined(void)
+{
+    static struct plugin plugin;
+    char why[256];
+    int status;
+
+    const pid_t child = fork();
+    if (child == 0) {
+        if (confinement_enter_reading(directory, why, sizeof why) != 0) _exit(1);
+        if (confinement_available() == CONFINEMENT_FULL && open(first_table_path(), O_RDWR) >= 0) _exit(2);
+        crash_watch(rig.channel.board, &plugin, directory);
+        crash_watch_runner(rig.runner);
+        rig_run(&rig);
+        _exit(0);
+    }
+
+    ck_assert_int_eq(waitpid(child, &status, 0), child);
+    ck_assert_int_eq(status, 0);
+}
+
+TEST(a_confined_process_opens_sstables_only_for_reading)
+{
+    fill(20);
+    ck_assert(take(STATE_FOR_STORAGE));
+    store();
+    offer(FLUSH_STORED);
+
+    run_confined();
+    ck_assert_uint_eq(rig.channel.board->manifest_taken, 1);
+}
+
+TEST(a_bus_error_in_an_sstable_is_blamed_on_the_file)
+{
+    rig.exit = exit_process;
+    rig_start(&rig);
+    fill(20);
+    flush();
+    ck_assert_int_eq(truncate(first_table_path(), 0), 0);
+
+    entry(&rig, "get key7");
+    rig_commit(&rig);
+    run_confined();
+    expect_first_table_blamed(LOCKSTEP_EIO);
+}
+
+/* --- DK15: slow SSTables --- */
+
+static uint64_t read_bytes, read_step_bytes;
+
+static uint64_t read_from_disk(void *context)
+{
+    (void)context;
+    return read_bytes += read_step_bytes;
+}
+
+static uint64_t scan_progress(uint64_t step_bytes)
+{
+    const uint64_t before = rig_status(&rig).call.progress;
+    read_step_bytes = step_bytes;
+    ck_assert_str_ne(ask("list key"), "none");
+    return rig_status(&rig).call.progress - before;
+}
+
+TEST(reading_from_the_disk_is_progress_until_a_call_has_read_the_size_of_all_sstables)
+{
+    rig.look_ns = 1000000000;
+    rig.disk_read_bytes = read_from_disk;
+    rig_start(&rig);
+    fill(100);
+    flush();
+
+    ck_assert_uint_eq(scan_progress(0), 0);
+    ck_assert_uint_eq(scan_progress(manifest.tables[0].file_bytes / 2), 3);
+    ck_assert_uint_gt(scan_progress(1), 10);
+}
