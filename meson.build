@@ -85,17 +85,13 @@ dep_crypto = dependency('libcrypto', version: '>=3.0', include_type: 'system')
 dep_ssl = dependency('libssl', version: '>=3.0', include_type: 'system')
 dep_seccomp = dependency('libseccomp', version: '>=2.5', include_type: 'system')
 
-# TypeScript plugins are linked with these static libraries. The binary only embeds them for `machine build`.
-quickjs_archive = run_command(cc.cmd_array(), '-print-file-name=quickjs/libquickjs.a', check: false).stdout().strip()
-musl_name = host_machine.cpu_family() + '-linux-musl/libc.a'
-musl_archive = run_command(cc.cmd_array(), '-print-file-name=' + musl_name, check: false).stdout().strip()
-has_typescript = get_option('typescript').require(
-  fs.is_absolute(quickjs_archive) and fs.is_absolute(musl_archive) and cc.has_header_symbol(
-    'quickjs/quickjs.h',
-    'JS_SetStripInfo',
-  ),
-  error_message: 'install musl-dev, and libquickjs 2025.04.26 or later',
-).allowed()
+# The TypeScript engine needs two downloads and takes long to compile, so it is built only on request.
+has_typescript = get_option('typescript').enabled()
+if has_typescript
+  quickjs_directory = subproject('quickjs').get_variable('directory')
+  musl_directory = subproject('musl').get_variable('directory')
+endif
+
 dep_check = dependency('check', version: '>=0.15', include_type: 'system', required: get_option('tests'))
 
 protoc = find_program('protoc')

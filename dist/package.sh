@@ -31,6 +31,11 @@ build_debs() {
         tar -C "$source" -x
     tree_git rev-parse HEAD >"$source/.commit"
 
+    # debhelper forbids downloads during the build.
+    meson subprojects download --sourcedir "$tree"
+    cp -r "$tree/subprojects/packagecache" "$source/subprojects"
+    meson subprojects download --sourcedir "$source"
+
     mv "$source/dist/debian" "$source"
     cat >"$source/debian/changelog" <<END
 lockstep ($version) $codename; urgency=medium

@@ -11,6 +11,7 @@ The binaries are in lib/lockstep, and bin/ has only links. As in a build directo
 machines and the transcoder next to themselves. They find the bundled libraries through a relative RUNPATH.
 """
 
+import configparser
 import json
 import os
 import pathlib
@@ -56,7 +57,10 @@ CONDA_PACKAGES = [
 
 # The libraries that conda-forge lacks, and protobuf-c (see bundle_libraries).
 DEBIAN_RELEASE = "trixie"
-DEBIAN_PACKAGES = ["libllhttp9.2", "libllhttp-dev", "libprotobuf-c1", "libquickjs", "musl", "musl-dev"]
+DEBIAN_PACKAGES = ["libllhttp9.2", "libllhttp-dev", "libprotobuf-c1"]
+
+# The licence file of each meson subproject.
+SUBPROJECT_LICENCES = {"musl": "COPYRIGHT", "quickjs": "LICENSE"}
 
 # glibc and its unwinder stay those of the host, because the user's plugins are built against them.
 HOST_LIBRARIES = re.compile(r"(ld-linux.*|libc|libm|libdl|librt|libpthread|libgcc_s)\.so")
@@ -127,7 +131,7 @@ def build_environment():
         "PATH": f"{TOOLCHAIN}/bin:/usr/bin:/bin",
         "HOME": str(WORK),
         "LC_ALL": "C.UTF-8",
-        "CC": f"{tool('gcc')} -B{DEBIAN_LIBRARIES} -B{DEBIAN}/usr/lib",  # -B: where to find QuickJS and musl
+        "CC": str(tool("gcc")),
         "CXX": str(tool("g++")),
         "AR": str(tool("gcc-ar")),
         "CPPFLAGS": f"-isystem {TOOLCHAIN}/include -isystem {DEBIAN}/usr/include -D_FORTIFY_SOURCE=2",
@@ -141,6 +145,9 @@ def build_environment():
 
 
 def build():
+    # The download needs the user's own environment, which may name a proxy.
+    run(TOOLCHAIN / "bin/python", TOOLCHAIN / "bin/meson", "subprojects", "download", "--sourcedir", TREE)
+
     if not (BUILD / "build.ninja").exists():
         run(
             "meson",
@@ -264,6 +271,14 @@ def copy_licences(root, bundled):
             (licences / name).mkdir()
             shutil.copy(file, licences / name)
             index.append(f"{name} (Debian {DEBIAN_RELEASE})")
+
+    for name, licence in SUBPROJECT_LICENCES.items():
+        wrap = configparser.ConfigParser()
+        wrap.read(TREE / f"subprojects/{name}.wrap")
+        source = wrap["wrap-file"]
+        (licences / name).mkdir()
+        shutil.copy(TREE / "subprojects" / source["directory"] / licence, licences / name)
+        index.append(f"{name} (built from {source['source_filename']}): MIT")
 
     (licences / "README").write_text("\n".join(index) + "\n")
 

@@ -301,8 +301,8 @@ done
 case $1 in *.a) refuse "$1 is a library; name the source that defines the state machine first" ;; esac
 
 if uses typescript; then
-    [ -f "$work/typescript/engine.o" ] || refuse "this lockstep was built without TypeScript; install musl-dev and" \
-        "libquickjs 2025.04.26 or later, and build lockstep again, as './dev build' does"
+    [ -f "$work/typescript/engine.o" ] || refuse "this lockstep was built without TypeScript; run './dev build' in its" \
+        "source directory, or configure meson with -Dtypescript=enabled"
     [ $# = 1 ] || refuse "name only the state machine's main file; that file imports the others"
     [ -z "$flags" ] || refuse "--flags are for C, C++ and Rust; TypeScript has its tsconfig.json"
     wanted=native

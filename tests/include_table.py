@@ -184,7 +184,7 @@ HOMES = {
     "isa-l": ["base/crc32c.c"],
     "xxhash.h": ["statemachine/", "storage/lsm/record.c"],
     "zstd": ["storage/snapshot/compress.c"],
-    "quickjs/": ["sdk/typescript/"],
+    "quickjs.h": ["sdk/typescript/"],
     "seccomp.h": ["statemachine/runner/confinement.c"],
     "dlfcn.h": [
         "statemachine/runner/plugin.c",
@@ -535,6 +535,8 @@ def read_tree():
         paths = []
         for folder, below, names in os.walk(ROOT):
             below[:] = [b for b in below if b not in (".git", "build", "install", "node_modules", "__pycache__")]
+            if os.path.basename(folder) == "subprojects":
+                below.clear()
             paths += [os.path.relpath(os.path.join(folder, name), ROOT) for name in names]
     files = {}
     for path in paths:

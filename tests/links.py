@@ -77,6 +77,7 @@ def read_tree():
             name
             for name in below
             if name not in (".git", "build", "install", "node_modules")
+            and os.path.basename(folder) != "subprojects"
             and not os.path.exists(os.path.join(folder, name, "build.ninja"))
         ]
         for name in [".", *names]:

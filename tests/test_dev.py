@@ -119,8 +119,23 @@ class Dev(FakeHost):
 
     def test_the_program_and_the_tests_share_their_flags_and_only_ci_turns_warnings_into_errors(self):
         for_users = self.options("test")
-        self.assertEqual(self.options("build") ^ for_users, {"-Dtests=disabled", "-Dtests=enabled"})
+        self.assertEqual(self.options("demo") ^ for_users, {"-Dtests=disabled", "-Dtests=enabled"})
         self.assertEqual(self.options("test", CI="true") - for_users, {"-Dwerror=true"})
+
+    def test_the_engine_is_built_on_request_and_then_kept(self):
+        for command in ("demo", "test"):
+            self.assertIn("-Dtypescript=disabled", self.options(command))
+            self.assertNotIn("download", self.calls())
+        self.assertIn("-Dtypescript=enabled", self.options("build"))
+
+        library = self.tree / "build/sdk/typescript/quickjs/libquickjs.a"
+        library.parent.mkdir(parents=True)
+        library.touch()
+        self.assertIn("-Dtypescript=enabled", self.options("test"))
+
+    def test_a_build_without_a_network_leaves_out_the_engine(self):
+        self.fake_tool("meson", f'[ "$1" != subprojects ] || exit 1\n{MESON}')
+        self.assertIn("-Dtypescript=disabled", self.options("build"))
 
     def test_the_five_dearest_parts_are_shown_beside_the_recorded_figures_and_fail_nothing(self):
         def results(factor):
@@ -242,7 +257,7 @@ class Formatters(FakeHost):
 
 class Output(FakeHost):
     def test_a_step_prints_one_line_and_logs_the_rest(self):
-        self.assertRegex(self.dev("build")[1], r"\Aok +\d+:\d\d  build\n\Z")
+        self.assertRegex(self.dev("build")[1], r"\Aok +\d+:\d\d  download .*\nok +\d+:\d\d  build\n\Z")
         self.assertIn("\n500\n", (self.tree / "build/logs/build.log").read_text())
         self.assertLess(self.dev("test", results=[PASSED] * 300)[1].count("\n"), 20)
 
@@ -283,7 +298,7 @@ class Output(FakeHost):
                     if b"\r7/42 " in shown:
                         (self.tree / "seen").touch()
 
-        self.assertRegex(shown, rb"\A[^\n]*\r\x1b\[Kok +\S+  build\r\n\Z")
+        self.assertRegex(shown, rb"\A[^\n]* sources\r\n[^\n]*\r\x1b\[Kok +\S+  build\r\n\Z")
 
 
 class Apt(FakeHost):
@@ -326,7 +341,7 @@ class Apt(FakeHost):
         self.assertNotIn("meson", self.calls())
 
     def test_optional_packages_that_apt_lacks_stop_nothing_and_cost_no_update(self):
-        self.host(missing="libisal-dev libquickjs wasi-libc", offered="")
+        self.host(missing="libisal-dev wasi-libc", offered="")
 
         for command in ("build", "test"):
             code, output = self.dev(command, results=[PASSED])

@@ -16,21 +16,21 @@
 
 #include "sdk/typescript/script.h"
 
-#define BUNDLE         "bundle"
-#define TOO_MANY_STEPS "the call takes too many steps"
+#define BUNDLE "bundle"
 
 enum {
-    STEPS_OF_A_CALL = 1000000,
     STEPS_OF_THE_START = 10 * STEPS_OF_A_CALL,
-    STEPS_FOR_EACH_KEY = 10000, /* in addition, for a call that may visit the whole map */
-    STEPS_PER_POLL = 10000,     /* QuickJS polls after this many jumps and calls */
+    STEPS_FOR_EACH_KEY = STEPS_OF_A_CALL / 100, /* in addition, for a call that may visit the whole map */
     STACK_BYTES = 1 << 20,
     GARBAGE_BYTES = 16 << 20, /* cycles are collected when the heap has grown so much */
     FRAMES_MAX = 10,
+    CAPTURED_FRAMES_MAX = 64, /* including those of libraries; QuickJS allows no more */
+    STACK_TEXT_BYTES_MAX = 8 << 10,
     ARGUMENTS_MAX = 4
 };
 
 struct lockstep_state *engine_state;
+int64_t engine_steps;
 
 static struct {
     const struct script *script;
@@ -43,8 +43,8 @@ static struct {
 
 /* The state of the current call. */
 static struct {
-    uint64_t steps, steps_max;
-    bool visits_map, is_stopped, has_rejected_promise;
+    bool visits_map, has_rejected_promise;
+    int frame_count;  /* in the fault */
     jmp_buf stop;     /* engine_stop() jumps here */
     char fault[2048]; /* why the call has failed; "" = it has not */
 } run;
@@ -77,29 +77,40 @@ static const struct script_place *script_find_place(uint32_t line, uint32_t colu
     return &places[low];
 }
 
-/* Add the frames that are in the author's sources. A line of QuickJS is "    at NAME (bundle:LINE:COLUMN)". */
+/* Add a stack frame, if it is in the author's sources. */
+static void fault_append_frame(const char *name, uint32_t line, uint32_t column)
+{
+    const struct script_place *place = script_find_place(line, column);
+    const char *source = engine.script->sources[place->source];
+    if (source == NULL || run.frame_count == FRAMES_MAX) return;
+
+    /* The reason of a failed upgrade or invariant must be a single line. */
+    fault_append(run.visits_map ? " at " : "\n    at ");
+    if (name[0] == '<')
+        fault_append("%s:%u", source, place->source_line);
+    else
+        fault_append("%s (%s:%u)", name, source, place->source_line);
+    run.frame_count++;
+}
+
+/* A line of an Error's stack is "    at NAME (bundle:LINE:COLUMN)". */
 static void fault_append_stack(JSValue error)
 {
     const char *stack =
-        JS_IsError(engine.js, error) ? JS_ToCString(engine.js, JS_GetPropertyStr(engine.js, error, "stack")) : NULL;
+        JS_IsError(error) ? JS_ToCString(engine.js, JS_GetPropertyStr(engine.js, error, "stack")) : NULL;
+    if (stack == NULL) return;
 
-    for (int frames = 0; stack != NULL && frames < FRAMES_MAX; stack = strchr(stack + 1, '\n')) {
+    /* A script can assign any text to the stack, and parsing it is not counted. */
+    char start[STACK_TEXT_BYTES_MAX];
+    snprintf(start, sizeof start, "%s", stack);
+
+    for (char *rest = start; rest != NULL;) {
         char name[64];
         uint32_t line, column;
-        if (*stack == 0) return;
-        if (sscanf(stack, " at %63[^(\n](" BUNDLE ":%u:%u)", name, &line, &column) != 3) continue;
+        if (sscanf(strsep(&rest, "\n"), " at %63[^(](" BUNDLE ":%u:%u)", name, &line, &column) != 3) continue;
 
-        const struct script_place *place = script_find_place(line, column);
-        const char *source = engine.script->sources[place->source];
-        if (source == NULL) continue;
-
-        /* The reason of a failed upgrade or invariant must be a single line. */
-        fault_append(run.visits_map ? " at " : "\n    at ");
-        if (name[0] == '<')
-            fault_append("%s:%u", source, place->source_line);
-        else
-            fault_append("%s(%s:%u)", name, source, place->source_line);
-        frames++;
+        name[strlen(name) - 1] = 0; /* the space */
+        fault_append_frame(name, line, column);
     }
 }
 
@@ -107,57 +118,39 @@ static void fault_append_stack(JSValue error)
 static void fault_describe_exception(void)
 {
     const JSValue error = JS_GetException(engine.js);
-    const char *text = run.steps > run.steps_max ? TOO_MANY_STEPS : JS_ToCString(engine.js, error);
+    const char *text = JS_ToCString(engine.js, error);
     fault_append("%.1000s", text != NULL ? text : "an exception without a text");
     fault_append_stack(error);
 }
 
-/* In the middle of an instruction, QuickJS's line of the innermost frame is not reliable. So only the log gets this
- * stack. */
-static void fault_log_stack(void)
-{
-    /* Creating an Error captures the stack, but needs memory and steps, which the call may have used up. */
-    heap_open_reserve();
-    run.steps = 0;
-    const JSValue constructor = JS_GetPropertyStr(engine.js, JS_GetGlobalObject(engine.js), "Error");
-    fault_append_stack(JS_CallConstructor(engine.js, constructor, 0, NULL));
-}
+/* --- limits --- */
 
 void engine_stop(const char *why)
 {
-    /* Capturing the stack can hit a limit again. The first reason stays. */
-    if (!run.is_stopped) {
-        run.is_stopped = true;
-        run.fault[0] = 0;
-        fault_append("%s", why);
-        if (engine_state != NULL) fault_log_stack();
-    }
+    run.fault[0] = 0;
+    fault_append("%s", why);
+
+    engine_steps = INT64_MAX; /* reading the stack takes steps too */
+    if (engine.js != NULL) JS_VisitStackFrames(engine.js, fault_append_frame);
     longjmp(run.stop, 1);
 }
 
-/* --- limits --- */
-
-/* Exceeding the limit does not stop the call here, because the next engine_poll() raises an exception with the exact
- * line. A built-in function may run long without polling, though, so the overrun is limited too. */
-void engine_charge(uint64_t steps)
+void engine_stop_at_limit(void)
 {
-    run.steps += steps;
-    if (run.steps > run.steps_max + STEPS_OF_A_CALL / 4) engine_stop(TOO_MANY_STEPS);
+    engine_stop("the call takes too many steps");
 }
 
-/* QuickJS's interrupt handler. A nonzero result aborts the script with an exception that it cannot catch. */
-static int engine_poll(JSRuntime *runtime, void *unused)
+/* QuickJS calls this after every 10,000 jumps and calls. A long migration must not be mistaken for a hang. */
+static int engine_poll(JSContext *js, void *unused)
 {
-    (void)runtime, (void)unused;
+    (void)js, (void)unused;
     if (run.visits_map) engine_state->host->progress(engine_state->host->context);
-    engine_charge(STEPS_PER_POLL);
-    return run.steps > run.steps_max;
+    return 0;
 }
 
-/* Remember a rejected promise, so that the call fails. A promise swallows an exception, even the one for too many
- * steps, and the writes of a half-finished handler would otherwise be committed. */
-static void engine_on_rejection(JSContext *js, JSValueConst promise, JSValueConst reason, JS_BOOL is_handled,
-                                void *unused)
+/* Remember a rejected promise, so that the call fails. A promise swallows an exception, and the writes of a
+ * half-finished handler would otherwise be committed. */
+static void engine_on_rejection(JSContext *js, JSValueConst promise, JSValueConst reason, bool is_handled, void *unused)
 {
     (void)js, (void)promise, (void)reason, (void)is_handled, (void)unused;
     run.has_rejected_promise = true;
@@ -166,10 +159,10 @@ static void engine_on_rejection(JSContext *js, JSValueConst promise, JSValueCons
 static void engine_begin(struct lockstep_state *state, uint64_t steps_max, bool visits_map)
 {
     engine_state = state;
-    run.steps = 0;
-    run.steps_max = steps_max;
+    engine_steps = (int64_t)steps_max;
     run.visits_map = visits_map;
-    run.is_stopped = run.has_rejected_promise = false;
+    run.has_rejected_promise = false;
+    run.frame_count = 0;
     run.fault[0] = 0;
 }
 
@@ -202,21 +195,18 @@ static int engine_run(const struct call *call)
     if (run.fault[0] != 0) return lockstep_reject(engine_state, LOCKSTEP_FAULTED, run.fault);
 
     /* The result is [code, reply]. */
+    const int code = JS_VALUE_GET_INT(JS_GetPropertyUint32(js, result, 0));
     struct lockstep_bytes reply = {0};
     reply.at = JS_ToCStringLen(js, &reply.count, JS_GetPropertyUint32(js, result, 1));
     (void)lockstep_reply(engine_state, reply);
-    return JS_VALUE_GET_INT(JS_GetPropertyUint32(js, result, 0));
+    return code;
 }
 
-/* Run the call, and catch the jump from engine_stop(). The rejection gets only the first line of the fault, without
- * the unreliable stack trace. */
+/* Run the call, and catch the jump from engine_stop(). */
 static int engine_run_within_limits(const struct call *call)
 {
     if (setjmp(run.stop) == 0) return engine_run(call);
-
-    const struct lockstep_bytes first_line = {run.fault, strcspn(run.fault, "\n")};
-    engine_state->calls->reject(engine_state, first_line);
-    return LOCKSTEP_FAULTED;
+    return lockstep_reject(engine_state, LOCKSTEP_FAULTED, run.fault);
 }
 
 /* Run one call of any kind, and restore the heap afterwards. A call that may visit the whole map gets steps in
@@ -296,12 +286,28 @@ static bool engine_handles(enum lockstep_work work, struct lockstep_bytes name)
 
 static JSRuntime *engine_new_runtime(void)
 {
+    engine.js = NULL;
     JSRuntime *runtime = heap_new_runtime();
     JS_SetMaxStackSize(runtime, STACK_BYTES);
     JS_SetInterruptHandler(runtime, engine_poll, NULL);
     JS_SetHostPromiseRejectionTracker(runtime, engine_on_rejection, NULL);
-    JS_SetStripInfo(runtime, JS_STRIP_SOURCE);
     return runtime;
+}
+
+/* Create a context with all of JavaScript except eval(). A library that compiles code at its first use would do so
+ * in every call, because the heap is restored. */
+static JSContext *engine_new_context(void)
+{
+    static int (*const parts[])(JSContext *) = {
+        JS_AddIntrinsicBaseObjects, JS_AddIntrinsicDate,   JS_AddIntrinsicRegExp,      JS_AddIntrinsicJSON,
+        JS_AddIntrinsicProxy,       JS_AddIntrinsicMapSet, JS_AddIntrinsicTypedArrays, JS_AddIntrinsicPromise,
+        JS_AddIntrinsicWeakRef,     JS_AddIntrinsicAToB};
+    JSContext *js = JS_NewContextRaw(engine_new_runtime());
+    for (size_t i = 0; i < sizeof parts / sizeof *parts; i++) (void)parts[i](js);
+
+    const JSValue error = JS_GetPropertyStr(js, JS_GetGlobalObject(js), "Error");
+    (void)JS_SetPropertyStr(js, error, "stackTraceLimit", JS_NewInt32(js, CAPTURED_FRAMES_MAX));
+    return js;
 }
 
 /* Compile the bundle in a temporary runtime, so that the compiler's garbage does not become part of the saved heap.
@@ -309,11 +315,14 @@ static JSRuntime *engine_new_runtime(void)
 static uint8_t *engine_compile(size_t *ret_bytes)
 {
     const char *text = engine.script->text;
-    engine.js = JS_NewContext(engine_new_runtime());
+    engine.js = engine_new_context();
+    (void)JS_AddIntrinsicEval(engine.js);
+
     const JSValue code =
         JS_Eval(engine.js, text, strlen(text), BUNDLE, JS_EVAL_FLAG_STRICT | JS_EVAL_FLAG_COMPILE_ONLY);
-    const uint8_t *bytecode =
-        JS_IsException(code) ? NULL : JS_WriteObject(engine.js, ret_bytes, code, JS_WRITE_OBJ_BYTECODE);
+    const uint8_t *bytecode = JS_IsException(code) ? NULL
+                                                   : JS_WriteObject(engine.js, ret_bytes, code,
+                                                                    JS_WRITE_OBJ_BYTECODE | JS_WRITE_OBJ_STRIP_SOURCE);
     if (bytecode == NULL) {
         fault_describe_exception();
         return NULL;
@@ -323,19 +332,6 @@ static uint8_t *engine_compile(size_t *ret_bytes)
     uint8_t *copy = malloc(*ret_bytes);
     if (copy != NULL) memcpy(copy, bytecode, *ret_bytes);
     return copy;
-}
-
-/* Create a context with all of JavaScript except eval(). A library that compiles code at its first use would do so
- * in every call, because the heap is restored. */
-static JSContext *engine_new_context(void)
-{
-    static void (*const parts[])(JSContext *) = {
-        JS_AddIntrinsicBaseObjects, JS_AddIntrinsicDate,   JS_AddIntrinsicStringNormalize, JS_AddIntrinsicRegExp,
-        JS_AddIntrinsicJSON,        JS_AddIntrinsicProxy,  JS_AddIntrinsicMapSet,          JS_AddIntrinsicTypedArrays,
-        JS_AddIntrinsicPromise,     JS_AddIntrinsicWeakRef};
-    JSContext *js = JS_NewContextRaw(engine_new_runtime());
-    for (size_t i = 0; i < sizeof parts / sizeof *parts; i++) parts[i](js);
-    return js;
 }
 
 /* Run the bundle's top level, and save the heap. The global `lockstep` serves in both directions: the bundle finds

@@ -5,17 +5,28 @@
 #ifndef LOCKSTEP_SDK_TYPESCRIPT_ENGINE_H
 #define LOCKSTEP_SDK_TYPESCRIPT_ENGINE_H
 
-#include <quickjs/quickjs.h>
+#include <quickjs.h>
 
 #include "lockstep/state.h"
+#include "sdk/typescript/steps.h"
+
+enum { STEPS_OF_A_CALL = 100000000 };
+
+/* --- quickjs/stack-frames.patch --- */
+
+/* Report the running JavaScript functions, innermost first. This only reads, so it is safe at any step. A position is
+ * that of the function's latest call or slow instruction, or else of its start. A missing name starts with '<'. */
+void JS_VisitStackFrames(JSContext *js, void (*visit)(const char *name, uint32_t line, uint32_t column));
+
+/* --- date.c --- */
+
+/* Date.parse(), called by QuickJS. Returns milliseconds since 1970, NaN, or an exception. */
+JSValue date_parse(JSContext *js, JSValueConst text);
 
 /* --- engine.c --- */
 
 /* The current call; NULL while the modules' top level runs. */
 extern struct lockstep_state *engine_state;
-
-/* Count work that the interpreter does not count itself. May end the call, as engine_stop() does. */
-void engine_charge(uint64_t steps);
 
 /* End the call with a fault, from any depth of QuickJS. No script can catch that. */
 _Noreturn void engine_stop(const char *why);
@@ -32,9 +43,6 @@ bool heap_save(void);
 void heap_restore(void);
 
 size_t heap_used_bytes(void);
-
-/* Let a call that has run out of memory describe its fault. */
-void heap_open_reserve(void);
 
 /* --- host.c --- */
 

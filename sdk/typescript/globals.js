@@ -1,43 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-// Runs in QuickJS before all other modules. It makes the built-in objects deterministic (TS3), charges steps for their
-// loops (TS2), and adds the web APIs that packages without I/O expect.
+// Runs in QuickJS before all other modules. It makes the built-in objects deterministic (TS3), and adds the web APIs
+// that packages without I/O expect.
 export const host = globalThis.lockstep;
-
-// These methods loop in C, where QuickJS counts no steps: always, or over the holes of an array.
-const LOOPS = ['copyWithin', 'fill', 'includes', 'indexOf', 'join', 'lastIndexOf', 'reverse', 'sort'];
-const ARRAY_LOOPS = [
-  'concat',
-  'every',
-  'filter',
-  'flat',
-  'flatMap',
-  'forEach',
-  'map',
-  'reduce',
-  'reduceRight',
-  'shift',
-  'slice',
-  'some',
-  'splice',
-  'unshift',
-];
-for (const [prototype, names] of [
-  [Array.prototype, [...LOOPS, ...ARRAY_LOOPS]],
-  [Object.getPrototypeOf(Uint8Array.prototype), LOOPS],
-]) {
-  for (const name of names) prototype[name] = host.metered(prototype[name]);
-}
-
-// QuickJS 2025-04-26 gets these wrong if the highest bit of a 64-bit word is set.
-const { asIntN } = BigInt;
-const { toString } = BigInt.prototype;
-BigInt.asUintN = (bits, value) => {
-  const signed = asIntN(bits, value);
-  return signed < 0n ? signed + (1n << BigInt(Math.trunc(bits))) : signed;
-};
-BigInt.prototype.toString = function (radix) {
-  return toString.call(this, radix).replace(/^(-?)0+(?=.)/, '$1');
-};
 
 // QuickJS creates built-in functions lazily. The heap is restored after each call, so each call would pay for that
 // again. Reading the descriptors creates the functions now.

@@ -17,12 +17,10 @@
 
 enum {
     HEAP_BYTES = 64 << 20,
-    RESERVE_BYTES = 1 << 20,
     KEPT_BYTES = 4 << 20, /* of a call's pages; the others go back to the system */
     PAGE_BYTES_MIN = 4 << 10,
     PAGE_BYTES_MAX = 64 << 10,
     CALLS_OF_A_ROUND = 1024,
-    BYTES_PER_STEP = 64,
     SIZE_CLASSES = 96
 };
 
@@ -34,10 +32,10 @@ enum { CHUNK_HEAD_BYTES = offsetof(struct chunk, next_free) };
 
 static _Alignas(PAGE_BYTES_MAX) union {
     struct {
-        size_t used_bytes, limit_bytes;
+        size_t used_bytes, peak_bytes;
         struct chunk *free[SIZE_CLASSES];
     } head;
-    char bytes[HEAP_BYTES + RESERVE_BYTES];
+    char bytes[HEAP_BYTES];
 } heap;
 
 static struct {
@@ -61,77 +59,107 @@ static size_t heap_usable_bytes(const void *content)
 /* Sizes are multiples of 8 up to 64, and then each doubling has four sizes. */
 static struct chunk heap_round_up(size_t bytes)
 {
-    const uint32_t last = bytes > 0 ? (uint32_t)bytes - 1 : 0;
+    const uint32_t last = bytes > 0 ? (uint32_t)MIN(bytes, HEAP_BYTES) - 1 : 0;
 
     /* Keep the three most significant bits: the leading 1, and two bits that select among the four sizes. */
     const uint32_t shift = last < 64 ? 3 : 29 - (uint32_t)__builtin_clz(last);
     return (struct chunk){.bytes = ((last >> shift) + 1) << shift, .size_class = 4 * (shift - 3) + (last >> shift)};
 }
 
-/* Take a chunk from the free list of its size class, or from the unused end of the heap. This never returns NULL:
- * running out of memory stops the call, so a script cannot catch the failure and continue. */
-static void *heap_allocate(JSMallocState *counts, size_t bytes)
+/* Use more of the heap's end. Running out of memory stops the call, so a script cannot catch the failure. */
+static void *heap_extend(size_t bytes)
 {
-    const struct chunk wanted = heap_round_up(bytes < HEAP_BYTES ? bytes : HEAP_BYTES);
-    struct chunk *chunk = heap.head.free[wanted.size_class];
+    if (bytes > HEAP_BYTES - heap.head.used_bytes) engine_stop("the call needs more than 64 MiB of memory");
 
-    /* Both limits may end the call, so check them before changing the heap. */
-    if (chunk == NULL && CHUNK_HEAD_BYTES + wanted.bytes > heap.head.limit_bytes - heap.head.used_bytes)
-        engine_stop("the call needs more than 64 MiB of memory");
-    if (bytes >= BYTES_PER_STEP) engine_charge(bytes / BYTES_PER_STEP);
+    void *start = heap.bytes + heap.head.used_bytes;
+    heap.head.used_bytes += bytes;
+    heap.head.peak_bytes = MAX(heap.head.peak_bytes, heap.head.used_bytes);
+    return start;
+}
+
+/* An uninitialised read must not see the bytes of an earlier call. */
+static void *heap_clear(void *start, size_t bytes)
+{
+    engine_charge(bytes / BYTES_PER_STEP);
+    return memset(start, 0, bytes);
+}
+
+static bool heap_is_last(const void *content)
+{
+    return (const char *)content + heap_usable_bytes(content) == heap.bytes + heap.head.used_bytes;
+}
+
+/* Take a chunk from the free list of its size class, or from the unused end of the heap. Never returns NULL. */
+static void *heap_allocate(void *unused, size_t bytes)
+{
+    const struct chunk wanted = heap_round_up(bytes);
+    struct chunk *chunk = heap.head.free[wanted.size_class];
+    (void)unused;
 
     if (chunk == NULL) {
-        chunk = (void *)(heap.bytes + heap.head.used_bytes);
-        heap.head.used_bytes += CHUNK_HEAD_BYTES + wanted.bytes;
+        chunk = heap_extend(CHUNK_HEAD_BYTES + wanted.bytes);
         *chunk = wanted;
-        memset(heap.bytes + heap.head.used_bytes, 0, CHUNK_HEAD_BYTES); /* QuickJS can read one word too far */
     }
 
     heap.head.free[wanted.size_class] = chunk->next_free;
-    memset((char *)chunk + CHUNK_HEAD_BYTES, 0, chunk->bytes); /* an uninitialised read must not see an earlier call */
-    counts->malloc_size += chunk->bytes;                       /* QuickJS collects cycles by this count */
-    return &chunk->next_free;
+    return heap_clear((char *)chunk + CHUNK_HEAD_BYTES, chunk->bytes);
 }
 
-static void heap_free(JSMallocState *counts, void *content)
+/* QuickJS has checked that the product does not overflow. */
+static void *heap_allocate_array(void *unused, size_t count, size_t bytes)
 {
+    return heap_allocate(unused, count * bytes);
+}
+
+static void heap_free(void *unused, void *content)
+{
+    (void)unused;
     if (content == NULL) return;
 
     struct chunk *chunk = heap_chunk_of(content);
-    counts->malloc_size -= chunk->bytes;
+    if (heap_is_last(content)) {
+        heap.head.used_bytes -= CHUNK_HEAD_BYTES + chunk->bytes;
+        return;
+    }
+
     chunk->next_free = heap.head.free[chunk->size_class];
     heap.head.free[chunk->size_class] = chunk;
 }
 
-static void *heap_resize(JSMallocState *counts, void *old, size_t bytes)
+static void *heap_resize(void *unused, void *old, size_t bytes)
 {
     if (bytes > 0 && bytes <= heap_usable_bytes(old)) return old;
 
-    void *content = bytes > 0 ? heap_allocate(counts, bytes) : NULL;
+    /* Grow in place if possible. Otherwise a large buffer, such as the stack of a regular expression, would leave a
+     * chunk of each smaller size behind. */
+    const struct chunk wanted = heap_round_up(bytes);
+    if (bytes > 0 && old != NULL && heap_is_last(old) && heap.head.free[wanted.size_class] == NULL) {
+        const size_t more_bytes = wanted.bytes - heap_usable_bytes(old);
+        (void)heap_clear(heap_extend(more_bytes), more_bytes);
+        memcpy(heap_chunk_of(old), &wanted, CHUNK_HEAD_BYTES);
+        return old;
+    }
+
+    void *content = bytes > 0 ? heap_allocate(unused, bytes) : NULL;
     if (content != NULL && old != NULL) memcpy(content, old, heap_usable_bytes(old));
-    heap_free(counts, old);
+    heap_free(unused, old);
     return content;
 }
 
 JSRuntime *heap_new_runtime(void)
 {
-    static const JSMallocFunctions functions = {heap_allocate, heap_free, heap_resize, heap_usable_bytes};
-    (void)madvise(heap.bytes, heap.head.used_bytes, MADV_DONTNEED);
+    static const JSMallocFunctions functions = {heap_allocate_array, heap_allocate, heap_free, heap_resize,
+                                                heap_usable_bytes};
+    (void)madvise(heap.bytes, heap.head.peak_bytes, MADV_DONTNEED);
 
     memset(&heap.head, 0, sizeof heap.head);
     heap.head.used_bytes = sizeof heap.head;
-    heap.head.limit_bytes = HEAP_BYTES;
     return JS_NewRuntime2(&functions, NULL);
 }
 
 size_t heap_used_bytes(void)
 {
     return heap.head.used_bytes;
-}
-
-void heap_open_reserve(void)
-{
-    heap.head.limit_bytes = sizeof heap.bytes - CHUNK_HEAD_BYTES;
 }
 
 /* --- restoring the heap --- */
@@ -169,6 +197,7 @@ bool heap_save(void)
     /* Drop the free lists. Their chunks are spread over all pages, so reusing them would dirty many pages. */
     memset(heap.head.free, 0, sizeof heap.head.free);
     heap.head.used_bytes = roundup(heap.head.used_bytes, (size_t)PAGE_BYTES_MAX);
+    heap.head.peak_bytes = heap.head.used_bytes;
 
     saved.page_bytes = (size_t)sysconf(_SC_PAGESIZE);
     saved.page_count = heap.head.used_bytes / saved.page_bytes;
@@ -182,8 +211,8 @@ bool heap_save(void)
 void heap_restore(void)
 {
     const size_t kept_bytes = saved.page_count * saved.page_bytes + KEPT_BYTES;
-    if (heap.head.used_bytes > kept_bytes)
-        (void)madvise(heap.bytes + kept_bytes, heap.head.used_bytes - kept_bytes, MADV_DONTNEED);
+    if (heap.head.peak_bytes > kept_bytes)
+        (void)madvise(heap.bytes + kept_bytes, heap.head.peak_bytes - kept_bytes, MADV_DONTNEED);
 
     for (size_t page = 0, at = 0; page < saved.page_count; page++, at += saved.page_bytes)
         if (saved.is_written[page]) memcpy(heap.bytes + at, saved.bytes + at, saved.page_bytes);

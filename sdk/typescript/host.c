@@ -2,17 +2,15 @@
 /* host.c - a script's only access to the outside: the functions of lockstep/state.h, and log time (TS3). Operations
  * on the state are charged in steps (TS2). */
 #include <math.h>
-#include <sys/param.h>
 #include <sys/time.h>
 #include <time.h>
 
 #include "sdk/typescript/engine.h"
 
 enum {
-    STEPS_OF_THE_MAP = 10,
-    STEPS_OF_A_LOG_LINE = 1000,
-    ELEMENTS_PER_STEP = 8,
-    TEXT_BYTES_PER_STEP = 128,
+    STEPS_OF_THE_MAP = 500,
+    STEPS_OF_A_LOG_LINE = 100000,
+    TEXT_BYTES_PER_STEP = 2,
     TEXTS_MAX = 3,
     NS_PER_MS = 1000000
 };
@@ -146,28 +144,6 @@ static JSValue host_random(JSContext *js, JSValueConst self, int count, JSValueC
     return JS_NewUint32(js, random_next());
 }
 
-/* Call a built-in method, after charging for the length of `this`. QuickJS does not count the work inside such a
- * method. */
-static JSValue host_call_metered(JSContext *js, JSValueConst self, int count, JSValueConst *arguments, int magic,
-                                 JSValue *method)
-{
-    JSValue length = JS_GetPropertyStr(js, self, "length");
-    int64_t elements = 0;
-    (void)magic;
-    if (JS_IsException(length) || JS_ToInt64(js, &elements, length) != 0) return JS_EXCEPTION;
-    JS_FreeValue(js, length);
-
-    engine_charge((uint64_t)MAX(elements, 0) / ELEMENTS_PER_STEP);
-    return JS_Call(js, *method, self, count, arguments);
-}
-
-/* Returns a method that does the same as the argument, and costs steps for each element of `this`. */
-static JSValue host_metered(JSContext *js, JSValueConst self, int count, JSValueConst *arguments)
-{
-    (void)self, (void)count;
-    return JS_NewCFunctionData(js, host_call_metered, 1, 0, 1, arguments);
-}
-
 /* A string's UTF-8 as an ArrayBuffer. */
 static JSValue host_encode(JSContext *js, JSValueConst self, int count, JSValueConst *arguments)
 {
@@ -192,11 +168,7 @@ JSValue host_new_object(JSContext *js)
     static const struct {
         const char *name;
         JSCFunction *function;
-    } helpers[] = {{"log", host_log},
-                   {"random", host_random},
-                   {"metered", host_metered},
-                   {"encode", host_encode},
-                   {"decode", host_decode}};
+    } helpers[] = {{"log", host_log}, {"random", host_random}, {"encode", host_encode}, {"decode", host_decode}};
 
     JSValue host = JS_NewObject(js);
     for (int i = 0; i < (int)(sizeof host_calls / sizeof *host_calls); i++) {

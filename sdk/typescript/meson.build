@@ -17,22 +17,22 @@ endforeach
 
 typescript_files = []
 if has_typescript
+  subdir('quickjs')
   lib_typescript = static_library(
     'typescript',
+    'date.c',
     'engine.c',
     'heap.c',
     'host.c',
     'random.c',
     include_directories: inc,
+    dependencies: dep_quickjs_header,
+    override_options: ['optimization=2'],
     pic: true,
     gnu_symbol_visibility: 'hidden',
   )
-  typescript_math = custom_target(
-    output: 'math.o',
-    command: [find_program('math.sh'), '@OUTPUT@', musl_archive, cc.cmd_array()],
-  )
   typescript_files = files('bundle.mjs', 'globals.js', 'script.h') + custom_target(
-    input: [lib_typescript, typescript_math],
+    input: [lib_typescript, lib_quickjs],
     output: 'engine.o',
     command: [
       find_program('../prelink.sh'),
@@ -40,8 +40,7 @@ if has_typescript
       'lockstep_typescript_load',
       cc.cmd_array(),
       prelink_args,
-      '@INPUT@',
-      quickjs_archive,
+      ['-Wl,--start-group', '@INPUT@', '-Wl,--end-group'],
     ],
   )
 endif

@@ -10,6 +10,9 @@
 
 #include "sdk/typescript/engine.h"
 
+/* The last include, because it redefines loops. */
+#include "sdk/typescript/counted.h"
+
 enum { INPUT_BYTES = 16, OUTPUT_WORDS = 16 };
 
 static struct {

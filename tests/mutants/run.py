@@ -144,9 +144,11 @@ class Copy:
 
     def __init__(self, number):
         self.tree, self.build = (ROOT / "build/mutants" / f"{name}{number}" for name in ("tree", "build"))
+        self.must("meson", "subprojects", "download", "--sourcedir", ROOT)
         copy_tree(self.tree)
         if not (self.build / "build.ninja").exists():
-            self.must("meson", "setup", "-Dtests=enabled", "-Ddebug=false", "-Doptimization=1", self.build, self.tree)
+            options = ["-Dtests=enabled", "-Dtypescript=enabled", "-Ddebug=false", "-Doptimization=1"]
+            self.must("meson", "setup", *options, self.build, self.tree)
         self.must("ninja", "-C", self.build, "build.ninja")
         self.tests = {test["name"]: test for test in introspect(self.build, "tests")}
         self.files = {

@@ -146,6 +146,7 @@ system_tests = {
   'typescript_engine': ['typescript', 'Engine'],
   'typescript_guide': ['guide', 'TypeScript'],
   'typescript_library': ['typescript', 'Library', 'Builds'],
+  'typescript_steps': ['typescript_steps'],
   'verifier': ['verifier'],
   'watch': ['watch', 'LargeAndSkipped'],
   'watch_clients': ['watch', 'Clients', 'Commands', 'OtherHost'],

@@ -163,7 +163,7 @@ class Archive(unittest.TestCase):
 
     def test_the_licences_are_included(self):
         licences = self.home / "opt/lockstep/share/licenses"
-        for package in ("libabseil", "libquickjs", "libseccomp", "libstdcxx", "lmdb", "musl", "openssl", "xxhash"):
+        for package in ("libabseil", "quickjs", "libseccomp", "libstdcxx", "lmdb", "musl", "openssl", "xxhash"):
             self.assertTrue(any((licences / package).iterdir()), package)
 
 

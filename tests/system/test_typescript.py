@@ -57,21 +57,27 @@ class Engine(Project):
         file = self.build("vandal")
         self.assertIn("log:     at vandal.ts:43", self.machine("run", file, "vandal.txt", "--call-timeout", "60s"))
         self.assertRegex(self.machine("check", file), r"\Avandal \S+, managed machine: 0 errors\n\Z")
-        self.assertNotRegex(
-            self.succeed("nm", "--undefined-only", file), r"\b(sin|pow|exp|sqrt|gettimeofday|localtime_r)\b"
-        )
+        self.assertNotRegex(self.succeed("nm", "--undefined-only", file), r"\b(sin|pow|exp|gettimeofday|localtime_r)\b")
 
-    def test_the_limit_is_at_the_same_step_whatever_came_before(self):
-        file, numbers = self.build("vandal"), range(985_000, 1_015_000, 500)
-        lines = [f"spin {number}" for number in numbers]
-        alone = self.replies(file, *lines)
-        self.assertEqual(set(alone), {"ok", "refused (code 1002): the call takes too many steps"})
-        self.assertEqual(
-            self.replies(file, *(line for spin in lines for line in (f"spin {self.random.randrange(9999)}", spin)))[
-                1::2
-            ],
-            alone,
-        )
+    def test_the_patches_correct_the_answers_of_quickjs(self):
+        self.assertEqual(self.replies(self.build("patched"), "wrong"), ["[]"])
+
+    def test_a_date_in_any_format_is_read_as_in_node(self):
+        parts = [
+            "|||Mon, |x|-|+",
+            "2030-01-07|2030-01-07|2030-1-7|2030-02|1/7/30|13.1.2030|7 Jan 49|March 31, 1950|0001-02-30|275760-09-13|",
+            " | |T|t|, |\u202f|-|",
+            "09:00|09:00:59|9:5|12:30:00.1234|24:00|23:59:60|9::|9|09:00:00,5|",
+            "||| | PM|am",
+            "||Z|-05:00|+0530|-05|+5|+24:00| GMT+0100 (a (b))| EST|UTC-3:30| CET| 2031|)",
+        ]
+        texts = json.dumps(["".join(self.random.choice(part.split("|")) for part in parts) for _ in range(10_000)])
+        script = "JSON.stringify(JSON.parse(fs.readFileSync(0)).map((text) => String(Date.parse(text))))"
+        in_node = self.succeed("node", "--print", script, stdin=texts, TZ="UTC")
+
+        (in_engine,) = self.replies(self.build("patched"), f"? dates {texts}")
+        for text, found, expected in zip(*map(json.loads, (texts, in_engine, in_node)), strict=True):
+            self.assertEqual(found, expected, text)
 
     def test_no_variable_outlives_a_call_in_any_round_of_protected_pages(self):
         self.assertEqual(
@@ -140,7 +146,7 @@ class Builds(Project):
     def test_a_build_without_the_engine_says_what_is_missing(self):
         code, _ = self.run_here("sh", settings.SOURCE / "sdk/build.sh", self.directory, "auto", "", "limiter.ts")
         self.assertEqual(code, 2)
-        self.assertIn("libquickjs", pathlib.Path(self.directory, "why").read_text())
+        self.assertIn("./dev build", pathlib.Path(self.directory, "why").read_text())
 
 
 class Library(Project):

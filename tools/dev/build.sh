@@ -5,8 +5,17 @@
 configure() {
     local directory=$1 compiler=$2
     shift 2
-    # Only a changed option makes meson look for libraries again.
-    if has_apt && [ -z "$(missing typescript)" ]; then set -- "$@" -Dtypescript=enabled; fi
+
+    # build/ keeps the TypeScript engine once it has it. The other builds borrow its QuickJS, which is slow to compile.
+    if [ "$directory" = build ] && { "$wants_typescript" || [ -f "build/$quickjs" ]; }; then
+        set -- "$@" -Dtypescript=enabled
+    elif "$wants_typescript"; then
+        compile_quick enabled "$quickjs" || return
+        set -- "$@" -Dtypescript=enabled "-Dquickjs_library=$PWD/build/$quickjs"
+    else
+        set -- "$@" -Dtypescript=disabled
+    fi
+
     if [ ! -f "$directory/build.ninja" ]; then
         # After an interrupted setup, meson would consider the directory configured, and write no build.ninja.
         rm -f "$directory/meson-private/coredata.dat"
@@ -23,6 +32,7 @@ make() {
 }
 
 processors=$(nproc)
+quickjs=sdk/typescript/quickjs/libquickjs.a
 
 # A warning of a newer compiler must not break a user's build, so only CI turns warnings into errors.
 common=(-Dwerror=false -Ddebug=false -Db_lto=false)
@@ -46,6 +56,19 @@ compile_optimised() {
 compile_as_released() {
     configure build/lto gcc -Dtests=disabled -Ddebug=false -Db_lto=true &&
         ninja -C build/lto -j "$processors" lockstep kv.so
+}
+
+# Adds the TypeScript engine to the builds that follow, unless this host cannot get its tools or sources.
+prefer_typescript() {
+    local consequence="this build cannot compile state machines from TypeScript"
+    prefer "$consequence" typescript
+    [ -z "$(missing typescript)" ] || return 0
+
+    if logged "download the TypeScript engine's sources" meson subprojects download; then
+        wants_typescript=true
+    else
+        say "$consequence; see $log and subprojects/README.md"
+    fi
 }
 
 # build [TARGET...]

@@ -37,10 +37,10 @@ as_root() {
     if [ "$(id -u)" = 0 ]; then "$@"; else sudo -n "$@"; fi
 }
 
-# apt_sources [FILTER]: prints the sources whose package lists apt has downloaded
+# Prints the sources whose package lists apt has downloaded.
 apt_sources() {
     # shellcheck disable=SC2016 # apt's own variable
-    apt-get indextargets --format '$(REPO_URI)' "$@"
+    apt-get indextargets --format '$(REPO_URI)'
 }
 
 # apt_offers PACKAGE [MINIMUM_VERSION]
@@ -56,7 +56,7 @@ installable() {
     while read -r alternatives probe version; do
         [ "$probe" = deb ] || version=''
         for package in ${alternatives//|/ }; do
-            if apt_offers "$package" "$version" || can_backport "$package"; then
+            if apt_offers "$package" "$version"; then
                 echo "$package"
                 break
             fi
@@ -64,40 +64,22 @@ installable() {
     done
 }
 
-# Debian 13's QuickJS is a static library without dependencies, so it also suits an earlier release of Debian.
-can_backport() { [ "$1" = libquickjs ] && [ -n "$(apt_sources 'Label: Debian')" ]; }
-
-# Downloads that package, and prints the name of its file.
-fetch_quickjs() {
-    local directory=$PWD/build/quickjs
-    compgen -G "$directory/*.deb" ||
-        PYTHONPATH=tests/system PYTHONDONTWRITEBYTECODE=1 python3 -m harness.debian libquickjs trixie "$directory"
-}
-
 # apt_install PACKAGE...
 apt_install() {
-    local package service file offered=() new_services=()
+    local service new_services=()
     local install=(as_root env DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1 apt-get install -y -q
         --no-install-recommends -o DPkg::Lock::Timeout=300 -o DPkg::Options::=--force-confold)
 
-    for package; do
-        if apt_offers "$package"; then offered+=("$package"); fi
-    done
     for service in haproxy nginx patroni postgresql; do
         if [[ " $* " == *" $service "* && ! -e /etc/init.d/$service ]]; then new_services+=("$service"); fi
     done
-    "${install[@]}" "${offered[@]}" || return
+    "${install[@]}" "$@" || return
 
     # apt starts and enables a package's service. The tests start their own processes, so a new service is turned off.
     for service in "${new_services[@]}"; do
         as_root service "$service" stop || true
         as_root systemctl disable "$service" 2>/dev/null || as_root update-rc.d "$service" disable
     done
-
-    # The backport comes last, because its download needs Python, which arrives with meson.
-    if [[ " $* " == *" libquickjs "* && $(missing typescript) == *libquickjs* ]]; then
-        file=$(fetch_quickjs) && "${install[@]}" "$file"
-    fi
 }
 
 has_fresh_lists=false
@@ -135,9 +117,13 @@ advice() {
     fi
 }
 
-# ensure GROUP...: installs missing packages; if that is impossible, says what to install and exits with 2
+wants_typescript=false # whether this run builds the TypeScript engine
+
+# ensure GROUP...: installs missing packages; if that is impossible, says what to install and exits with 2.
+# The group typescript also adds the engine to the builds that follow.
 ensure() {
     local rows
+    if [[ " $* " == *" typescript "* ]]; then wants_typescript=true; fi
     rows=$(missing "$@")
     [ -n "$rows" ] || return 0
     install_rows "$rows"

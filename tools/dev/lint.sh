@@ -57,8 +57,8 @@ prepare_tools() {
 sources() {
     local pattern
     for pattern; do
-        find . \( -path ./build -o -path ./install -o -name .git -o -name node_modules -o -name target \) -prune \
-            -o -type f -name "$pattern" -printf '%P\n'
+        find . \( -path ./build -o -path ./install -o -name .git -o -name node_modules -o -name target \
+            -o -path './subprojects/*-*' \) -prune -o -type f -name "$pattern" -printf '%P\n'
     done
 }
 

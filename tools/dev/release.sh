@@ -4,7 +4,7 @@
 package() {
     case "$*" in
     tarball)
-        ensure tarball
+        ensure typescript tarball
         step "build the archive" dist/tarball.py build/package || return
         du -h build/package/*.tar.xz
         return

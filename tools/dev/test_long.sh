@@ -140,7 +140,7 @@ long_debian13() {
 
 long_tarball() {
     has_micromamba tarball || return 0
-    ensure build test node tarball bare
+    ensure build test typescript node tarball bare
     check "the archive: build" dist/tarball.py build/package || return
     check "the archive: as an ordinary user in a bare root" system_python tests/system/test_tarball.py
 }

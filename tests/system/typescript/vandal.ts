@@ -106,3 +106,4 @@ const huge = String(2n ** 511n - 1n);
 export const digits = query(() =>
   [...new Set(Array.from({ length: 100 }, () => BigInt(huge)).map((big) => big.toString(32).slice(0, 3)))].join(),
 );
+export const clean = query(() => !new Uint8Array(2e6).includes(255));

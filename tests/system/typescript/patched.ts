@@ -1,0 +1,26 @@
+// SPDX-License-Identifier: Apache-2.0
+// What QuickJS gets wrong without the patches in sdk/typescript/quickjs.
+import { command, query } from 'lockstep-machine';
+import * as v from 'valibot';
+
+const halves = ['a'.repeat(9001), 'b'.repeat(9002)];
+const rope = () => halves[0]! + halves[1]!;
+const numbers = (length: number) => Array.from({ length }, (_, at) => at);
+const depth = (calls: number): number => (calls > 0 ? 1 + depth(calls - 1) : 0);
+
+const checks = {
+  bigintComparison: () => [-1n, -1_000_000n].map((cents) => cents < -5050.5).join() === 'false,true',
+  dateWithOffset: () => Date.parse('2030-01-07 09:00:00-05:00') === Date.UTC(2030, 0, 7, 14),
+  ropeEquality: () => rope() == halves.join(''),
+  ropeAsKey: () => new Set([...numbers(1000), rope()]).has(halves.join('')),
+  ropeAndBigint: () => 2n ** 53n < ((' '.repeat(9000) + '9007199254740993'.padEnd(9000)) as any),
+  utf8Name: () => new RegExp('(?<é>a)').exec('a')!.groups!['Ã©'] === undefined,
+
+  // These fail by exceeding a limit.
+  setOfIntegers: () => numbers(100).every(() => new Set(numbers(1000)).size === 1000),
+  longMatch: () => numbers(3).every(() => /^[a-z]*$/.test('a'.repeat(1e6))),
+  callDepth: () => depth(1000) === 1000,
+};
+
+export const wrong = command(() => Object.entries(checks).flatMap(([name, check]) => (check() ? [] : [name])));
+export const dates = query(v.array(v.string()), (texts) => texts.map((text) => String(Date.parse(text))));
