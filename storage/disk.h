@@ -56,6 +56,9 @@ struct disk {
     int (*list)(void *context, const char *path, void (*each)(void *each_context, const char *name),
                 void *each_context);
 
+    /* The space that this process may still use on the file system of `path`, and that file system's size.
+     * EINVAL: it has no limit, or does not report one. */
+    int (*space)(void *context, const char *path, uint64_t *ret_free_bytes, uint64_t *ret_size_bytes);
     /* A number that changes when the host restarts. Then written but unflushed data may be lost. */
     int (*host_boot)(void *context, uint64_t *ret);
     /* The type of the file system, such as "ext4" or "tmpfs". For messages, and to reject tmpfs. */

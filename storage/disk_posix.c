@@ -228,7 +228,12 @@ static int posix_disk_reserve(struct disk_file *file, uint64_t bytes)
 
     while (fallocate(file->fd, FALLOC_FL_KEEP_SIZE, 0, (off_t)bytes) != 0) {
         if (errno == EINTR) continue;
-        return errno == EOPNOTSUPP || errno == ENOSYS ? 0 : from_errno(errno);
+        int rc = errno == EOPNOTSUPP || errno == ENOSYS ? 0 : from_errno(errno);
+
+        /* A full xfs rejects the call even if the file already has all of its space. */
+        struct stat status;
+        bool is_allocated = fstat(file->fd, &status) == 0 && (uint64_t)status.st_blocks * S_BLKSIZE >= bytes;
+        return rc == LOCKSTEP_ENOSPC && is_allocated ? 0 : rc;
     }
     return 0;
 }
@@ -326,6 +331,18 @@ static int posix_disk_list(void *context, const char *path, void (*each)(void *e
     return rc;
 }
 
+static int posix_disk_space(void *context, const char *path, uint64_t *ret_free_bytes, uint64_t *ret_size_bytes)
+{
+    (void)context;
+    struct statfs status;
+    if (statfs(path, &status) != 0) return from_errno(errno);
+    if (status.f_blocks == 0) return LOCKSTEP_EINVAL; /* ramfs and some FUSE file systems report no size */
+
+    *ret_free_bytes = status.f_bavail * (uint64_t)status.f_frsize;
+    *ret_size_bytes = status.f_blocks * (uint64_t)status.f_frsize;
+    return 0;
+}
+
 /* The kernel generates a random UUID at each boot. The first 64 bits are enough to tell boots apart. */
 static int posix_disk_host_boot(void *context, uint64_t *ret)
 {
@@ -399,6 +416,7 @@ const struct disk *disk_posix(void)
                                      .flush_directory = posix_disk_flush_directory,
                                      .exists = posix_disk_exists,
                                      .list = posix_disk_list,
+                                     .space = posix_disk_space,
                                      .host_boot = posix_disk_host_boot,
                                      .file_system = posix_disk_file_system};
     return &disk;

@@ -45,6 +45,8 @@
 #include "storage/state.h"
 
 enum { BOOT_COMMIT_SPACE_BYTES = 256 << 10 }; /* space in data.mdb for the transaction of boot_commit() */
+enum { SHRINK_BYTES_MIN = 8 << 20 };
+enum { SHRINK_PER_KEPT = 8 }; /* a node keeps a quarter of a snapshot interval, so this is two intervals */
 
 /* The state of storage_open(). */
 struct opening {
@@ -793,6 +795,32 @@ static int opening_relocate(struct opening *o)
     return 0;
 }
 
+/* Give the free pages of data.mdb back to the file system, if they are most of the file and more than the log will
+ * soon use again. LMDB never does that itself. A crash leaves either file, and both have the same content. */
+static int table_shrink(struct opening *o)
+{
+    struct storage *s = o->storage;
+    const struct storage_options *options = o->options;
+    uint64_t tail_bytes, free_bytes;
+    int rc = s->kv->space(s->map, &tail_bytes, &free_bytes);
+    if (rc != 0) return opening_check_disk(o, rc, "data.mdb cannot be read");
+
+    bool is_mostly_free = free_bytes > MAX(s->kv->file_bytes(s->map) / 2, SHRINK_BYTES_MIN);
+    bool is_surplus = free_bytes / SHRINK_PER_KEPT > s->keep_bytes || free_bytes > budget_log_bytes(s->space_bytes);
+    if (!is_mostly_free || !is_surplus) return 0;
+
+    s->kv->abort(o->txn);
+    o->txn = NULL;
+    rc = s->kv->shrink(s->map, s->directory, STORAGE_KEPT_BACK_BYTES);
+    if (rc == LOCKSTEP_ENOSPC) return 0;
+    if (rc != 0) return opening_check_disk(o, rc, "data.mdb cannot be replaced");
+
+    s->kv->close(s->map);
+    s->map = NULL;
+    return s->kv->open(s->kv->context, s->directory, KV_WRITE, options->map_bytes, TABLES, &s->map, o->why,
+                       o->why_capacity);
+}
+
 /* Commit the transaction that makes this start take effect. The checkpoint moves past all frames of the previous
  * start, so the next recovery reads only the frames that opening_relocate() wrote, and their successors. */
 static int boot_commit(struct opening *o)
@@ -974,6 +1002,7 @@ static int open_steps(struct opening *o)
     if (rc != 0) return rc;
 
     if (!o->has_table) table_bootstrap(o);
+    storage_space_measure(s);
 
     /* An existing journal never shrinks, even if a smaller size is configured. */
     s->shape = journal_shape(MAX(options->journal_bytes, s->table.shape.bytes), entry_bytes_max);
@@ -998,6 +1027,7 @@ static int open_steps(struct opening *o)
     if (rc == 0) rc = opening_check_level(o, opening_newest_level(o));
     if (rc == 0) rc = snapshots_check(o);
     if (rc == 0 && options->new_incarnation != NULL) rc = incarnation_begin(o, &run_count);
+    if (rc == 0) rc = table_shrink(o);
     if (rc == 0) rc = journal_reserve(o);
     if (rc == 0 && o->boot.boot != o->next.boot) rc = boot_store(o, o->has_table ? s->table.boot : 0);
     if (rc != 0) return rc;

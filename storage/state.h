@@ -17,6 +17,7 @@
 #include <sys/param.h>
 
 #include "base/queue.h"
+#include "storage/budget.h"
 #include "storage/directory/boot.h"
 #include "storage/snapshot/compress.h"
 #include "storage/log/journal.h"
@@ -207,6 +208,7 @@ struct storage {
     bool pending;              /* entries are waiting for a transaction since pending_since_ns */
     uint64_t stalled_until_ns; /* after ENOSPC: when to try again */
     bool transactions_small;   /* no space for large transactions; until no entries wait */
+    uint64_t measure_ns;       /* when to measure space_bytes again */
     struct incoming incoming;
     uint64_t install_seq; /* of the newest install's frame, 0 = not flushed yet */
     bool compact_due;
@@ -215,12 +217,14 @@ struct storage {
     bool snapshot_stalled;      /* after ENOSPC: try again later */
 
     /* --- log thread to others --- */
-    _Atomic uint64_t stored;        /* the index of the last entry in data.mdb */
-    _Atomic uint64_t reclaimed;     /* the LSN of the checkpoint */
-    _Atomic bool log_idle;          /* the log thread sleeps until woken */
-    _Atomic bool relocation_wanted; /* asks the loop to submit a relocation */
-    _Atomic bool log_stalled;       /* data.mdb has no space for more entries */
-    _Atomic uint64_t base_index;    /* entries at or below are removed, or are being removed */
+    _Atomic uint64_t stored;                       /* the index of the last entry in data.mdb */
+    _Atomic uint64_t reclaimed;                    /* the LSN of the checkpoint */
+    _Atomic bool log_idle;                         /* the log thread sleeps until woken */
+    _Atomic bool relocation_wanted;                /* asks the loop to submit a relocation */
+    _Atomic bool log_stalled;                      /* data.mdb has no space for more entries */
+    _Atomic uint64_t space_bytes;                  /* that the budget divides (J11); UINT64_MAX = there is no budget */
+    _Atomic bool log_over_budget, keeps_whole_log; /* see struct storage_status */
+    _Atomic uint64_t base_index;                   /* entries at or below are removed, or are being removed */
     _Atomic uint64_t snapshot_index, snapshot_bytes, snapshot_ns, entries_bytes;
     pthread_mutex_t newest_lock;
     struct storage_snapshot newest; /* as in the state record, so that readers do not depend on data.mdb */
@@ -284,6 +288,9 @@ bool storage_batch_add(struct storage *storage, const struct request *request);
 
 /* Read the summaries of newly flushed frames. Log thread, and the opener. */
 void storage_frames_poll(struct storage *storage);
+
+/* Measure space_bytes. Log thread, and the opener. */
+void storage_space_measure(struct storage *storage);
 
 /* Provide space for a transaction that stores this many bytes of values. 0: a transaction that only moves the
  * checkpoint, or frees space; only such a transaction may use the reserved space. Log thread. ENOSPC: not now. */

@@ -344,6 +344,9 @@ void storage_status_read(const struct storage *s, struct storage_status *ret)
                               atomic_load_explicit(&s->reclaimed, memory_order_relaxed),
         .journal_full = atomic_load_explicit(&s->journal_full, memory_order_relaxed),
         .log_stalled = atomic_load_explicit(&s->log_stalled, memory_order_relaxed),
+        .space_bytes = atomic_load_explicit(&s->space_bytes, memory_order_relaxed),
+        .log_over_budget = atomic_load_explicit(&s->log_over_budget, memory_order_relaxed),
+        .keeps_whole_log = atomic_load_explicit(&s->keeps_whole_log, memory_order_relaxed),
     };
 
     /* A corruption mark can outlive the data. Report the mark only until a newer snapshot has replaced that data. */

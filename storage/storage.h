@@ -249,6 +249,9 @@ struct storage_status {
     /* data.mdb has no space to grow: entries stay in ring and journal, and appends fail when those are full. */
     bool log_stalled;
     struct storage_tables_status tables;
+    uint64_t space_bytes; /* that the budget divides (budget.h); UINT64_MAX = there is no budget */
+    bool log_over_budget; /* J11: the log is too long for this disk, and only a new snapshot can shorten it */
+    bool keeps_whole_log; /* keep_bytes is far larger than the disk, which turns the budget off */
 };
 void storage_status_read(const struct storage *storage, struct storage_status *ret);
 

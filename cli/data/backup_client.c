@@ -64,6 +64,7 @@ static int link_ask(void *context, const struct backup_request *request, struct 
     message.part = (Lockstep__V1__BackupPart)request->part;
     message.continuous = request->is_continuous;
     message.stale = request->is_stale;
+    message.wants_snapshot = request->wants_snapshot;
     message.cluster_id = request->cluster_id;
     message.index = request->index;
     message.last = request->last;

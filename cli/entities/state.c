@@ -5,10 +5,12 @@
 #include <sys/param.h>
 
 #include "base/text.h"
+#include "cli/common/admin.h"
 #include "cli/entities/entity_client.h"
 #include "lockstep/state.h"
 #include "statemachine/records/pb_json.h"
 #include "statemachine/runtime.h"
+#include "storage/budget.h"
 
 /* A snapshot may double the memory of a state. Entities may also reach twice their quota. */
 enum { MANAGED_MEMORY_PER_QUOTA = 2, ENTITIES_MEMORY_PER_QUOTA = 4 };
@@ -90,6 +92,21 @@ static int state_call_shard(struct entity_client *entities, const struct pb_limi
     return EXIT_OK;
 }
 
+/* Name the members whose disks are too small for a quota. */
+static void state_disks_check(struct entity_client *entities, uint64_t quota_bytes)
+{
+    struct admin_failure failure;
+    Lockstep__V1__OverviewResponse *overview = admin_ask(entities->cli, entities->client, RPC_OVERVIEW, NULL, &failure);
+
+    for (size_t i = 0; overview != NULL && i < overview->n_nodes; i++) {
+        const Lockstep__V1__NodeView *node = overview->nodes[i];
+        if (node->disk_total_bytes != 0 && quota_bytes > budget_quota_bytes(node->disk_total_bytes))
+            printf("This quota needs %s of disk space, and the disk of %s has %s.\n",
+                   show_bytes(BUDGET_SHARES * quota_bytes), node->name, show_bytes(node->disk_total_bytes));
+    }
+    admin_free(overview);
+}
+
 /* Apply the new limits and print the usage. An all-zero `change` only prints. */
 static int state_call(struct entity_client *entities, const struct pb_limits *change)
 {
@@ -124,6 +141,7 @@ static int state_call(struct entity_client *entities, const struct pb_limits *ch
     if (change->quota > before.quota)
         printf("Each member's state machine may now need %s: check the hosts and runner.memory.\n",
                show_bytes((sum.managed ? MANAGED_MEMORY_PER_QUOTA : ENTITIES_MEMORY_PER_QUOTA) * change->quota));
+    if (change->quota > before.quota) state_disks_check(entities, change->quota);
     return EXIT_OK;
 }
 

@@ -59,6 +59,7 @@ lib_node = static_library(
   'health/cluster_health.c',
   'health/member_health.c',
   'health/overview.c',
+  'health/quota.c',
   'interface.c',
   'modules.c',
   'node.c',

@@ -39,6 +39,7 @@ static int fetch_part(struct backup_fetch *f, struct backup_request request, str
                                                        [BACKUP_FILE] = "a plugin that the log needs"};
 
     request.is_continuous = f->is_continuous;
+    request.wants_snapshot = f->wants_snapshot;
     request.cluster_id = f->cluster_id;
     int rc = f->client->ask(f->client->context, &request, ret, f->why, f->why_capacity);
     if (rc == LOCKSTEP_EGONE && names[request.part] != NULL)
@@ -70,6 +71,7 @@ int backup_fetch_newest(struct backup_fetch *f, bool is_stale)
     f->newest = answer.index;
     f->asked_ns = asked_ns;
     f->time_ns = answer.time_ns;
+    f->state_bytes = answer.total_bytes;
     return 0;
 }
 

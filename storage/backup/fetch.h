@@ -17,7 +17,7 @@ enum backup_part { BACKUP_NEWEST = 1, BACKUP_HEAD, BACKUP_SNAPSHOT, BACKUP_ENTRI
 
 struct backup_request {
     enum backup_part part;
-    bool is_continuous, is_stale;
+    bool is_continuous, is_stale, wants_snapshot;
     uint32_t checksum;
     uint64_t cluster_id;
     raft_index index, last;
@@ -53,9 +53,11 @@ struct backup_fetch {
     bool is_continuous;
     char *why; /* gets a message for the user after each error */
     size_t why_capacity;
-    uint64_t cluster_id; /* this field and the next three: of the last backup_fetch_newest() */
+    uint64_t cluster_id; /* this field and the next four: of the last backup_fetch_newest() */
     raft_index newest;
     uint64_t asked_ns, time_ns;
+    uint64_t state_bytes; /* the size of the member's stored state; 0 = not known */
+    bool wants_snapshot;  /* a member that has no head that is new enough shall take a snapshot */
 };
 
 /* Errors of all functions: those of `ask`; EFOREIGN: the cluster has a different id now; EPROTO, EVERSION: an answer

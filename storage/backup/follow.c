@@ -28,11 +28,13 @@
 
 enum {
     LOG_PER_SNAPSHOT = 4, /* log growth alone makes a base due no sooner than at this multiple of the snapshot's size */
-    REMOVALS_MAX = 256,   /* per call, so that removals do not delay copying the log */
-    MERGE_PERIOD_S = 300, /* the log files of one such period are merged into one (BK7) */
+    DISK_PER_RECENT_LOG = 2, /* a base is recent until its log is half as large as the disk */
+    REMOVALS_MAX = 256,      /* per call, so that removals do not delay copying the log */
+    MERGE_PERIOD_S = 300,    /* the log files of one such period are merged into one (BK7) */
 };
 
 #define SNAPSHOT_WAIT_NS UINT64_C(10000000000) /* before the members are asked again for a newer snapshot */
+#define URGENT_WAIT_NS   UINT64_C(1000000000)  /* the same while the log waits for a base */
 
 struct backup_follow {
     struct follow_options options;
@@ -48,6 +50,8 @@ struct backup_follow {
     raft_index checked;     /* 1 + the index of the newest base that this process has written or verified; 0 = none */
     raft_index merged;      /* the log files up to this entry need no merging */
     bool is_full;           /* a write has run out of space since the last expiry */
+    bool needs_base;        /* the log waits, because the remaining space is for a new base */
+    bool base_is_too_large; /* that base did not fit, so the log may use the space */
     bool has_earlier;       /* the directory may have earlier incarnations */
     struct buffer expired;  /* paths to remove, in this order; each ends with a zero */
 };
@@ -335,6 +339,45 @@ static int follow_store_version(struct backup_follow *f, const uint8_t *entry, c
     return rc == 0 ? 0 : follow_disk_fail(rc, f->folder.path.text, f->fetch.why, f->fetch.why_capacity);
 }
 
+/* Estimate the size of the base that will follow this one. */
+static uint64_t follow_next_base_bytes(const struct backup_follow *f, const struct archive_base *base)
+{
+    const struct disk *disk = f->options.disk;
+    struct disk_file *file = NULL;
+    uint64_t bytes = 0;
+    if (disk->open(disk->context, archive_base_path(&f->archive, base->snapshot.index).text, DISK_READ_ONLY, &file) ==
+        0)
+        (void)disk->size(file, &bytes);
+    disk->close(file);
+
+    /* Until the members have a newer snapshot, only the log tells how much the state may have grown. */
+    uint64_t state_bytes = f->fetch.state_bytes;
+    bool is_newer = state_bytes != 0 && state_bytes != base->snapshot_bytes;
+    bytes += is_newer ? state_bytes - MIN(base->snapshot_bytes, state_bytes) : f->bytes_since_base;
+    return bytes + bytes / 4;
+}
+
+/* Whether a log file of this size would take the space of the next base. Only a later base lets the log expire, so a
+ * log that filled the disk would stay forever (BK3). */
+static bool follow_log_must_wait(struct backup_follow *f, uint64_t log_bytes)
+{
+    const struct disk *disk = f->options.disk;
+    const struct archive_base *base = follow_base(f);
+    uint64_t free_bytes, size_bytes;
+    if (base == NULL || base->snapshot.index >= f->cursor.index || f->options.is_single) return false;
+    if (disk->space(disk->context, f->options.directory, &free_bytes, &size_bytes) != 0) return false;
+
+    uint64_t base_bytes = follow_next_base_bytes(f, base);
+    if (free_bytes >= base_bytes + log_bytes) {
+        f->base_is_too_large = false;
+        return false;
+    }
+
+    /* After a recent base, expiring the earlier ones frees more than another base could. */
+    bool is_recent = archive_base_count(&f->archive) > 1 && f->bytes_since_base < size_bytes / DISK_PER_RECENT_LOG;
+    return !is_recent && !f->base_is_too_large;
+}
+
 /* Fetch entries after the cursor, at most up to `last`, and write them as one log file. */
 static int follow_write_log(struct backup_follow *f, raft_index last)
 {
@@ -358,6 +401,13 @@ static int follow_write_log(struct backup_follow *f, raft_index last)
         cursor = entry_base_after(&header);
     }
     if (whole == 0) return rc;
+
+    f->needs_base = follow_log_must_wait(f, whole);
+    if (f->needs_base)
+        return text_fail(
+            LOCKSTEP_ENOSPC, f->fetch.why, f->fetch.why_capacity,
+            "%s: the disk is almost full, and the log waits for a new base; free some space, or lower --keep",
+            f->folder.path.text);
 
     buffer_truncate(&a->entries, whole);
     rc = archive_log_write(a, f->fetch.why, f->fetch.why_capacity);
@@ -590,9 +640,9 @@ static bool follow_expire_archive(struct backup_follow *f, struct archive *a, ui
         const struct archive_base base = archive_bases(a)[i];
         if (MAX(base.snapshot.time_ns, base.made_ns) > limit_ns || archive_base_is_outdated(a, &base)) continue;
 
-        /* A base that is ahead of the copied log cannot replace the older ones yet. Nor can a base after the newest
+        /* A base that is ahead of the copied log cannot replace the older ones yet, unless the disk is too full to catch up. Nor can a base after the newest
          * restore point of a sharded application, because restoring that point needs an earlier base (BK8). */
-        if (a == &f->archive && base.snapshot.index > f->cursor.index) continue;
+        if (a == &f->archive && base.snapshot.index > f->cursor.index && !f->is_full) continue;
         if (has_point && base.snapshot.next_position - 1 > f->point.position) continue;
 
         /* Verify the base before removing the alternatives. That is expensive, so skip it if nothing older exists. */
@@ -600,6 +650,10 @@ static bool follow_expire_archive(struct backup_follow *f, struct archive *a, ui
         if (!follow_base_check(f, a, base.snapshot.index, true)) return false;
 
         follow_expire_before(f, a, base.snapshot.index);
+        if (a == &f->archive && base.snapshot.index > f->cursor.index) {
+            f->cursor = base.snapshot;
+            f->unbroken = base.snapshot.index;
+        }
         return has_point || f->point.cluster_id == 0;
     }
     return false;
@@ -615,10 +669,10 @@ static void follow_find_expired(struct backup_follow *f)
 
     const bool is_attached = f->folder.cluster_id != 0;
     const bool is_full = f->is_full;
-    f->is_full = false;
     if (is_attached) follow_expire_merged(f, &f->archive, is_full ? UINT64_MAX : 0, now_ns / ARCHIVE_NS_PER_S);
     bool has_kept =
         is_attached && follow_expire_archive(f, &f->archive, f->folder.cluster_id, limit_ns, f->has_earlier);
+    f->is_full = false;
 
     /* Earlier incarnations expire once this one has an old enough base. Until then they are trimmed only on a full
      * disk, which would otherwise keep a new incarnation from storing its first base. */
@@ -694,7 +748,8 @@ static int follow_fetch_base(struct backup_follow *f, raft_index index_min, char
                                  .is_continuous = !f->options.is_single,
                                  .why = why,
                                  .why_capacity = why_capacity,
-                                 .cluster_id = f->folder.cluster_id};
+                                 .cluster_id = f->folder.cluster_id,
+                                 .wants_snapshot = f->needs_base};
     struct backup_head head;
     struct backup_summary summary;
 
@@ -709,6 +764,7 @@ static int follow_fetch_base(struct backup_follow *f, raft_index index_min, char
         return text_fail(LOCKSTEP_ENOMEM, why, why_capacity, "out of memory; free some memory");
 
     f->bytes_since_base = 0;
+    f->needs_base = f->base_is_too_large = false;
     f->checked = head.last + 1;
     follow_notify(f, FOLLOW_BASE, "%s has the state after position %" PRIu64 ", %" PRIu64 " bytes", path.text,
                   summary.base.next_position - 1, summary.bytes);
@@ -744,7 +800,7 @@ int backup_follow_tend(struct backup_follow *f, char *why, size_t why_capacity)
     uint64_t now_ns = o->for_bases->now_ns();
     /* A new base is due by age, or when the log since the last base has become long. If the clock was set back, the
      * unsigned age wraps around, and the base deliberately counts as old. */
-    bool is_due = base == NULL || o->for_bases->wall_ns() - base->made_ns >= o->base_every_ns ||
+    bool is_due = base == NULL || f->needs_base || o->for_bases->wall_ns() - base->made_ns >= o->base_every_ns ||
                   f->bytes_since_base >= MAX(o->base_after_bytes, LOG_PER_SNAPSHOT * base->snapshot_bytes);
     if (!is_due || now_ns < f->base_again_ns) return 0;
 
@@ -754,13 +810,13 @@ int backup_follow_tend(struct backup_follow *f, char *why, size_t why_capacity)
     bool has_base = base != NULL;
     int rc = follow_fetch_base(f, MAX(newer, f->unbroken), why, why_capacity);
     uint64_t ended_ns = o->for_bases->now_ns();
-    if (rc == LOCKSTEP_ENOSPC) f->is_full = true;
+    if (rc == LOCKSTEP_ENOSPC) f->is_full = f->base_is_too_large = true;
 
     /* Back off for twice the duration of the attempt, so that a failing base leaves the disk and the members to the
      * log most of the time. */
     if (rc != 0) {
         uint64_t attempt_ns = ended_ns - now_ns;
-        uint64_t wait_ns_min = has_base ? MIN(SNAPSHOT_WAIT_NS, o->base_every_ns) : 0;
+        uint64_t wait_ns_min = has_base ? MIN(f->needs_base ? URGENT_WAIT_NS : SNAPSHOT_WAIT_NS, o->base_every_ns) : 0;
         f->base_again_ns = ended_ns + MAX(2 * attempt_ns, wait_ns_min);
     }
     if (rc != LOCKSTEP_EGONE) return rc;

@@ -78,5 +78,11 @@ int boot_write(const struct disk *disk, const char *directory, const struct boot
     record.version = FORMAT_WRITTEN(BOOT, boot->format_level);
     record.bytes = sizeof record;
     record.crc = storage_record_crc(&record, sizeof record);
-    return record_file_replace(disk, directory, "boot", &record, sizeof record, 2);
+
+    int rc = record_file_replace(disk, directory, "boot", &record, sizeof record, 2);
+    if (rc != LOCKSTEP_ENOSPC) return rc;
+
+    /* Every start writes this file, and a node must start on a full disk (J8). */
+    struct boot old;
+    return record_file_overwrite(disk, directory, "boot", &record, sizeof record, boot_parse, &old);
 }

@@ -324,6 +324,7 @@ static int identity_load_or_create(struct identity_directory *directory, const c
 
         /* Repair a corrupt copy while the other copy is good. */
         if (!alike) rc = identity_replace(directory, &identity);
+        if (rc == LOCKSTEP_ENOSPC) rc = 0; /* the next start tries again */
     }
 
     if (rc != 0)

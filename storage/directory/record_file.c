@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* record_file.c - reads and atomically replaces small files that hold one record, such as `identity` and `boot`.
  *
- * A member cannot start without these records, so they are protected in two ways. Replacing the file by rename,
- * never in place, protects against a crash during the write. A second copy in the second half of the file protects
+ * A member cannot start without these records, so they are protected in two ways. Replacing the file by rename
+ * protects against a crash during the write. A second copy in the second half of the file protects
  * against a page that goes bad later. */
 #include "storage/directory/record_file.h"
 
@@ -125,9 +125,7 @@ int record_file_replace(const struct disk *disk, const char *directory, const ch
     rc = disk->unlink(disk->context, path_new);
     if (rc != 0 && rc != LOCKSTEP_ENOTFOUND) return rc;
 
-    int flags = DISK_CREATE | DISK_EXCLUSIVE;
-    if (copies == 1) flags |= DISK_OVERWRITTEN;
-    rc = disk->open(disk->context, path_new, flags, &file);
+    rc = disk->open(disk->context, path_new, DISK_CREATE | DISK_EXCLUSIVE | DISK_OVERWRITTEN, &file);
     if (rc != 0) return rc;
 
     const struct iovec record = {.iov_base = (void *)(uintptr_t)bytes, .iov_len = count};
@@ -140,6 +138,48 @@ int record_file_replace(const struct disk *disk, const char *directory, const ch
     if (rc == 0) rc = disk->flush(file, true);
     if (rc == 0) rc = disk->rename(disk->context, path_new, path);
     if (rc == 0) rc = disk->flush_directory(disk->context, directory);
+    disk->close(file);
+    return rc;
+}
+
+/* Overwrite both copies, beginning with the one that a reader would not use. One is then intact at every moment. */
+static int copies_overwrite(const struct disk *disk, struct disk_file *file, const struct iovec *record,
+                            bool is_first_intact)
+{
+    const uint64_t used_offset = is_first_intact ? 0 : record->iov_len;
+    const uint64_t spare_offset = record->iov_len - used_offset;
+
+    int rc = disk->pwritev(file, record, 1, spare_offset);
+    if (rc == 0) rc = disk->flush(file, false);
+    if (rc == 0) rc = disk->pwritev(file, record, 1, used_offset);
+    if (rc == 0) rc = disk->flush(file, false);
+    return rc;
+}
+
+int record_file_overwrite(const struct disk *disk, const char *directory, const char *name, const void *bytes,
+                          size_t count, int (*parse)(void *context, const uint8_t *at, size_t capacity), void *context)
+{
+    lk_assert(count % RECORD_FILE_PAGE_BYTES == 0);
+
+    char path[STORAGE_PATH_BYTES_MAX];
+    struct disk_file *file = NULL;
+    uint64_t size = 0;
+
+    int rc = storage_path(path, directory, name);
+    if (rc == 0) rc = disk->open(disk->context, path, 0, &file);
+    if (rc == 0) rc = disk->size(file, &size);
+    if (rc == LOCKSTEP_ENOTFOUND || (rc == 0 && size != 2 * count)) rc = LOCKSTEP_ENOSPC;
+
+    /* An earlier attempt may have left a name or a copy that is only in the cache. */
+    if (rc == 0) rc = disk->flush_directory(disk->context, directory);
+    if (rc == 0) rc = disk->drop_cache(file);
+
+    if (rc == 0) {
+        const struct iovec record = {.iov_base = (void *)(uintptr_t)bytes, .iov_len = count};
+        uint32_t sum;
+        rc = copies_overwrite(disk, file, &record, copy_read(disk, file, 0, count, parse, context, &sum) == 0);
+    }
+
     disk->close(file);
     return rc;
 }

@@ -45,4 +45,10 @@ int storage_name_flush(const struct disk *disk, const char *directory);
 int record_file_replace(const struct disk *disk, const char *directory, const char *name, const void *bytes,
                         size_t count, int copies);
 
+/* Replace a record with one of the same size, in place, which needs no free space. It is as safe against a crash as
+ * record_file_replace(), but a crash can leave one copy old or torn. So use it only for a file that every start
+ * rewrites. parse, context: as for record_file_read(). ENOSPC, also if there is no file of that size; EIO, EINVAL. */
+int record_file_overwrite(const struct disk *disk, const char *directory, const char *name, const void *bytes,
+                          size_t count, int (*parse)(void *context, const uint8_t *at, size_t capacity), void *context);
+
 #endif

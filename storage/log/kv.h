@@ -63,6 +63,11 @@ struct kv {
      * of free pages in the used part; LMDB takes these first, but they may be fragmented. O(free pages). Conditions and
      * errors as for grow. */
     int (*space)(struct kv_map *map, uint64_t *ret_tail_bytes, uint64_t *ret_free);
+
+    /* Replace the file with a copy that has no free pages, and tail_bytes after the used part. Only for a map that has
+     * free pages, and no open transaction. After 0, the map must be closed and opened again.
+     * ENOSPC: no copy could be made, and nothing was changed. EIO is final. */
+    int (*shrink)(struct kv_map *map, const char *directory, uint64_t tail_bytes);
 };
 
 /* LMDB. Static. */

@@ -47,7 +47,7 @@ enum {
     FREE_LIST_DBI = 0,         /* LMDB's internal table of free pages */
     META_BYTES = 152,          /* the used part of a meta page */
     GROW_STEP_BYTES = 1 << 20, /* small, because the journal's flushes wait while the disk writes a step */
-    LEFT_FREE_BYTES = 1 << 20, /* on the disk, for the small files: a node must start on a full disk, too */
+    LEFT_FREE_BYTES = 1 << 20, /* on the disk, for the small files */
 };
 
 static_assert(sizeof(size_t) == sizeof(uint64_t), "MDB_INTEGERKEY takes size_t");
@@ -76,6 +76,8 @@ struct kv_map {
     bool is_diagnosed; /* the pages were checked after the last successful commit */
     bool has_erased;   /* in the present write transaction */
 };
+
+static uint8_t zeros[GROW_STEP_BYTES]; /* never written */
 
 /* Set while this thread runs LMDB code that follows data from the file. The crash handler reads the flag. */
 static _Thread_local volatile sig_atomic_t is_in_lmdb;
@@ -182,19 +184,18 @@ static int mapping_find(struct kv_map *map)
     return rc;
 }
 
-/* Make data.mdb-lock a link to a file in memory. If that fails, LMDB creates its lock file on the disk.
- * Returns the descriptor of the file in memory, or -1. */
-static int lock_file_link(const char *path)
+/* Make `path` a link to the open file `fd`. Returns 0 or an errno value. */
+static int descriptor_link(int fd, const char *path)
 {
     char target[32];
-    int fd = memfd_create("data.mdb-lock", MFD_CLOEXEC);
-    if (unlink(path) != 0 && errno != ENOENT) return fd;
+    (void)snprintf(target, sizeof target, "/proc/self/fd/%d", fd);
+    if (unlink(path) != 0 && errno != ENOENT) return errno;
+    if (symlink(target, path) != 0) return errno;
+    if (access(path, R_OK | W_OK) == 0) return 0;
 
     /* Without /proc the link dangles, and must be removed again. */
-    (void)snprintf(target, sizeof target, "/proc/self/fd/%d", fd);
-    bool linked = fd >= 0 && symlink(target, path) == 0;
-    if (linked && access(path, R_OK | W_OK) != 0) (void)unlink(path);
-    return fd;
+    (void)unlink(path);
+    return ENOENT;
 }
 
 /* Open an LMDB environment on the file `path`, with its lock file in memory. Returns an LMDB result. */
@@ -204,7 +205,10 @@ static int env_open(const char *path, unsigned flags, uint64_t map_bytes, uint32
     char lock_path[STORAGE_PATH_BYTES_MAX + 8];
     bool has_lock = (flags & MDB_NOLOCK) == 0;
     (void)snprintf(lock_path, sizeof lock_path, "%s-lock", path);
-    int lock_fd = has_lock ? lock_file_link(lock_path) : -1;
+
+    /* If the link cannot be made, LMDB creates its lock file on the disk. */
+    int lock_fd = has_lock ? memfd_create("data.mdb-lock", MFD_CLOEXEC) : -1;
+    if (has_lock) (void)descriptor_link(lock_fd, lock_path);
 
     int rc = mdb_env_create(&env);
     if (rc == 0) rc = mdb_env_set_mapsize(env, map_bytes);
@@ -220,6 +224,20 @@ static int env_open(const char *path, unsigned flags, uint64_t map_bytes, uint32
         *ret = env;
     else if (env != NULL)
         mdb_env_close(env); /* required even if mdb_env_open failed */
+    return rc;
+}
+
+/* Open the environment through links in memory, for a disk that has no space even for the lock file's link (J8). */
+static int env_open_on_full_disk(struct kv_map *map, uint64_t map_bytes)
+{
+    char directory[] = "/dev/shm/lockstep-XXXXXX", path[STORAGE_PATH_BYTES_MAX];
+    if (mkdtemp(directory) == NULL) return ENOSPC;
+
+    (void)storage_path(path, directory, "data.mdb");
+    int rc = descriptor_link(map->fd, path) == 0 ? env_open(path, 0, map_bytes, map->tables, &map->env) : ENOSPC;
+
+    (void)unlink(path);
+    (void)rmdir(directory);
     return rc;
 }
 
@@ -363,6 +381,7 @@ static int lmdb_open(void *context, const char *directory, enum kv_mode mode, ui
     /* A read-only open must not change the directory, so MDB_NOLOCK keeps LMDB from creating a lock file. */
     if (read_only) map_bytes = map->file_bytes;
     int mdb_rc = env_open(path, read_only ? MDB_RDONLY | MDB_NOLOCK : 0, map_bytes, tables, &map->env);
+    if (!read_only && from_mdb(mdb_rc) == LOCKSTEP_ENOSPC) mdb_rc = env_open_on_full_disk(map, map_bytes);
     if (mdb_rc == 0) mdb_rc = tables_open(map, false);
     /* A file from a host with larger pages may be mapped at an address that is no multiple of its page size. */
     if (mdb_rc == 0 && map->page_bytes <= (uint64_t)sysconf(_SC_PAGESIZE)) mdb_rc = mapping_find(map);
@@ -670,7 +689,6 @@ static int lmdb_disk_space_check(const struct kv_map *map, uint64_t bytes, uint6
 
 static int lmdb_grow(struct kv_map *map, uint64_t bytes, uint64_t left_bytes)
 {
-    static uint8_t zeros[GROW_STEP_BYTES]; /* never written */
     uint64_t used = 0, map_bytes = 0;
     int rc = used_bytes(map, &used, &map_bytes);
     if (rc != 0) return rc;
@@ -733,6 +751,44 @@ static int lmdb_space(struct kv_map *map, uint64_t *ret_tail_bytes, uint64_t *re
     return 0;
 }
 
+/* Write the used pages and a tail of zeros to an empty file. Returns whether the copy is durable and intact. */
+static bool data_file_copy(struct kv_map *map, int fd, uint64_t tail_bytes)
+{
+    disk_posix_overwrite(fd);
+    if (IN_LMDB(mdb_env_copyfd2(map->env, fd, MDB_CP_COMPACT)) != 0) return false;
+
+    for (uint64_t done = 0; done < tail_bytes; done += sizeof zeros)
+        if (write(fd, zeros, sizeof zeros) != sizeof zeros) return false;
+
+    struct stat status;
+    if (fsync(fd) != 0 || fstat(fd, &status) != 0) return false;
+
+    char why[256];
+    uint64_t page_bytes;
+    return kv_lmdb_check(fd, "", (uint64_t)status.st_size, &page_bytes, why, sizeof why) == 0;
+}
+
+static int lmdb_shrink(struct kv_map *map, const char *directory, uint64_t tail_bytes)
+{
+    char path[STORAGE_PATH_BYTES_MAX], path_new[STORAGE_PATH_BYTES_MAX];
+    if (storage_path(path, directory, "data.mdb") != 0 || storage_path(path_new, directory, "data.mdb.new") != 0)
+        return LOCKSTEP_ENOSPC;
+
+    (void)unlink(path_new); /* a crash may have left this file */
+    int fd = open(path_new, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
+    if (fd < 0) return LOCKSTEP_ENOSPC;
+
+    bool is_replaced = data_file_copy(map, fd, tail_bytes) && rename(path_new, path) == 0;
+    close(fd);
+    if (!is_replaced) {
+        (void)unlink(path_new);
+        return LOCKSTEP_ENOSPC;
+    }
+
+    /* The name must be durable before a commit goes to the new file. */
+    return flush_path(directory, O_RDONLY | O_DIRECTORY) == 0 ? 0 : LOCKSTEP_EIO;
+}
+
 static uint64_t lmdb_offset_of(struct kv_txn *txn, const void *value)
 {
     return txn->map->mapping != NULL ? (uint64_t)((const uint8_t *)value - txn->map->mapping) : UINT64_MAX;
@@ -757,6 +813,7 @@ const struct kv *kv_lmdb(void)
                                  .grow = lmdb_grow,
                                  .file_bytes = lmdb_file_bytes,
                                  .offset_of = lmdb_offset_of,
-                                 .space = lmdb_space};
+                                 .space = lmdb_space,
+                                 .shrink = lmdb_shrink};
     return &kv;
 }

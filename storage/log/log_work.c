@@ -25,7 +25,9 @@
 #include "storage/advice.h"
 #include "storage/state.h"
 
-static const uint64_t LINGER_NS = 100 * 1000000ull; /* how long a small amount waits for more entries */
+static const uint64_t LINGER_NS = 100 * 1000000ull;   /* how long a small amount waits for more entries */
+static const uint64_t MEASURE_NS = 1000 * 1000000ull; /* other programs may use the disk, or it may be enlarged */
+enum { KEPT_DISKS_MAX = 4 };                          /* see storage_space_measure() */
 
 static struct frame_summary *frame_summary_of(struct storage *s, uint64_t seq)
 {
@@ -194,15 +196,36 @@ static uint64_t transaction_space_bytes(uint64_t bytes)
     return 2 * bytes + STORAGE_GROW_SLACK_BYTES;
 }
 
-/* Estimate how much disk space to leave free for the next snapshot. If the log filled the disk, no snapshot could be
- * written, and the log could never be compacted. Compaction does not return space to the file system, so the limit
- * applies however short the log is. The first snapshot is assumed to be as large as all entries (J8). */
-static uint64_t next_snapshot_bytes(const struct storage *s)
+/* The size of the files that hold the state. */
+static uint64_t state_files_bytes(const struct storage *s)
 {
-    const struct storage_snapshot *newest = &s->table.snapshot;
+    struct storage_tables_status tables = {0};
+    if (s->tables.is_used) storage_tables_status_read(s, &tables);
+    return s->table.snapshot.bytes + tables.disk_bytes;
+}
+
+void storage_space_measure(struct storage *s)
+{
+    uint64_t free_bytes, size_bytes;
+    bool is_known = s->disk->space(s->disk->context, s->directory, &free_bytes, &size_bytes) == 0;
+
+    /* An operator who asks for many times more log than the disk holds does not want any of it compacted. */
+    s->keeps_whole_log = is_known && s->keep_bytes / KEPT_DISKS_MAX > size_bytes;
+
+    if (is_known && !s->keeps_whole_log)
+        s->space_bytes = free_bytes + s->kv->file_bytes(s->map) + state_files_bytes(s);
+    else
+        s->space_bytes = UINT64_MAX;
+}
+
+/* The free space that the log leaves to the state (J11). */
+static uint64_t state_reserve_bytes(const struct storage *s)
+{
     if (s->keep_bytes == UINT64_MAX) return 0; /* no snapshot will shorten this log */
-    if (newest->base.index == 0) return s->table.entries_bytes;
-    return newest->bytes + newest->bytes / 4; /* allow for a growing state */
+
+    uint64_t copy_bytes = s->table.snapshot.bytes;
+    if (s->table.manifest.count != 0) copy_bytes += sstable_estimate_bytes(lsm_totals_sum(&s->table.manifest.state));
+    return budget_reserve_bytes(s->space_bytes, s->table.entries_bytes, state_files_bytes(s), copy_bytes);
 }
 
 int storage_grow(struct storage *s, uint64_t bytes)
@@ -212,7 +235,7 @@ int storage_grow(struct storage *s, uint64_t bytes)
 
     /* Storing entries must leave a reserve in data.mdb. Even a transaction that erases entries needs new pages,
      * because LMDB copies each page that it changes. */
-    int rc = s->kv->grow(s->map, need + STORAGE_KEPT_BACK_BYTES, next_snapshot_bytes(s));
+    int rc = s->kv->grow(s->map, need + STORAGE_KEPT_BACK_BYTES, state_reserve_bytes(s));
     if (rc != LOCKSTEP_ENOSPC) return rc;
 
     /* The file cannot grow, but compaction may have freed enough pages inside it. Those pages may be too fragmented
@@ -383,6 +406,12 @@ void storage_finish(struct storage *s, uint64_t now_ns)
 uint64_t storage_log_work(struct storage *s, uint64_t now_ns)
 {
     if (atomic_load_explicit(&s->failed, memory_order_acquire) != 0) return UINT64_MAX;
+
+    if (now_ns >= s->measure_ns) {
+        storage_space_measure(s);
+        s->measure_ns = now_ns + MEASURE_NS;
+    }
+
     uint64_t wait_ns = entries_work(s, now_ns);
     if (atomic_load_explicit(&s->failed, memory_order_acquire) != 0) return UINT64_MAX;
 

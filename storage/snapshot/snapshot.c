@@ -387,6 +387,8 @@ static void compact_begin(struct storage *s)
     const struct table_state *table = &s->table;
     uint64_t keep_bytes = s->keep_bytes;
     if (keep_bytes != UINT64_MAX) keep_bytes += s->keep_more_bytes;
+    keep_bytes = MIN(keep_bytes, budget_log_bytes(s->space_bytes) / 2); /* the rest is for the next interval */
+    atomic_store_explicit(&s->log_over_budget, false, memory_order_relaxed);
 
     s->compact_bytes_due = table->entries_bytes > keep_bytes ? table->entries_bytes - keep_bytes : 0;
     s->compact_due = table->base.index < table->snapshot.base.index && (s->compact_bytes_due > 0 || s->keep_ns != 0);
@@ -437,6 +439,7 @@ static bool newest_replace(struct storage *s, const char *name, const struct sto
     newest_show(s);
     replaced_file_remove(s, &before);
     atomic_store_explicit(&s->corrupt_snapshot, 0, memory_order_relaxed);
+    storage_space_measure(s); /* no unfinished snapshot takes space now */
     compact_begin(s);
     show_snapshot(s);
     return true;
@@ -727,6 +730,7 @@ static bool compaction_must_wait(const struct storage *s, const struct table_sta
 {
     uint64_t budget_bytes = s->retain_bytes;
     if (budget_bytes == 0 || atomic_load_explicit(&s->log_stalled, memory_order_relaxed)) return false;
+    if (table->entries_bytes > budget_log_bytes(s->space_bytes)) return false;
     return table->base.index >= s->retain_index && table->entries_bytes <= budget_bytes + s->keep_more_bytes;
 }
 
@@ -959,5 +963,10 @@ int storage_snapshot_recover(struct storage *s)
 
 bool storage_snapshot_work(struct storage *s)
 {
-    return run_command(s) || taken_activate(s) || compacted_activate(s) || compaction_step(s);
+    if (run_command(s) || taken_activate(s) || compacted_activate(s) || compaction_step(s)) return true;
+
+    bool is_over = s->table.entries_bytes > budget_log_bytes(s->space_bytes);
+    bool was_over = atomic_exchange_explicit(&s->log_over_budget, is_over, memory_order_relaxed);
+    if (is_over && !was_over) s->wake(s->wake_context, STORAGE_LOOP);
+    return false;
 }

@@ -55,8 +55,8 @@ int storage_snapshot_end(struct storage *storage, bool keep);
 /* Whether a snapshot is being taken, or is finished and not in force yet. Any thread. */
 bool storage_snapshot_busy(const struct storage *storage);
 
-/* From the next snapshot on, keep this many bytes of log in addition to keep_bytes. The disk space reserved for
- * snapshots is unaffected (J8). Any thread. */
+/* From the next snapshot on, keep this many bytes of log in addition to keep_bytes. This function and the next
+ * apply only within the disk budget (J11). Any thread. */
 void storage_keep_more(struct storage *storage, uint64_t bytes);
 
 /* J10: compaction stops at entry `index`, unless the log is larger than budget_bytes plus the bytes of

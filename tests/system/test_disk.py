@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """Full disks, on small file systems in a private mount namespace that ends with this process."""
 
+import base64
 import contextlib
 import errno
 import fcntl
-import json
 import os
 import shutil
 import struct
@@ -16,6 +16,7 @@ from harness.case import Case, main
 from harness.cluster import until
 
 FICLONERANGE = 0x4020940D
+OVER_QUOTA = 1007
 PAGE = os.sysconf("SC_PAGE_SIZE")
 LARGE = {
     "bytes_min": 128 << 10,
@@ -78,7 +79,7 @@ class CopyingDisks(DiskCase):
         [node] = cluster.nodes
         image = cluster.directory / "disk"
         with open(image, "wb") as file:
-            file.truncate(320 << 20)
+            file.truncate(1 << 30)  # for a quota that the load does not reach
         subprocess.run([f"mkfs.{kind}", "-q", image], check=True, stdout=subprocess.DEVNULL)
         privileges.mount(self, node.data, "-o", "loop", image)
         cluster.start().leader()
@@ -102,6 +103,13 @@ class CopyingDisks(DiskCase):
             wait_full(node, False)
             load.wait_acknowledged(30)
         self.judge(cluster, load)
+
+    def test_a_node_starts_on_a_full_xfs(self):
+        cluster, node = self.node_on("xfs")
+        node.write(b"put a 1")
+        node.kill()
+        fill(node.data / "somebody-elses")
+        self.assertEqual(cluster.start().leader().read(b"get a").reply, b"1")
 
     def test_on_btrfs(self):
         self.goes_on("btrfs", lambda data: None)
@@ -192,7 +200,7 @@ class SmallDisks(DiskCase):
         cluster.wait_equal()
         until(lambda: away.readyz()[0] == 200, settings.timeout(30), lambda: f"{away.readyz()}\n{away.tail()}")
 
-    def test_a_log_that_finds_no_space_gets_a_snapshot_and_goes_on(self):
+    def test_a_small_disk_gets_early_snapshots_and_a_node_starts_when_it_is_full(self):
         """The disk cannot even hold the entries that a snapshot would keep.
 
         The test writes twice the free space to a few keys.
@@ -204,15 +212,48 @@ class SmallDisks(DiskCase):
             node.write(b"put key%d %d%s" % (n % 100, n, values[n % 100]))
         for n in range(100):
             self.assertEqual(node.read(b"get key%d" % n).reply, b"%d%s" % (1100 + n, values[n]))
-        self.assertIn("the disk is full", node.tail(1000))
         cluster.stop()
+        fill(node.data / "somebody-elses")
         cluster.start().leader()
         self.assertEqual(node.read(b"get key99").reply, b"1199" + values[99])
+
+    def test_the_quota_rejects_writes_before_the_disk_is_full_even_if_it_was_raised(self):
+        cluster = self.make(1, {"n1": "size=112m"}, snapshot_after="256MiB")
+        node = cluster.start().leader()
+        keys = []
+
+        def snapshots_keep_up():
+            return node.metric("stored_index") - node.metric("base_index") < 50  # the budget is 45 of these entries
+
+        def grow_to_the_quota():
+            while True:
+                key = b"key%d" % len(keys)
+                code = node.write(b"put %s %s" % (key, base64.b85encode(self.random.randbytes(200_000)))).code
+                if code != 0:
+                    return self.assertEqual(code, OVER_QUOTA)
+                keys.append(key)
+                until(snapshots_keep_up, settings.timeout(60), node.tail)
+
+        grow_to_the_quota()
+        self.assertEqual(node.metric("state_quota_bytes"), 15 << 20)
+
+        out = process.run([settings.PROGRAM, "state", "quota", "1GiB", "--to", node.client_endpoint])[1]
+        self.assertIn("the disk of n1 has 112", out)
+        until(lambda: node.has_problem("disk_space", level="warn"), settings.timeout(30), node.tail)
+        grow_to_the_quota()
+
+        for key in keys:
+            self.assertEqual(node.write(b"del " + key).code, 0)
+        self.assertEqual(node.write(b"put a 1").code, 0)
+        self.assertNotIn("the disk is full", node.tail(1000))
 
 
 class FullDisks(DiskCase):
     def test_full_disks_refuse_commands_and_answer_queries_until_a_majority_has_space(self):
-        cluster = self.make(3, {name: "size=40m" for name in ("n1", "n2", "n3")}).start()
+        cluster = self.make(3, {name: "size=1g" for name in ("n1", "n2", "n3")}).start()
+        cluster.leader()
+        for node in cluster.nodes:  # after the bootstrap, so that the quota does not protect the disks
+            privileges.resize_tmpfs(node.data, "40m")
         with self.load(cluster, **LARGE) as load:
             until(lambda: sum(map(says_full, cluster.nodes)) >= 2, settings.timeout(60), cluster.tails)
             wait_refused(load)
@@ -230,12 +271,11 @@ class FullDisks(DiskCase):
             wait_full(node, False)
         self.judge(cluster, load)
 
-    def test_a_recovery_on_a_full_disk_changes_nothing(self):
+    def test_a_recovery_needs_no_free_space(self):
         cluster = self.make(3, {"n1": "size=40m"}).start()
         cluster.leader().write(b"put a 1")
         cluster.wait_equal()
         one = cluster["n1"]
-        before = one.status_now()
         for node in cluster.nodes:
             node.kill()
         recover = [
@@ -248,14 +288,7 @@ class FullDisks(DiskCase):
             "--confirm",
             cluster.name,
         ]
-        filler = one.data / "somebody-elses"
-        fill(filler)
-        code, out, errors = process.run(recover)
-        self.assertEqual(code, 1, f"{out}{errors}")
-        self.assertRegex(errors, "(?i)full|no space")
-        filler.unlink()
-        summary = json.loads(process.run([settings.PROGRAM, "inspect", one.data, "-o", "json"])[1])
-        self.assertEqual((summary["cluster_id"], summary["issues"]), (f"{before.cluster_id:016x}", []))
+        fill(one.data / "somebody-elses")
         code, out, errors = process.run(recover)
         self.assertEqual(code, 0, f"{out}{errors}")
         one.start()

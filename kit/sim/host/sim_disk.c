@@ -493,6 +493,18 @@ static int disk_host_boot(void *context, uint64_t *ret)
     return 0;
 }
 
+static int disk_space_read(void *context, const char *path, uint64_t *ret_free_bytes, uint64_t *ret_size_bytes)
+{
+    const struct sim_disk *sim = context;
+    (void)path;
+    if (sim->capacity == UINT64_MAX) return LOCKSTEP_EINVAL;
+
+    uint64_t used_bytes = disk_count_used_bytes(sim);
+    *ret_size_bytes = sim->capacity > used_bytes ? sim->capacity : used_bytes;
+    *ret_free_bytes = *ret_size_bytes - used_bytes;
+    return 0;
+}
+
 static int disk_file_system(void *context, const char *path, char *ret, size_t allocated)
 {
     (void)context;
@@ -530,6 +542,7 @@ struct sim_disk *sim_disk_open(uint64_t seed)
         .exists = disk_exists,
         .list = disk_list,
         .host_boot = disk_host_boot,
+        .space = disk_space_read,
         .file_system = disk_file_system,
     };
     return sim;

@@ -15,6 +15,7 @@ static void backup_message(struct call *call, const uint8_t *bytes, size_t n)
     struct backup_request request = {.part = (enum backup_part)asked->part,
                                      .is_continuous = asked->continuous,
                                      .is_stale = asked->stale,
+                                     .wants_snapshot = asked->wants_snapshot,
                                      .checksum = asked->checksum,
                                      .cluster_id = asked->cluster_id,
                                      .index = asked->index,

@@ -29,10 +29,9 @@
 /* The snapshot schedule (N1). The apply time between two snapshots is at least WORK_PER_COST times a snapshot's
  * cost. A replay of less than 1 / WORK_PER_SHORT_REPLAY of the interval is not worth a snapshot. */
 enum { WORK_PER_COST = 4, WORK_PER_SHORT_REPLAY = 20 };
-enum { TIME_PER_IDLE_WORK = 1000 };  /* N1: an idle machine may still apply a few ticks and KeepAlives */
-enum { TIME_PER_BUSY_WORK = 5 };     /* a state machine is busy if it works for more than 1/5 of the time (N8) */
-enum { INTERVAL_PER_KEPT_LOG = 16 }; /* see space_step() */
-enum { DISPUTE_INTERVALS_MAX = 4 };  /* a dispute postpones snapshots for at most this many intervals (D7) */
+enum { TIME_PER_IDLE_WORK = 1000 }; /* N1: an idle machine may still apply a few ticks and KeepAlives */
+enum { TIME_PER_BUSY_WORK = 5 };    /* a state machine is busy if it works for more than 1/5 of the time (N8) */
+enum { DISPUTE_INTERVALS_MAX = 4 }; /* a dispute postpones snapshots for at most this many intervals (D7) */
 enum { SINK_BYTES = 8 * CHANNEL_STATE_BYTES_MAX };
 /* How often the newest snapshot is read to find corruption. Corruption that is not found before the process exits costs
  * a cluster of one node its state; any other node has to wait until the others have sent the state again. */
@@ -93,6 +92,7 @@ struct node_snapshots {
     struct node_heal heal;
     struct node_look look;
     uint64_t space_again_ns;  /* a snapshot that failed for lack of space is not tried again before then */
+    uint64_t space_snapshots; /* the storage's count when space_step() last requested one */
     uint64_t kept_bytes;      /* the extra log that backups need, as told to the storage (BK6) */
     uint64_t interval_bytes;  /* the log between two snapshots, according to the last child that ran */
     raft_index base_told;     /* the start of the log that the core knows */
@@ -447,21 +447,26 @@ static void heal_step(struct apply *apply, const struct storage_status *status)
                   apply->options.data_directory, (unsigned long long)index, apply->options.plugin->name);
 }
 
-/* Takes a snapshot early if the log has run out of space (J8). A snapshot of an entry that is not stored replaces
- * the whole log, so commands continue even if data.mdb accepts no entry at all. */
+/* Takes a snapshot early if the log has outgrown the disk budget (J11), or has run out of space (J8). A snapshot of an
+ * entry that is not stored replaces the whole log, so commands continue even if data.mdb accepts no entry at all. */
 static void space_step(struct apply *apply, const struct storage_status *status)
 {
-    if (!status->log_stalled || node_machine_status(apply)->applied_index <= status->snapshot) return;
+    struct node_snapshots *s = apply->snapshots;
 
-    /* An operator who sets a huge interval wants to keep the whole log. */
-    if (status->snapshot == 0 && status->log_bytes <= apply->options.snapshot_after_bytes / INTERVAL_PER_KEPT_LOG)
-        return;
-
+    /* During a dispute, the log is kept for as long as it fits (D7). */
+    bool is_due = status->log_stalled || (status->log_over_budget && apply->disputed_ns == 0);
+    if (!is_due || node_machine_status(apply)->applied_index <= status->snapshot) return;
+    if (status->keeps_whole_log && status->snapshot == 0) return;
     if (node_snapshots_busy(apply) || node_install_runs(apply)) return;
-    if (status->snapshot_failed && apply->now_ns < apply->snapshots->space_again_ns) return;
 
-    apply->snapshots->space_again_ns = apply->now_ns + NODE_SPACE_RETRY_NS;
-    (void)node_snapshot_want(apply);
+    /* The last request may have failed, or the state machine may not have answered it yet. */
+    bool is_answered = status->snapshots != s->space_snapshots;
+    bool may_repeat = !status->snapshot_failed && (is_answered || status->log_stalled);
+    if (!may_repeat && apply->now_ns < s->space_again_ns) return;
+
+    if (!node_snapshot_want(apply)) return;
+    s->space_again_ns = apply->now_ns + NODE_SPACE_RETRY_NS;
+    s->space_snapshots = status->snapshots;
 }
 
 /* Returns whether this leader should append a snapshot marker, which makes all replicas take a snapshot at the same
@@ -526,7 +531,7 @@ void node_snapshots_step(struct apply *apply)
     snapshots_tell_base(apply, &status);
     snapshots_log(apply, &status);
 
-    apply->snapshots->hurries = snapshot_must_hurry(apply, apply->machine->child);
+    apply->snapshots->hurries = status.log_over_budget || snapshot_must_hurry(apply, apply->machine->child);
     if (apply->snapshots->abort_due) node_snapshots_abort(apply);
 }
 

@@ -95,13 +95,16 @@ int node_versions_start(struct apply *apply, char *why, size_t why_capacity)
 
     int rc = version_files_list(o->disk, o->data_directory, &v->stored);
     if (rc == 0) rc = version_file_store(o->disk, o->data_directory, configured);
-    stored_add(&v->stored, configured->id);
+    if (rc == 0) stored_add(&v->stored, configured->id);
+
+    /* A new release brings new built-in plugins. The node does not need them to start on a full disk (J8). */
+    const struct machine_version *active = &node_record(apply)->active;
+    if (rc == LOCKSTEP_ENOSPC && !version_same(node_version_file(apply, active), &configured->id)) rc = 0;
     if (rc != 0)
         snprintf(why, why_capacity,
                  "%s/" VERSION_FOLDER ": the plugin cannot be stored: %s; check the disk and its permissions",
                  o->data_directory, lockstep_error_text(rc));
 
-    const struct machine_version *active = &node_record(apply)->active;
     if (o->substitute_for[0] != 0 && !version_same(node_version_file(apply, active), &configured->id))
         node_log(apply, NODE_LOG_WARN,
                  "--substitute-for does not replace the active version, %.12s with the text \"%s\"",

@@ -121,7 +121,8 @@ const struct problem_kind problem_kinds[] = {
             .sentence = "NODE has little or no disk space left.",
             .advice = "Free some space, or move its directory.",
             .meaning = "warn: less than 10 % of the disk of the data directory or of the journal is free, or less than "
-                       "the next snapshot needs. bad: a write has found no space. The node then stores new commands "
+                       "the next snapshot needs, or the disk is smaller than five times the quota. bad: a write has "
+                       "found no space. The node then stores new commands "
                        "only while its in-memory log (the ring) and its journal have space.",
             .by_itself =
                 "Without space for a snapshot, the log grows. A leader whose disk is full offers leadership to the "

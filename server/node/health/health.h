@@ -19,11 +19,12 @@ struct health {
     struct node_cluster_health *cluster_health;
     struct node_member_health *member_health;
     struct node_overview *overview;
+    struct node_quota *quota;
 };
 
 NODE_MODULE_TYPE(health);
 extern const struct health_module node_alerts_module, node_cluster_health_module, node_member_health_module,
-    node_overview_module;
+    node_overview_module, node_quota_module;
 
 /* The work of these modules in each loop iteration; node.c has the order. */
 typedef void health_step(struct health *health);
@@ -146,5 +147,12 @@ bool node_overview_is_due(const struct health *health);
 void node_overview_refresh(struct health *health, const struct node_status *status);
 /* As node_overview(). */
 const struct overview *node_overview_read(struct health *health, const struct node_status *status);
+
+/* --- quota.c --- */
+
+/* As the leader, lower the quota if the newest snapshot shows that the state has outgrown the disks (J11). */
+void node_quota_check(struct health *health, const struct node_status *status, const struct application_totals *totals);
+/* Add a warning if this node's disk is too small for the quota. */
+void node_quota_warn(const struct health *health, const struct application_totals *totals, struct node_status *ret);
 
 #endif

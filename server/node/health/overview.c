@@ -140,6 +140,8 @@ static void application_status(const struct health *health, struct node_status *
         node_warn(ret, PROBLEM_MEMORY_LOW, "this node has %s %s, and the state may %s twice its quota of %s",
                   text_about_bytes(bytes).text, is_host ? "of memory" : "as runner.memory",
                   totals->is_managed ? "need" : "grow to", text_about_bytes(totals->quota_bytes).text);
+
+    node_quota_warn(health, totals, ret);
 }
 
 /* --- the history --- */
@@ -325,6 +327,7 @@ void node_overview_refresh(struct health *health, const struct node_status *stat
     health->overview->due_ns = health->now_ns + OVERVIEW_UPDATE_NS;
     overview_update(health, status);
     history_sample(health->overview);
+    node_quota_check(health, status, &health->overview->application.figures.totals);
 }
 
 const struct health_module node_overview_module = {NODE_STATE(overview), .deadline_ns = application_deadline_ns,

@@ -30,6 +30,7 @@
 #include <sys/param.h>
 
 #include "server/node/membership/membership.h"
+#include "storage/budget.h"
 
 #define NODE_BOOTSTRAP_RETRY_NS  (50 * NODE_MS)
 #define NODE_BOOTSTRAP_LISTEN_NS (2000 * NODE_MS) /* members dial each peer once a second (transport/tcp/dial.c) */
@@ -282,10 +283,29 @@ static void become_complete(struct membership *membership, const struct bootstra
     membership->transport->ops->handshake_set(membership->transport, &handshake);
 }
 
+/* The quota of a new cluster: what the memory allows, or less if the disk is small (J11). */
+static uint64_t bootstrap_quota_bytes(const struct node_options *o)
+{
+    uint64_t free_bytes, size_bytes;
+    if (o->disk->space(o->disk->context, o->data_directory, &free_bytes, &size_bytes) != 0) return o->first_quota_bytes;
+
+    /* The journal does not exist yet. A directory of its own may still be on the same disk. */
+    uint64_t other_free_bytes, other_size_bytes = size_bytes;
+    if (o->journal_directory[0] != 0)
+        (void)o->disk->space(o->disk->context, o->journal_directory, &other_free_bytes, &other_size_bytes);
+    if (other_size_bytes == size_bytes) {
+        /* This node will not start until it has more space, and how much that will be is unknown. */
+        if (free_bytes < o->journal_bytes) return o->first_quota_bytes;
+        free_bytes -= o->journal_bytes;
+    }
+
+    return MIN(o->first_quota_bytes, budget_quota_bytes(free_bytes));
+}
+
 /* Chooses the values that all replicas share for the lifetime of the cluster (M10). */
 static struct machine_constants bootstrap_constants(struct membership *membership)
 {
-    struct machine_constants constants = {.first_quota_bytes = membership->options.first_quota_bytes};
+    struct machine_constants constants = {.first_quota_bytes = bootstrap_quota_bytes(&membership->options)};
     for (size_t at = 0; at < sizeof constants.secret; at += sizeof(uint64_t)) {
         uint64_t word = membership->env.random(membership->env.context);
         memcpy(constants.secret + at, &word, sizeof word);

@@ -174,7 +174,7 @@ static void disk_trouble_describe(struct replication *replication, enum trouble 
     case TROUBLE_NONE: break;
     case TROUBLE_LOG_FULL:
         why = problem_fact("the disk is full: the log in %.512s cannot grow, so this node stores commands only while "
-                           "its ring and journal have space",
+                           "its ring and journal have space (any free space is reserved for snapshots)",
                            o->data_directory);
         problem_advise(&why, "free some space, and this node resumes automatically");
         break;

@@ -448,8 +448,6 @@ uint64_t node_promise_inherit(struct replication *replication, uint64_t previous
 /* --- retention.c: what this node keeps for members and backups that read from it (J10). */
 /* Tell the storage which entries the readers need. interval_bytes: the log between two snapshots (N1). */
 void node_retention_step(struct replication *replication, uint64_t interval_bytes);
-/* Whether the disk has lacked space recently. */
-bool node_retention_is_frugal(const struct replication *replication);
 
 /* Thread: control, for all functions below. A pin is valid until the next node_pin_newest(), a failed read, or the
  * end of the module's control_work. */

@@ -19,8 +19,7 @@ enum {
     PINS_MAX = 4,         /* each pin can keep a replaced snapshot on the disk */
     BUDGET_INTERVALS = 4, /* a snapshot interval grows with the state (N1), and so does the budget */
 };
-#define STALLED_NS (30000 * NODE_MS)   /* without progress */
-#define FRUGAL_NS  (3600000 * NODE_MS) /* a lack of space lowers the budget for this long */
+#define STALLED_NS (30000 * NODE_MS) /* without progress */
 
 struct retention_pin {
     struct storage_pin pin; /* file NULL = the slot is free */
@@ -43,13 +42,11 @@ struct node_retention {
     struct retention_follower followers[RAFT_MEMBERS_MAX];
     raft_index pinned_seen;
     uint64_t due_ns;
-    bool lacked_space;                      /* at the last step */
-    uint64_t frugal_bytes, frugal_until_ns; /* the budget after a lack of space */
 };
 
 static bool retention_lacks_space(const struct storage_status *status)
 {
-    return status->log_stalled || status->snapshot_failed;
+    return status->log_stalled || status->snapshot_failed || status->tables.compaction_full;
 }
 
 /* --- pins: thread control --------------------------------------------------------------------------------------- */
@@ -184,25 +181,12 @@ static raft_index retention_followers_match(struct replication *replication, raf
     return lowest;
 }
 
-/* How much log may be kept for readers. Nothing while the disk is full, and for a while afterwards at most half of
- * the log that filled the disk (J8). */
-static uint64_t retention_budget_bytes(struct replication *replication, const struct storage_status *status,
+/* How much log may be kept for readers. The storage also applies the disk budget (J11). */
+static uint64_t retention_budget_bytes(const struct replication *replication, const struct storage_status *status,
                                        uint64_t interval_bytes)
 {
-    struct node_retention *retention = replication->retention;
-    bool lacks_space = retention_lacks_space(status);
-    if (lacks_space && !retention->lacked_space) retention->frugal_bytes = status->log_bytes / 2;
-    if (lacks_space) retention->frugal_until_ns = replication->now_ns + FRUGAL_NS;
-    retention->lacked_space = lacks_space;
-    if (lacks_space) return 0;
-
-    uint64_t budget_bytes = BUDGET_INTERVALS * MIN(interval_bytes, replication->options.map_bytes / NODE_MAP_PER_LOG);
-    return node_retention_is_frugal(replication) ? MIN(budget_bytes, retention->frugal_bytes) : budget_bytes;
-}
-
-bool node_retention_is_frugal(const struct replication *replication)
-{
-    return replication->now_ns < replication->retention->frugal_until_ns;
+    if (retention_lacks_space(status)) return 0;
+    return BUDGET_INTERVALS * MIN(interval_bytes, replication->options.map_bytes / NODE_MAP_PER_LOG);
 }
 
 void node_retention_step(struct replication *replication, uint64_t interval_bytes)

@@ -146,7 +146,7 @@ uint64_t node_backups_keep_bytes(const struct requests *requests)
     const struct node_backups *b = requests->backups;
     uint64_t age_ms = backup_age_ms(requests, &b->known[AGE_OF_CONTINUOUS]);
     bool is_wanted = requests->now_ns < b->keep_until_ns || (age_ms != 0 && age_ms < KEEP_MS);
-    if (!is_wanted || node_retention_is_frugal(&requests->replication)) return 0;
+    if (!is_wanted) return 0;
 
     return MIN(KEEP_INTERVALS * requests->options.snapshot_after_bytes,
                requests->options.map_bytes / KEEP_PARTS_OF_MAP);
@@ -313,7 +313,12 @@ static bool backup_begin(struct requests *requests, struct backup_job *job)
     struct node_backups *b = requests->backups;
     struct backup_request *request = &job->request;
     if (request->part == BACKUP_DONE) return backups_done(requests, request);
-    if (request->part == BACKUP_NEWEST) return false;
+    if (request->part == BACKUP_NEWEST) {
+        struct storage_status status;
+        storage_status_read(requests->storage, &status);
+        job->answer.total_bytes = status.snapshot_bytes + status.tables.state_bytes;
+        return false;
+    }
 
     /* A diverged replica has a good log, but its snapshot may be wrong (D2). */
     if ((request->part == BACKUP_HEAD || request->part == BACKUP_SNAPSHOT) && node_state_differs(&requests->apply)) {
@@ -322,6 +327,7 @@ static bool backup_begin(struct requests *requests, struct backup_job *job)
     }
 
     if (request->part == BACKUP_HEAD && node_snapshot_index(&requests->apply) < request->index) {
+        if (request->wants_snapshot) requests->on_snapshot_wanted(requests->listener, request->index);
         job->error = LOCKSTEP_EGONE;
         return false;
     }

@@ -187,7 +187,7 @@ static void proposal_settle(struct requests *requests, const struct node_pending
         requests->owner.proposed(requests->owner.context, pending->tag, outcome);
     else if (pending->origin == NODE_ORIGIN_TICKS)
         node_ticks_answer(requests, outcome);
-    else
+    else if (pending->origin != NODE_ORIGIN_NOBODY)
         node_forward_answer(requests, pending->origin, pending->tag, true, outcome);
 }
 

@@ -14,6 +14,7 @@ enum {
     NODE_ORIGIN_EVENTS = 0xfd,  /* the read index is for this node's watchers */
     NODE_ORIGIN_BACKUPS = 0xfc, /* the read index is for a backup */
     NODE_ORIGIN_TRACED = 0xfb,  /* as NODE_ORIGIN_HERE, for a traced command */
+    NODE_ORIGIN_NOBODY = 0xfa,  /* nobody waits for the outcome */
 };
 
 struct requests {

@@ -40,7 +40,7 @@ foreach name : [
         dep_exerciser,
         dep_sim,
         dep_workers,
-        name in ['ring', 'threads'] ? dep_unit_threads : dep_unit,
+        name in ['full', 'ring', 'threads'] ? dep_unit_threads : dep_unit,
       ],
     ),
     suite: 'unit',

@@ -8,7 +8,9 @@
 #include <sys/stat.h>
 
 #include "base/random.h"
+#include "kit/sim/host/sim_disk.h"
 #include "lockstep/errors.h"
+#include "storage/directory/boot.h"
 #include "tests/support/store.h"
 #include "tests/support/unit.h"
 
@@ -212,4 +214,104 @@ TEST(small_transactions_go_on_at_once_where_a_large_one_has_no_space) /* J8 */
     storage_commit(store.storage, ring_last(store.ring).index);
     store_run_log(&store, 900000000); /* less than the second that a stalled log waits */
     ck_assert_uint_eq(storage_stored(store.storage), ring_last(store.ring).index);
+}
+
+TEST(a_start_gives_the_free_pages_of_the_log_back)
+{
+    for (int i = 0; i < 160; i++) ck_assert(append(150000));
+    snapshot();
+    for (int i = 0; i < 3; i++) ck_assert(append(some_bytes()));
+    const struct entry_base last = ring_last(store.ring);
+    ck_assert_uint_gt(log_file_bytes(), 24 << 20);
+
+    for (int start = 0; start < 2; start++) {
+        store_close(&store);
+        ck_assert_int_eq(store_open(&store), 0);
+
+        ck_assert_uint_lt(log_file_bytes(), 8 << 20);
+        ck_assert_uint_eq(store.recovered.stored, last.index);
+        ck_assert_uint_eq(store.recovered.last.crc, last.crc);
+    }
+    ck_assert(append(1000));
+}
+
+/* _i: 0 = both copies are intact; 1, 2 = that copy is corrupt */
+TEST_LOOP(the_boot_file_survives_a_power_cut_while_it_is_written_on_a_full_disk, 0, 3) /* J8 */
+{
+    for (unsigned round = 0; round < 80; round++) {
+        struct sim_disk *sim = sim_disk_open(round);
+        const struct disk *disk = sim_disk(sim);
+        struct boot boot = {.boot = 1, .format_level = FORMAT_LEVEL};
+        ck_assert_int_eq(disk->make_directory(disk->context, "d"), 0);
+        ck_assert_int_eq(boot_write(disk, "d", &boot), 0);
+
+        struct disk_file *file;
+        ck_assert_int_eq(disk->open(disk->context, "d/boot", 0, &file), 0);
+        if (_i != 0)
+            ck_assert_int_eq(disk->pwritev(file, &(struct iovec){directory, 8}, 1, (uint64_t)(_i - 1) * 4096 + 2000),
+                             0);
+        ck_assert_int_eq(disk->flush(file, false), 0);
+        disk->close(file);
+
+        boot.boot = 2;
+        memset(boot.earlier, 0xff, sizeof boot.earlier);
+        sim_disk_capacity(sim, 1);
+        sim_disk_power_cut_after(sim, round % 10);
+        int rc = boot_write(disk, "d", &boot);
+        ck_assert(rc == 0 || !sim_disk_powered(sim));
+        if (rc == 0) sim_disk_power_cut(sim);
+        sim_disk_power_on(sim);
+
+        ck_assert_int_eq(boot_read(disk, "d", &boot), 0);
+        ck_assert(boot.boot == 2 || (rc != 0 && boot.boot == 1));
+        sim_disk_close(sim);
+    }
+}
+
+enum { SMALL_DISK_BYTES = 50 << 20 };
+
+static int small_disk_space(void *context, const char *path, uint64_t *ret_free_bytes, uint64_t *ret_size_bytes)
+{
+    (void)context, (void)path;
+    *ret_free_bytes = SMALL_DISK_BYTES - log_file_bytes();
+    *ret_size_bytes = SMALL_DISK_BYTES;
+    return 0;
+}
+
+static int small_disk_grow(struct kv_map *map, uint64_t bytes, uint64_t left_bytes)
+{
+    disk_limit(SMALL_DISK_BYTES - left_bytes);
+    int rc = kv_lmdb()->grow(map, bytes, 0);
+    disk_limit(RLIM_INFINITY);
+    return rc;
+}
+
+TEST(the_log_stays_within_its_share_of_the_disk_whatever_readers_need) /* J11 */
+{
+    static struct disk disk;
+    static struct kv kv;
+    disk = *disk_posix();
+    disk.space = small_disk_space;
+    kv = *kv_lmdb();
+    kv.grow = small_disk_grow;
+
+    store_close(&store);
+    store.options.disk = &disk;
+    store.options.kv = &kv;
+    store.options.keep_bytes = 64 << 20;
+    ck_assert_int_eq(store_open(&store), 0);
+    storage_retain(store.storage, 0, 1 << 30);
+
+    struct storage_status status = {0};
+    while (!status.log_over_budget) {
+        ck_assert(append(150000) && !log_stalled());
+        storage_status_read(store.storage, &status);
+    }
+    for (int i = 0; i < 10; i++) ck_assert(append(150000) && !log_stalled());
+    snapshot();
+    storage_status_read(store.storage, &status);
+    ck_assert(!status.log_over_budget);
+
+    while (!log_stalled()) ck_assert(append(150000));
+    ck_assert_uint_le(log_file_bytes(), SMALL_DISK_BYTES / 5 * 2 + 4096);
 }

@@ -734,6 +734,31 @@ TEST_LOOP(files_expire_while_the_disk_is_full_also_if_a_new_incarnation_has_begu
     ck_assert_uint_eq(events[FOLLOW_EXPIRED], 1);
 }
 
+TEST(a_backup_with_a_single_base_gets_over_a_full_disk) /* BK3 */
+{
+    options.keep_ns = 20 * SECOND;
+    begin_with((struct cluster_options){.nodes = 1, .snapshot_after_bytes = 1 << 30});
+    write_and_follow();
+    sim_disk_capacity(disk, 64 << 10);
+
+    for (unsigned failures = 0; failures < 20;) {
+        (void)outcome_of(propose_to(0));
+        if (backup_follow_log(follow, why, sizeof why) == 0) continue;
+
+        failures++;
+        (void)backup_follow_tend(follow, why, sizeof why);
+        cluster_run(cluster, SECOND / 4);
+    }
+    for (int i = 0; i < 6; i++) {
+        cluster_run(cluster, options.keep_ns / 2);
+        (void)backup_follow_log(follow, why, sizeof why);
+        (void)backup_follow_tend(follow, why, sizeof why);
+    }
+
+    expect_ok(follow_round());
+    expect_restored("b", the_end, last_position());
+}
+
 TEST(no_base_expires_for_a_corrupt_one)
 {
     options.base_every_ns = SECOND;

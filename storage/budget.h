@@ -1,0 +1,29 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* budget.h - divides the disk between the log and the state (J11). Pure functions; any thread.
+ *
+ * A node's "space" is the free space of its disk plus what its log and its state occupy. The journal has a fixed size,
+ * and does not count. The space is divided into five equal shares:
+ *
+ *   | state | overwritten data | next snapshot or compaction | either | log |
+ *
+ * So the quota is one share. The fourth share takes the writes that arrive during a snapshot or a compaction. */
+#ifndef LOCKSTEP_STORAGE_BUDGET_H
+#define LOCKSTEP_STORAGE_BUDGET_H
+
+#include <stdint.h>
+
+enum { BUDGET_SHARES = 5 };
+
+/* The largest state that this space sustains under any load, in whole MiB. At least 1 MiB. */
+uint64_t budget_quota_bytes(uint64_t space_bytes);
+
+/* The size of the log's entries at which a snapshot is due, and above which none is retained for readers. */
+uint64_t budget_log_bytes(uint64_t space_bytes);
+
+/* The free space that data.mdb must leave when it grows.
+ * log_bytes    of the entries in data.mdb
+ * state_bytes  of the state's files
+ * copy_bytes   what the next snapshot or full compaction writes if the state does not grow */
+uint64_t budget_reserve_bytes(uint64_t space_bytes, uint64_t log_bytes, uint64_t state_bytes, uint64_t copy_bytes);
+
+#endif
