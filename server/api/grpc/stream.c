@@ -10,6 +10,7 @@
  * Flow control. If the node is full or is transferring leadership, the remaining commands wait, and are retried in
  * every iteration. A message's credit is returned only when all its commands are proposed, so further messages stay
  * with the client. A stream may use only part of the node's capacity, so a busy stream waits before others have to.
+ * With the metadata `lockstep-wait: no`, a full node rejects the remaining commands instead.
  *
  * With the metadata `lockstep-forward: yes`, a follower forwards the commands one at a time. */
 #include <string.h>
@@ -183,7 +184,7 @@ static int batch_propose_command(struct batch *batch, const struct pb_propose_re
                                    .client = quota_name(batch->call->connection->quota),
                                    .payload = (const uint8_t *)request->command.text,
                                    .payload_bytes = (uint32_t)request->command.bytes,
-                                   .waits = true};
+                                   .waits = batch->call->may_wait};
     rc = node_propose(api->node, &command, batch->call->may_forward, batch->work);
 
     if (rc == 0) {
@@ -253,7 +254,8 @@ static int stream_propose_batch(struct batch *batch, struct pb_list commands)
     for (struct pb_list rest = commands; pb_next(&commands, &request); rest = commands) {
         int rc = call->stream->ending != 0 ? call->stream->ending : batch_propose_command(batch, &request);
         batch->waits_for_answers = stream_waits_for_answers(batch, rc);
-        if (rc == LOCKSTEP_EFULL || batch->waits_for_answers) return batch_postpone(batch, rest.rest);
+        const bool waits_for_space = rc == LOCKSTEP_EFULL && (call->may_wait || stream_window_is_full(call));
+        if (waits_for_space || batch->waits_for_answers) return batch_postpone(batch, rest.rest);
         if (rc == LOCKSTEP_EUNAVAILABLE && node_hands_over(call_api(call)->node))
             return batch_postpone(batch, rest.rest);
 

@@ -36,14 +36,19 @@ static void send_commands(unsigned first, unsigned count)
     ck_assert_int_eq(grpc_client_message(call, bytes, message_of(bytes, first, count)), 0);
 }
 
-static void set_up(void)
+static void set_up_with(const struct grpc_pair *metadata, size_t count)
 {
     rig_init(&rig);
     rig_open(&rig);
     client = client_open(&rig, 0);
     client->calls[0] = (struct client_call){0};
-    ck_assert_int_eq(grpc_client_start(client->grpc, STREAM, 0, NULL, 0, &client->calls[0], &call), 0);
+    ck_assert_int_eq(grpc_client_start(client->grpc, STREAM, 0, metadata, count, &client->calls[0], &call), 0);
     client->calls[0].call = call;
+}
+
+static void set_up(void)
+{
+    set_up_with(NULL, 0);
 }
 
 static const struct client_call *seen(void)
@@ -121,6 +126,24 @@ TEST(an_empty_message_has_an_empty_answer)
     rig_settle(&rig);
     ck_assert_uint_eq(seen()->messages, 2);
     ck_assert_uint_eq(seen()->last_bytes, 0);
+    rig_close(&rig);
+}
+
+TEST(a_full_node_rejects_the_remaining_commands_of_a_stream_that_asks_not_to_wait)
+{
+    const struct grpc_pair no_waiting = {grpc_text("lockstep-wait"), grpc_text("no")};
+    set_up_with(&no_waiting, 1);
+    rig.node.capacity = 2;
+
+    send_commands(1, 3);
+    rig_settle(&rig);
+    fake_answer(&rig.node, 2, 0);
+    rig_settle(&rig);
+
+    ck_assert_uint_eq(seen()->messages, 1);
+    ck_assert_uint_eq(result_of(1).outcome, OUTCOME_APPLIED);
+    ck_assert_uint_eq(result_of(2).outcome, OUTCOME_NOT_APPENDED);
+    ck_assert_int_eq(seen()->status, GRPC_RESOURCE_EXHAUSTED);
     rig_close(&rig);
 }
 
