@@ -50,6 +50,7 @@ enum {
     CLIENT_LAST_ATTEMPT_MS = 50, /* no attempt begins later than this before the deadline */
     CLIENT_FORWARD_FAILURES = 6, /* after this many failed dials of the leader (about 600 ms), a follower may forward */
     CLIENT_FORWARD_LATE_GREETINGS = 3, /* or after this many late greetings, which take as long as six timeouts */
+    CLIENT_FORWARD_RECHECK_MS = 2000,  /* how often to ask that follower for a leader that can be reached */
     CLIENT_REDIRECTS_AT_ONCE = 2, /* redirects followed without a pause; more redirects mean that the nodes disagree */
     CLIENT_SEARCH_MS = 200, /* silence before the search for a new leader; by default no election ends sooner (C8) */
     CLIENT_QUIET_MS = 1000, /* a connection that owes answers and is silent for so long is avoided */
@@ -138,6 +139,10 @@ struct leader_search {
     uint64_t next_ns;          /* the next endpoint is not asked before this time */
     uint32_t turn;             /* selects that endpoint */
     bool may_follow;           /* ask a named leader immediately, but only once per pause: nodes may name each other */
+
+    /* While a follower forwards the requests: */
+    uint64_t recheck_ns;          /* it is not asked for the leader before this time */
+    const struct endpoint *named; /* the leader that it has named, until that node answers; NULL = none */
 };
 
 /* --- operations --- */

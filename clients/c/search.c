@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* search.c - looks for a new leader while the presumed leader is silent.
+/* search.c - looks for a new leader while the presumed leader is silent, or is only a follower.
  *
  * The *presumed leader* is the endpoint to which this client sends the requests that need a leader. If that node
  * freezes or loses power, its connection stays open, and the requests would wait for a timeout although the cluster
@@ -10,6 +10,9 @@
  * The search asks one endpoint at a time, and pauses for an eighth of the silence so far, so a long outage causes
  * little traffic. An endpoint has at most one Locate call. That call does not count in endpoint->owed, because no
  * request of the application waits for it.
+ *
+ * If the leader is unreachable, a follower forwards the requests and sends no more redirects. The client then asks
+ * that follower periodically, so that it returns to the leader when that becomes possible (C12).
  *
  * Thread: the owner's. Owns: client->search, and each endpoint's Locate call. */
 #include <string.h>
@@ -50,6 +53,18 @@ static void search_ask(struct endpoint *endpoint)
     endpoint->locate = rc == 0 ? LOCATE_SENT : LOCATE_NONE;
 }
 
+/* Ask a forwarding follower for the leader. An idle client does not ask. */
+static void search_recheck(struct lockstep_client *client, uint64_t now_ns)
+{
+    struct endpoint *follower = client->search.presumed;
+    if (!client_may_be_forwarded(client) || follower == NULL) return;
+    if (follower->state != ENDPOINT_READY || follower->locate != LOCATE_NONE) return;
+    if (follower->answered_ns < client->search.recheck_ns) return;
+
+    client->search.recheck_ns = now_ns + CLIENT_FORWARD_RECHECK_MS * CLIENT_MS_NS;
+    search_ask(follower);
+}
+
 void search_step(struct lockstep_client *client, uint64_t now_ns)
 {
     struct leader_search *search = &client->search;
@@ -60,6 +75,8 @@ void search_step(struct lockstep_client *client, uint64_t now_ns)
         for (uint32_t i = 0; i < client->endpoint_count; i++)
             if (search_want(&client->endpoints[search->turn++ % client->endpoint_count], now_ns)) break;
     }
+
+    search_recheck(client, now_ns);
 
     /* An endpoint chosen in an earlier step may have connected since. */
     for (struct endpoint *e = client->endpoints; e < client->endpoints + client->endpoint_count; e++)
@@ -79,6 +96,21 @@ static void search_found(struct endpoint *leader, uint64_t now_ns)
         stream_leader_found(s, leader);
 }
 
+/* Continue search_recheck(): ask the node that the follower names, and move there if it confirms its role. */
+static void search_recheck_answered(struct endpoint *endpoint, const struct lockstep_status *status, uint64_t now_ns)
+{
+    struct lockstep_client *client = endpoint->client;
+    const bool leads = strcmp(status->role, "leader") == 0;
+    struct endpoint *named = NULL;
+
+    if (endpoint == client->search.named) {
+        client->search.named = NULL;
+        if (leads) search_found(endpoint, now_ns);
+    } else if (!leads && endpoint_add(client, status->leader_client, false, &named, NULL, 0) == 0) {
+        if (search_want(named, now_ns)) client->search.named = named;
+    }
+}
+
 /* Handle a response to Locate. A malformed response is ignored, and the search continues with the next endpoint. */
 static void search_answer(void *owner, struct endpoint *endpoint, const uint8_t *bytes, size_t n)
 {
@@ -89,6 +121,11 @@ static void search_answer(void *owner, struct endpoint *endpoint, const uint8_t 
     if (!status_read(word_of_bytes(bytes, n), &status)) return;
 
     endpoint->member_id = status.member_id;
+    if (endpoint == client->search.named || (endpoint == client->search.presumed && client_may_be_forwarded(client))) {
+        search_recheck_answered(endpoint, &status, now_ns);
+        return;
+    }
+
     if (now_ns < endpoint_leader_doubted_ns(client)) return; /* the presumed leader has answered meanwhile */
     if (endpoint->member_id == client->search.presumed->member_id) return; /* another address of that leader */
 

@@ -321,6 +321,23 @@ TEST(follower_forwards_when_the_leader_it_names_cannot_be_reached)
     lockstep_client_close(client);
 }
 
+TEST(client_leaves_a_forwarding_follower_once_the_leader_can_be_reached) /* C12 */
+{
+    tell("hint 127.0.0.1:1");
+    struct lockstep_client *client = client_of_node(1);
+    struct lockstep_result result = propose(client, "echo back", 0);
+    check_reply(result, "forwarded back");
+
+    tell("hint ");
+    for (unsigned round = 0; round < 1000 && result.reply_bytes != strlen("back"); round++) {
+        (void)lockstep_client_poll(client, 100);
+        result = propose(client, "echo back", 0);
+    }
+
+    check_reply(result, "back");
+    lockstep_client_close(client);
+}
+
 TEST(leader_hint_that_is_no_address_is_passed_over)
 {
     tell("hint nonsense");
