@@ -21,7 +21,6 @@ from typing import Any
 from h2 import events
 from h2.errors import ErrorCodes
 from h2.exceptions import ProtocolError, StreamClosedError
-from hpack import NeverIndexedHeaderTuple
 
 from . import _loop
 from ._http2 import Http2
@@ -153,6 +152,7 @@ class Call:
 class Connection(asyncio.Protocol):
     def __init__(self, identity: Identity, endpoint: str, turn: int) -> None:
         """Start to dial. `turn` selects which of the host's addresses is tried first."""
+        self.endpoint = endpoint
         self.loop = asyncio.get_running_loop()
         self.is_dialled = asyncio.Event()  # also set after a failure
         self.is_ready = False
@@ -261,12 +261,15 @@ class Connection(asyncio.Protocol):
         if call.stream_id > STREAM_ID_MAX:
             self.is_retired = True
 
-        # Timeouts and keys differ between calls, and would push the common headers out of HPACK's table.
-        headers = [(":path", f"/lockstep.v1.{method}"), *self._common_headers]
-        headers += [NeverIndexedHeaderTuple(name, value) for name, value in metadata]
+        headers = [(":path", f"/lockstep.v1.{method}"), *self._common_headers, *metadata]
         self._http2.send_headers(call.stream_id, headers)
         self._send_request(call)
-        self._flush_soon()
+
+        # A lone call does not wait for others to share its system call.
+        if len(self._calls) == 1:
+            self._flush()
+        else:
+            self._flush_soon()
         return call
 
     def end(self, call: Call) -> None:

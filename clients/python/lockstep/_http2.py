@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Configures the h2 library for a gRPC client. Everything that depends on h2's implementation is in this file."""
 
+import functools
 from typing import Any
 
 import hpack
@@ -14,12 +15,37 @@ from h2.settings import SettingCodes, Settings
 STREAM_WINDOW_BYTES = 1 << 18
 CONNECTION_WINDOW_BYTES = 1 << 30
 
+INDEXED_HEADER = 0x80  # the bit that marks a reference to a table entry (RFC 7541, 6.1)
 
-class _PlainEncoder(hpack.Encoder):  # type: ignore[misc]
-    """Huffman coding in Python costs much CPU time, and saves only a few bytes per call."""
 
-    def encode(self, headers: Any, huffman: bool = False) -> Any:
-        return super().encode(headers, huffman=huffman)
+@functools.lru_cache(maxsize=256)
+def _encoded_header(header: tuple[str, str]) -> bytes:
+    # Huffman coding in Python costs much CPU time, and saves only a few bytes per call.
+    return bytes(hpack.Encoder().encode([hpack.NeverIndexedHeaderTuple(*header)], huffman=False))
+
+
+class _CachingEncoder(hpack.Encoder):  # type: ignore[misc]
+    """Adds nothing to HPACK's dynamic table, so that a header always has the same encoding."""
+
+    def encode(self, headers: Any, huffman: bool = False) -> bytes:
+        table_size_updates: bytes = super().encode(())
+        return table_size_updates + b"".join(map(_encoded_header, headers))
+
+
+class _CachingDecoder(hpack.Decoder):  # type: ignore[misc]
+    """Successful responses all have the same headers, which soon consist only of references to HPACK's tables."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._decode_references = functools.lru_cache(maxsize=16)(super().decode)
+
+    def decode(self, data: bytes, raw: bool = False) -> Any:
+        if min(data, default=0) >= INDEXED_HEADER:
+            return self._decode_references(bytes(data), raw)
+
+        # Any other block may change the dynamic table, and with it the meaning of the references.
+        self._decode_references.cache_clear()
+        return super().decode(data, raw)
 
 
 class Http2(H2Connection):  # type: ignore[misc]
@@ -36,7 +62,8 @@ class Http2(H2Connection):  # type: ignore[misc]
         )
         super().__init__(config)
 
-        self.encoder = _PlainEncoder()
+        self.encoder = _CachingEncoder()
+        self.decoder = _CachingDecoder()
         self.local_settings = Settings(
             initial_values={SettingCodes.ENABLE_PUSH: 0, SettingCodes.INITIAL_WINDOW_SIZE: STREAM_WINDOW_BYTES}
         )

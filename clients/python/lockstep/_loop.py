@@ -6,14 +6,16 @@ client. The thread starts at the first call. A forked process starts its own. Un
 """
 
 import asyncio
+import collections
 import contextlib
 import functools
 import os
 import selectors
 import threading
-from collections.abc import Callable, Coroutine, Iterator
+import weakref
+from collections.abc import Callable, Coroutine
 from concurrent import futures
-from typing import Any, ParamSpec, TypeVar
+from typing import Any, Generic, ParamSpec, TypeVar
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -27,9 +29,8 @@ _tasks: set[asyncio.Task[Any]] = set()
 _foreign: asyncio.AbstractEventLoop | None = None  # the running loop of other greenlets
 
 
-@contextlib.contextmanager
-def _giving_way() -> Iterator[None]:
-    """Hide this loop while its thread blocks.
+def _giving_way(blocking: Callable[..., T], *arguments: object) -> T:
+    """Hide this loop while its thread blocks in the function.
 
     Under gevent, all greenlets share asyncio's notion of the running loop, and Django rejects synchronous calls if it
     sees one.
@@ -38,7 +39,7 @@ def _giving_way() -> Iterator[None]:
     loop = asyncio.get_running_loop()
     asyncio._set_running_loop(_foreign)
     try:
-        yield
+        return blocking(*arguments)
     finally:
         # Unlike a thread, a greenlet survives a fork. Block it forever, because its connections are the parent's.
         if not is_ours(loop):
@@ -64,7 +65,7 @@ def get() -> asyncio.AbstractEventLoop:
     pid = os.getpid()
     if pid not in _loops:
         selector: Any = selectors.DefaultSelector()
-        selector.select = _giving_way()(selector.select)
+        selector.select = functools.partial(_giving_way, selector.select)
         loop = asyncio.SelectorEventLoop(selector)
 
         # Threads may race here. setdefault() picks one winner without a lock, which a fork could copy while held.
@@ -73,15 +74,113 @@ def get() -> asyncio.AbstractEventLoop:
     return _loops[pid]
 
 
+class _Mailbox:
+    """Like call_soon_threadsafe(), but callbacks that wait together share one wake-up.
+
+    A wake-up is a system call, which hands the GIL to the other thread. With one for each request, the threads would
+    take turns, and concurrent commands would rarely meet in a batch.
+    """
+
+    def __init__(self) -> None:
+        self._callbacks: collections.deque[Callable[[], object]] = collections.deque()
+        self._is_due = False
+
+    def post(self, loop: asyncio.AbstractEventLoop, callback: Callable[[], object]) -> None:
+        self._callbacks.append(callback)
+        if self._is_due:
+            return
+
+        try:
+            self._is_due = True
+            loop.call_soon_threadsafe(self._deliver)
+        except BaseException:
+            # A signal handler has raised an exception, but other threads rely on this wake-up.
+            loop.call_soon_threadsafe(self._deliver)
+            raise
+
+    def _deliver(self) -> None:
+        self._is_due = False
+        while self._callbacks:
+            self._callbacks.popleft()()
+
+
+_mailboxes: weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, _Mailbox] = weakref.WeakKeyDictionary()
+
+
+def _post(loop: asyncio.AbstractEventLoop, callback: Callable[[], object]) -> None:
+    """Run the callback on the loop, after those that were posted earlier. Any thread may call this."""
+    mailbox = _mailboxes.get(loop) or _mailboxes.setdefault(loop, _Mailbox())
+    mailbox.post(loop, callback)
+
+
+class _RemoteTask(Generic[T]):
+    """A task on the package's loop that another thread waits for. start(), cancel() and on_done() run on the loop."""
+
+    def __init__(self, coroutine: Coroutine[Any, Any, T], on_done: Callable[[], object]) -> None:
+        self._coroutine = coroutine
+        self._on_done = on_done
+        self._task: asyncio.Task[T] | None = None
+
+    def start(self) -> None:
+        self._task = asyncio.create_task(self._coroutine)
+        self._task.add_done_callback(self._finish)
+
+    def cancel(self) -> None:
+        if self._task:
+            self._task.cancel()
+
+    def result(self) -> T:
+        assert self._task
+        return self._task.result()
+
+    def _finish(self, task: asyncio.Task[T]) -> None:
+        # The caller may have left, and asyncio logs an exception that nobody has retrieved.
+        if not task.cancelled():
+            task.exception()
+        self._on_done()
+
+
 def wait(coroutine: Coroutine[Any, Any, T]) -> T:
     """Run the coroutine on the package's loop, and block until it has ended."""
-    future = asyncio.run_coroutine_threadsafe(coroutine, get())
+    loop = get()
+    seconds = SIGNAL_SECONDS if threading.current_thread() is threading.main_thread() else -1
+
+    # A bare lock is much cheaper than a future or an event.
+    running = threading.Lock()
+    running.acquire()
+    task = _RemoteTask(coroutine, running.release)
+
     try:
-        while threading.current_thread() is threading.main_thread() and not future.done():
-            futures.wait([future], SIGNAL_SECONDS)
-        return future.result()
-    finally:
-        future.cancel()  # after a KeyboardInterrupt
+        _post(loop, task.start)
+        while not running.acquire(timeout=seconds):
+            pass
+    except BaseException:  # such as KeyboardInterrupt
+        _post(loop, task.cancel)
+        raise
+    return task.result()
+
+
+async def _await_from_other_loop(coroutine: Coroutine[Any, Any, T], loop: asyncio.AbstractEventLoop) -> T:
+    caller = asyncio.get_running_loop()
+    done = caller.create_future()
+
+    def wake() -> None:
+        if not done.cancelled():
+            done.set_result(None)
+
+    def notify() -> None:
+        if not done.cancelled():
+            with contextlib.suppress(RuntimeError):  # the caller's loop is closed
+                _post(caller, wake)
+
+    task = _RemoteTask(coroutine, notify)
+    try:
+        _post(loop, task.start)
+        await done
+    except BaseException:
+        _post(loop, task.cancel)
+        raise
+    return task.result()
 
 
 def on_loop(function: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Coroutine[Any, Any, T]]:
@@ -92,7 +191,7 @@ def on_loop(function: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Corout
         loop = get()
         if asyncio.get_running_loop() is loop:
             return await function(*arguments, **options)
-        return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(function(*arguments, **options), loop))
+        return await _await_from_other_loop(function(*arguments, **options), loop)
 
     return hop
 
@@ -120,6 +219,5 @@ async def in_thread(function: Callable[..., T], *arguments: object) -> T:
             future.set_exception(error)
 
     # start() blocks, which lets other greenlets run.
-    with _giving_way():
-        threading.Thread(target=run, daemon=True).start()
+    _giving_way(threading.Thread(target=run, daemon=True).start)
     return await asyncio.wrap_future(future)
