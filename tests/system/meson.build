@@ -35,6 +35,7 @@ system_tests = {
   'calls': ['calls'],
   'cert': ['cert'],
   'cli': ['cli'],
+  'client_batches': ['client_batches'],
   'clients': ['clients', 'Entities', 'Protocol', 'OtherClusters'],
   'clients_faults': ['clients', 'Faults', 'Workers'],
   'clocks': ['clocks'],

@@ -120,6 +120,17 @@ class Entities(SharedCluster):
             client.ask(address=client.box, message="release")
         self.assertEqual(client.ask(address=client.box, message="end"), {"phase": "open", "answer": {}})
 
+    def test_concurrent_messages_share_calls_and_keep_their_own_replies(self):
+        def shares_calls(client):
+            leader = self.nodes.leader()
+            before = leader.metric("client_calls_total")
+            answers = client.ask_together(address=f"{client.box}/{next(numbers)}", messages=["add"] * 40 + ["release"])
+            self.assertCountEqual(answers, [{"count": count} for count in range(1, 41)] + ["Refused"])
+            return 0 < leader.metric("client_calls_total") - before < 10
+
+        for client in self.clients:
+            self.wait(lambda: shares_calls(client))
+
     @behaviour
     def test_no_number_is_rounded_and_no_text_is_changed(self, client):
         watch = client.open_watch("watch", target=client.box)
@@ -663,6 +674,7 @@ class FakeNode(rpc.LockstepServicer):
         self.script, self.requests, self.sessions = [], [], itertools.count(1)
         self.is_kept, self.is_closed = threading.Event(), threading.Event()
         self.metadata, self.events, self.changes = [], [], []
+        self.located = pb.LocateResponse()
 
     def _serve(self, request, context):
         self.requests.append(request)
@@ -677,6 +689,9 @@ class FakeNode(rpc.LockstepServicer):
 
     def Ping(self, request, context):
         context.abort(grpc.StatusCode.UNIMPLEMENTED, "as in release 0.3")
+
+    def Locate(self, request, context):
+        return self.located
 
     def KeepAlive(self, request, context):
         self.is_kept.set()
@@ -783,9 +798,13 @@ class Proxy:
             self.listener.shutdown(socket.SHUT_RDWR)
 
 
-class Protocol(ClientsCase):
+class WithFakes(ClientsCase):
+    """Each client has its own fake node."""
+
+    Node = FakeNode
+
     def start_fake(self):
-        fake, server = FakeNode(), grpc.server(futures.ThreadPoolExecutor(4))
+        fake, server = self.Node(), grpc.server(futures.ThreadPoolExecutor(4))
         rpc.add_LockstepServicer_to_server(fake, server)
         entities_pb2_grpc.add_EntitiesServicer_to_server(FakeEntities(fake), server)
         endpoint = f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"
@@ -803,6 +822,8 @@ class Protocol(ClientsCase):
             self.addCleanup(client.close)
             client.fake, client.endpoint = fake, endpoint
 
+
+class Protocol(WithFakes):
     def behind(self, driver, proxy):
         self.addCleanup(proxy.close)
         self.addCleanup((client := driver.open([proxy.endpoint])).close)

@@ -41,9 +41,19 @@ export class Client {
   watch<R = Fields>(target: string, options?: WatchOptions): Promise<Watch<Entity<R>>>;
 
   /**
-   * Apply a command to any state machine, once. Concurrent commands are applied in any order. Throws as `ask()` does.
+   * Apply a command to any state machine, once. Concurrent commands are batched automatically, and are applied in any
+   * order. Throws as `ask()` does.
    */
   propose(command: string | Uint8Array, options?: CommandOptions): Promise<Applied>;
+
+  /**
+   * Apply many commands, each once and in order, and resolve to their results. This is not a transaction. The timeout
+   * applies to each batch and each retried command, instead of the whole call.
+   *
+   * Throws `BulkError` if any command fails. The call continues after `Refused`, but sends no further batch after any
+   * other error.
+   */
+  proposeMany(commands: Iterable<string | Uint8Array>, options?: CallOptions): Promise<Applied[]>;
 
   /** Query any state machine. Throws `Refused` or a subclass of `NotApplied`. */
   query(query: string | Uint8Array, options?: QueryOptions): Promise<Result>;
@@ -389,6 +399,15 @@ export class OutcomeUnknown extends LockstepError {}
 
 /** The command was applied once, but the cluster no longer keeps its reply. */
 export class ReplyGone extends LockstepError {}
+
+/**
+ * A command of `proposeMany()` has failed. `outcomes` has the result or the error of each command, in order. If it is
+ * shorter than the list of commands, the remaining ones were not applied.
+ */
+export class BulkError extends LockstepError {
+  constructor(outcomes: (Applied | LockstepError)[]);
+  outcomes: (Applied | LockstepError)[];
+}
 
 /**
  * No node keeps a watch's next event. `oldest` is the oldest position that is kept; 0 after a restore, or for another

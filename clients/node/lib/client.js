@@ -4,7 +4,7 @@
 
 const { randomUUID } = require('node:crypto');
 const { Cluster, ELSEWHERE } = require('./cluster');
-const { Code, Invalid, Refused } = require('./errors');
+const { BulkError, Code, Invalid, Refused } = require('./errors');
 const pb = require('./pb');
 const { Session } = require('./session');
 const { Watch } = require('./watch');
@@ -22,6 +22,7 @@ const CONSISTENCIES = new Map([
   ['bounded-stale', pb.Consistency.BOUNDED_STALE],
 ]);
 const QUERY_KINDS = { 'Entities/Read': pb.Kind.READ, 'Entities/Show': pb.Kind.SHOW };
+const PENDING = 1009; // LOCKSTEP_PENDING
 const NO_METHOD_PREFIX = pb.encode('Error', { code: Code.NO_METHOD });
 
 /**
@@ -50,6 +51,30 @@ function accepted(response, isTyped = false) {
 function checked(value, form = /(?:)/, rule = 'a command or a query is a string or a Uint8Array') {
   if (typeof value === 'string' ? form.test(value) : value instanceof Uint8Array) return value;
   throw new Invalid(`${JSON.stringify(value)}: ${rule}`);
+}
+
+/** A command is sent later, so it needs a copy of an array that the caller might reuse. */
+function commandBytes(/** @type {string | Uint8Array} */ command) {
+  pb.checkUnicode(checked(command));
+  return Buffer.from(command);
+}
+
+/**
+ * @param {pb.Message} response
+ * @returns {api.Applied}
+ */
+function appliedOf(response) {
+  const { index, position, clusterId } = response;
+  return { reply: accepted(response), index, position, clusterId };
+}
+
+/** Like appliedOf(), but returns errors instead of throwing them. */
+function outcomeOf(/** @type {pb.Message | Error} */ answer) {
+  try {
+    return answer instanceof Error ? answer : appliedOf(answer);
+  } catch (error) {
+    return /** @type {Refused} */ (error);
+  }
 }
 
 /** An operator's message, such as .resume, begins with a dot. */
@@ -112,6 +137,7 @@ function eventOf(event) {
 class Client {
   #session = /** @type {Session | undefined} */ (undefined);
   #opening = /** @type {Promise<unknown> | undefined} */ (undefined);
+  #asking = 0; // the calls of ask() in flight
   #cluster;
 
   /**
@@ -169,7 +195,7 @@ class Client {
 
   /** @type {api.Client['propose']} */
   async propose(command, options = {}) {
-    const bytes = pb.bytesOf(checked(command));
+    const bytes = commandBytes(command);
     const key = options.idempotencyKey;
 
     const response = await this.#cluster.within(options, async (request) => {
@@ -182,8 +208,33 @@ class Client {
       );
     });
 
-    const { index, position, clusterId } = response;
-    return { reply: accepted(response), index, position, clusterId };
+    return appliedOf(response);
+  }
+
+  /** @type {api.Client['proposeMany']} */
+  async proposeMany(commands, options = {}) {
+    if (typeof commands === 'string') throw new Invalid('proposeMany() takes a list of commands');
+    if ('idempotencyKey' in options) throw new Invalid('an idempotency key covers only one command; use propose()');
+    const all = Array.from(commands, commandBytes);
+
+    const outcomes = /** @type {(api.Applied | Error)[]} */ ([]);
+    while (outcomes.length < all.length) {
+      const answers = (await this.#session?.proposeInOrder(all, outcomes.length, options)) ?? [];
+
+      // A single command makes progress where a batch cannot: it opens a session, is forwarded, or waits for capacity.
+      if (answers.length === 0) {
+        const single = this.#cluster.within(options, (request) =>
+          this.#proposeInSession(all[outcomes.length], request),
+        );
+        answers.push(await single.catch((error) => error));
+      }
+
+      outcomes.push(...answers.map(outcomeOf));
+      if (answers.some((answer) => answer instanceof Error)) break;
+    }
+
+    if (outcomes.some((outcome) => outcome instanceof Error)) throw new BulkError(outcomes);
+    return /** @type {api.Applied[]} */ (outcomes);
   }
 
   /**
@@ -206,6 +257,7 @@ class Client {
       minIndex: after?.index,
       clusterId: after?.clusterId,
     });
+    request.prefersLeader = consistency === 'linearizable';
     return this.#cluster.send('Lockstep/Query', bytes, request);
   }
 
@@ -257,6 +309,24 @@ class Client {
       fields: record(fields),
     });
 
+    this.#asking++;
+    try {
+      return await this.#cluster.within(options, async (request) => {
+        const mayBeBatched = this.#asking > 1 && key === undefined && !operator;
+        const response = mayBeBatched ? await this.#askInSession(bytes, request) : null;
+        return replyOf(response ?? (await this.#askWithKey(bytes, options, request)));
+      });
+    } finally {
+      this.#asking--;
+    }
+  }
+
+  /**
+   * @param {Uint8Array} bytes  an AskRequest
+   * @param {api.AskOptions} options
+   * @param {Request} request
+   */
+  #askWithKey(bytes, { idempotencyKey: key, operator }, request) {
     // A deferred reply is awaited in a separate call, which stays safe to retry after the key has expired.
     /** @type {Record<string, string>} */
     const metadata = { ...keyed(key ?? randomUUID()), 'lockstep-wait': 'no' };
@@ -264,8 +334,42 @@ class Client {
     // A generated key only has to cover this call's retries, so the cluster may forget it early.
     if (key === undefined) metadata['lockstep-key-minutes'] = '1';
 
-    const method = operator ? 'State/AskAsOperator' : 'Entities/Ask';
-    return replyOf(await this.#cluster.call(method, bytes, options, metadata));
+    return this.#cluster.send(operator ? 'State/AskAsOperator' : 'Entities/Ask', bytes, request, metadata);
+  }
+
+  /**
+   * Send a message as a command of the session, because a batch cannot carry idempotency keys. Resolves to the
+   * AskResponse, or to null if the message was not handled and needs a key after all.
+   * @param {Uint8Array} bytes  an AskRequest
+   * @param {Request} request
+   */
+  async #askInSession(bytes, request) {
+    // A session belongs to one shard, whereas a key moves with its entity (C9).
+    const cluster = this.#cluster;
+    if (!cluster.leaderConnection() || cluster.leader.hasShards) return null;
+
+    // Messages work without a session, so none of them waits for it.
+    if (!this.#session || this.#session.hasEnded) {
+      if (!this.#opening) cluster.within({}, (opening) => this.#openSession(opening)).catch(() => {});
+      return null;
+    }
+
+    const response = await this.#session.propose(bytes, request, pb.Kind.ASK);
+    if (!response) return null;
+
+    // The cluster has become a shard since the leader was found.
+    if (ELSEWHERE.includes(response.code)) {
+      cluster.leader.hasShards = true;
+      request.mayBeApplied = false;
+      return null;
+    }
+
+    if (response.code === PENDING) {
+      const { pending } = pb.decode('Error', response.reply);
+      request.isPending = true;
+      return cluster.send('Entities/AwaitReply', pb.encode('PendingReply', pending), request);
+    }
+    return pb.decode('AskResponse', accepted(response, true));
   }
 
   /**
@@ -283,6 +387,7 @@ class Client {
         if (!ELSEWHERE.includes(response.code)) return pb.decodeResponse(method, accepted(response, true));
       }
 
+      if (options.consistency === 'follower') request.prefersLeader = false;
       return this.#cluster.send(method, bytes, request);
     });
   }

@@ -1,7 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-// Endpoints and retries. Any node accepts any request, so the client stays with one endpoint, and moves to the next
-// after a failure. Every request is safe to retry: a command has a session and a sequence number, or an idempotency
-// key, or concerns a job. An attempt counts as not applied only if the node says so.
+// Endpoints and retries. Requests go to the leader once leader.js has found it. Otherwise the client stays with one
+// endpoint, since any node accepts any request, and moves to the next after a failure.
+//
+// Every request is safe to retry: a command has a session and a sequence number, or an idempotency key, or concerns a
+// job. An attempt counts as not applied only if the node says so.
 'use strict';
 
 const { Connection, Status } = require('./connection');
@@ -16,6 +18,7 @@ const {
   Unavailable,
 } = require('./errors');
 const { Identity } = require('./identity');
+const { Leader } = require('./leader');
 const pb = require('./pb');
 
 const REQUEST_BYTES_MAX = 4 << 20;
@@ -46,6 +49,7 @@ const COMMANDS = ['Lockstep/Propose', 'Entities/Ask', 'State/AskAsOperator'];
 class Request {
   mayBeApplied = false; // an attempt of a command may be in a log
   isPending = false; // the command was applied, and its reply is deferred
+  prefersLeader = true; // false for a read that the application wants from its own endpoint
   isOver = false;
   why = 'no endpoint has answered';
   // By endpoint, for the failed dials since the last connection.
@@ -194,6 +198,14 @@ function judge({ status, why, trailers }, request) {
   return 0;
 }
 
+/** @param {import('./connection').Failure} failure */
+function hadNoEffect({ status, trailers }) {
+  return (
+    ['not-appended', 'refused'].includes(trailers['lockstep-outcome']) ||
+    [Status.NOT_FOUND, Status.UNIMPLEMENTED].includes(status)
+  );
+}
+
 /**
  * Send a request once. Resolves to the encoded response, or to a Failure.
  * @param {Connection} connection
@@ -203,7 +215,7 @@ function judge({ status, why, trailers }, request) {
  * @param {Record<string, string>} metadata
  * @param {number} attemptMs
  */
-async function attempt(connection, method, bytes, request, metadata, attemptMs) {
+async function attempt(connection, method, bytes, request, metadata = {}, attemptMs = ATTEMPT_MS) {
   if (COMMANDS.includes(method)) request.noteCommand('idempotency-key' in metadata);
 
   const pings = PINGED.test(method);
@@ -229,6 +241,7 @@ async function attempt(connection, method, bytes, request, metadata, attemptMs) 
 
 class Cluster {
   isClosed = false;
+  leader = new Leader(this);
   #requests = /** @type {Set<Request>} */ (new Set());
   #nodes;
   #identity;
@@ -276,6 +289,42 @@ class Cluster {
 
   retireAll() {
     for (const { connections } of Object.values(this.#nodes)) for (const connection of connections) connection.retire();
+    this.leader.retire();
+  }
+
+  /** New calls use renewed certificates (K3). */
+  #renewIdentity() {
+    if (this.#identity.renew(1000)) this.retireAll();
+  }
+
+  /** The connection to the leader, if there is one that accepts a call now. */
+  leaderConnection() {
+    this.#renewIdentity();
+    return this.leader.connection();
+  }
+
+  /**
+   * Start a new connection. Each dial of a listed endpoint begins with the next of its addresses.
+   * @param {string} endpoint
+   */
+  dial(endpoint) {
+    const node = this.#nodes[endpoint];
+    return new Connection(this.#identity, endpoint, node ? node.dials++ : 0);
+  }
+
+  /**
+   * Ask the node on this connection about the leader. Resolves to undefined after any failure.
+   * @param {Connection} connection
+   */
+  locate(connection) {
+    const method = 'Lockstep/Locate';
+    return this.within({ timeoutMs: ATTEMPT_MS }, async (request) => {
+      if (connection.state === 'dialling') await request.sleep(DIAL_WAIT_MS, connection.dialled);
+      if (connection.state !== 'ready') return undefined;
+
+      const answer = await attempt(connection, method, pb.encode('LocateRequest'), request);
+      return Buffer.isBuffer(answer) ? pb.decodeResponse(method, answer) : undefined;
+    }).catch(() => undefined);
   }
 
   /**
@@ -288,9 +337,7 @@ class Cluster {
   async connect(endpoint, request, use) {
     const node = this.#nodes[endpoint];
     let connection;
-
-    // New calls use renewed certificates (K3).
-    if (this.#identity.renew(1000)) this.retireAll();
+    this.#renewIdentity();
 
     // Choose again after a successful dial, because other requests may have filled the new connection.
     do {
@@ -299,7 +346,7 @@ class Cluster {
       node.connections = node.connections.filter(({ isRetired }) => !isRetired);
       connection = node.connections.find(({ hasSpace }) => hasSpace);
       if (!connection) {
-        connection = new Connection(this.#identity, endpoint, node.dials++);
+        connection = this.dial(endpoint);
         node.connections.push(connection);
       }
 
@@ -327,6 +374,8 @@ class Cluster {
    * @param {string} endpoint
    */
   leave(endpoint) {
+    if (!this.endpoints.includes(endpoint)) return this.current; // a leader's advertised address
+
     // A later dial may reach another node through DNS or a load balancer. Keeping young connections limits the rate of
     // dials during an outage.
     for (const old of this.#nodes[endpoint].connections)
@@ -335,6 +384,37 @@ class Cluster {
     const next = this.endpoints[(this.endpoints.indexOf(endpoint) + 1) % this.endpoints.length];
     if (this.current === endpoint) this.current = next; // otherwise another request has moved on already
     return next;
+  }
+
+  /**
+   * Like attempt(), but also keeps track of the leader.
+   * @param {Connection} connection
+   * @param {string} method
+   * @param {Uint8Array} bytes
+   * @param {Request} request
+   * @param {Record<string, string>} metadata
+   * @param {number} attemptMs
+   */
+  async #attemptAndLocate(connection, method, bytes, request, metadata, attemptMs) {
+    if (!request.prefersLeader) return attempt(connection, method, bytes, request, metadata, attemptMs);
+
+    // A former leader rejects these methods on request. It always forwards the others, so they need a periodic check.
+    const isLeaderOnly = connection === this.leader.connection() && method.startsWith('Lockstep/');
+    const headers = isLeaderOnly ? { ...metadata, 'lockstep-forward': 'no' } : metadata;
+    const answering = attempt(connection, method, bytes, request, headers, attemptMs);
+
+    // A search normally follows a success, which shows that there is a leader. Searching while the session opens lets
+    // its very first commands share a batch.
+    if (method === 'Lockstep/OpenSession') this.leader.refresh(connection);
+
+    try {
+      const answer = await answering;
+      if (Buffer.isBuffer(answer) && !isLeaderOnly) this.leader.refresh(connection);
+      return answer;
+    } catch (error) {
+      this.leader.suspect(connection);
+      throw error;
+    }
   }
 
   /**
@@ -350,11 +430,15 @@ class Cluster {
 
     let losses = 0;
     for (;;) {
-      const endpoint = this.current;
+      if (request.isOver) throw request.failure();
+
+      const leader = request.prefersLeader ? this.leaderConnection() : undefined;
+      const endpoint = leader?.endpoint ?? this.current;
       const wasUnsure = request.mayBeApplied;
-      const result = await this.connect(endpoint, request, (connection) =>
-        attempt(connection, method, bytes, request, metadata, attemptMs),
-      );
+
+      const use = (/** @type {Connection} */ connection) =>
+        this.#attemptAndLocate(connection, method, bytes, request, metadata, attemptMs);
+      const result = await (leader ? use(leader) : this.connect(endpoint, request, use));
       if (Buffer.isBuffer(result)) return pb.decodeResponse(method, result);
 
       let waitMs = 0;
@@ -373,9 +457,14 @@ class Cluster {
           continue;
         }
 
-        const hadNoEffect =
-          ['not-appended', 'refused'].includes(outcome) || [Status.NOT_FOUND, Status.UNIMPLEMENTED].includes(status);
-        if (hadNoEffect) request.mayBeApplied = wasUnsure;
+        if (hadNoEffect(result)) request.mayBeApplied = wasUnsure;
+
+        // The node is healthy, but no longer leads. Any endpoint can forward the request immediately.
+        if (leader && trailers['lockstep-leader']) {
+          this.leader.forget(leader);
+          continue;
+        }
+
         if (status === Status.DEADLINE_EXCEEDED) attemptMs = Math.min(2 * attemptMs, ATTEMPT_MS_MAX);
         waitMs = judge(result, request);
 
@@ -387,10 +476,13 @@ class Cluster {
         }
       }
 
-      if (!waitMs) this.leave(endpoint);
+      if (!waitMs) {
+        if (leader) this.leader.forget(leader);
+        this.leave(endpoint);
+      }
       await request.pause(waitMs);
     }
   }
 }
 
-module.exports = { Cluster, ELSEWHERE, Request, Stale, judge };
+module.exports = { Cluster, ELSEWHERE, Request, Stale, attempt, hadNoEffect, judge };

@@ -182,6 +182,7 @@ class Connection {
    * @param {number} turn  which of the name's addresses is tried first
    */
   constructor(identity, endpoint, turn) {
+    this.endpoint = endpoint;
     this.dialled = this.#dial(identity, endpoint, turn).then(
       () => {
         this.state = 'ready';

@@ -26,6 +26,14 @@ class HandshakeFailed extends NotApplied {}
 class OutcomeUnknown extends LockstepError {}
 class ReplyGone extends LockstepError {}
 
+class BulkError extends LockstepError {
+  constructor(/** @type {(import('./api').Applied | LockstepError)[]} */ outcomes) {
+    const at = outcomes.findIndex((outcome) => outcome instanceof Error);
+    super(`the command at index ${at} has failed: ${outcomes[at]}`, { cause: outcomes[at] });
+    this.outcomes = outcomes;
+  }
+}
+
 class Gap extends LockstepError {
   constructor(/** @type {bigint} */ oldest, why = '') {
     super(oldest ? `the events are no longer kept; the oldest position is ${oldest}` : why);
@@ -50,6 +58,7 @@ const Code = Object.freeze({
 });
 
 module.exports = {
+  BulkError,
   Code,
   Denied,
   Gap,

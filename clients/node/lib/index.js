@@ -4,6 +4,7 @@
 
 const { Client } = require('./client');
 const {
+  BulkError,
   Code,
   Denied,
   Gap,
@@ -21,6 +22,7 @@ const { Machine } = require('./machine');
 const { Worker } = require('./worker');
 
 module.exports = {
+  BulkError,
   Client,
   Code,
   Denied,

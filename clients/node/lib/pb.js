@@ -77,5 +77,6 @@ const decodeResponse = (method, bytes) => fromBinary(responses[method], bytes);
 
 const Consistency = enumOf('Consistency');
 const Kind = enumOf('Kind');
+const Outcome = enumOf('Outcome');
 
-module.exports = { Consistency, Kind, bufferOf, bytesOf, checkUnicode, decode, decodeResponse, encode };
+module.exports = { Consistency, Kind, Outcome, bufferOf, bytesOf, checkUnicode, decode, decodeResponse, encode };

@@ -3,14 +3,21 @@
 // an unknown outcome can be retried. lockstep.proto has the rules for clients.
 'use strict';
 
+const { BATCH_COMMANDS_MAX, batchLength, sendBatch } = require('./batch');
 const { Request, Stale } = require('./cluster');
+const { OutcomeUnknown } = require('./errors');
 const pb = require('./pb');
+
+/** @import { Fate } from './batch' */
+/** @typedef {{proposal: pb.Message, request: Request, resolve: (fate: Fate) => void}} Queued */
 
 class Session {
   hasEnded = false;
   #next = 1;
-  // By seq. A promise settles when all commands up to its seq have ended.
-  #running = /** @type {Map<number, Promise<unknown>>} */ (new Map());
+  #oldest = 1; // all commands before this seq have ended
+  #running = /** @type {Set<number>} */ (new Set());
+  #blocked = /** @type {Map<number, (value?: unknown) => void>} */ (new Map()); // by seq; see #release()
+  #queue = /** @type {Queued[]} */ ([]);
 
   /**
    * @param {import('./cluster').Cluster} cluster
@@ -39,30 +46,159 @@ class Session {
     clearInterval(this.timer);
   }
 
+  /** The cluster remembers only the last `window` commands, so an older one must not be in flight (C5). */
+  get #freeSeqs() {
+    return Math.max(0, this.#oldest + this.window - this.#next);
+  }
+
+  /**
+   * Number a command, and return the fields of its ProposeRequest. The caller must #release() them.
+   * @param {Uint8Array} command
+   */
+  #reserve(command, kind = pb.Kind.PLAIN) {
+    const seq = this.#next++;
+    this.#running.add(seq);
+    return { command, kind, session: this.id, seq: BigInt(seq) };
+  }
+
+  /**
+   * Advance the window, and wake the commands that enter it.
+   * @param {pb.Message} proposal
+   */
+  #release(proposal) {
+    this.#running.delete(Number(proposal.seq));
+    this.#blocked.delete(Number(proposal.seq));
+
+    while (this.#oldest < this.#next && !this.#running.has(this.#oldest)) {
+      this.#blocked.get(this.#oldest + this.window)?.();
+      this.#oldest++;
+    }
+  }
+
   /**
    * Resolves to the response, or to null if the session has ended and the command was certainly not applied.
    * @param {Uint8Array} command
    * @param {Request} request
    */
-  async propose(command, request) {
-    const seq = this.#next++;
-    const send = async () => {
-      const bytes = pb.encode('ProposeRequest', { command, session: this.id, seq: BigInt(seq) });
-      return this.cluster.send('Lockstep/Propose', bytes, request);
-    };
+  async propose(command, request, kind = pb.Kind.PLAIN) {
+    const isBlocked = this.#freeSeqs === 0;
+    const proposal = this.#reserve(command, kind);
+    try {
+      if (isBlocked) await request.wait(new Promise((resolve) => this.#blocked.set(Number(proposal.seq), resolve)));
 
-    // The cluster remembers only the last `window` commands, so an older one must not be in flight (C5).
-    const oldest = this.#running.get(seq - this.window);
-    const sending = oldest ? request.wait(oldest).then(send) : send();
-    const ended = Promise.allSettled([sending, this.#running.get(seq - 1)]).then(() => this.#running.delete(seq));
-    this.#running.set(seq, ended);
+      // A lone command does not wait for others.
+      if (this.#running.size > 1) {
+        const fate = await request.wait(this.#enqueue(proposal, request));
+        if (fate instanceof Error) throw fate;
+        if (typeof fate === 'object') return fate;
+        request.mayBeApplied = fate === 'unknown';
+      }
 
-    return sending.catch((error) => {
+      return await this.#sendAlone(proposal, request);
+    } catch (error) {
       // If an earlier attempt may have been applied, the error is OutcomeUnknown instead of Stale.
       if (!(error instanceof Stale)) throw error;
       this.#end();
       return null;
-    });
+    } finally {
+      this.#release(proposal);
+    }
+  }
+
+  /**
+   * @param {pb.Message} proposal
+   * @param {Request} request
+   */
+  #sendAlone(proposal, request) {
+    return this.cluster.send('Lockstep/Propose', pb.encode('ProposeRequest', proposal), request);
+  }
+
+  /**
+   * The commands of one iteration of the event loop share a batch.
+   * @param {pb.Message} proposal
+   * @param {Request} request
+   * @returns {Promise<Fate>}
+   */
+  #enqueue(proposal, request) {
+    if (this.#queue.length === 0) setImmediate(() => this.#flush());
+    return new Promise((resolve) => this.#queue.push({ proposal, request, resolve }));
+  }
+
+  #flush() {
+    // A request that has ended was reported as not applied, so its command must never be sent.
+    const queue = this.#queue.filter(({ request }) => !request.isOver);
+    this.#queue = [];
+
+    while (queue.length > 0) {
+      const length = batchLength(queue.map(({ proposal }) => proposal.command));
+      this.#sendQueued(queue.splice(0, length));
+    }
+  }
+
+  /** @param {Queued[]} batch */
+  async #sendQueued(batch) {
+    const connection = this.cluster.leaderConnection();
+    if (!connection || batch.length === 1) {
+      for (const { resolve } of batch) resolve('not applied');
+      return;
+    }
+
+    // Each request keeps its own deadline, and the batch lasts until the last of them.
+    const endsAt = Math.max(...batch.map(({ request }) => request.endsAt));
+    const timeoutMs = Math.max(1, endsAt - performance.now());
+    for (const { request } of batch) request.noteCommand(false);
+
+    const proposals = batch.map(({ proposal }) => proposal);
+    const fates = await sendBatch(this.cluster, connection, proposals, { timeoutMs });
+    batch.forEach(({ resolve }, at) => resolve(fates[at]));
+  }
+
+  /**
+   * Apply one batch of the commands from `start` on, in order (C14). Resolves to the response or the error of the
+   * first few, possibly none. The others were certainly not applied.
+   * @param {Uint8Array[]} commands
+   * @param {number} start
+   * @param {import('./api').CallOptions} options
+   */
+  async proposeInOrder(commands, start, options) {
+    const connection = this.cluster.leaderConnection();
+    if (!connection || this.hasEnded || options.signal?.aborted) return [];
+
+    const candidates = commands.slice(start, start + Math.min(this.#freeSeqs, BATCH_COMMANDS_MAX));
+    const length = batchLength(candidates);
+    if (length < 2) return [];
+
+    const proposals = candidates.slice(0, length).map((command) => this.#reserve(command));
+    const fates = await sendBatch(this.cluster, connection, proposals, options);
+    while (fates.at(-1) === 'not applied') fates.pop();
+
+    const outcomes = /** @type {(pb.Message | Error)[]} */ ([]);
+    let unknown = /** @type {Error | undefined} */ (undefined);
+    for (const [at, fate] of fates.entries()) {
+      // After an unknown outcome, a retry of a later command could overtake that command.
+      const outcome = typeof fate === 'object' ? fate : (unknown ?? (await this.#settle(proposals[at], options)));
+      if (outcome instanceof OutcomeUnknown) unknown = outcome;
+      outcomes.push(outcome);
+    }
+
+    for (const proposal of proposals) this.#release(proposal);
+    return outcomes;
+  }
+
+  /**
+   * Retry a command that may have been applied, and resolve to its response or its error.
+   * @param {pb.Message} proposal
+   * @param {import('./api').CallOptions} options
+   * @returns {Promise<pb.Message | Error>}
+   */
+  async #settle(proposal, options) {
+    if (this.cluster.isClosed) return new OutcomeUnknown('the client is closed');
+
+    const retry = (/** @type {Request} */ request) => {
+      request.noteCommand(false);
+      return this.#sendAlone(proposal, request);
+    };
+    return this.cluster.within(options, retry).catch((error) => error);
   }
 
   /** If the cluster does not answer within a second, the session is left to expire. */

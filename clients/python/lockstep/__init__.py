@@ -5,6 +5,7 @@ import pkgutil
 
 from ._client import AsyncClient, AsyncListing, Client, Listing
 from ._errors import (
+    BulkError,
     Denied,
     Gap,
     HandshakeFailed,
@@ -29,6 +30,7 @@ __all__ = [
     "AsyncWatch",
     "AsyncWorker",
     "Bookmark",
+    "BulkError",
     "Client",
     "Command",
     "Consistency",

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The public clients. AsyncClient implements the calls, and the blocking Client runs them on the package's loop."""
 
+import builtins
 import dataclasses
 import functools
 import json
@@ -12,7 +13,8 @@ from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 from . import _loop
 from . import _pb as pb
 from ._cluster import FENCED, MOVED, Attempts, Cluster
-from ._errors import Invalid, Refused
+from ._errors import BulkError, Invalid, LockstepError, Refused
+from ._session import Proposer
 from ._tls import Identity, Path
 from ._watch import AsyncWatch, Stream, Watch
 from ._wire import (
@@ -53,8 +55,26 @@ def _accepted(response: pb.Message, is_typed: bool = False) -> bytes:
     raise Refused(response.code, reply.decode(errors="replace"))
 
 
+def _result_of(response: pb.Message) -> Result:
+    return Result(_accepted(response), response.index, response.position, response.cluster_id)
+
+
+def _outcome_of(answer: pb.Message | LockstepError) -> Result | LockstepError:
+    """Like _result_of(), but returns exceptions instead of raising them."""
+    try:
+        return answer if isinstance(answer, LockstepError) else _result_of(answer)
+    except Refused as refused:
+        return refused
+
+
 def _index_bound(value: object) -> str | None:
     return value if value is None or isinstance(value, str) else json.dumps(value)
+
+
+def _commands_of(commands: Iterable[str | bytes]) -> list[bytes]:
+    if isinstance(commands, str | bytes):
+        raise Invalid("propose_many() takes a list of commands")
+    return [bytes_of(command) for command in commands]
 
 
 def _checked_key(key: str) -> str:
@@ -126,22 +146,26 @@ class AsyncClient:
         self.timeout = timeout
         self._endpoints = list(dict.fromkeys(listed))
         self._identity = Identity(ca, certificate, key, node_uris)
-        self._clusters: dict[int, Cluster] = {}  # by process id
+        self._proposers: dict[int, Proposer] = {}  # by process id
+
+    @property
+    def _proposer(self) -> Proposer:
+        """A forked process must share neither the connections nor the session of its parent."""
+        pid = os.getpid()
+        if pid not in self._proposers:
+            # Threads may race here. setdefault() picks one winner without a lock, which a fork could copy while held.
+            self._proposers.setdefault(pid, Proposer(Cluster(self._endpoints, self._identity)))
+        return self._proposers[pid]
 
     @property
     def _cluster(self) -> Cluster:
-        """A forked process must share neither the connections nor the session of its parent."""
-        pid = os.getpid()
-        if pid not in self._clusters:
-            # Threads may race here. setdefault() picks one winner without a lock, which a fork could copy while held.
-            self._clusters.setdefault(pid, Cluster(self._endpoints, self._identity))
-        return self._clusters[pid]
+        return self._proposer.cluster
 
     def _attempts(self, timeout: float | None, key: str | None = None) -> Attempts:
         return Attempts(self.timeout if timeout is None else timeout, key)
 
-    async def _call(self, method: str, request: bytes, timeout: float | None = None) -> pb.Message:
-        return await self._cluster.call(method, request, self._attempts(timeout))
+    async def _call(self, method: str, request: bytes) -> pb.Message:
+        return await self._cluster.call(method, request, Attempts(self.timeout))
 
     async def _query(
         self,
@@ -165,13 +189,16 @@ class AsyncClient:
             min_index=after.index if after else 0,
             cluster_id=after.cluster_id if after else 0,
         )
-        return await self._call("Lockstep/Query", request, timeout)
+        attempts = self._attempts(timeout)
+        attempts.prefers_leader = consistency == "linearizable"
+        return await self._cluster.call("Lockstep/Query", request, attempts)
 
     async def _read(
         self, method: str, request: bytes, consistency: Consistency, max_staleness: float, timeout: float | None
     ) -> pb.Message:
         """Call Read or Show at the given consistency level."""
         attempts = self._attempts(timeout)
+        attempts.prefers_leader = consistency == "linearizable"
 
         # Only the Query RPC offers the weaker levels, but it is not forwarded to other shards. If the entity is
         # elsewhere, fall back to a linearizable read, which satisfies every level.
@@ -192,19 +219,9 @@ class AsyncClient:
         timeout: float | None = None,
     ) -> Reply:
         """Send a message to an entity, which handles it once. Waits for the reply, even if the entity defers it."""
-        if idempotency_key is None:
-            # A generated key only has to cover this call's retries, so the cluster may forget it early.
-            key = os.urandom(12).hex()
-            metadata = [("idempotency-key", key), ("lockstep-key-minutes", "1")]
-        else:
-            key = _checked_key(idempotency_key)
-            metadata = [("idempotency-key", key)]
-
-        # A deferred reply is awaited in a separate call, which stays safe to retry after the key has expired.
-        metadata.append(("lockstep-wait", "no"))
-
+        key = None if idempotency_key is None else _checked_key(idempotency_key)
         request = pb.encode(pb.AskRequest, address=address, message=checked_name(message), fields=json_of(fields))
-        response = await self._cluster.call("Entities/Ask", request, self._attempts(timeout, key), *metadata)
+        response = await self._proposer.ask(request, self._attempts(timeout, key))
         return reply_of(response)
 
     async def read(
@@ -309,19 +326,45 @@ class AsyncClient:
     async def propose(
         self, command: str | bytes, *, idempotency_key: str | None = None, timeout: float | None = None
     ) -> Result:
-        """Apply a command once, even if nodes fail in the meantime.
+        """Apply a command once, even if nodes fail in the meantime. Concurrent commands are batched automatically.
 
         Further calls with the same idempotency key, from any process, get the first reply.
         """
         attempts = self._attempts(timeout, idempotency_key)
         if idempotency_key is None:
-            response = await self._cluster.propose_in_session(bytes_of(command), attempts)
+            response = await self._proposer.propose(bytes_of(command), attempts)
         else:
             request = pb.encode(pb.ProposeRequest, command=bytes_of(command))
             key_header = ("idempotency-key", _checked_key(idempotency_key))
             response = await self._cluster.call("Lockstep/Propose", request, attempts, key_header)
 
-        return Result(_accepted(response), response.index, response.position, response.cluster_id)
+        return _result_of(response)
+
+    async def propose_many(
+        self, commands: Iterable[str | bytes], *, timeout: float | None = None
+    ) -> builtins.list[Result]:
+        """Apply many commands, each once and in order, and return their results. This is not a transaction.
+
+        The timeout applies to each batch and each retried command, instead of the whole call.
+
+        Raises BulkError if any command fails. The call continues after Refused, but sends no further batch after any
+        other exception.
+        """
+        return await self._propose_all(_commands_of(commands), timeout)
+
+    async def _propose_all(self, commands: builtins.list[bytes], timeout: float | None) -> builtins.list[Result]:
+        seconds = self.timeout if timeout is None else timeout
+        outcomes: list[Result | LockstepError] = []
+        while len(outcomes) < len(commands):
+            answers = await self._proposer.propose_some(commands, len(outcomes), seconds)
+            outcomes += map(_outcome_of, answers)
+            if any(isinstance(answer, LockstepError) for answer in answers):
+                break
+
+        results = [outcome for outcome in outcomes if isinstance(outcome, Result)]
+        if len(results) < len(commands):
+            raise BulkError(outcomes)
+        return results
 
     async def query(
         self,
@@ -371,7 +414,7 @@ class AsyncClient:
 
     async def close(self) -> None:
         """End the session, the watches, and the calls in flight."""
-        await self._cluster.close()
+        await self._proposer.close()
 
     async def __aenter__(self) -> Self:
         return self
@@ -444,6 +487,11 @@ class Client:
     query = _blocking(AsyncClient.query)
     watch_events = _watching(AsyncClient.watch_events)
     close = _blocking(AsyncClient.close)
+
+    def propose_many(self, commands: Iterable[str | bytes], *, timeout: float | None = None) -> builtins.list[Result]:
+        """See AsyncClient.propose_many()."""
+        # A generator may block or use this client, so it must run on the caller's thread.
+        return _loop.wait(self._async._propose_all(_commands_of(commands), timeout))
 
     def __enter__(self) -> Self:
         return self

@@ -1,13 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Endpoints, retries and the session of one client in one process. Everything here runs on the package's loop.
+"""The endpoints and retries of one client in one process. Everything here runs on the package's loop.
 
-Any node accepts any request, so the client stays with one endpoint, and moves to the next after a failure. Every
-request is safe to retry: a command has a session and a sequence number, or an idempotency key, or concerns a job. An
-attempt counts as not applied only if the node says so.
+Requests go to the leader once _leader.py has found it. Otherwise the client stays with one endpoint, since any node
+accepts any request, and moves to the next after a failure.
+
+Every request is safe to retry: a command has a session and a sequence number, or an idempotency key, or concerns a job.
+An attempt counts as not applied only if the node says so.
 """
 
 import asyncio
-import atexit
 import base64
 import contextlib
 import itertools
@@ -21,7 +22,6 @@ from ._errors import (
     Denied,
     HandshakeFailed,
     Invalid,
-    LockstepError,
     NotApplied,
     OutcomeUnknown,
     Refused,
@@ -30,6 +30,7 @@ from ._errors import (
     Unavailable,
 )
 from ._grpc import Connection, Failure, Status
+from ._leader import Leader
 from ._tls import Identity
 
 REQUEST_BYTES_MAX = 4 << 20
@@ -49,6 +50,7 @@ PINGED = ("Lockstep/", "Entities/Read", "Entities/Show", "Entities/List")
 PINGED_SECONDS_MAX = 600.0  # the longest deadline that a node grants
 
 # Codes from lockstep/errors.h.
+PENDING = 1009
 NO_REPLY = 1010
 MOVED = 1015
 FENCED = 1016
@@ -80,6 +82,7 @@ class Attempts:
         self.is_unsure = False  # the request is a command, and an attempt may have been appended
         self.sent = 0.0  # when the first such attempt began; if there is none, the last attempt
         self.is_pending = False  # the command was applied, and its reply is deferred
+        self.prefers_leader = True  # False for a read that the application wants from its own endpoint
         self.why = "no node has answered in time"
         self.tls_causes: dict[str, str | None] = {}  # by endpoint, for the failed dials since the last connection
         self._pause = PAUSE_SECONDS
@@ -102,27 +105,17 @@ class Attempts:
         self._pause = min(self._pause * 2, PAUSE_SECONDS_MAX)
 
 
-class Session:
-    def __init__(self, response: pb.Message) -> None:
-        self.id: int = response.session
-        self.expiry: float = response.expiry_ms / 1000
-        self.window: int = response.window
-        self.seq = 0  # of the latest command
-        self.running: dict[int, asyncio.Event] = {}  # by seq; set when the command has ended
-
-
 class Cluster:
     def __init__(self, endpoints: list[str], identity: Identity) -> None:
         self.endpoints = endpoints
         self.current = endpoints[0]
         self.is_closed = False
         self.loop = _loop.get()
+        self.leader = Leader(self)
 
         self._identity = identity
         self._connections: dict[str, list[Connection]] = {endpoint: [] for endpoint in endpoints}
         self._dials = {endpoint: itertools.count() for endpoint in endpoints}
-        self._session: Session | None = None
-        self._numbering = asyncio.Lock()  # commands get their numbers in the order of their calls
         self._deadlines: set[asyncio.Timeout] = set()
 
     @contextlib.asynccontextmanager
@@ -157,83 +150,34 @@ class Cluster:
     @_loop.on_loop
     async def call(self, method: str, request: bytes, attempts: Attempts, *metadata: tuple[str, str]) -> pb.Message:
         async with self.deadline(attempts):
-            return await self._send(method, request, attempts, *metadata)
+            return await self.send(method, request, attempts, *metadata)
 
-    @_loop.on_loop
-    async def close(self) -> None:
-        # Expiring their deadlines interrupts all calls and watches.
+    def interrupt(self) -> None:
+        """End all calls and watches by expiring their deadlines, and reject new ones."""
+        self.is_closed = True
         for deadline in self._deadlines:
             if not deadline.expired():
                 deadline.reschedule(0)
 
-        session = self._session
-        self._session = None
-        self.is_closed = True
-        atexit.unregister(self._close_at_exit)
-
-        if session:
-            request = pb.encode(pb.CloseSessionRequest, session=session.id)
-            with contextlib.suppress(LockstepError, TimeoutError):  # the session will expire
-                await asyncio.wait_for(self._send("Lockstep/CloseSession", request, Attempts()), 1.0)
-        self._retire_all()
-
-    def _close_at_exit(self) -> None:
-        """A short program need not close its clients: their sessions end with it."""
-        if _loop.is_ours(self.loop) and not self.is_closed:
-            _loop.wait(self.close())
-
-    @_loop.on_loop
-    async def propose_in_session(self, command: bytes, attempts: Attempts) -> pb.Message:
-        async with self.deadline(attempts):
-            while True:
-                session, seq = await self._next_seq(attempts)
-                try:
-                    request = pb.encode(pb.ProposeRequest, command=command, session=session.id, seq=seq)
-                    return await self._send("Lockstep/Propose", request, attempts)
-                except Stale:
-                    if self._session is session:
-                        self._session = None
-
-                    # A new session would not recognise a copy that the old session has applied.
-
-                    if attempts.is_unsure:
-                        raise
-                finally:
-                    session.running.pop(seq).set()
-
-    async def _next_seq(self, attempts: Attempts) -> tuple[Session, int]:
-        """Reserve a sequence number, and open a session first if there is none."""
-        async with self._numbering:
-            session = self._session
-            if not session:
-                # A retry may open two sessions. The unused one expires.
-                session = Session(await self._send("Lockstep/OpenSession", b"", attempts))
-                self._session = session
-                _loop.spawn(self._keep_alive(session))
-                atexit.register(self._close_at_exit)
-
-            # The cluster remembers only the last `window` commands, so an older one must not be in flight (C5).
-            seq = session.seq + 1
-            if oldest := session.running.get(seq - session.window):
-                await oldest.wait()
-
-            session.seq = seq
-            session.running[seq] = asyncio.Event()
-            return session, seq
-
-    async def _keep_alive(self, session: Session) -> None:
-        request = pb.encode(pb.KeepAliveRequest, session=session.id)
-        while True:
-            await asyncio.sleep(session.expiry / 3)
-            if self._session is not session:
-                return
-
-            with contextlib.suppress(LockstepError):  # the next command reports the same error
-                await self.call("Lockstep/KeepAlive", request, Attempts())
-
-    def _retire_all(self) -> None:
+    def retire_all(self) -> None:
         for connection in itertools.chain(*self._connections.values()):
             connection.retire()
+        self.leader.retire()
+
+    def _renew_identity(self) -> None:
+        """New calls use renewed certificates (K3)."""
+        if self._identity.renew(age=1.0):
+            self.retire_all()
+
+    def leader_connection(self) -> Connection | None:
+        """Return the connection to the leader, if there is one that accepts a call now."""
+        self._renew_identity()
+        return self.leader.connection()
+
+    def dial(self, endpoint: str) -> Connection:
+        """Start a new connection. Each dial of a listed endpoint begins with the next of its addresses."""
+        turn = next(self._dials[endpoint]) if endpoint in self._dials else 0
+        return Connection(self._identity, endpoint, turn)
 
     def _connection_with_space(self, endpoint: str) -> Connection:
         connections = [connection for connection in self._connections[endpoint] if not connection.is_retired]
@@ -242,7 +186,7 @@ class Cluster:
             if connection.has_space():
                 return connection
 
-        connections.append(Connection(self._identity, endpoint, next(self._dials[endpoint])))
+        connections.append(self.dial(endpoint))
         return connections[-1]
 
     async def connect(self, endpoint: str, attempts: Attempts) -> Connection | None:
@@ -250,9 +194,7 @@ class Cluster:
 
         Raises HandshakeFailed once all endpoints have failed, if TLS is one of the causes (K1).
         """
-        # New calls use renewed certificates (K3).
-        if self._identity.renew(age=1.0):
-            self._retire_all()
+        self._renew_identity()
 
         # Choose again after a successful dial, because other callers may have filled the new connection.
         while True:
@@ -271,7 +213,7 @@ class Cluster:
         if connection.is_dialled.is_set():
             connection.retire()
             if self._identity.renew(age=0):
-                self._retire_all()
+                self.retire_all()
             elif not connection.is_slow:
                 attempts.tls_causes[endpoint] = connection.tls_cause
 
@@ -283,6 +225,11 @@ class Cluster:
 
     def leave(self, endpoint: str, connection: Connection | None) -> str:
         """Move on after a failure, and return the next endpoint."""
+        if connection:
+            self.leader.forget(connection)
+        if endpoint not in self.endpoints:  # a leader's advertised address
+            return self.current
+
         # A later dial may reach another node through DNS or a load balancer. Keeping young connections limits the rate
         # of dials during an outage.
         if connection and time.monotonic() > connection.dialled_at + ATTEMPT_SECONDS:
@@ -293,19 +240,20 @@ class Cluster:
             self.current = following
         return following
 
-    async def _send(self, method: str, request: bytes, attempts: Attempts, *metadata: tuple[str, str]) -> pb.Message:
+    async def send(self, method: str, request: bytes, attempts: Attempts, *metadata: tuple[str, str]) -> pb.Message:
         """Retry until a node answers the request or rejects it permanently. The caller enforces the deadline."""
         if len(request) > REQUEST_BYTES_MAX:
             raise Invalid(f"the request is over the limit of {REQUEST_BYTES_MAX} bytes; send a smaller one")
 
         losses = 0
         while True:
-            endpoint = self.current
+            leader = self.leader_connection() if attempts.prefers_leader else None
+            endpoint = leader.endpoint if leader else self.current
             was_unsure = attempts.is_unsure
 
-            if connection := await self.connect(endpoint, attempts):
+            if connection := leader or await self.connect(endpoint, attempts):
                 try:
-                    return await _attempt(connection, method, request, attempts, *metadata)
+                    return await self._attempt_and_locate(connection, method, request, attempts, *metadata)
                 except Failure as error:
                     failure = error
                 attempts.why = f"{endpoint}: {failure}"
@@ -318,8 +266,13 @@ class Cluster:
                     metadata = ()
                     continue
 
-                if _had_no_effect(failure):
+                if had_no_effect(failure):
                     attempts.is_unsure = was_unsure
+
+                # The node is healthy, but no longer leads. Any endpoint can forward the request immediately.
+                if leader and "lockstep-leader" in failure.trailers:
+                    self.leader.forget(leader)
+                    continue
                 if await judge(failure, attempts):
                     continue
 
@@ -333,8 +286,35 @@ class Cluster:
             self.leave(endpoint, connection)
             await attempts.pause()
 
+    async def _attempt_and_locate(
+        self, connection: Connection, method: str, request: bytes, attempts: Attempts, *metadata: tuple[str, str]
+    ) -> pb.Message:
+        """Like attempt(), but also keeps track of the leader."""
+        if not attempts.prefers_leader:
+            return await attempt(connection, method, request, attempts, *metadata)
 
-async def _attempt(
+        # A former leader rejects these methods on request. It always forwards the others, which need a periodic check.
+        is_leader_only = connection is self.leader.connection() and method.startswith("Lockstep/")
+        if is_leader_only:
+            metadata = (*metadata, ("lockstep-forward", "no"))
+
+        # A search normally follows a success, which shows that there is a leader. Searching while the session opens
+        # lets its very first commands share a batch.
+        if method == "Lockstep/OpenSession":
+            self.leader.refresh(connection)
+
+        try:
+            response = await attempt(connection, method, request, attempts, *metadata)
+        except asyncio.CancelledError:
+            self.leader.suspect(connection)
+            raise
+
+        if not is_leader_only:
+            self.leader.refresh(connection)
+        return response
+
+
+async def attempt(
     connection: Connection, method: str, request: bytes, attempts: Attempts, *metadata: tuple[str, str]
 ) -> pb.Message:
     """Send the request once. Returns the response, or raises Failure."""
@@ -365,7 +345,7 @@ def _await_reply_request(failure: Failure) -> bytes:
     return bytes(error.pending.SerializeToString())
 
 
-def _had_no_effect(failure: Failure) -> bool:
+def had_no_effect(failure: Failure) -> bool:
     return failure.outcome in ("not-appended", "refused") or failure.status in (Status.NOT_FOUND, Status.UNIMPLEMENTED)
 
 

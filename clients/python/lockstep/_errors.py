@@ -1,6 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 """The exceptions. The class of each says what became of the command."""
 
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from ._wire import Result
+
 
 class LockstepError(Exception):
     """The base of all exceptions of this package."""
@@ -24,6 +29,22 @@ class OutcomeUnknown(LockstepError):
 
 class ReplyGone(LockstepError):
     """The command was applied once, but the cluster no longer keeps the reply."""
+
+
+class BulkError(LockstepError):
+    """A command of propose_many() has failed.
+
+    `outcomes` has the result or the exception of each command, in order. If it is shorter than the list of commands,
+    the remaining ones were not applied.
+    """
+
+    def __init__(self, outcomes: "list[Result | LockstepError]") -> None:
+        super().__init__(outcomes)
+        self.outcomes = outcomes
+
+    def __str__(self) -> str:
+        at = next(at for at, outcome in enumerate(self.outcomes) if isinstance(outcome, LockstepError))
+        return f"the command at index {at} has failed: {type(self.outcomes[at]).__name__}: {self.outcomes[at]}"
 
 
 class Gap(LockstepError):

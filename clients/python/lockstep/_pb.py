@@ -10,7 +10,7 @@ import pathlib
 import runpy
 from typing import Any, TypeAlias
 
-from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
+from google.protobuf import descriptor_pb2, descriptor_pool, message, message_factory
 from google.protobuf.internal.enum_type_wrapper import EnumTypeWrapper
 
 from ._errors import Invalid
@@ -23,6 +23,7 @@ except ModuleNotFoundError:
     FILE_DESCRIPTOR_SET = runpy.run_path(str(_generator))["compile_descriptors"]()
 
 Message: TypeAlias = Any  # the classes exist only at run time
+DecodeError = message.DecodeError
 
 _pool = descriptor_pool.DescriptorPool()
 for _file in descriptor_pb2.FileDescriptorSet.FromString(FILE_DESCRIPTOR_SET).file:
@@ -48,6 +49,8 @@ FinishRequest = _message("FinishRequest")
 KeepAliveRequest = _message("KeepAliveRequest")
 ListRequest = _message("ListRequest")
 ProposeRequest = _message("ProposeRequest")
+ProposeResponse = _message("ProposeResponse")
+ProposeStreamRequest = _message("ProposeStreamRequest")
 QueryRequest = _message("QueryRequest")
 RenewRequest = _message("RenewRequest")
 ShowRequest = _message("ShowRequest")
@@ -58,6 +61,7 @@ WatchRequest = _message("WatchRequest")
 Consistency = _enum("Consistency")
 Effect = _enum("Effect")
 Kind = _enum("Kind")
+Outcome = _enum("Outcome")
 
 _RESPONSES = {
     f"{service}/{method.name}": _class_of(method.output_type)

@@ -19,6 +19,7 @@ const entity = (found) =>
     epoch: found.epoch ?? 0,
   };
 const event = ({ name, data, position }) => ({ name: String(name), data: String(data), position });
+const outcome = (found) => (found instanceof Error ? found.name : String(found.reply));
 const keepWatch = (name, watch, convert) =>
   void named.set(name, { watch, items: watch[Symbol.asyncIterator](), convert });
 
@@ -29,6 +30,14 @@ const operations = {
     const { reply, index, position, clusterId } = await client.propose(command, options(request));
     return { reply: String(reply), index, position, cluster_id: clusterId };
   },
+  async propose_many({ client, commands, timeout }) {
+    const outcomes = await client.proposeMany(commands, { timeoutMs: ms(timeout) }).catch((error) => error.outcomes);
+    return outcomes.map(outcome);
+  },
+  propose_together: ({ client, calls }) =>
+    Promise.all(calls.map((call) => client.propose(call.command, options(call)).then(outcome, outcome))),
+  ask_together: ({ client, address, messages }) =>
+    Promise.all(messages.map((message) => client.ask(address, message).then(({ answer }) => answer, outcome))),
   async query({ client, query, consistency, max_staleness: staleness, after, ...request }) {
     const { reply, index, clusterId } = await client.query(query, {
       ...options(request),

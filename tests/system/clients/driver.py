@@ -16,6 +16,7 @@ import threading
 from concurrent import futures
 
 import lockstep
+from lockstep import _loop
 
 IS_ASYNC = sys.argv[1] == "asyncio"
 loop, for_main_thread = asyncio.new_event_loop(), queue.SimpleQueue()
@@ -61,6 +62,34 @@ def op_open(name, endpoints, timeout):
     opened[name] = (lockstep.AsyncClient if IS_ASYNC else lockstep.Client)(endpoints, timeout=timeout)
 
 
+def outcome_of(found):
+    if isinstance(found, Exception):
+        return type(found).__name__
+    return found.answer if isinstance(found, lockstep.Reply) else found.reply
+
+
+def op_propose_many(client, **options):
+    try:
+        outcomes = settled(client.propose_many(**options))
+    except lockstep.BulkError as error:
+        outcomes = error.outcomes
+    return [outcome_of(outcome) for outcome in outcomes]
+
+
+def together(client, method, calls):
+    """Only on the package's own loop is it certain that the calls begin in the same iteration."""
+
+    async def call_all():
+        function = getattr(client if IS_ASYNC else client._async, method)
+        return await asyncio.gather(*(function(**call) for call in calls), return_exceptions=True)
+
+    return [outcome_of(outcome) for outcome in _loop.wait(call_all())]
+
+
+def op_ask_together(client, address, messages):
+    return together(client, "ask", [{"address": address, "message": message} for message in messages])
+
+
 def op_query(client, after=None, **options):
     return client.query(after=after and lockstep.Result(b"", position=0, **after), **options)
 
@@ -89,6 +118,9 @@ OPS = {
     "watch_events": op_watch_events,
     "close": lambda client: client.close(),
     "propose": lambda client, **options: client.propose(**options),
+    "propose_many": op_propose_many,
+    "propose_together": lambda client, calls: together(client, "propose", calls),
+    "ask_together": op_ask_together,
     "ask": lambda client, **options: client.ask(**options),
     "read": lambda client, **options: client.read(**options),
     "show": lambda client, **options: client.show(**options),

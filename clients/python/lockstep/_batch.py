@@ -1,0 +1,132 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Sends several commands of a session to the leader in one call, because a call costs far more than a command.
+
+A batch is a single attempt (C13). A command that it leaves unanswered is retried alone with the same seq, so batches
+need no rules of their own for failover, back-pressure, permissions or size limits. Everything here runs on the
+package's loop.
+"""
+
+import asyncio
+import enum
+import time
+from collections.abc import Iterable
+from typing import NamedTuple, TypeAlias
+
+from . import _loop
+from . import _pb as pb
+from ._cluster import Attempts, Cluster, attempt, had_no_effect
+from ._errors import Invalid, LockstepError, Skipped
+from ._grpc import Connection, Failure, Status
+
+BATCH_COMMANDS_MAX = 256
+BATCH_BYTES_MAX = 256 << 10  # well below the request limits of common proxies
+
+# A full node would otherwise hold the commands back, and their outcomes would be unknown at the deadline.
+NO_WAITING = ("lockstep-wait", "no")
+
+APPLIED = pb.Outcome.OUTCOME_APPLIED  # the lookup is too slow to repeat for each command
+
+
+class Unanswered(enum.Enum):
+    NOT_APPLIED = enum.auto()
+    UNKNOWN = enum.auto()
+
+
+# What a batch did with a command: its ProposeResponse, its final error, or neither.
+Fate: TypeAlias = pb.Message | LockstepError | Unanswered
+
+
+def batch_length(commands: Iterable[bytes]) -> int:
+    """Return how many of the first commands fit into a batch. A single command always fits."""
+    size = 0
+    count = 0
+    for command in commands:
+        size += len(command)
+        if count == BATCH_COMMANDS_MAX or (count > 0 and size > BATCH_BYTES_MAX):
+            break
+        count += 1
+    return count
+
+
+def _fate_of(result: pb.Message, endpoint: str) -> Fate:
+    # An applied command has a status if its reply did not fit into the response. The retry fetches that reply.
+    if result.outcome == APPLIED and result.status == 0:
+        return result.response
+    if result.outcome == pb.Outcome.OUTCOME_SKIPPED:
+        return Skipped(f"{endpoint}: {result.error}")
+    if result.quarantined:
+        return Invalid(f"{endpoint}: {result.error}")
+
+    if result.outcome == pb.Outcome.OUTCOME_NOT_APPENDED or result.status == Status.NOT_FOUND:
+        return Unanswered.NOT_APPLIED
+    return Unanswered.UNKNOWN
+
+
+async def send_batch(cluster: Cluster, leader: Connection, proposals: list[pb.Message], timeout: float) -> list[Fate]:
+    """Make the first attempt for these ProposeRequests, and return the fate of each."""
+    request = pb.encode(pb.ProposeStreamRequest, commands=proposals)
+    attempts = Attempts(timeout)
+    try:
+        async with cluster.deadline(attempts):
+            response = await attempt(leader, "Lockstep/ProposeStream", request, attempts, NO_WAITING)
+        if len(response.results) == len(proposals):
+            return [_fate_of(result, leader.endpoint) for result in response.results]
+    except Failure as failure:
+        # Even if a quota or a proxy only rejects streams, forget the leader, so that batches back off with the search.
+        cluster.leader.forget(leader)
+        if failure.status == Status.DEADLINE_EXCEEDED:
+            cluster.leave(leader.endpoint, leader)
+        if had_no_effect(failure):
+            return [Unanswered.NOT_APPLIED] * len(proposals)
+    except (LockstepError, pb.DecodeError):
+        # The batch was interrupted, or its response is malformed. Each command reports its own error.
+        cluster.leader.suspect(leader)
+
+    return [Unanswered.UNKNOWN] * len(proposals)
+
+
+class _Queued(NamedTuple):
+    proposal: pb.Message
+    attempts: Attempts
+    fate: asyncio.Future[Fate]
+
+
+class Batcher:
+    """The commands of one loop iteration share a batch."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._queue: list[_Queued] = []
+
+    def add(self, proposal: pb.Message, attempts: Attempts) -> asyncio.Future[Fate]:
+        if not self._queue:
+            _loop.spawn(self._flush())
+
+        fate = self._cluster.loop.create_future()
+        self._queue.append(_Queued(proposal, attempts, fate))
+        return fate
+
+    async def _flush(self) -> None:
+        # A request that has ended was reported as not applied, so its command must never be sent.
+        queue = [queued for queued in self._queue if not queued.fate.cancelled()]
+
+        length = batch_length(queued.proposal.command for queued in queue)
+        batch = queue[:length]
+        self._queue = queue[length:]
+        if self._queue:
+            _loop.spawn(self._flush())
+
+        for queued, fate in zip(batch, await self._send(batch), strict=True):
+            if not queued.fate.cancelled():
+                queued.fate.set_result(fate)
+
+    async def _send(self, batch: list[_Queued]) -> list[Fate]:
+        leader = self._cluster.leader_connection()
+        if not leader or len(batch) < 2:
+            return [Unanswered.NOT_APPLIED] * len(batch)
+
+        # Each request keeps its own deadline, and the batch lasts until the last of them.
+        timeout = max(queued.attempts.ends for queued in batch) - time.monotonic()
+        for queued in batch:
+            queued.attempts.note_command()
+        return await send_batch(self._cluster, leader, [queued.proposal for queued in batch], timeout)

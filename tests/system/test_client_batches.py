@@ -1,0 +1,277 @@
+# SPDX-License-Identifier: Apache-2.0
+"""How the client packages find the leader, and send it batches. clients/README.md says how the tests are run."""
+
+import contextlib
+import threading
+
+import grpc
+from harness.api import entities_pb2, pb
+from harness.case import main
+from harness.clients import SECONDS, Failure, behaviour, start_drivers
+from harness.cluster import STEADY
+from test_clients import DEAD, LOST, NOT_APPENDED, PENDING, ClientsCase, FakeNode, Relay, WithFakes
+
+DENIED = (grpc.StatusCode.PERMISSION_DENIED, NOT_APPENDED)
+RESULTS = {
+    b"refused": {"outcome": pb.OUTCOME_APPLIED, "response": {"code": 7}},
+    b"skipped": {"outcome": pb.OUTCOME_SKIPPED, "status": grpc.StatusCode.ABORTED.value[0]},
+    b"quarantined": {"outcome": pb.OUTCOME_NOT_APPENDED, "quarantined": True},
+    b"rejected": {"outcome": pb.OUTCOME_NOT_APPENDED},
+    b"unknown": {"outcome": pb.OUTCOME_UNKNOWN},
+    b"no-session": {"outcome": pb.OUTCOME_UNKNOWN, "status": grpc.StatusCode.NOT_FOUND.value[0]},
+    b"long-reply": {"outcome": pb.OUTCOME_APPLIED, "status": grpc.StatusCode.RESOURCE_EXHAUSTED.value[0]},
+}
+ASK_RESPONSES = {
+    "add": {"reply": entities_pb2.AskResponse(answer='{"in_session":true}').SerializeToString()},
+    "moved": {"code": 1015},
+    "hold": {"code": PENDING.code, "reply": PENDING.SerializeToString()},
+}
+
+
+def together(client, *commands):
+    """Return the outcomes of concurrent calls. They follow a call that is sent alone, because it is the first."""
+    return client.propose_together(calls=[{"command": command} for command in ("first", *commands)])[1:]
+
+
+class FakeLeader(FakeNode):
+    """A reply tells how its command has come. In a batch, the commands of RESULTS get those results instead."""
+
+    def __init__(self):
+        super().__init__()
+        self.located = pb.LocateResponse(role="leader", cluster_id=1)
+        self.locates = 0
+        self.batched = []
+        self.before_batch = lambda context: None
+
+    def Locate(self, request, context):
+        self.locates += 1
+        return self.located
+
+    def Propose(self, request, context):
+        if request.kind == pb.KIND_ASK:
+            return pb.ProposeResponse(**self._result(request)["response"])
+        if request.command != b"first":
+            self._serve(request, context)
+        return pb.ProposeResponse(reply=b"alone")
+
+    def ProposeStream(self, requests, context):
+        commands = next(requests).commands
+        self.batched += commands
+        self.before_batch(context)
+        yield pb.ProposeStreamResponse(results=map(self._result, commands))
+
+    def _result(self, request):
+        response = {"reply": b"batched"}
+        if request.kind == pb.KIND_ASK:
+            response = ASK_RESPONSES[entities_pb2.AskRequest.FromString(request.command).message]
+        return RESULTS.get(request.command, {"outcome": pb.OUTCOME_APPLIED, "response": response})
+
+
+class WithFakeLeaders(WithFakes):
+    Node = FakeLeader
+
+    def wait_for_batches(self, client):
+        self.wait(lambda: together(client, "a", "b") == ["batched"] * 2)
+        client.fake.requests.clear()
+        client.fake.batched.clear()
+
+
+class Batches(WithFakeLeaders):
+    def setUp(self):
+        super().setUp()
+        for client in self.clients:
+            self.wait_for_batches(client)
+
+    @behaviour
+    def test_each_command_has_its_own_outcome_and_is_retried_with_its_seq(self, client):  # C13
+        self.assertEqual(
+            together(client, "a", "refused", "skipped", "quarantined", "long-reply", "unknown", "rejected"),
+            ["batched", "Refused", "Skipped", "Invalid", "alone", "alone", "alone"],
+        )
+        self.assertCountEqual(client.fake.requests, client.fake.batched[4:])
+
+    @behaviour
+    def test_a_failed_retry_is_unknown_only_if_the_batch_may_have_applied_the_command(self, client):  # C13
+        client.fake.script = [DENIED] * 4
+        self.assertEqual(
+            together(client, "unknown", "long-reply", "no-session", "rejected"),
+            ["OutcomeUnknown", "OutcomeUnknown", "Denied", "Denied"],
+        )
+
+    @behaviour
+    def test_a_failed_batch_is_unknown_unless_the_node_says_otherwise(self, client):  # C1
+        def fail(context, status, *trailers):
+            context.set_trailing_metadata(trailers)
+            context.abort(status, "not today")
+
+        for failure, outcome in ((LOST, "OutcomeUnknown"), (DENIED, "Denied")):
+            client.fake.before_batch = lambda context: None
+            self.wait_for_batches(client)
+
+            client.fake.before_batch = lambda context: fail(context, *failure)
+            client.fake.script = [DENIED] * 2
+            self.assertEqual(together(client, "a", "b"), [outcome] * 2)
+
+    @behaviour
+    def test_a_short_deadline_does_not_end_the_other_commands_of_the_batch(self, client):
+        def outlasts_the_deadline():  # on a slow host the time may be over before the batch is sent
+            calls = [{"command": "first"}, {"command": "a", "timeout": 0.05}, {"command": "b"}]
+            return client.propose_together(calls=calls)[1:] == ["OutcomeUnknown", "batched"]
+
+        client.fake.before_batch = lambda context: threading.Event().wait(0.2)
+        self.wait(outlasts_the_deadline)
+
+    @behaviour
+    def test_a_lone_or_large_command_is_sent_alone(self, client):
+        self.assertEqual(client.propose(command="a")["reply"], "alone")
+        self.assertEqual(together(client, "x" * 300_000, "a", "b"), ["alone", "batched", "batched"])
+
+    @behaviour
+    def test_a_bulk_load_retries_in_order_and_continues_after_a_refusal(self, client):  # C14
+        outcomes = client.propose_many(commands=["refused", *["unknown"] * 7, "a", "b", "rejected"])
+        self.assertEqual(outcomes, ["Refused", *["alone"] * 7, "batched", "batched", "alone"])
+        self.assertEqual(client.fake.requests[:7], client.fake.batched[1:8])
+
+    @behaviour
+    def test_a_bulk_load_sends_nothing_after_an_unknown_outcome(self, client):  # C14
+        client.fake.script = [DENIED]
+        outcomes = client.propose_many(commands=["a", "unknown", "unknown", *["rejected"] * 20])
+        self.assertEqual(outcomes, ["batched", "OutcomeUnknown", "OutcomeUnknown"])
+        self.assertEqual(len(client.fake.requests), 1)
+
+    @behaviour
+    def test_a_batched_message_awaits_its_reply_and_gets_a_key_once_there_are_shards(self, client):  # C7, C9
+        answers = client.ask_together(address="a/b", messages=["add", "add", "hold", "moved"])
+        self.assertEqual(answers, [{}, {"in_session": True}, {}, {}])
+        self.assertIn(PENDING.pending, client.fake.requests)
+        self.assertIn(entities_pb2.AskRequest(address="a/b", message="moved", fields="{}"), client.fake.requests)
+
+        client.fake.located.shards = 2
+        self.wait(lambda: client.ask_together(address="a/b", messages=["add"] * 3) == [{}] * 3)
+
+
+class Search(WithFakeLeaders):  # C12
+    def advertise(self, client, address):
+        client.fake.located = pb.LocateResponse(role="follower", cluster_id=1, leader_client=address)
+
+    @behaviour
+    def test_another_cluster_at_the_advertised_address_gets_no_command(self, client):
+        stranger, address = self.start_fake()
+        stranger.located.cluster_id = 2
+        self.advertise(client, address)
+
+        self.wait(lambda: client.propose(command="a") and (stranger.locates > 1 or stranger.requests))
+        self.assertEqual(stranger.requests, [])
+
+    @behaviour
+    def test_a_follower_serves_concurrent_and_bulk_commands_if_the_leader_is_unreachable(self, client):
+        self.advertise(client, DEAD)
+        self.wait(lambda: client.propose(command="a") and client.fake.locates > 2)
+        self.assertEqual(together(client, "a", "b") + client.propose_many(commands=["c", "d"]), ["alone"] * 4)
+
+    @behaviour
+    def test_the_leader_is_found_behind_a_load_balancer(self, client):
+        leader, address = self.start_fake()
+        self.advertise(client, DEAD)
+        balancer = self.enterContext(contextlib.closing(Relay(client.endpoint)))
+        other = client.driver.open([balancer.endpoint])
+        other.propose(command="a")
+
+        balancer.target = address.split(":")
+        self.wait(lambda: other.propose(command="a") and leader.requests)
+        other.close()
+
+    @behaviour
+    def test_only_linearizable_reads_move_to_the_leader(self, client):
+        leader, address = self.start_fake()
+        self.advertise(client, address)
+        self.wait(lambda: client.query(query="a") and leader.requests)
+
+        for consistency in ("local", "follower", "bounded-stale"):
+            client.query(query=consistency, consistency=consistency)
+            self.assertEqual(client.fake.requests[-1].query, consistency.encode())
+
+    @behaviour
+    def test_messages_follow_the_leader_although_the_former_one_forwards_them(self, client):
+        self.wait_for_batches(client)
+        leader, address = self.start_fake()
+        self.advertise(client, address)
+        self.wait(lambda: client.ask(address="a/b", message="c") and leader.requests)
+
+    @behaviour
+    def test_a_client_with_short_deadlines_leaves_a_frozen_leader(self, client):
+        def is_answered():
+            with contextlib.suppress(Failure):
+                return client.propose(command="a", timeout=0.3)
+
+        leader, address = self.start_fake()
+        relay = self.enterContext(contextlib.closing(Relay(address)))
+        self.advertise(client, relay.endpoint)
+        self.wait(lambda: client.query(query="a") and leader.requests)
+
+        relay.forget()
+        self.wait(is_answered)
+
+
+class RealNodes(ClientsCase):
+    def test_clients_follow_the_leader_over_tls_and_send_it_batches(self):
+        def sends_batches(client):
+            before = [node.metric("client_calls_total") for node in cluster.nodes]
+            together(client, *["put a 1"] * 40)
+            calls = {node: node.metric("client_calls_total") - count for node, count in zip(cluster.nodes, before)}
+            return calls[leader] > 0 and sum(calls.values()) < 10
+
+        cluster = self.cluster(nodes=3, sections=STEADY)
+        cluster.identity = cluster.secure()
+        cluster.write_config()
+        first = cluster.start_steady()
+        listed, second = cluster.followers(first)
+        self.drivers = start_drivers(self.addCleanup, cluster.identity.environment(), ("python", "node"))
+        self.connect([listed.client_endpoint])
+
+        for leader in (first, second):
+            cluster.hand_over(leader)
+            for client in self.clients:
+                self.wait(lambda: sends_batches(client))
+
+    def test_batched_commands_are_applied_once_and_bulk_loads_in_order_although_the_leader_dies(self):
+        cluster = self.cluster(nodes=3)
+        leader = cluster.start().settled()
+        self.connect(cluster.endpoints())
+        for client in self.clients:
+            client.propose_many(commands=["put warm 1"] * 200)
+
+        # Without its followers, the leader can append the batches but cannot answer them.
+        for follower in cluster.followers(leader):
+            follower.pause()
+        loads = []
+        for client in self.clients:
+            bulk = client.start("propose_many", commands=[f"incr {client.own}-bulk 1"] * 100)
+            calls = client.start("propose_together", calls=[{"command": f"incr {client.own} 1"}] * 100)
+            loads.append((bulk, calls))
+            client.driver.open([DEAD]).close()  # the driver has read the earlier requests
+
+        leader.kill()
+        for follower in cluster.running():
+            follower.resume()
+
+        counts = [str(count) for count in range(1, 101)]
+        for bulk, calls in loads:
+            self.assertEqual(bulk.result(SECONDS), counts)
+            self.assertCountEqual(calls.result(SECONDS), counts)
+
+    def test_an_oversized_command_or_reply_does_not_affect_the_others(self):
+        server = self.cluster(nodes=1, sections={"limits": {"command": "128KiB"}}).start().settled()
+        value = "x" * 120_000
+        server.write(f"put large {value}".encode())
+        self.connect([server.client_endpoint])
+
+        for client in self.clients[1:]:  # Python's two clients differ only in how they wait
+            add = f"incr {client.own} 1"
+            self.assertCountEqual(together(client, add, "x" * 140_000, add), ["1", "Invalid", "2"])
+            self.assertEqual(client.propose_many(commands=[add, "x" * 140_000, add]), ["3", "Invalid"])
+            self.assertEqual(set(together(client, *["get large"] * 40)), {value})
+
+
+if __name__ == "__main__":
+    main()
