@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// puts.mjs ENDPOINT IN_FLIGHT SECONDS - sends the writes of load.c to kv through the Node.js client library.
+// puts.mjs ENDPOINTS IN_FLIGHT SECONDS - sends the writes of load.c to kv through the Node.js client library.
 // Prints the throughput, and the latencies in milliseconds, as JSON.
 import { createHistogram } from 'node:perf_hooks';
 import { Client } from 'lockstep-client';
@@ -7,8 +7,8 @@ import { Client } from 'lockstep-client';
 const KEYS = 10_000;
 const VALUE = 'v'.repeat(64);
 
-const [endpoint, inFlight, seconds] = process.argv.slice(2);
-const client = new Client(endpoint);
+const [endpoints, inFlight, seconds] = process.argv.slice(2);
+const client = new Client(endpoints);
 let sent = 0;
 
 async function writeUntil(endMs, latencies) {
