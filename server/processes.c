@@ -130,6 +130,21 @@ static uint64_t process_allocated_bytes(struct node_process *base)
     return data_bytes > runner_bytes ? data_bytes - runner_bytes : 0;
 }
 
+/* The state machine runs on the main thread, which is in state D while it waits for a page of a file. */
+static bool process_waits_for_disk(struct node_process *base)
+{
+    char path[32], line[64] = "";
+    snprintf(path, sizeof path, "/proc/%d/stat", (int)((struct process *)base)->handle.pid);
+    FILE *file = base->ended == CAUSE_NONE ? fopen(path, "re") : NULL;
+    if (file == NULL) return false;
+
+    (void)!fread(line, 1, sizeof line - 1, file);
+    (void)fclose(file);
+
+    const char *name_end = strrchr(line, ')');
+    return name_end != NULL && strncmp(name_end, ") D", strlen(") D")) == 0;
+}
+
 /* Map the shared memory. The seal prevents the state machine from shrinking the file, which would kill the node with
  * SIGBUS. */
 static bool process_map(struct process *process, int fd, const struct runner_setup *setup)
@@ -187,6 +202,7 @@ int processes_start(struct processes *all, const char *directory, const struct r
     *process = (struct process){.base = {.wake = process_wake,
                                          .resident_bytes = process_resident_bytes,
                                          .allocated_bytes = process_allocated_bytes,
+                                         .waits_for_disk = process_waits_for_disk,
                                          .ask_backtrace = process_ask_backtrace,
                                          .close = process_close},
                                 .file = setup->file,

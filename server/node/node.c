@@ -141,6 +141,8 @@ void node_close(struct node *node)
 {
     if (node == NULL) return;
 
+    if (node->storage != NULL) storage_tables_stop(node->storage);
+
     /* Modules use the readers, the readers use the storage, and the directory lock protects all of them. */
     node_modules_close(node);
     free(node->raft_memory);
@@ -287,6 +289,7 @@ static void step_run_machine(struct node *node)
     /* The remaining steps are slow steps, except during a dry run. */
     if (node->skips_slow_steps && node_dry_run_report(&node->apply)->number == 0) return;
     node_verification_step(&node->apply);
+    node_flushes_step(&node->apply);
     node_dry_run_step(&node->apply);
     node_versions_step(&node->apply, node_dry_run_report(&node->apply)->number != 0);
 }

@@ -122,6 +122,7 @@ struct node_options {
     /* Also take the next snapshot when the last one is this old in log time; 0 = the number of bytes alone decides. */
     uint64_t snapshot_age_ns;
     uint64_t snapshot_work_ns; /* also take the next snapshot after so much time of applying; 0 = never */
+    uint64_t memtable_bytes;   /* also take one when the memtable has this size, and flush it (DK3); 0 = never */
     uint32_t chunk_bytes;      /* size of a chunk of a snapshot, for tests; 0 = the largest size */
     uint64_t snapshot_look_ns; /* time between two checks of the newest snapshot, for tests; 0 = one hour */
 
@@ -506,6 +507,7 @@ struct node_counters {
     uint64_t machine_faults;   /* how often the state machine's process crashed or was killed (X3) */
     uint64_t state_transfers;  /* states of other members that replaced this node's state (D3) */
     uint64_t snapshots_restored, snapshots_rejected; /* own snapshots: verifications begun, and failed (N5) */
+    uint64_t write_stalls, write_stall_ns;           /* how often and how long commands waited for a flush (DK9) */
     uint32_t append_entries_inflight_max;
 };
 
@@ -527,6 +529,7 @@ struct node_status {
     struct raft_status raft;
     struct storage_status storage;
     struct runner_status runner; /* all zero while no machine runs */
+    uint64_t memtable_bytes;
     struct identity identity;
     struct node_counters counters;
     struct ring_status ring;

@@ -333,6 +333,7 @@ void channel_status_read(const struct channel *channel, struct runner_status *re
         .spools = (flags & RUNNER_SPOOLS) != 0,
         .has_runtime = (flags & RUNNER_HAS_RUNTIME) != 0,
         .has_entities = (flags & RUNNER_HAS_ENTITIES) != 0,
+        .uses_map = (flags & RUNNER_USES_MAP) != 0,
         .parked = (flags & RUNNER_PARKED) != 0,
         .at_end = (flags & RUNNER_AT_END) != 0,
         .failed = (flags & RUNNER_FAILED) != 0,

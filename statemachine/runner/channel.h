@@ -351,7 +351,8 @@ struct runner_call {
 };
 
 struct runner_status {
-    bool started, has_state_hash, spools, has_runtime, has_entities, parked, at_end, failed; /* enum runner_flag */
+    bool started, has_state_hash, spools, has_runtime, has_entities, uses_map, parked, at_end,
+        failed; /* enum runner_flag */
     raft_index applied_index;
     log_position applied_position;
     raft_index hash_index; /* the index at which both hashes were taken (H3) */

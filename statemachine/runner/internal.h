@@ -105,6 +105,8 @@ enum frozen { FROZEN_NONE, FROZEN_FREEZING, FROZEN_READY, FROZEN_WRITTEN };
 
 struct runner_tables {
     bool awaits_flush;          /* a flush has begun, and the node has not offered its result yet */
+    bool was_dropped;           /* the result of the last flush */
+    uint64_t retried_bytes;     /* of the memtable that is being flushed, if that follows a dropped flush */
     bool must_stall;            /* the memtable has reached board->stall_bytes */
     volatile bool are_changing; /* SSTables are being opened and closed; read by a signal handler */
     uint64_t file_bytes;        /* of all SSTables */

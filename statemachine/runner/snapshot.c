@@ -261,6 +261,7 @@ static const char *freeze_map(struct runner *runner)
 {
     struct state_begin *begin = &runner->frozen_info.begin;
     const bool flushes = begin->purpose == STATE_FOR_STORAGE && runner_memtable_is_flushed(runner);
+    runner->tables.retried_bytes = runner->tables.was_dropped ? map_memtable_bytes(runner->map) : 0;
     if (map_freeze(runner->map, flushes) != 0) return "out of memory while freezing the map";
 
     runner->frozen_info.map_totals = map_all_totals(runner->map);

@@ -90,7 +90,11 @@ static void runner_tables_adopt(struct runner *runner, const struct manifest *ma
     tables->are_changing = false;
     runner->env.wake(runner->env.context, RUNNER_WRITER); /* for map_collect() */
 
-    if (result != FLUSH_NONE) tables->awaits_flush = false;
+    if (result != FLUSH_NONE) {
+        tables->awaits_flush = false;
+        tables->was_dropped = result == FLUSH_DROPPED;
+    }
+
     tables->file_bytes = 0;
     for (size_t i = 0; i < manifest->count; i++) tables->file_bytes += manifest->tables[i].file_bytes;
 }
@@ -136,7 +140,10 @@ void runner_memtable_publish(struct runner *runner)
     struct channel_board *board = runner->board;
     if (!runner_stores_map(runner)) return;
 
-    const uint64_t bytes = map_memtable_bytes(runner->map);
+    /* A dropped memtable also counts while its flush is retried. Otherwise each attempt on a full disk would end the
+     * write stall, and the memory would grow without bound. */
+    const uint64_t retried_bytes = runner->tables.awaits_flush ? runner->tables.retried_bytes : 0;
+    const uint64_t bytes = map_memtable_bytes(runner->map) + retried_bytes;
     const uint64_t limit_bytes = runner->setup.memtable_bytes;
     if (bytes >= limit_bytes && board->memtable_bytes < limit_bytes) runner->unannounced++;
     atomic_store_explicit(&board->memtable_bytes, bytes, memory_order_relaxed);

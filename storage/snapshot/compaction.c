@@ -165,11 +165,14 @@ static bool compactions_step(struct storage *s, uint64_t now_ns)
     const struct table_compaction *last = t->compaction_count > 0 ? &t->compactions[t->compaction_count - 1] : NULL;
     if (now_ns >= t->retry_ns) t->output_bytes_max = UINT64_MAX;
 
+    uint64_t free_bytes, size_bytes;
+    if (s->disk->space(s->disk->context, s->directory, &free_bytes, &size_bytes) != 0) free_bytes = UINT64_MAX;
+
     pthread_mutex_lock(&s->newest_lock);
     const bool awaits_log = t->finished != NULL;
     const bool is_over =
         last != NULL && (last->progress.is_done || compaction_locate(&last->inputs, &t->newest) == t->newest.count);
-    if (!is_over) compaction_push_due(s, t->output_bytes_max);
+    if (!is_over) compaction_push_due(s, MIN(free_bytes, t->output_bytes_max));
     pthread_mutex_unlock(&s->newest_lock);
     if (awaits_log || t->compaction_count == 0) return false;
 

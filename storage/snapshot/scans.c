@@ -38,7 +38,7 @@ bool storage_tables_check_step(struct storage *s)
     return true;
 }
 
-/* --- reading ahead --- */
+/* --- reading ahead (DK15) --- */
 
 /* Open the next extent of the current visit. false = the visit is over, or the file has been compacted.
  * Every lookup reads the hash indexes, so those come first. Newer tables have the keys that were used last. */

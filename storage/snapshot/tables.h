@@ -80,7 +80,7 @@ int storage_flush_finish(struct storage *storage, const struct lsm_sums *sums, c
 
 /* Do a short step of deleting, checking, compacting or reading ahead. Returns the ns until the next step is due;
  * UINT64_MAX = when STORAGE_SNAPSHOTS is woken.
- * cache_bytes  how much to read ahead after the start; may rise from call to call */
+ * cache_bytes  how much to read ahead after the start (DK15); may rise from call to call */
 uint64_t storage_tables_work(struct storage *storage, uint64_t cache_bytes, uint64_t now_ns);
 
 #endif

@@ -318,6 +318,7 @@ bool cluster_start(struct cluster *cluster, unsigned i)
         .ring_bytes = ring_bytes,
         .journal_bytes = 4 * ring_bytes,
         .map_bytes = 1 << 30,
+        .memtable_bytes = cluster->options.memtable_bytes,
         .snapshot_work_ns = cluster->options.snapshot_work_ns,
         .snapshot_after_bytes = cluster->options.snapshot_after_bytes,
         .snapshot_look_ns = cluster->options.snapshot_look_ns,

@@ -12,6 +12,7 @@
 #include "kit/sim/host/sim_net.h"
 
 enum { CLUSTER_NODES_MAX = 8 };
+enum { CLUSTER_PAIRS = 200 }; /* a machine on the map keeps a pair for each of this many last positions */
 #define CLUSTER_MS          UINT64_C(1000000)
 #define CLUSTER_WAKE_NS_MAX UINT64_C(2000) /* from a wake-up until the thread works */
 
@@ -45,6 +46,7 @@ struct cluster_options {
     uint32_t event_padding_bytes;     /* each command has two events: "rules" with a byte, and "padding" */
     uint64_t snapshot_after_bytes;    /* 0 = the log is kept */
     uint64_t snapshot_work_ns;        /* 0 = the time of applying causes no snapshot */
+    uint64_t memtable_bytes;          /* not 0: the machine also keeps pairs in the map, and checks them */
     uint32_t snapshot_padding_bytes;  /* incompressible bytes in each snapshot */
     uint32_t chunk_bytes;             /* of snapshots; 0 = 256 */
     uint64_t command_ns;              /* how long the machine needs for a command */

@@ -6,6 +6,7 @@
 #include <pthread.h>
 #include <semaphore.h>
 
+#include "statemachine/host_map.h"
 #include "tests/support/cluster.h"
 #include "kit/sim/host/sim_host.h"
 
@@ -17,6 +18,7 @@ struct replica {
     struct member *member;
     struct replica *next; /* of the member's open replicas */
     const struct node_process *process;
+    struct lockstep_map *map; /* NULL without options.memtable_bytes */
     enum cluster_version rules;
     uint64_t hash_skew, reply_skew;
     uint32_t *numbers;

@@ -75,7 +75,6 @@ static int machine_misbehave(struct member *m, enum machine_call call)
 
 static int machine_open(const struct lockstep_host *host, void **ret_machine)
 {
-    (void)host;
     struct member *m = (struct member *)sim_host_working;
     if (machine_misbehave(m, CALL_OPEN) != 0) return -1;
     const struct channel_board *board = sim_process_self()->memory;
@@ -85,6 +84,7 @@ static int machine_open(const struct lockstep_host *host, void **ret_machine)
     *replica = (struct replica){.member = m,
                                 .next = m->open,
                                 .process = sim_process_self(),
+                                .map = host->map,
                                 .rules = version <= CLUSTER_V3 ? version : CLUSTER_V1};
     *ret_machine = m->open = replica;
     return 0;
@@ -120,6 +120,44 @@ static void remember(struct replica *replica, uint32_t number)
         lk_assert(replica->numbers != NULL);
     }
     replica->numbers[replica->count++] = number;
+}
+
+/* --- the pairs: the key is a position, and the value begins with the number at that position --- */
+
+enum { PAIR_VALUE_WORDS = 32 };
+
+static void pair_check(const struct replica *replica, log_position position)
+{
+    const struct lockstep_bytes value =
+        replica->map->get(replica->map, 0, (struct lockstep_bytes){&position, sizeof position});
+    lk_assert(value.at != NULL);
+    lk_assert(memcmp(value.at, &replica->numbers[position - 1], sizeof *replica->numbers) == 0);
+}
+
+static void pairs_check(const struct replica *replica)
+{
+    const uint64_t count = MIN(replica->count, CLUSTER_PAIRS);
+    for (uint64_t age = 0; age < count; age++) pair_check(replica, replica->count - age);
+    lk_assert(replica->map->count(replica->map, 0, &(struct lockstep_range){0}) == count);
+}
+
+/* Remember the number at the next position. On the map, its pair takes the place of the oldest pair. */
+static void advance(struct replica *replica, uint32_t number)
+{
+    struct lockstep_map *map = replica->map;
+    remember(replica, number);
+    if (map == NULL) return;
+
+    if (replica->count > CLUSTER_PAIRS) {
+        const log_position oldest = replica->count - CLUSTER_PAIRS;
+        pair_check(replica, oldest);
+        (void)map->remove(map, 0, (struct lockstep_bytes){&oldest, sizeof oldest});
+    }
+
+    const uint32_t value[PAIR_VALUE_WORDS] = {number};
+    (void)map->put(map, 0, (struct lockstep_bytes){&replica->count, sizeof replica->count},
+                   (struct lockstep_bytes){value, sizeof value});
+    (void)map->commit(map);
 }
 
 struct cluster_timer *cluster_timer(struct cluster *cluster)
@@ -171,8 +209,8 @@ static int machine_apply(void *machine, struct lockstep_batch *batch, struct loc
         int rc = meaning == CLUSTER_FAULTY ? machine_misbehave(m, CALL_APPLY) : 0;
         if (rc != 0) return rc;
         lk_assert(command->position > replica->count);
-        while (replica->count + 1 < command->position) remember(replica, CLUSTER_NOTHING);
-        remember(replica, (uint32_t)number | (uint32_t)replica->rules << RULES_SHIFT);
+        while (replica->count + 1 < command->position) advance(replica, CLUSTER_NOTHING);
+        advance(replica, (uint32_t)number | (uint32_t)replica->rules << RULES_SHIFT);
         lk_assert(command->time_ns >= replica->time_ns); /* machine.h: log time falls only at a rewind's tick */
         replica->time_ns = command->time_ns;
         strcpy(replica->client, command->client);
@@ -299,12 +337,14 @@ static int machine_restore(void *machine, struct lockstep_reader *reader)
         remember(machine, number);
         held = 0;
     } while (count > 0);
+    if (((struct replica *)machine)->map != NULL) pairs_check(machine);
     return held == 0 ? 0 : -1;
 }
 
 void cluster_versions_make(struct cluster *cluster)
 {
     static const char *const texts[CLUSTER_VERSIONS] = {NULL, "1", "2", "3", "1-mended"};
+    static const struct lockstep_runtime on_map = {.size = sizeof on_map, .uses_map = 1};
     static char long_file[40000]; /* travels in two chunks */
     memset(long_file, '2', sizeof long_file - 1);
     for (enum cluster_version version = CLUSTER_V1; version < CLUSTER_VERSIONS; version++) {
@@ -324,6 +364,7 @@ void cluster_versions_make(struct cluster *cluster)
         table->snapshot_write = spools ? machine_snapshot_spool : machine_snapshot_write;
         table->snapshot_end = spools ? NULL : machine_snapshot_end;
         table->restore = machine_restore;
+        if (cluster->options.memtable_bytes != 0) table->runtime = &on_map;
         cluster->files[version] = sim_plugin_file(version == CLUSTER_V2 ? long_file : texts[version], table);
     }
 }

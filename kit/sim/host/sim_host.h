@@ -46,6 +46,8 @@ struct sim_host {
     struct sim_process *processes;
     /* The state machine of the version with this id, for a process that starts now. The driver sets this function. */
     const struct lockstep_machine *(*load)(struct sim_host *host, const struct version_id *id);
+    uint64_t map_faults; /* processes that have exited because their map failed */
+    bool has_cold_cache; /* the state machines appear to wait for the disk */
     bool cannot_map_log; /* the host's machines get copies of all entries (J9) */
 
     struct sim_slowness slow;       /* the driver may change it at any time */

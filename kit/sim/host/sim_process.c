@@ -21,6 +21,7 @@ struct sim_process {
     struct sim_host *host;
     struct sim_process *next;
     const char *directory;
+    char state_directory[64];
     struct runner *runner;
     bool hangs[RUNNER_THREADS];
     enum runner_thread thread; /* the thread that works */
@@ -113,13 +114,23 @@ static const uint8_t *env_log_at(void *context, uint64_t offset)
     return (const uint8_t *)(uintptr_t)offset; /* see kv_offset_of() */
 }
 
+static void env_map_failed(void *context)
+{
+    ((struct sim_process *)context)->host->map_faults++;
+    sim_process_crash();
+}
+
 static void process_load(struct sim_process *process)
 {
+    snprintf(process->state_directory, sizeof process->state_directory, "%s/" MANIFEST_DIRECTORY, process->directory);
     const struct runner_env env = {.context = process,
                                    .wake_node = env_wake_node,
                                    .wake = sim_env_wake,
                                    .wait = env_wait,
                                    .now_ns = env_spent_ns,
+                                   .disk = sim_disk(process->host->disk),
+                                   .state_directory = process->state_directory,
+                                   .exit = env_map_failed,
                                    .log_at = process->host->cannot_map_log ? NULL : env_log_at};
 
     /* Read the file even though the code is already loaded, so that a missing or corrupt plugin fails the start. */
@@ -175,6 +186,11 @@ static uint64_t sim_process_resident_bytes(struct node_process *face)
     return 0;
 }
 
+static bool sim_process_waits_for_disk(struct node_process *face)
+{
+    return ((struct sim_process *)face)->host->has_cold_cache;
+}
+
 static void sim_process_on_close(struct node_process *face)
 {
     struct sim_process *process = (struct sim_process *)face, **link = &process->host->processes;
@@ -199,6 +215,7 @@ int sim_process_start(void *context, const char *directory, const struct runner_
                  .wake = sim_process_on_wake,
                  .resident_bytes = sim_process_resident_bytes,
                  .allocated_bytes = sim_process_resident_bytes,
+                 .waits_for_disk = sim_process_waits_for_disk,
                  .close = sim_process_on_close},
         .host = host,
         .next = host->processes,

@@ -199,6 +199,26 @@ static void machine_metrics(const struct api *api, struct buffer *to)
     gauge(to, "format_level", "The format level that the cluster currently writes.", s->format_level);
 }
 
+static void sstable_metrics(const struct node_status *s, struct buffer *to)
+{
+    const struct storage_tables_status *tables = &s->storage.tables;
+    gauge(to, "memtable_bytes", "Memory of the changes that the next flush will write to an SSTable.",
+          s->memtable_bytes);
+    gauge(to, "sstables", "SSTables that hold the latest snapshot's state. Flushes wait at 32.", tables->count);
+    gauge(to, "sstable_bytes", "Size of all complete SSTables on disk, including those kept for transfers and backups.",
+          tables->disk_bytes);
+
+    counter(to, "memtable_flushes_total", "Memtables written to SSTables.", tables->flushes);
+    counter(to, "memtable_flushed_bytes_total", "Bytes of SSTables written by flushes.", tables->flushed_bytes);
+    counter(to, "compactions_total", "Compactions of SSTables completed.", tables->compactions);
+    counter(to, "compacted_bytes_total", "Bytes of SSTables written by compactions.", tables->compacted_bytes);
+
+    counter(to, "write_stalls_total", "Times that commands had to wait for a memtable flush.",
+            s->counters.write_stalls);
+    metric_seconds(to, "counter", "write_stall_seconds_total", "Time for which commands waited for memtable flushes.",
+                   s->counters.write_stall_ns);
+}
+
 /* Write the HELP and TYPE lines of an application metric. By Prometheus convention, a name that ends in _total is a
  * counter. */
 static void app_metric_head(struct buffer *to, const char *name)
@@ -619,6 +639,7 @@ void api_metrics_write(struct api *api, struct buffer *to)
     backup_metrics(overview->backups, to);
     node_metrics(api, to);
     machine_metrics(api, to);
+    sstable_metrics(&api->status, to);
     app_metrics(api, to);
     name_metrics(node_options_of(api->node), to);
     ring_metrics(api, to);

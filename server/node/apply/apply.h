@@ -29,6 +29,8 @@ struct apply {
     uint64_t disputed_ns;   /* reports.c, D7: since when states differ without a majority; 0 = they do not */
     bool has_member_news;   /* a report or a configuration has come since handover.c last compared the members */
     bool holds_commands;    /* handover.c: this leader takes no commands, because it is about to hand over */
+    bool delays_flushes;    /* flushes.c: no snapshot may begin until compaction has caught up (DK9) */
+    bool awaits_tables;     /* flushes.c: an SSTable is corrupt, and a member can replace the state (DK30) */
 
     /* The layers above set these fields. */
     struct skip_promise skip_promise; /* skip_promises.c: this node's own promise */
@@ -46,6 +48,7 @@ struct apply {
     struct node_children *children;
     struct node_divergence *divergence;
     struct node_dry_run *dry_run;
+    struct node_flushes *flushes;
     struct node_handover *handover;
     struct node_install *install;
     struct node_lag *lag;
@@ -62,15 +65,15 @@ struct apply {
 
 NODE_MODULE_TYPE(apply);
 extern const struct apply_module node_answers_module, node_children_module, node_divergence_module, node_dry_run_module,
-    node_handover_module, node_install_module, node_lag_module, node_machine_module, node_machine_changes_module,
-    node_progress_module, node_replays_module, node_reports_module, node_snapshots_module, node_verification_module,
-    node_versions_module, node_watchdog_module;
+    node_flushes_module, node_handover_module, node_install_module, node_lag_module, node_machine_module,
+    node_machine_changes_module, node_progress_module, node_replays_module, node_reports_module, node_snapshots_module,
+    node_verification_module, node_versions_module, node_watchdog_module;
 
 /* The work of these modules in each loop iteration; node.c has the order. */
 typedef void apply_step(struct apply *apply);
 apply_step node_install_step, node_snapshots_step, node_children_step, node_answers_step, node_replays_step,
     node_machine_step, node_divergence_step, node_verification_step, node_dry_run_step, node_lag_step,
-    node_commit_history_step, node_watchdog_step;
+    node_commit_history_step, node_flushes_step, node_watchdog_step;
 void node_handover_step(struct apply *apply, bool commands_wait);
 void node_versions_step(struct apply *apply, bool upgrade_runs);
 
@@ -86,6 +89,13 @@ static inline bool node_state_differs(const struct apply *apply)
 static inline bool node_machine_is_late(const struct apply *apply)
 {
     return apply->lag_ns > apply->options.election_timeout_ns;
+}
+
+/* The size at which a memtable is flushed; 0 = never. Commands wait at MEMTABLES_PER_STALL times that size (DK9). */
+enum { MEMTABLES_PER_STALL = 2 };
+static inline uint64_t node_memtable_bytes(const struct apply *apply)
+{
+    return apply->options.snapshot_after_bytes != 0 ? apply->options.memtable_bytes : 0;
 }
 
 /* --- answers.c: queries on their way to the state machine, and the state machine's answers on their way back. */
@@ -155,6 +165,16 @@ enum memory_fault {
     MEMORY_FAULT_COMMAND, /* either of these, although memory was plentiful before the command */
 };
 
+/* The SSTables under a child's memtable. */
+struct child_tables {
+    struct manifest manifest, previous; /* pinned: the newest offer, and the one that the runner may still read */
+    uint64_t offers, stall_bytes;       /* as on the board */
+    uint64_t changes;                   /* the storage's count when the manifests were last compared */
+    uint64_t flush_generation;          /* of the flush whose result the runner awaits; 0 = none */
+    uint64_t dropped_ns;                /* when the last flush was dropped; 0 = it came into force */
+    bool is_superseded;                 /* the manifest in force holds other pairs */
+};
+
 /* The owner may read these fields, and change plan.applies, marked_ns and writes_history. */
 struct child {
     struct child_plan plan;
@@ -168,6 +188,7 @@ struct child {
     struct node_process *process; /* NULL: the snapshot or the version's file is not here yet */
     struct channel channel;       /* valid with `process` */
     struct runner_status status;  /* as of this iteration */
+    struct child_tables tables;
 
     uint64_t stuck_ns;            /* for how long the runner has had work and made no progress (X9) */
     uint64_t start_ns;            /* how long the child needed to start */
@@ -181,6 +202,7 @@ struct child {
     enum memory_fault memory_fault;
     struct backtrace backtrace;
     bool has_unreadable_log;          /* established by the node, whereas `fault` may be a claim of the child */
+    bool has_unreadable_table;        /* an SSTable is to blame, rather than the call that has failed */
     char why[CHANNEL_TEXT_BYTES_MAX]; /* the fault with its details, as half a sentence */
 };
 
@@ -192,6 +214,18 @@ static inline bool child_has_ended(const struct child *child)
 static inline bool child_runs(const struct child *child)
 {
     return child != NULL && child->status.started && !child_has_ended(child);
+}
+
+/* Whether the child has overwritten the memory that it shares with the node, as opposed to its own memtable. */
+static inline bool child_has_broken_channel(const struct child *child)
+{
+    return child->fault.cause == CAUSE_GARBAGE && child->fault.call != CALL_SNAPSHOT;
+}
+
+/* Whether the child's commands wait for a flush (DK9). */
+static inline bool child_is_stalled(const struct child *child)
+{
+    return child_runs(child) && child->tables.stall_bytes != 0 && child->channel.board->stalled;
 }
 
 /* Whether the child has failed through the state machine's fault, rather than, for example, the OOM killer's. */
@@ -222,6 +256,10 @@ void child_answer_from(struct child *child, log_position first);
 void child_answers_release(struct child *child);
 /* Ask a running child for a snapshot, unless a more urgent request is open. */
 void child_want_state(struct child *child, enum state_purpose purpose);
+/* Let a child with a process begin no entry while its memtable has this size; 0 = no limit. */
+void child_stall_at(struct child *child, uint64_t bytes);
+/* End the child because one of its SSTables cannot be read. */
+void node_child_lose_tables(struct apply *apply, struct child *child);
 /* Whether snapshot_write() has written nothing for runner.call_timeout (X9). */
 bool node_child_writes_slowly(const struct apply *apply, const struct child *child);
 /* Whether this child's version has failed twice in snapshot calls (X8). */
@@ -231,6 +269,14 @@ bool node_snapshot_lacked_memory(const struct apply *apply);
 
 /* Read snapshots and old entries from the disk into the children's inboxes. Thread: NODE_MACHINE. */
 void node_children_work(struct apply *apply);
+
+/* --- manifests.c: the SSTables of each child. Only children.c calls these functions. */
+/* Show the process child->tables.manifest, before it restores its snapshot. */
+void child_tables_start(struct child *child);
+/* Keep the child's manifest up to date. With is_flush_over, also tell the runner whether its flush is in force. Returns
+ * what the runner was told; FLUSH_NONE = nothing yet. */
+enum flush_result child_tables_step(struct apply *apply, struct child *child, bool is_flush_over);
+void child_tables_release(struct apply *apply, struct child *child);
 
 /* --- divergence.c: stops a replica whose hashes differ from those of a majority, and keeps the evidence (D2, D4).
  * Thread: loop, except node_evidence_open(). */
@@ -490,6 +536,9 @@ bool node_verification_is_awaited(const struct apply *apply);
 /* Whether the state machine must apply no command while it writes its next snapshot. */
 bool node_verification_needs_pause(const struct apply *apply);
 
+/* Whether the state machine's last snapshot was incomplete or wrong. */
+bool node_verification_has_failed(const struct apply *apply);
+
 /* A defect that verification has found in the snapshots of the active version. */
 enum snapshot_flaw {
     FLAW_NONE,
@@ -607,6 +656,8 @@ bool node_snapshots_healing(const struct apply *apply);
 bool node_machine_may_snapshot(const struct apply *apply);
 /* Ask the state machine for a snapshot. false = the state machine cannot take one now, or one is under way. */
 bool node_snapshot_want(struct apply *apply);
+/* The same without any condition, except that the state machine runs. */
+void node_snapshot_request(struct apply *apply);
 /* Tell the machine whether it may take a snapshot. Returns true if this leader should append a marker (N1).
  * kept_bytes  BK6: backups need this many more bytes of the log */
 bool node_snapshots_plan(struct apply *apply, uint64_t kept_bytes);
@@ -615,7 +666,10 @@ bool node_snapshots_busy(const struct apply *apply);
 
 /* The state machine has begun a snapshot for the disk. The caller puts the further records into *ret_sink and wakes
  * NODE_SNAPSHOTS; NULL = the snapshot is not wanted. false = ask again in a later iteration. */
-bool node_snapshots_begin(struct apply *apply, const struct state_begin *begin, struct mailbox **ret_sink);
+bool node_snapshots_begin(struct apply *apply, const struct state_begin *begin, const struct child_tables *tables,
+                          struct mailbox **ret_sink);
+/* The generation of the last flush whose records were malformed, or did not add up (DK4); 0 = none. */
+uint64_t node_flush_rejected(const struct apply *apply);
 /* The rest of that snapshot will not come. */
 void node_snapshots_abort(struct apply *apply);
 

@@ -72,7 +72,8 @@ struct child_private {
     struct mailbox *sink;            /* NULL: the bytes are dropped */
     struct child_private *successor; /* the child to which `sink` belongs; NULL = the sink belongs to snapshots.c */
 
-    /* These fields belong to the job while one runs. A JOB_HEAD also fills child.base and child.configuration. */
+    /* These fields belong to the job while one runs. A JOB_HEAD also fills child.base, child.configuration and
+     * child.tables.manifest. */
     bool job_ran;
     int error;
     struct storage_content *content; /* NULL: the whole snapshot has been sent */
@@ -108,8 +109,12 @@ static int job_head(struct apply *apply, struct child_private *c)
     static const enum storage_which files[] = {[CHILD_FROM_NEWEST] = STORAGE_SNAPSHOT_NEWEST,
                                                [CHILD_FROM_INCOMING] = STORAGE_SNAPSHOT_INCOMING,
                                                [CHILD_FROM_WRITTEN] = STORAGE_SNAPSHOT_WRITTEN};
-    int rc = storage_content_open(apply->machine_reader, files[c->child.plan.source], &c->content);
+    const enum storage_which which = files[c->child.plan.source];
+    int rc = storage_content_open(apply->machine_reader, which, &c->content);
     if (rc == 0) rc = storage_content_read(c->content, c->head, sizeof c->head, &c->head_bytes);
+    if (rc == 0)
+        rc =
+            storage_manifest_of(apply->storage, which, storage_content_snapshot(c->content), &c->child.tables.manifest);
     if (rc != 0) return rc;
 
     return runner_snapshot_peek(c->head, c->head_bytes, apply->options.plugin->name, &c->child.base,
@@ -223,6 +228,13 @@ static void child_entry_unreadable(struct apply *apply, struct child *child, raf
     child_give_up(apply, child, CAUSE_LOG, error, entry);
 }
 
+void node_child_lose_tables(struct apply *apply, struct child *child)
+{
+    child_give_up(apply, child, CAUSE_STATE, LOCKSTEP_EIO, "");
+    child->has_unreadable_table = true;
+    snprintf(child->why, sizeof child->why, "an SSTable in " MANIFEST_DIRECTORY "/ cannot be read");
+}
+
 /* Verifies the mapped entries again. The child reads them in data.mdb, where an entry can become corrupt after the
  * first check (J9). If so, ends the child and returns false. No job may be running. */
 static bool child_range_check(struct apply *apply, struct child_private *c)
@@ -328,6 +340,7 @@ bool node_snapshot_lacked_memory(const struct apply *apply)
 bool child_is_blamed(const struct child *child)
 {
     enum fault_cause cause = child->fault.cause;
+    if (child->has_unreadable_table) return false;
     if (cause == CAUSE_SIGNAL) return child->fault.detail != SIGKILL;
     return cause != CAUSE_NONE && cause != CAUSE_PROCESS && cause != CAUSE_FILE && cause != CAUSE_OUTDATED;
 }
@@ -389,7 +402,7 @@ static void child_poll_status(const struct apply *apply, struct child_private *c
 
     /* A runner that is legitimately waiting, for example for space for its answers, is not stuck. */
     bool may_run = now->started && !now->parked && !now->at_end && board->answers.wanted == 0 && paused_index == 0;
-    bool has_input = has_work && may_run;
+    bool has_input = has_work && may_run && !child_is_stalled(child);
     bool moved = now->call.number != before.call.number || now->commands != before.commands ||
                  now->applied_index != before.applied_index;
     bool is_stuck = !moved && (has_input || now->call.kind != CALL_NONE);
@@ -409,6 +422,9 @@ static bool child_orders_are_intact(const struct child_private *c)
 {
     const struct child *child = &c->child;
     const struct channel_board *board = child->channel.board;
+    const struct child_tables *tables = &child->tables;
+    if (board->stall_bytes != tables->stall_bytes || board->manifest_offered != tables->offers) return false;
+
     return board->answer_from == child->plan.answer_from && board->end_index == child->end.index &&
            board->end_position == child->end.position && board->copied_index == c->copied_index;
 }
@@ -462,6 +478,10 @@ static void child_detect_fault(struct apply *apply, struct child_private *c, boo
             "the state machine is a shard; write allow_shards = true into this node's file, and restart this node");
     } else if (child_fault_is_excused(apply, c, is_idle)) {
         return;
+    } else if (child->status.failed && channel->board->corrupt_table != 0 && child->tables.manifest.count != 0) {
+        /* The claim clears the command, but only the node's own check condemns the file (DK30). */
+        storage_tables_suspect(apply->storage, channel->board->corrupt_table);
+        node_child_lose_tables(apply, child);
     } else if (child->status.failed) {
         char why[CHANNEL_TEXT_BYTES_MAX];
         text_printable(why, sizeof why, channel->board->why, strnlen(channel->board->why, sizeof why));
@@ -519,6 +539,14 @@ void child_want_state(struct child *child, enum state_purpose purpose)
     child->process->wake(child->process, RUNNER_MACHINE);
 }
 
+void child_stall_at(struct child *child, uint64_t bytes)
+{
+    if (child->tables.stall_bytes == bytes) return;
+
+    child->channel.board->stall_bytes = child->tables.stall_bytes = bytes;
+    child->process->wake(child->process, RUNNER_MACHINE);
+}
+
 static enum state_purpose successor_purpose(const struct child_private *successor)
 {
     return successor->child.plan.is_dry_run ? STATE_FOR_DRY_RUN : STATE_FOR_SUCCESSOR;
@@ -552,10 +580,20 @@ static bool stream_begin(struct apply *apply, struct child_private *c, const str
     /* X1: a child cannot be ahead of the entries that it has received, and a dry run stores nothing. */
     c->child.channel.state.broken |=
         begin.base.index > c->child.granted || (c->child.plan.is_dry_run && begin.purpose < STATE_FOR_DRY_RUN);
+
+    /* Only a snapshot for the disk can be a flush, and the next snapshot waits for its result. */
+    struct child_tables *tables = &c->child.tables;
+    c->child.channel.state.broken |=
+        tables->flush_generation != 0 || (begin.flushes && begin.purpose != STATE_FOR_STORAGE);
     if (c->child.channel.state.broken) return false;
 
     /* The receiver is either the disk, or a child that is waiting for this child's state. */
-    if (begin.purpose < STATE_FOR_DRY_RUN && !node_snapshots_begin(apply, &begin, &c->sink)) return false;
+    if (begin.flushes) tables->flush_generation = storage_generation_new(apply->storage);
+    if (begin.purpose < STATE_FOR_DRY_RUN && !node_snapshots_begin(apply, &begin, tables, &c->sink)) {
+        tables->flush_generation = 0;
+        return false;
+    }
+
     for (unsigned i = 0; i < NODE_CHILDREN_MAX; i++) {
         struct child_private *successor = apply->children->of[i];
         if (successor == NULL || successor->child.plan.parent != &c->child) continue;
@@ -565,6 +603,11 @@ static bool stream_begin(struct apply *apply, struct child_private *c, const str
         c->sink = &successor->child.channel.inbox;
         successor->child.base = begin.base;
         successor->child.granted = successor->given = begin.base.index;
+
+        /* The snapshot brings only the memtable, and the successor opens the same SSTables (DK13). */
+        if (c->child.status.uses_map)
+            storage_manifest_replace(apply->storage, &successor->child.tables.manifest, &tables->manifest);
+        child_tables_start(&successor->child);
     }
 
     c->streaming = (enum state_purpose)begin.purpose;
@@ -579,8 +622,10 @@ static bool stream_begin(struct apply *apply, struct child_private *c, const str
 static bool stream_forward(struct apply *apply, struct child_private *c, const struct mailbox_record *record)
 {
     struct child *successor = c->successor != NULL ? &c->successor->child : NULL;
-    c->child.channel.state.broken =
-        record->count > CHANNEL_STATE_BYTES_MAX || record->type < RECORD_STATE || record->type > RECORD_STATE_ABORT;
+    const bool is_flush = c->child.tables.flush_generation != 0;
+    const bool has_bytes = record->type == RECORD_STATE || (is_flush && record->type == RECORD_MEMTABLE);
+    const bool is_last = record->type == RECORD_STATE_END || record->type == RECORD_STATE_ABORT;
+    c->child.channel.state.broken = record->count > CHANNEL_STATE_BYTES_MAX || (!has_bytes && !is_last);
     if (c->child.channel.state.broken) return false;
 
     bool fits = c->sink == NULL || mailbox_put(c->sink, record->type, record->bytes, record->count);
@@ -590,7 +635,7 @@ static bool stream_forward(struct apply *apply, struct child_private *c, const s
     if (successor != NULL && (!fits || record->type == RECORD_STATE_END || successor->channel.board->state_ready))
         child_state_ready(successor);
     if (successor != NULL && fits) successor->state_bytes += record->count;
-    if (!fits || record->type == RECORD_STATE) return fits;
+    if (!fits || has_bytes) return fits;
 
     /* This was the last record, which either completes or aborts the snapshot. */
     char reason[CHANNEL_TEXT_BYTES_MAX / 2], details[CHANNEL_TEXT_BYTES_MAX];
@@ -601,7 +646,7 @@ static bool stream_forward(struct apply *apply, struct child_private *c, const s
     if (successor != NULL) successor->plan.parent = NULL;
 
     if (record->type == RECORD_STATE_END) {
-        c->has_written = true;
+        c->has_written |= !is_flush; /* a flush is still to be checked */
         apply->children->snapshot_lacked_memory = false;
     }
 
@@ -637,6 +682,25 @@ static void child_stream(struct apply *apply, struct child_private *c)
 
     if (bytes > 0 && mailbox_release(state)) c->child.process->wake(c->child.process, RUNNER_WRITER);
     if (bytes >= ITERATION_BYTES_MAX) node_wake(apply, NODE_LOOP);
+}
+
+/* Passes on the results of flushes and compactions. */
+static void child_follow_tables(struct apply *apply, struct child_private *c)
+{
+    struct child *child = &c->child;
+    const uint64_t generation = child->tables.flush_generation;
+    if (generation == 0 && child->tables.manifest.count == 0) return;
+
+    /* A successor does not wait for the disk. The runner then keeps its memtable, which is always safe. */
+    const bool is_streamed = generation != 0 && c->streaming == STATE_UNWANTED;
+    const bool is_over = is_streamed && (!node_snapshots_busy(apply) || c->wanted == STATE_FOR_SUCCESSOR);
+
+    if (is_over && node_flush_rejected(apply) == generation)
+        child_blame(apply, child, (struct machine_fault){CALL_SNAPSHOT, CAUSE_GARBAGE, 0},
+                    "the map in memory is corrupt: a state machine must not write to the bytes that lockstep_get() and "
+                    "lockstep_next() return");
+    else if (child_tables_step(apply, child, is_over) == FLUSH_STORED)
+        c->has_written = true;
 }
 
 /* --- starting and feeding ------------------------------------------------------------------------------------- */
@@ -735,6 +799,7 @@ static void child_spawn(struct apply *apply, struct child_private *c, const stru
         .converts = !verifies && !version_same(writer, file),
         .first_position = child->plan.is_dry_run ? 0 : child->start.position,
         .snapshot_after_bytes = o->snapshot_after_bytes,
+        .memtable_bytes = node_memtable_bytes(apply),
         .log_bytes_max = o->map_bytes / NODE_MAP_PER_LOG,
         .snapshot_age_ns = o->snapshot_age_ns,
         .snapshot_index = saves_replay ? before : 0,
@@ -770,6 +835,7 @@ static void child_spawn(struct apply *apply, struct child_private *c, const stru
     child->channel = channel_at(child->process->memory, &setup);
     child_answer_from(child, child->plan.answer_from);
     child_set_end(apply, child);
+    child_tables_start(child);
 
     /* JOB_HEAD has already consumed the first bytes of the snapshot. */
     if (c->content != NULL) (void)mailbox_put(&child->channel.inbox, RECORD_STATE, c->head, c->head_bytes);
@@ -934,13 +1000,14 @@ static void child_follow_machine_changes(struct apply *apply, struct child_priva
 
 /* --- the module ------------------------------------------------------------------------------------------------- */
 
-static void child_free(struct child_private **place)
+static void child_free(struct apply *apply, struct child_private **place)
 {
     struct child_private *c = *place;
     if (c == NULL) return;
 
     if (c->child.process != NULL) c->child.process->close(c->child.process);
     storage_content_close(c->content);
+    child_tables_release(apply, &c->child);
     storage_read_end(c->reader);
     free(c->skips);
     free(c);
@@ -983,7 +1050,7 @@ void node_children_step(struct apply *apply)
         if (c == NULL) continue;
 
         bool is_idle = atomic_load_explicit(&all->jobs[i], memory_order_acquire) == JOB_NONE;
-        if (c->closed && is_idle) child_free(&all->of[i]);
+        if (c->closed && is_idle) child_free(apply, &all->of[i]);
         if (all->of[i] == NULL || c->closed || child_has_ended(&c->child)) continue;
 
         child_follow_machine_changes(apply, c);
@@ -996,6 +1063,7 @@ void node_children_step(struct apply *apply)
             child_log_lines(apply, &c->child);
             child_stream(apply, c);
             child_detect_fault(apply, c, had_started, is_idle);
+            if (!child_has_ended(&c->child)) child_follow_tables(apply, c);
         }
 
         enum child_job job = is_idle ? child_advance(apply, c) : JOB_NONE;
@@ -1089,7 +1157,7 @@ static void children_status(const struct apply *apply, struct node_status *ret)
 
 static void children_close(struct apply *apply)
 {
-    for (unsigned i = 0; i < NODE_CHILDREN_MAX; i++) child_free(&apply->children->of[i]);
+    for (unsigned i = 0; i < NODE_CHILDREN_MAX; i++) child_free(apply, &apply->children->of[i]);
 }
 
 const struct apply_module node_children_module = {NODE_STATE(children), .close = children_close,

@@ -40,6 +40,7 @@ struct node_dry_run {
     struct machine_version version; /* of the candidate, once it has passed */
     raft_index compared; /* all answers up to this entry are compared; UINT64_MAX = up to the dry run's end */
     uint64_t commands, differences;
+    log_position next_position;      /* of the first command that is not compared yet */
     char lines[DRY_RUN_LINES_BYTES]; /* the differences that nobody has been told yet, as far as they fit */
 };
 
@@ -102,7 +103,7 @@ static void dry_run_start(struct apply *apply)
 {
     struct node_dry_run *t = apply->dry_run;
     const struct runner_status *running = node_machine_status(apply);
-    struct child_plan plan = {.is_dry_run = true, .applies = t->is_try, .end = t->end};
+    struct child_plan plan = {.is_dry_run = true, .applies = t->is_try, .end = t->end, .answer_from = t->next_position};
 
     /* The upgrade will need a snapshot of the running state machine, so a dry run without that snapshot would prove
      * less. But a state machine that fails at a command may never take that snapshot, so then the newest snapshot must
@@ -287,6 +288,7 @@ static void dry_run_compare(struct apply *apply)
            channel_peek_answer(&b->channel, &newer)) {
         bytes += DRY_RUN_ANSWER_BYTES_MIN + old.reply.body_bytes;
         t->commands++;
+        t->next_position = old.position + 1;
         if (!dry_run_replies_equal(&old, &newer)) dry_run_note_difference(apply, &old, &newer);
         mailbox_pass(&a->channel.answers);
         mailbox_pass(&b->channel.answers);
@@ -333,6 +335,24 @@ static void dry_run_child_ended(struct apply *apply, const struct child *child)
         dry_run_fail(apply, prefix, child->why);
 }
 
+/* A dry run never flushes. So `machine try` starts again from a newer snapshot when its memtable has grown too large,
+ * or when the flushes have compacted the log that it needs (DK31). */
+static void dry_run_renew_try(struct apply *apply)
+{
+    struct node_dry_run *t = apply->dry_run;
+    const uint64_t bytes_max = MEMTABLES_PER_STALL * node_memtable_bytes(apply);
+    if (!t->is_try || t->report.state != DRY_RUN_PASSED || bytes_max == 0 || !t->active->status.uses_map) return;
+
+    const bool is_large = t->active->channel.board->memtable_bytes >= bytes_max;
+    const bool is_outdated = t->active->fault.cause == CAUSE_OUTDATED || t->candidate->fault.cause == CAUSE_OUTDATED;
+    if ((!is_large && !is_outdated) || node_snapshot_index(apply) <= t->active->base.index) return;
+    if (child_is_blamed(t->candidate)) return;
+
+    dry_run_close_children(apply);
+    t->report.state = DRY_RUN_RUNS;
+    t->starts = 0;
+}
+
 /* A member runs the dry run that its leader reports. That dry run takes precedence over `machine try`. */
 static void dry_run_follow_leader(struct apply *apply)
 {
@@ -351,6 +371,7 @@ void node_dry_run_step(struct apply *apply)
 {
     struct node_dry_run *t = apply->dry_run;
     if (!t->is_own) dry_run_follow_leader(apply);
+    dry_run_renew_try(apply);
     if (t->report.number != 0 && t->report.state == DRY_RUN_RUNS && t->candidate == NULL) dry_run_start(apply);
 
     if (child_has_ended(t->candidate)) dry_run_child_ended(apply, t->candidate);
@@ -365,6 +386,7 @@ void node_dry_run_step(struct apply *apply)
     if (!child_runs(t->candidate) || (t->is_try && !child_runs(t->active))) return;
     if (t->is_try && t->active->base.index != t->candidate->base.index) {
         dry_run_close_children(apply); /* a new snapshot came between the two starts */
+        t->starts = 0;
         return;
     }
 

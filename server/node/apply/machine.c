@@ -48,7 +48,7 @@ void node_machine_end(struct apply *apply)
     struct node_machine *m = apply->machine;
     struct runner_status status;
 
-    if (m->child != NULL && m->child->process != NULL && m->child->fault.cause != CAUSE_GARBAGE) {
+    if (m->child != NULL && m->child->process != NULL && !child_has_broken_channel(m->child)) {
         /* Read the board once more: clients may have received answers since the last read, and a skip must never
          * take back a command that was answered (X5). */
         channel_status_read(&m->child->channel, &status);
@@ -182,7 +182,10 @@ static void machine_count_fault(struct apply *apply, const struct child *child)
 
     /* A new version may have failed to start at this very command. That fault does not count against the command. */
     bool is_first = child->fault.call == CALL_APPLY && at.position != child->plan.suspects_last;
-    if (!is_optional && !is_first && log_point_compare(at, m->fault_at) == 0) machine_halt_at(apply, child, at);
+    bool is_repeated = !is_optional && !is_first && log_point_compare(at, m->fault_at) == 0;
+
+    /* An unreadable SSTable is met at no particular place in the log, and a restart does not repair it (DK30). */
+    if (is_repeated || child->has_unreadable_table) machine_halt_at(apply, child, at);
 
     m->fault_at = at;
     if (child->fault.call == CALL_APPLY) {
@@ -254,6 +257,9 @@ static struct child *machine_open_child(struct apply *apply, struct child *paren
      * memory. */
     if (m->halt.at.index != 0 && (node_machine_limit(apply) < apply->effects.commit || node_install_restores(apply)))
         return NULL;
+
+    /* Another try might miss the corrupt place, and so cancel the state transfer. */
+    if (m->halt.at.index != 0 && apply->awaits_tables) return NULL;
 
     const raft_index leaky_index = m->leaky_index > node_snapshot_index(apply) ? m->leaky_index : 0;
     /* After a leak, wait for a snapshot that is being written, however slow. A replay from the previous snapshot

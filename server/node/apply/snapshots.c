@@ -64,6 +64,8 @@ struct node_logged {
 struct node_taking {
     struct mailbox records;
     struct state_begin begin;
+    struct manifest base;       /* of a flush; the loop pins it before it sends BEGIN */
+    uint64_t generation;        /* of a flush; set with `base` */
     bool is_open;               /* the storage has begun a snapshot */
     bool is_finished;           /* the next record says whether the snapshot is kept */
     struct storage_snapshot is; /* the loop reads this in step TAKING_WRITTEN */
@@ -81,10 +83,12 @@ enum taking_step { TAKING_NONE, TAKING_WRITING, TAKING_WRITTEN };
 
 struct node_snapshots {
     struct mailbox_counters counters;
-    struct mailbox sink;        /* the loop's end of taking.records */
-    _Atomic int step;           /* enum taking_step */
-    _Atomic bool hurries;       /* N8: the thread "snapshots" does not rest */
-    uint64_t began_ns, cost_ns; /* when the last snapshot began; the estimated time to write and verify one */
+    struct mailbox sink;                  /* the loop's end of taking.records */
+    _Atomic int step;                     /* enum taking_step */
+    _Atomic bool hurries;                 /* N8: the thread "snapshots" does not rest */
+    _Atomic uint64_t cache_bytes;         /* how much of the SSTables that thread reads ahead (DK15) */
+    _Atomic uint64_t rejected_generation; /* see node_flush_rejected() */
+    uint64_t began_ns, cost_ns;           /* when the last snapshot began; the estimated time to write and verify one */
     uint64_t idle_since_ns, idle_apply_ns; /* when the machine has last worked, and its apply_ns then */
     bool abort_due;                        /* an ABORT record is waiting for space in the mailbox */
     struct node_logged logged;
@@ -124,7 +128,7 @@ bool node_machine_may_snapshot(const struct apply *apply)
 {
     const struct node_machine *m = apply->machine;
     if (!child_runs(m->child) || node_child_fails_snapshots(apply, m->child)) return false;
-    if (node_state_differs(apply) || m->faults != 0) return false;
+    if (node_state_differs(apply) || m->faults != 0 || apply->delays_flushes) return false;
 
     /* A snapshot between a command and its skip would contain the command's effect, or lack the skip (X6). */
     return !node_machine_change_is_pending(apply) && m->child->status.applied_index >= node_machine_change_index(apply);
@@ -137,13 +141,18 @@ static bool snapshots_need_pause(const struct apply *apply)
     return node_verification_needs_pause(apply) || node_snapshot_lacked_memory(apply);
 }
 
+void node_snapshot_request(struct apply *apply)
+{
+    apply->machine->child->channel.board->snapshot_pauses = snapshots_need_pause(apply);
+    child_want_state(apply->machine->child, STATE_FOR_STORAGE);
+}
+
 bool node_snapshot_want(struct apply *apply)
 {
     if (apply->options.snapshot_after_bytes == 0 || !node_machine_may_snapshot(apply) || node_snapshots_busy(apply))
         return false;
 
-    apply->machine->child->channel.board->snapshot_pauses = snapshots_need_pause(apply);
-    child_want_state(apply->machine->child, STATE_FOR_STORAGE);
+    node_snapshot_request(apply);
     return true;
 }
 
@@ -171,7 +180,8 @@ static void logged_read_ring(struct apply *apply, raft_index index, struct node_
     }
 }
 
-bool node_snapshots_begin(struct apply *apply, const struct state_begin *begin, struct mailbox **ret_sink)
+bool node_snapshots_begin(struct apply *apply, const struct state_begin *begin, const struct child_tables *tables,
+                          struct mailbox **ret_sink)
 {
     struct node_snapshots *s = apply->snapshots;
     *ret_sink = NULL;
@@ -179,6 +189,7 @@ bool node_snapshots_begin(struct apply *apply, const struct state_begin *begin, 
     /* A diverged state must only be written as evidence. And the header comes from the child, so check it. */
     if (node_state_differs(apply) != (begin->purpose == STATE_FOR_EVIDENCE)) return true;
     if (begin->base.index == 0 || begin->base.index > raft_commit_index(apply->raft)) return true;
+    if (begin->flushes && tables->manifest.count == MANIFEST_TABLES_MAX) return true;
 
     /* Make the child wait while the previous snapshot is being written, but not for a verification: drop the
      * snapshot then. */
@@ -188,10 +199,18 @@ bool node_snapshots_begin(struct apply *apply, const struct state_begin *begin, 
     s->step = TAKING_WRITING;
     s->began_ns = apply->now_ns - begin->spool_ns;
     logged_read_ring(apply, begin->base.index, &s->logged);
+    if (begin->flushes) storage_manifest_replace(apply->storage, &s->taking.base, &tables->manifest);
+    s->taking.generation = tables->flush_generation;
+
     bool fits = mailbox_put(&s->sink, RECORD_STATE_BEGIN, begin, sizeof *begin);
     lk_assert(fits); /* the mailbox is empty between two snapshots */
     *ret_sink = &s->sink;
     return true;
+}
+
+uint64_t node_flush_rejected(const struct apply *apply)
+{
+    return apply->snapshots->rejected_generation;
 }
 
 void node_snapshots_abort(struct apply *apply)
@@ -260,20 +279,31 @@ static void taking_begin(struct apply *apply, struct node_taking *t, const struc
     t->is_open = !is_evidence && t->error == 0;
     t->offset = 0;
     t->began_ns = t->since_ns;
+
+    if (t->is_open && t->begin.flushes) storage_flush_begin(apply->storage, &t->base, t->generation);
+    storage_manifest_replace(apply->storage, &t->base, NULL);
+}
+
+/* Writes the next bytes of the snapshot, or of the evidence. */
+static int taking_write_state(struct apply *apply, struct node_taking *t, const uint8_t *bytes, size_t count)
+{
+    /* Keep the head for taking_compare_with_log(). */
+    if (t->offset < sizeof t->head) memcpy(t->head + t->offset, bytes, MIN(count, sizeof t->head - t->offset));
+
+    const struct iovec part = {(void *)(uintptr_t)bytes, count};
+    int rc = t->is_open ? storage_snapshot_write(apply->storage, bytes, count)
+                        : apply->options.disk->pwritev(t->evidence, &part, 1, t->offset);
+    t->offset += count;
+    return rc;
 }
 
 /* Writes a record in small steps, and sleeps between them (N8). Returns ECLOSED if the process is exiting. */
 static int taking_write(struct apply *apply, struct node_taking *t, const struct mailbox_record *record)
 {
-    /* Keep the head for taking_compare_with_log(). */
-    if (t->offset < sizeof t->head)
-        memcpy(t->head + t->offset, record->bytes, MIN(record->count, sizeof t->head - t->offset));
-
-    for (size_t at = 0, step; at < record->count; at += step, t->offset += step) {
+    for (size_t at = 0, step; at < record->count; at += step) {
         step = MIN(record->count - at, SNAPSHOT_STEP_BYTES);
-        const struct iovec part = {(void *)(uintptr_t)(record->bytes + at), step};
-        int rc = t->is_open ? storage_snapshot_write(apply->storage, part.iov_base, step)
-                            : apply->options.disk->pwritev(t->evidence, &part, 1, t->offset);
+        int rc = record->type == RECORD_MEMTABLE ? storage_flush_write(apply->storage, record->bytes + at, step)
+                                                 : taking_write_state(apply, t, record->bytes + at, step);
         if (rc != 0) return rc;
 
         uint64_t rest_ns = pace_rest_ns(node_clock_ns(apply) - t->since_ns);
@@ -324,6 +354,17 @@ static int taking_compare_with_log(struct apply *apply, struct node_taking *t)
     return 0;
 }
 
+/* Completes the SSTable of a flush. EPROTO: the snapshot's head does not describe what the runner has sent. */
+static int taking_finish_flush(struct apply *apply, struct node_taking *t)
+{
+    struct lsm_totals state;
+    bool is_flushed;
+    int rc = runner_snapshot_peek_map(t->head, MIN(t->offset, sizeof t->head), &is_flushed, &state);
+    if (rc != 0 || is_flushed != (t->begin.flushes != 0)) return LOCKSTEP_EPROTO;
+
+    return is_flushed ? storage_flush_finish(apply->storage, &t->begin.sums, &state) : 0;
+}
+
 /* Closes the file, and keeps it if is_whole is set and no error has occurred. After an error this is called
  * immediately, without waiting for the last record, to free the disk space. */
 static void taking_end(struct apply *apply, struct node_taking *t, bool is_whole)
@@ -337,6 +378,7 @@ static void taking_end(struct apply *apply, struct node_taking *t, bool is_whole
     t->is_open = t->is_finished = false;
 
     if (t->error != 0) rc = t->error;
+    if (rc == LOCKSTEP_EPROTO) apply->snapshots->rejected_generation = t->generation;
     t->error = LOCKSTEP_ECLOSED; /* ignore the snapshot's remaining records */
     if (t->begin.purpose == STATE_FOR_EVIDENCE) node_evidence_done(apply);
     if (rc != 0 && rc != LOCKSTEP_ECLOSED)
@@ -344,8 +386,8 @@ static void taking_end(struct apply *apply, struct node_taking *t, bool is_whole
                  (unsigned long long)t->begin.base.index, lockstep_error_text(rc));
 }
 
-/* Processes the records from the loop. A snapshot is BEGIN, any number of STATE, and END or ABORT. After the END,
- * the file stays open during verification; a second END then keeps the file, and ABORT deletes it. */
+/* Processes the records from the loop. A snapshot is BEGIN, any number of STATE and MEMTABLE, and END or ABORT.
+ * After the END, the file stays open during verification; a second END then keeps the file, and ABORT deletes it. */
 static void snapshots_take(struct apply *apply)
 {
     struct node_taking *t = &apply->snapshots->taking;
@@ -354,10 +396,12 @@ static void snapshots_take(struct apply *apply)
     while (mailbox_peek(&t->records, &record)) {
         bool is_last = record.type == RECORD_STATE_END || record.type == RECORD_STATE_ABORT;
         if (record.type == RECORD_STATE_BEGIN) taking_begin(apply, t, &record);
-        if (record.type == RECORD_STATE && t->error == 0) t->error = taking_write(apply, t, &record);
+        bool has_bytes = record.type == RECORD_STATE || record.type == RECORD_MEMTABLE;
+        if (has_bytes && t->error == 0) t->error = taking_write(apply, t, &record);
 
         bool finishes = record.type == RECORD_STATE_END && t->is_open && !t->is_finished;
         if (finishes) t->error = taking_compare_with_log(apply, t);
+        if (finishes && t->error == 0 && !t->contradicts_log) t->error = taking_finish_flush(apply, t);
         if (finishes && t->error == 0) t->error = storage_snapshot_finish(apply->storage, &t->is);
         t->is_finished = finishes && t->error == 0;
         if ((is_last && !t->is_finished) || t->error != 0) taking_end(apply, t, record.type == RECORD_STATE_END);
@@ -516,7 +560,7 @@ static bool snapshots_suit_idle_machine(struct apply *apply, const struct child 
 static bool snapshot_must_hurry(const struct apply *apply, const struct child *child)
 {
     if (!child_runs(child)) return false;
-    if (child->channel.board->paused_index != 0) return true;
+    if (child->channel.board->paused_index != 0 || child_is_stalled(child) || apply->delays_flushes) return true;
 
     uint64_t worked_ns = child->status.apply_ns - child->saved_ns;
     return worked_ns > (apply->now_ns - apply->snapshots->began_ns) / TIME_PER_BUSY_WORK;
@@ -532,6 +576,7 @@ void node_snapshots_step(struct apply *apply)
     snapshots_log(apply, &status);
 
     apply->snapshots->hurries = status.log_over_budget || snapshot_must_hurry(apply, apply->machine->child);
+    apply->snapshots->cache_bytes = apply->host.memory_bytes_max / 2;
     if (apply->snapshots->abort_due) node_snapshots_abort(apply);
 }
 
@@ -602,11 +647,24 @@ static uint64_t snapshots_scrub(struct apply *apply)
     return interval_ns;
 }
 
+/* Compaction rests as a snapshot does (N8). Returns the ns until its next step. */
+static uint64_t snapshots_maintain_tables(struct apply *apply)
+{
+    uint64_t began_ns = node_clock_ns(apply);
+    uint64_t wait_ns = storage_tables_work(apply->storage, apply->snapshots->cache_bytes, began_ns);
+    if (wait_ns != 0 || apply->snapshots->hurries) return wait_ns;
+
+    return pace_rest_ns(node_clock_ns(apply) - began_ns);
+}
+
 /* Thread: snapshots. This work takes long, so it has a thread of its own: loads for peers never wait for it. */
 uint64_t node_snapshots_work(struct apply *apply)
 {
     snapshots_take(apply);
-    return snapshots_scrub(apply);
+
+    uint64_t tables_ns = snapshots_maintain_tables(apply);
+    uint64_t scrub_ns = snapshots_scrub(apply);
+    return MIN(tables_ns, scrub_ns);
 }
 
 /* --- the module -------------------------------------------------------------------------------------------------- */

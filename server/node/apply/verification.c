@@ -72,6 +72,11 @@ bool node_verification_needs_pause(const struct apply *apply)
     return !status->spools && (apply->verification->pauses || !status->has_state_hash);
 }
 
+bool node_verification_has_failed(const struct apply *apply)
+{
+    return apply->verification->why[0] != 0;
+}
+
 enum snapshot_flaw node_snapshot_flaw(const struct apply *apply)
 {
     const struct node_verification *v = apply->verification;

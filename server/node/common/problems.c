@@ -138,7 +138,8 @@ const struct problem_kind problem_kinds[] = {
             .sentence = "The disk of NODE is slow, or hangs.",
             .advice = "See what else uses that disk.",
             .meaning = "warn: for a minute, the slowest flushes (p99 of fsync) of every second have taken more than "
-                       "100 ms. bad: the journal or the log has completed no write for ten election timeouts.",
+                       "100 ms; or the state machine has mostly waited for keys that are not in the page cache. bad: "
+                       "the journal or the log has completed no write for ten election timeouts.",
             .by_itself =
                 "A command waits only for the fastest majority, so clients may notice nothing until another voter "
                 "fails. A leader whose disk hangs hands leadership over, and resumes when the write returns.",
@@ -153,10 +154,12 @@ const struct problem_kind problem_kinds[] = {
             .cell = "disk corrupt",
             .sentence = "NODE could not read data back from its disk.",
             .advice = "Check that disk.",
-            .meaning = "The running node has found a corrupt log entry or snapshot on its disk.",
-            .by_itself = "The state is still in memory, so the node replaces the corrupt data with a new snapshot. The "
-                         "problem is shown for another hour, because the disk may fail again.",
-            .to_do = "Check the disk, and replace it if it reports errors.",
+            .meaning = "The running node has found a corrupt log entry, snapshot or SSTable on its disk.",
+            .by_itself = "The node replaces a corrupt entry or snapshot with a new snapshot. For an SSTable, it halts "
+                         "its replica and fetches the state of a healthy member. The problem is shown for another "
+                         "hour, because the disk may fail again.",
+            .to_do = "Check the disk, and replace it if it reports errors. If an SSTable is corrupt and no member is "
+                     "healthy, restore a backup.",
         },
     [PROBLEM_APPLY_LAG_HIGH] =
         {

@@ -184,6 +184,10 @@ int node_become_operational(struct membership *membership, char *why, size_t why
     if (rc != 0) return rc;
     node_snapshots_start(&membership->apply, &recovered);
 
+    /* A child can get access only to a directory that exists at its start. On a full disk, the first flush creates the
+     * directory, and the child is restarted when it fails to read there. */
+    if (o->memtable_bytes != 0) (void)storage_tables_make_directory(membership->storage);
+
     rc = core_open(membership, &recovered);
     if (rc != 0) return text_fail(rc, why, why_capacity, "not enough memory for the core: %zu bytes", raft_bytes());
 

@@ -48,7 +48,7 @@ test(
 node_tests = {'node': 'node/test_node.c'}
 foreach layer, names : {
   'replication': ['catch_up', 'disk', 'fetch', 'leases', 'limits', 'provisional_peers', 'wakeups'],
-  'apply': ['events', 'faults', 'in_place', 'lag', 'progress', 'reports', 'snapshot', 'verification', 'versions'],
+  'apply': ['events', 'faults', 'flushes', 'in_place', 'lag', 'progress', 'reports', 'snapshot', 'verification', 'versions'],
   'requests': ['backups', 'clocks', 'doubts', 'forwards', 'observers', 'sessions', 'ticks'],
   'membership': ['bootstrap', 'copies', 'members', 'moves', 'repair'],
   'health': ['cluster', 'log_lines', 'measures', 'problems'],
@@ -59,6 +59,7 @@ foreach layer, names : {
 endforeach
 slow_node_tests = [
   'apply_faults',
+  'apply_flushes',
   'apply_reports',
   'apply_snapshot',
   'apply_verification',

@@ -1,0 +1,172 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* flushes.c - decides when the replica flushes its memtable (DK3) and when its commands wait for that (DK9), and
+ * reacts to corrupt SSTables.
+ * Thread: loop.
+ *
+ * A flush is a snapshot, so snapshots.c stores it. The runner only shows the size of its memtable, and begins no entry
+ * while that size is above the limit that this module sets: a "write stall". The limit must be lifted wherever a flush
+ * needs further entries first, or the replica would wait forever. */
+#include <sys/param.h>
+
+#include "server/node/apply/apply.h"
+
+#define FLUSH_RETRY_NS (1000 * NODE_MS) /* after a flush that did not come into force */
+#define DISK_SAMPLE_NS (100 * NODE_MS)
+
+enum { DISK_SAMPLES = 64 }; /* the bits of disk_samples */
+
+struct node_flushes {
+    uint64_t stalled_ns;   /* when the present write stall was last counted; 0 = there is none */
+    uint64_t sampled_ns;   /* when the newest sample was taken */
+    uint64_t disk_samples; /* a bit for each recent sample: the state machine was waiting for the disk */
+    uint64_t corrupt_id;   /* as in the storage's status */
+    uint64_t corruption_shown_until_ns;
+    struct problem_text corruption;
+};
+
+/* --- flushes and write stalls --- */
+
+/* Whether a snapshot at the replica's present entry could come into force. This allows more than
+ * node_machine_may_snapshot(), because a replica that catches up must flush before it reaches the newest machine
+ * change. */
+static bool flush_is_possible(const struct apply *apply, const struct child *child, raft_index snapshot)
+{
+    const raft_index applied = child->status.applied_index;
+    if (applied <= snapshot || applied < child->start.index || child->status.at_end) return false;
+    if (node_child_fails_snapshots(apply, child) || node_state_differs(apply)) return false;
+
+    /* No snapshot may lie between a command and the machine change that affects it (X6). */
+    return applied <= node_machine_changes_limit(apply) && !node_machine_changes_reach_back(apply, applied, applied);
+}
+
+/* Whether a flush must wait for the previous one, for compaction, or for an install. */
+static bool flush_must_wait(const struct apply *apply, const struct child *child)
+{
+    const struct child_tables *t = &child->tables;
+    if (t->flush_generation != 0 || node_snapshots_busy(apply)) return true;
+    if (t->dropped_ns != 0 && apply->now_ns - t->dropped_ns < FLUSH_RETRY_NS) return true;
+    return apply->delays_flushes || node_install_runs(apply);
+}
+
+static void flushes_control(struct apply *apply, struct child *child, raft_index snapshot)
+{
+    const uint64_t full_bytes = node_memtable_bytes(apply);
+    if (full_bytes == 0 || !child->status.uses_map) return;
+
+    const bool is_full = child->channel.board->memtable_bytes >= full_bytes;
+    const bool is_possible = is_full && flush_is_possible(apply, child, snapshot);
+    if (is_possible && !flush_must_wait(apply, child)) node_snapshot_request(apply);
+
+    /* Commands wait for the disk, but not for a state machine whose snapshots are broken (X8). */
+    const bool is_broken = node_verification_has_failed(apply) || node_child_writes_slowly(apply, child);
+    const bool must_grow = is_full && (!is_possible || is_broken);
+    child_stall_at(child, must_grow ? 0 : MEMTABLES_PER_STALL * full_bytes);
+}
+
+static void flushes_count_stall(struct apply *apply)
+{
+    struct node_flushes *f = apply->flushes;
+    const bool is_stalled = child_is_stalled(apply->machine->child);
+
+    if (f->stalled_ns != 0)
+        apply->counters.write_stall_ns += apply->now_ns - f->stalled_ns;
+    else if (is_stalled)
+        apply->counters.write_stalls++;
+    f->stalled_ns = is_stalled ? apply->now_ns : 0;
+}
+
+static void flushes_sample_disk_wait(struct apply *apply, const struct child *child)
+{
+    struct node_flushes *f = apply->flushes;
+    if (apply->now_ns - f->sampled_ns < DISK_SAMPLE_NS) return;
+
+    const bool may_wait = child_runs(child) && child->tables.manifest.count != 0;
+    const bool waits = may_wait && child->process->waits_for_disk(child->process);
+    f->disk_samples = f->disk_samples << 1 | waits;
+    f->sampled_ns = apply->now_ns;
+}
+
+/* --- corrupt SSTables --- */
+
+static void corruption_report(struct apply *apply, uint64_t id)
+{
+    struct node_flushes *f = apply->flushes;
+    char name[SSTABLE_NAME_BYTES];
+    sstable_name(name, id != 0 ? id : f->corrupt_id);
+
+    f->corruption = problem_fact("%.200s/" MANIFEST_DIRECTORY "/%s %s", apply->options.data_directory, name,
+                                 id != 0 ? "is corrupt or missing" : "was corrupt, and has been replaced");
+    if (id != 0)
+        problem_advise(&f->corruption, "this node fetches the state of a healthy member. If there is none, restore a "
+                                       "backup. Check that disk");
+    else
+        problem_advise(&f->corruption, "check that disk");
+    node_log(apply, id != 0 ? NODE_LOG_ERROR : NODE_LOG_WARN, "%s", f->corruption.line);
+
+    f->corrupt_id = id;
+    f->corruption_shown_until_ns = id != 0 ? UINT64_MAX : apply->now_ns + PROBLEM_INCIDENT_NS;
+    apply->changed = true;
+}
+
+static bool corruption_has_donor(const struct apply *apply, raft_index snapshot)
+{
+    const struct configuration *c = &node_configuration(&apply->replication)->configuration;
+    for (uint32_t i = 0; i < c->member_count; i++)
+        if (node_member_has_passed(apply, c->members[i].id, (struct log_point){snapshot, 0})) return true;
+    return false;
+}
+
+/* Halt the replica, so that it gets a state transfer (D3). Without a donor that would gain nothing, so the replica then
+ * serves what it can still read (DK30). */
+static void corruption_step(struct apply *apply, const struct storage_status *status)
+{
+    if (status->tables.corrupt_id != apply->flushes->corrupt_id) corruption_report(apply, status->tables.corrupt_id);
+
+    apply->awaits_tables = status->tables.corrupt_id != 0 && corruption_has_donor(apply, status->snapshot);
+    if (apply->awaits_tables && child_runs(apply->machine->child)) node_child_lose_tables(apply, apply->machine->child);
+}
+
+/* --- the module --- */
+
+void node_flushes_step(struct apply *apply)
+{
+    struct child *child = apply->machine->child;
+    struct storage_status status;
+    storage_status_read(apply->storage, &status);
+
+    corruption_step(apply, &status);
+    flushes_count_stall(apply);
+    flushes_sample_disk_wait(apply, child);
+    if (!child_runs(child)) return;
+
+    const bool has_full_manifest = child->tables.manifest.count == MANIFEST_TABLES_MAX;
+    apply->delays_flushes = has_full_manifest || (status.tables.delays_flushes && child->status.uses_map);
+    flushes_control(apply, child, status.snapshot);
+
+    /* Only the manifest in force is compacted, so this child could never flush again. */
+    if (has_full_manifest && child->tables.is_superseded) node_machine_end(apply);
+}
+
+static void flushes_status(const struct apply *apply, struct node_status *ret)
+{
+    const struct node_flushes *f = apply->flushes;
+    const struct child *child = apply->machine->child;
+    ret->memtable_bytes = child_runs(child) ? child->channel.board->memtable_bytes : 0;
+
+    if (apply->now_ns < f->corruption_shown_until_ns)
+        node_warn_about(ret, NODE_WARNING_OWN, PROBLEM_DISK_CORRUPT, &f->corruption);
+
+    const bool lacks_space = ret->storage.snapshot_failed || ret->storage.tables.compaction_full;
+    if (lacks_space && child_is_stalled(child))
+        node_warn_advising(ret, PROBLEM_DISK_LOW, "free some space, and this node resumes automatically",
+                           "there is no disk space to flush the memtable, so this node applies no commands");
+    else if (ret->storage.tables.compaction_full)
+        node_warn_advising(ret, PROBLEM_DISK_LOW, "free some space, or delete data",
+                           "there is no disk space to compact the SSTables, so they keep old and deleted values");
+
+    if (__builtin_popcountll(f->disk_samples) > DISK_SAMPLES / 2)
+        node_warn_advising(ret, PROBLEM_DISK_SLOW, "if that persists, give the host more memory or a faster disk",
+                           "the state machine mostly waits for the disk, because its keys are not in the page cache");
+}
+
+const struct apply_module node_flushes_module = {NODE_STATE(flushes), .status = flushes_status};

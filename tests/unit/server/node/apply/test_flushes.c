@@ -1,0 +1,367 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* test_flushes.c - state on disk in whole nodes: flushes, compaction, write stalls, and what failures do to them.
+ * The test machine checks its pairs at each command and after each restore, and aborts at a wrong answer. */
+#include "server/node/layers.h"
+#include "storage/state.h"
+#include "tests/support/cluster_internal.h"
+#include "tests/unit/server/node/machines.h"
+
+enum { MEMTABLE_BYTES = 4096 };
+
+TEST_FIXTURE(NULL, finish);
+
+static struct storage_tables_status tables_of(unsigned i)
+{
+    return status_of(cluster, i).storage.tables;
+}
+
+static struct sim_host *host_of(unsigned i)
+{
+    return &cluster->members[i].host;
+}
+
+static struct manifest *manifest_of(unsigned i)
+{
+    return &cluster_node(cluster, i)->storage->tables.newest;
+}
+
+static void count_file(void *context, const char *name)
+{
+    uint64_t id;
+    *(uint64_t *)context += sstable_name_id(name, &id);
+}
+
+static uint64_t files_of(unsigned i)
+{
+    const struct lsm_tables tables = storage_tables_of(cluster_node(cluster, i)->storage, manifest_of(i));
+    uint64_t count = 0;
+    (void)tables.disk->list(tables.disk->context, tables.directory, count_file, &count);
+    return count;
+}
+
+static void write_some(unsigned count)
+{
+    for (unsigned k = 0; k < count; k += 5) {
+        propose_many(cluster, leader_of(cluster), 5, 5);
+        cluster_run(cluster, 30 * CLUSTER_MS);
+    }
+    cluster_run(cluster, 500 * CLUSTER_MS);
+}
+
+/* Start a cluster in which only a full memtable causes a snapshot, and write until it has SSTables. */
+static void begin_on_disk(unsigned nodes)
+{
+    begin_with(
+        (struct cluster_options){.nodes = nodes, .memtable_bytes = MEMTABLE_BYTES, .snapshot_after_bytes = 64 << 20});
+    write_some(CLUSTER_PAIRS);
+    ck_assert_uint_gt(tables_of(leader).count, 0);
+}
+
+static void flush_now(unsigned i)
+{
+    const raft_index applied = status_of(cluster, i).runner.applied_index;
+    ck_assert(node_snapshot_want(&cluster_node(cluster, i)->apply));
+    run_until(status_of(cluster, i).storage.snapshot >= applied, 5 * SECOND);
+}
+
+/* Invert the first half of the oldest SSTable, which has the pairs that the next commands read. */
+static void corrupt_table(unsigned i)
+{
+    char name[SSTABLE_NAME_BYTES], path[64];
+    uint64_t bytes;
+    sstable_name(name, manifest_of(i)->tables[0].id);
+    snprintf(path, sizeof path, "state/%s", name);
+
+    uint8_t *file = cluster_file(cluster, i, path, &bytes);
+    for (uint64_t at = 0; at < bytes / 2; at++) file[at] ^= 0xff;
+}
+
+/* --- flushes and compaction --- */
+
+TEST(a_state_below_the_memtable_size_has_no_sstable) /* DK3 */
+{
+    begin_with((struct cluster_options){.nodes = 1, .memtable_bytes = 1 << 20});
+    write_some(200);
+
+    ck_assert_uint_gt(status_of(cluster, 0).storage.snapshot, 0);
+    ck_assert_uint_eq(files_of(0), 0);
+}
+
+TEST(compaction_bounds_the_files_and_deletes_its_inputs) /* DK4, DK8 */
+{
+    begin_on_disk(1);
+    write_some(1000);
+
+    ck_assert_uint_gt(tables_of(0).flushes, MANIFEST_TABLES_MAX);
+    ck_assert_uint_lt(tables_of(0).count, 8);
+    ck_assert_uint_eq(files_of(0), tables_of(0).count);
+    ck_assert_uint_lt(status_of(cluster, 0).memtable_bytes, MEMTABLE_BYTES);
+    ck_assert_uint_eq(status_of(cluster, 0).counters.machine_starts, 1);
+}
+
+TEST(a_pin_keeps_its_files_until_it_is_released) /* DK4 */
+{
+    begin_on_disk(1);
+    struct manifest pin;
+    storage_manifest_newest(cluster_node(cluster, 0)->storage, &pin);
+
+    write_some(600);
+    ck_assert_uint_eq(files_of(0), tables_of(0).count + pin.count);
+
+    storage_manifest_replace(cluster_node(cluster, 0)->storage, &pin, NULL);
+    run_until(files_of(0) == tables_of(0).count, SECOND);
+}
+
+TEST(deleted_data_leaves_the_disk_after_the_snapshot_age) /* DK8 */
+{
+    begin_on_disk(1);
+    cluster_node(cluster, 0)->storage->keep_ns = HOUR;
+    sleep_through(HOUR);
+    write_some(5);
+    flush_now(0);
+
+    run_until(files_of(0) == 1, SECOND);
+    ck_assert_uint_eq(manifest_of(0)->tables[0].records.count, CLUSTER_PAIRS);
+}
+
+TEST_LOOP(the_pairs_survive_a_crash_at_any_moment, 0, 3)
+{
+    begin_on_disk(1);
+
+    for (unsigned round = 0; round < 8; round++) {
+        propose_many(cluster, leader_of(cluster), 40, 40);
+        cluster_run(cluster, round * 20 * CLUSTER_MS);
+        if (_i == 0) cluster_machine_kill(cluster, 0);
+        if (_i == 1) restart_with(0, CLUSTER_V1, false);
+        if (_i == 2) power_cut_everywhere();
+        expect_healthy(CLUSTER_V1);
+    }
+
+    run_until(files_of(0) == tables_of(0).count, SECOND);
+    cluster_check(cluster);
+}
+
+TEST(a_process_that_was_overtaken_by_a_flush_builds_on_its_own_tables) /* DK4 */
+{
+    begin_on_disk(1);
+    sim_host_block(host_of(0), NODE_LOG, 2500 * CLUSTER_MS);
+    write_some(30);
+    cluster_machine_kill(cluster, 0);
+    cluster_run(cluster, 100 * CLUSTER_MS);
+    struct child *const *child = &cluster_node(cluster, 0)->machine->child;
+    run_until(child_runs(*child), 5 * SECOND);
+    ck_assert(storage_snapshot_busy(cluster_node(cluster, 0)->storage));
+
+    write_some(300);
+    power_cut_everywhere();
+    expect_healthy(CLUSTER_V1);
+}
+
+TEST(a_crashed_state_machine_replays_only_the_log_after_the_last_flush)
+{
+    begin_on_disk(1);
+    ck_assert_uint_eq(status_of(cluster, 0).storage.base, 0);
+
+    cluster_machine_kill(cluster, 0);
+    cluster_run(cluster, SECOND);
+    ck_assert_uint_lt(status_of(cluster, 0).runner.commands, CLUSTER_PAIRS / 4);
+    expect_healthy(CLUSTER_V1);
+}
+
+/* --- write stalls and full disks --- */
+
+TEST(commands_wait_for_a_slow_flush_without_a_call_timeout) /* DK9 */
+{
+    begin_on_disk(1);
+    sim_host_block(host_of(0), NODE_SNAPSHOTS, MINUTE);
+    write_some(200);
+    cluster_run(cluster, 50 * SECOND);
+
+    ck_assert_uint_lt(status_of(cluster, 0).memtable_bytes, 3 * MEMTABLE_BYTES);
+    ck_assert_uint_gt(status_of(cluster, 0).counters.write_stall_ns, 49 * SECOND);
+
+    expect_healthy(CLUSTER_V1);
+    ck_assert_uint_eq(status_of(cluster, 0).counters.machine_faults, 0);
+}
+
+TEST(a_leader_without_space_for_a_flush_keeps_its_memtable_and_hands_over) /* DK3, X10 */
+{
+    begin_on_disk(3);
+    cluster_files_full(cluster, leader, true);
+    write_some(150);
+
+    run_until(leader_of(cluster) != leader, 30 * SECOND);
+    expect_words(warnings_of(leader), "no disk space to flush");
+    ck_assert_uint_lt(status_of(cluster, leader).memtable_bytes, 4 * MEMTABLE_BYTES);
+
+    cluster_files_full(cluster, leader, false);
+    expect_healthy(CLUSTER_V1);
+    ck_assert_uint_eq(status_of(cluster, leader).counters.machine_faults, 0);
+}
+
+TEST(a_compaction_that_runs_out_of_space_is_dropped_and_repeated)
+{
+    begin_on_disk(1);
+    const struct storage_tables *tables = &cluster_node(cluster, 0)->storage->tables;
+    cluster_thread_late(cluster, NODE_SNAPSHOTS, CLUSTER_MS);
+    host_of(0)->slow.cpu_ns = CLUSTER_MS;
+    propose_many(cluster, 0, 300, 5);
+    for (unsigned ms = 0; ms < 5000 && tables->compaction_count == 0; ms++) cluster_run(cluster, CLUSTER_MS);
+    ck_assert_uint_gt(tables->compaction_count, 0);
+
+    cluster_files_full(cluster, 0, true);
+    run_until(tables_of(0).compaction_full, 5 * SECOND);
+    expect_words(warnings_of(0), "no disk space to");
+    run_until(files_of(0) == tables_of(0).count, SECOND);
+
+    cluster_files_full(cluster, 0, false);
+    run_until(!tables_of(0).compaction_full, 20 * SECOND);
+    expect_healthy(CLUSTER_V1);
+}
+
+TEST(flushes_wait_while_the_manifest_is_full) /* DK9 */
+{
+    begin_on_disk(1);
+    struct storage_tables *tables = &cluster_node(cluster, 0)->storage->tables;
+    tables->output_bytes_max = 0;
+    tables->retry_ns = UINT64_MAX;
+
+    write_some(1000);
+    ck_assert_uint_eq(files_of(0), MANIFEST_TABLES_MAX);
+    ck_assert(child_is_stalled(cluster_node(cluster, 0)->machine->child));
+
+    tables->retry_ns = 0;
+    expect_healthy(CLUSTER_V1);
+}
+
+/* --- upgrades and skips --- */
+
+TEST(an_upgrade_passes_on_only_the_memtable) /* DK13 */
+{
+    begin_on_disk(3);
+    propose_many(cluster, leader, 30, 5);
+    expect_done(upgrade(CLUSTER_V2));
+    expect_healthy(CLUSTER_V2);
+
+    ck_assert_uint_lt(cluster_node(cluster, leader)->machine->child->state_bytes, tables_of(leader).state_bytes / 2);
+    write_some(100);
+    power_cut_everywhere();
+    expect_healthy(CLUSTER_V2);
+}
+
+TEST(a_replica_flushes_while_it_catches_up_with_an_upgrade) /* DK9 */
+{
+    begin_on_disk(3);
+    cluster_kill(cluster, follower);
+    write_some(400);
+    expect_done(upgrade(CLUSTER_V2));
+
+    cluster->options.command_ns = CLUSTER_MS; /* keeps the runs short */
+    start_node(follower);
+    expect_healthy(CLUSTER_V2);
+    ck_assert_uint_gt(tables_of(follower).flushes, 4);
+}
+
+TEST(the_memtable_grows_between_a_command_and_its_skip) /* DK9, X6 */
+{
+    begin_on_disk(1);
+    fault_everywhere(apply_crashes);
+    sim_host_block(host_of(0), NODE_MACHINE, SECOND);
+    const uint32_t faulty = propose_to(CLUSTER_FAULTY);
+    propose_many(cluster, 0, 150, 5);
+
+    ck_assert_int_eq(outcome_of(faulty).state, PROPOSAL_SKIPPED);
+    expect_healthy(CLUSTER_V1);
+    run_until(status_of(cluster, 0).memtable_bytes < MEMTABLE_BYTES, 5 * SECOND);
+}
+
+TEST(machine_try_starts_again_instead_of_growing) /* DK31 */
+{
+    begin_on_disk(1);
+    struct node_machine_request request = request_for(0, NODE_MACHINE_TRY, CLUSTER_V2);
+    request.follows = true;
+
+    for (unsigned round = 0; round < 10; round++) {
+        node_machine_request(cluster_node(cluster, 0), &request, &result);
+        expect_done(result.error);
+        write_some(30);
+    }
+
+    ck_assert_uint_gt(status_of(cluster, 0).counters.machine_starts, 12);
+    ck_assert_uint_ge(result.commands, 270);
+    ck_assert_uint_lt(result.commands, 300);
+}
+
+/* --- corruption --- */
+
+TEST(a_flush_of_an_overwritten_memtable_is_rejected) /* DK4 */
+{
+    begin_on_disk(1);
+    write_some(5);
+    flush_now(0);
+    const log_position position = outcome_of(propose_to(0)).position;
+
+    /* The runner checks its memtable too, so change the newest value after that, on its way to the node. */
+    ck_assert(node_snapshot_want(&cluster_node(cluster, 0)->apply));
+    sim_host_block(host_of(0), NODE_LOOP, 10 * CLUSTER_MS);
+    cluster_run(cluster, 5 * CLUSTER_MS);
+
+    const struct mailbox *state = &cluster_node(cluster, 0)->machine->child->channel.state;
+    const uint64_t pair[16] = {position, cluster->members[0].replica->numbers[position - 1]};
+    uint8_t *sent = memmem(state->bytes, state->capacity, pair, sizeof pair);
+    ck_assert_ptr_nonnull(sent);
+    sent[sizeof position] ^= 1;
+    write_some(50);
+
+    ck_assert_uint_eq(status_of(cluster, 0).counters.machine_faults, 1);
+    power_cut_everywhere();
+    expect_healthy(CLUSTER_V1);
+}
+
+TEST(a_single_node_with_a_corrupt_table_skips_nothing_and_asks_for_a_backup) /* DK30 */
+{
+    begin_on_disk(1);
+    corrupt_table(0);
+    propose_many(cluster, 0, 20, 20);
+    cluster_run(cluster, 10 * SECOND);
+
+    ck_assert(is_halted(0));
+    ck_assert_uint_eq(cluster_node(cluster, 0)->machine->suspect_index, 0);
+    ck_assert_uint_eq(status_of(cluster, 0).commands_skipped, 0);
+    expect_words(warnings_of(0), ".sst is corrupt");
+    expect_words(warnings_of(0), "restore a backup");
+}
+
+TEST(a_table_that_passes_its_check_stays_in_use) /* DK30 */
+{
+    begin_on_disk(3);
+    storage_tables_suspect(cluster_node(cluster, leader)->storage, 0);
+    write_some(400);
+
+    ck_assert_str_eq(warnings_of(leader), "");
+    ck_assert_uint_lt(tables_of(leader).count, 8);
+}
+
+/* --- a cold page cache --- */
+
+TEST_LOOP(a_start_reads_the_tables_ahead_up_to_half_of_the_memory, 0, 2) /* DK15 */
+{
+    begin_on_disk(1);
+    restart_with(0, CLUSTER_V1, false);
+    node_host_set(cluster_node(cluster, 0), &(struct node_host){.memory_bytes_max = _i == 0 ? 1 << 30 : 512});
+    cluster_run(cluster, 3 * SECOND);
+
+    const uint64_t read_bytes = cluster_node(cluster, 0)->storage->tables.ahead.read_bytes;
+    ck_assert_uint_gt(read_bytes, 0);
+    ck_assert_int_eq(read_bytes >= tables_of(0).bytes, _i == 0);
+}
+
+TEST(the_status_says_when_the_state_machine_mostly_waits_for_the_disk) /* DK15 */
+{
+    begin_on_disk(1);
+    host_of(0)->has_cold_cache = true;
+    run_until(strstr(warnings_of(0), "mostly waits for the disk") != NULL, 20 * SECOND);
+
+    host_of(0)->has_cold_cache = false;
+    run_until(warnings_of(0)[0] == 0, 20 * SECOND);
+}
