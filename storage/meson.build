@@ -36,6 +36,7 @@ lib_storage = static_library(
   'snapshot/snapshot.c',
   'snapshot/content.c',
   'snapshot/file.c',
+  'snapshot/transfer.c',
   'snapshot/compaction.c',
   'snapshot/flush.c',
   'snapshot/scans.c',

@@ -16,6 +16,7 @@
 #include <stdint.h>
 #include <sys/param.h>
 
+#include "base/buffer.h"
 #include "base/queue.h"
 #include "storage/budget.h"
 #include "storage/directory/boot.h"
@@ -79,6 +80,7 @@ struct frame_summary {
 enum install_command {
     INSTALL_NONE,   /* no command is pending */
     INSTALL_CHUNK,  /* append chunks to the incoming snapshot */
+    INSTALL_PAIRS,  /* add pairs to the complete incoming snapshot */
     INSTALL_DROP,   /* discard the incoming snapshot */
     INSTALL_ALL,    /* replace the newest snapshot and the whole log with the incoming snapshot */
     INSTALL_BESIDE, /* replace only the newest snapshot, and keep the log */
@@ -94,6 +96,15 @@ struct incoming {
     uint64_t offset;   /* bytes that are written and flushed */
     uint32_t checksum; /* of the bytes up to offset */
     bool published;    /* the file has its final name, but no transaction has named the snapshot yet */
+};
+
+/* The pairs of that snapshot, if its donor has them in SSTables. Log thread. */
+struct incoming_pairs {
+    struct storage_incoming_pairs progress;
+    struct buffer received;    /* the beginning of the next frame */
+    struct lsm_import *import; /* NULL = the totals have not arrived */
+    struct lsm_totals totals;
+    uint64_t table_id; /* a reference to the unfinished SSTable; 0 = none */
 };
 
 /* The loop's record of a request. */
@@ -210,6 +221,7 @@ struct storage {
     bool transactions_small;   /* no space for large transactions; until no entries wait */
     uint64_t measure_ns;       /* when to measure space_bytes again */
     struct incoming incoming;
+    struct incoming_pairs pairs;
     uint64_t install_seq; /* of the newest install's frame, 0 = not flushed yet */
     bool compact_due;
     uint64_t compact_bytes_due; /* of entries at or below the snapshot */
@@ -276,6 +288,12 @@ bool storage_snapshot_is_corrupt(const struct storage *storage, raft_index index
 
 /* Do a bounded amount of work for snapshots or compaction. False: nothing to do. Log thread. */
 bool storage_snapshot_work(struct storage *storage);
+
+/* transfer.c, on the log thread. Add the next bytes of the stream of pairs, and update pairs.progress. */
+void storage_import_add(struct storage *storage, const uint8_t *bytes, size_t count);
+/* Forget the stream, and remove an unfinished SSTable. The second function is for storage_close(). */
+void storage_import_reset(struct storage *storage);
+void storage_import_close(struct storage *storage);
 
 /* storage.c: send the record of an install to the journal. Loop. */
 void storage_submit_install(struct storage *storage, const struct entry_base *base);

@@ -161,6 +161,9 @@ int storage_receive(struct storage *storage, const struct storage_snapshot *snap
                     const uint8_t *bytes, size_t count);
 int storage_receive_drop(struct storage *storage);
 
+/* As storage_install_pairs(), but waits for the disk, and returns the error of the pairs. */
+int storage_receive_pairs(struct storage *storage, const uint8_t *bytes, size_t count);
+
 /* Check that the node's journal directory holds no journal. A node without a log must not overwrite such a journal: it
  * belongs to another node, or is all that is left of this node. journal_directory: NULL = none configured. EEXIST, EIO,
  * with `why`. */

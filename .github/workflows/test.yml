@@ -84,7 +84,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [mutants, seeds, loops, soak, stalls, asan, endurance, fuzz, etcd, programs, large, packages, kubernetes, debian13, tarball, arm64]
+        part: [mutants, seeds, loops, soak, stalls, asan, endurance, fuzz, etcd, programs, large, state, packages, kubernetes, debian13, tarball, arm64]
     container:
       image: debian:12
       options: --privileged --init --volume /dev:/dev
@@ -101,3 +101,4 @@ jobs:
       - run: ./dev test long ${{ matrix.part }}
         env:
           LOCKSTEP_OBJECTS_MB: 500 # the full size of `large` exceeds a runner's memory and disk
+          LOCKSTEP_MEMORY_MIB: 256 # likewise for `state`

@@ -69,6 +69,13 @@ static bool member_is_caught_up(void *listener, raft_member id)
     return node_member_progress(&node->apply, id).is_caught_up;
 }
 
+static raft_index member_applied_index(void *listener, raft_member id)
+{
+    struct node *node = listener;
+    const struct report *report = node_report_of(&node->apply, id);
+    return report != NULL ? report->applied_index : 0;
+}
+
 static void on_command_applied(void *listener, log_position position, const struct reply *reply)
 {
     struct node *node = listener;
@@ -98,6 +105,7 @@ static void node_wire_events(struct node *node)
     node->on_reads_confirmed = on_reads_confirmed;
     node->on_snapshot_wanted = on_snapshot_wanted;
     node->member_is_caught_up = member_is_caught_up;
+    node->member_applied_index = member_applied_index;
     node->on_command_applied = on_command_applied;
     node->on_query_answered = on_query_answered;
     node->on_state_replaced = on_state_replaced;

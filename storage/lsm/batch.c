@@ -130,6 +130,13 @@ int lsm_export_batch(struct lsm_export *export, struct lockstep_bytes cursor, si
     return lsm_export_pack(export, crc32c(cursor.at, cursor.count), merged.key, ret);
 }
 
+struct lockstep_bytes lsm_batch_next_cursor(struct lockstep_bytes batch)
+{
+    struct batch_header header;
+    memcpy(&header, batch.at, sizeof header);
+    return (struct lockstep_bytes){(const uint8_t *)batch.at + sizeof header, header.cursor_bytes};
+}
+
 /* --- import --- */
 
 struct lsm_import {

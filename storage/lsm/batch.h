@@ -33,6 +33,9 @@ void lsm_export_close(struct lsm_export *export); /* takes NULL */
 int lsm_export_batch(struct lsm_export *export, struct lockstep_bytes cursor, size_t budget_bytes,
                      struct lockstep_bytes *ret);
 
+/* The cursor of the batch that follows one from lsm_export_batch(); empty = none follows. Points into the batch. */
+struct lockstep_bytes lsm_batch_next_cursor(struct lockstep_bytes batch);
+
 struct lsm_import;
 
 struct lsm_import_options {

@@ -96,7 +96,16 @@ static size_t compaction_choose(const struct storage *s, uint64_t space_bytes)
     /* Only a full compaction erases all deleted data, and reads every record. If log time was rewound, the difference
      * wraps, and the tables count as old. */
     const bool is_old = s->keep_ns != 0 && s->newest.base.time_ns - m->oldest_ns >= s->keep_ns;
-    if (is_old && first == 0 && sstable_estimate_bytes(state) <= space_bytes) return 0;
+
+    /* Once flushes have taken the space for a full compaction, overwritten data stays forever. So on a tight disk,
+     * begin as soon as that is worthwhile (J11). */
+    struct tree_totals stored = {0};
+    for (size_t i = 0; i < m->count; i++) lsm_totals_add(&stored, m->tables[i].records);
+    const uint64_t output_bytes = sstable_estimate_bytes(state);
+    const bool is_tight =
+        space_bytes / 2 < output_bytes && sstable_estimate_bytes(stored) > output_bytes + output_bytes / 4;
+
+    if ((is_old || is_tight) && first == 0 && output_bytes <= space_bytes) return 0;
 
     return lsm_compaction_choose(m->tables, m->count, first, state, space_bytes);
 }
@@ -115,7 +124,10 @@ static void compaction_push_due(struct storage *s, uint64_t space_bytes)
     struct table_compaction *c = &t->compactions[t->compaction_count++];
     *c = (struct table_compaction){.is_full = from == 0, .time_ns = s->newest.base.time_ns};
     storage_manifest_replace_locked(s, &c->inputs, &inputs);
-    if (c->is_full) t->flushed_before_bytes = t->counts.flushed_bytes;
+    if (!c->is_full) return;
+
+    t->flushed_before_bytes = t->counts.flushed_bytes;
+    c->spare_bytes = space_bytes - MIN(sstable_estimate_bytes(lsm_totals_sum(&inputs.state)), space_bytes);
 }
 
 /* --- working --- */
@@ -145,12 +157,14 @@ static void compaction_advance(struct storage *s, struct table_compaction *c, ui
 
     pthread_mutex_lock(&s->newest_lock);
     t->counts.compacted_bytes += c->progress.written_bytes - written_before;
+    storage_table_find(s, c->output_id)->info.file_bytes = c->progress.written_bytes;
     if (c->progress.is_done) t->finished = c;
 
     /* A full compaction frees its inputs only at its end. Limiting the flushes until then bounds the disk usage
-     * (DK9). */
+     * (DK9). Compacting those flushes needs as much space again, and the last one may exceed the limit. */
     const bool delayed_flushes = t->counts.flushed_bytes > t->flushed_bytes_max;
-    if (c->is_full) t->flushed_bytes_max = t->flushed_before_bytes + c->progress.read_bytes / 2;
+    if (c->is_full)
+        t->flushed_bytes_max = t->flushed_before_bytes + MIN(c->progress.read_bytes, c->spare_bytes / 2) / 2;
     const bool resumes_flushes = delayed_flushes && t->counts.flushed_bytes <= t->flushed_bytes_max;
     pthread_mutex_unlock(&s->newest_lock);
 

@@ -55,6 +55,7 @@ void storage_snapshot_close(struct storage *s)
 {
     snapshot_file_close(s->incoming.file);
     taking_free(s);
+    storage_import_close(s);
 }
 
 static int file_remove(struct storage *s, const char *name)
@@ -229,6 +230,17 @@ int storage_install_chunk(struct storage *s, const struct storage_snapshot *snap
     memcpy(s->install.bytes, bytes, count);
     install_command_submit(s, INSTALL_CHUNK);
     return 0;
+}
+
+void storage_install_pairs(struct storage *s, const uint8_t *bytes, size_t count)
+{
+    lk_assert(!install_command_is_pending(s));
+    lk_assert(s->incoming_shown.complete && s->incoming_shown.pairs.error == 0);
+    lk_assert(count > 0 && count <= SNAPSHOT_INSTALL_BYTES_MAX);
+
+    s->install.count = count;
+    memcpy(s->install.bytes, bytes, count);
+    install_command_submit(s, INSTALL_PAIRS);
 }
 
 bool storage_incoming(const struct storage *s, struct storage_incoming *ret)
@@ -524,6 +536,7 @@ static void storage_incoming_show(struct storage *s)
     const struct incoming *in = &s->incoming;
     s->incoming_shown.snapshot = in->file != NULL ? in->header.is : (struct storage_snapshot){0};
     s->incoming_shown.offset = in->offset;
+    s->incoming_shown.pairs = s->pairs.progress;
     s->incoming_shown.complete = in->file != NULL && in->offset == in->header.is.bytes;
 }
 
@@ -532,6 +545,7 @@ static int incoming_drop(struct storage *s)
     snapshot_file_close(s->incoming.file);
     s->incoming = (struct incoming){0};
     storage_manifest_replace(s, &s->tables.incoming, NULL);
+    storage_import_reset(s);
     return file_remove(s, SNAPSHOT_NAME_INCOMING);
 }
 
@@ -651,6 +665,7 @@ static bool command_install(struct storage *s)
 
     snapshot_file_close(in->file);
     *in = (struct incoming){0};
+    storage_import_reset(s);
     newest_show(s);
     storage_manifest_replace(s, &s->tables.incoming, NULL);
     replaced_file_remove(s, &before);
@@ -674,6 +689,7 @@ static void command_beside(struct storage *s)
     struct incoming in = s->incoming;
     snapshot_file_close(in.file);
     s->incoming = (struct incoming){0};
+    storage_import_reset(s);
     if (newest_replace(s, SNAPSHOT_NAME_INCOMING, &in.header.is, &manifest))
         atomic_fetch_add_explicit(&s->installs, 1, memory_order_relaxed);
     storage_manifest_replace(s, &s->tables.incoming, NULL);
@@ -687,6 +703,7 @@ static bool run_command(struct storage *s)
     if (command == INSTALL_NONE) return false;
 
     if (command == INSTALL_CHUNK) command_chunk(s);
+    if (command == INSTALL_PAIRS) storage_import_add(s, s->install.bytes, s->install.count);
     if (command == INSTALL_DROP) (void)incoming_drop(s);
     if (command == INSTALL_BESIDE) command_beside(s);
     if (command == INSTALL_ALL) {
@@ -839,6 +856,13 @@ int storage_receive(struct storage *s, const struct storage_snapshot *snapshot, 
     if (storage_failed(s, NULL) != 0) return LOCKSTEP_EIO;
     if (s->incoming_shown.discarded != discarded) return LOCKSTEP_ECORRUPT;
     return atomic_load_explicit(&s->install_full, memory_order_relaxed) ? LOCKSTEP_ENOSPC : 0;
+}
+
+int storage_receive_pairs(struct storage *s, const uint8_t *bytes, size_t count)
+{
+    storage_install_pairs(s, bytes, count);
+    (void)run_command(s);
+    return s->incoming_shown.pairs.error;
 }
 
 /* --- opening ------------------------------------------------------------------------------------------------------ */

@@ -122,11 +122,24 @@ const struct storage_snapshot *storage_content_snapshot(const struct storage_con
 int storage_install_chunk(struct storage *storage, const struct storage_snapshot *snapshot, uint64_t offset,
                           const uint8_t *bytes, size_t count);
 
+/* Likewise take over the next bytes of the stream of the complete snapshot's pairs (transfer.h). Only while no command
+ * is in progress, and the pairs are neither complete nor failed. */
+void storage_install_pairs(struct storage *storage, const uint8_t *bytes, size_t count);
+
+/* The pairs are dropped with their snapshot, and at a restart. */
+struct storage_incoming_pairs {
+    uint64_t offset;             /* in the stream */
+    uint64_t bytes, total_bytes; /* of keys and values */
+    bool complete;               /* they have the right totals, and are in a durable SSTable */
+    int error;                   /* ECORRUPT, ENOSPC, ENOMEM, EIO: the snapshot must be dropped */
+};
+
 struct storage_incoming {
     struct storage_snapshot snapshot; /* base.index 0 = none */
     uint64_t offset;                  /* written up to here; after a crash, a start finds out how much is left */
     bool complete;                    /* fully received, flushed, and with the right checksum */
     uint32_t discarded;               /* number of snapshots that arrived completely but were corrupt, since start */
+    struct storage_incoming_pairs pairs;
 };
 
 /* The state of the snapshot from the leader. False: a command is in progress, and *ret is unchanged. */

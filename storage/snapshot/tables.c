@@ -100,7 +100,6 @@ bool storage_tables_delete_step(struct storage *s)
     for (size_t i = 0; i < t->file_count && id == 0; i++) {
         if (t->files[i].references > 0) continue;
         id = t->files[i].info.id;
-        t->files[i] = t->files[--t->file_count];
     }
     pthread_mutex_unlock(&s->newest_lock);
 
@@ -108,6 +107,12 @@ bool storage_tables_delete_step(struct storage *s)
     if (id == 0 || s->failed != 0) return false;
 
     (void)storage_file_error(s, sstable_remove(s->disk, t->directory, id));
+
+    /* Deleting takes a while, and the disk budget counts the file until then. */
+    pthread_mutex_lock(&s->newest_lock);
+    struct table_file *file = storage_table_find(s, id);
+    *file = t->files[--t->file_count];
+    pthread_mutex_unlock(&s->newest_lock);
     return true;
 }
 

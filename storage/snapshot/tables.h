@@ -15,7 +15,7 @@
 
 struct storage_tables_status {
     uint64_t count, bytes; /* of the files in force */
-    uint64_t disk_bytes;   /* of all finished files, including those that are only pinned */
+    uint64_t disk_bytes;   /* also of pinned files, and of the output of running compactions */
     uint64_t state_bytes;  /* of the live keys and values in the files in force */
     uint64_t changes;      /* rises whenever another manifest comes into force */
     uint64_t flushes, flushed_bytes, compactions, compacted_bytes; /* since the start; the bytes were written */

@@ -21,6 +21,7 @@ struct table_compaction {
     bool is_full;
     uint64_t time_ns; /* the log time of the newest snapshot at the beginning */
     uint64_t output_id;
+    uint64_t spare_bytes; /* of a full compaction: the free space that its output does not need */
     struct lsm_compaction_progress progress;
 };
 

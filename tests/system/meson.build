@@ -92,6 +92,7 @@ system_tests = {
   'languages_banks': ['languages', 'Banks'],
   'languages_crate': ['languages', 'Crate', 'Go'],
   'large_pages': ['large_pages'],
+  'large_state': ['large_state', 'Transfers', 'SmallDisk'],
   'levels': ['levels'],
   'limits': ['limits'],
   'links': ['links'],

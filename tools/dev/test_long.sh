@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 # ./dev test long: the extended test suites. Each PART is a function long_PART.
 
-long_parts=(mutants seeds loops soak stalls asan endurance fuzz etcd programs large
+long_parts=(mutants seeds loops soak stalls asan endurance fuzz etcd programs large state
     packages kubernetes debian13 tarball arm64)
 randomised_parts=(seeds soak stalls endurance fuzz) # these accept a time budget
 
@@ -110,6 +110,13 @@ long_large() {
     built && check "Kubernetes: from conda-forge" system_python -m harness.conda || return
     check "etcd 3.5: Debian's package, unpacked" system_python -m harness.etcd 3.5
     check "a large Kubernetes, moved to etcd and back" system_python tests/system/test_etcd_large.py
+}
+
+long_state() {
+    local -x LOCKSTEP_FULL=1
+    has_root state || return 0
+    ensure build test
+    built && check "a state of four times the memory" system_python tests/system/test_large_state.py
 }
 
 long_packages() {

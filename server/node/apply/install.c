@@ -2,7 +2,8 @@
 /* install.c - this node takes the snapshot of another member, in place of its log or beside it.
  * Owns: the incoming snapshot, and the child that restores it.
  *
- *   FETCH the chunks ──> RESTORE: a second machine starts from them ──> PLACE the snapshot, and adopt that machine
+ *   FETCH the chunks ──> fetch the PAIRS, if the donor has them in SSTables (DK10)
+ *                    ──> RESTORE: a second machine starts from both ──> PLACE the snapshot, and adopt that machine
  *
  * - A follower that lags behind the leader's log fetches from the leader. If the core agrees, one transaction replaces
  *   the log, and ring, core and machine continue after the snapshot. This case has priority.
@@ -11,6 +12,7 @@
  *   stored checksum, and a machine has read it completely with the right hash.
  * - The node keeps asking during RESTORE, so that the donor keeps the log after the snapshot (J10). */
 #include <inttypes.h>
+#include <stdio.h>
 #include <string.h>
 
 #include "base/text.h"
@@ -20,17 +22,19 @@
 #define INSTALL_PAUSE_NS_MAX (60000 * NODE_MS)
 #define INSTALL_SILENCE_NS   (5000 * NODE_MS) /* D3: without a chunk, before the next member is asked */
 
-enum install_step { INSTALL_IDLE, INSTALL_FETCH, INSTALL_RESTORE, INSTALL_PLACE };
+enum install_step { INSTALL_IDLE, INSTALL_FETCH, INSTALL_PAIRS, INSTALL_RESTORE, INSTALL_PLACE };
 
 struct node_install {
     struct raft_message announced; /* the newest InstallSnapshot */
     enum install_step step;
     bool for_log; /* the snapshot is the leader's, and is to replace the log */
     raft_member donor;
-    bool is_disputed;                 /* D7: by the donor's last report */
-    raft_index needed;                /* the snapshot must contain this entry */
-    struct storage_snapshot snapshot; /* that the newest chunk belongs to */
-    uint64_t chunk_ns;                /* when that chunk came; for D3 also when FETCH began */
+    bool is_disputed;                    /* D7: by the donor's last report */
+    raft_index needed;                   /* the snapshot must contain this entry */
+    struct storage_snapshot snapshot;    /* that the newest chunk belongs to */
+    uint64_t chunk_ns;                   /* when that chunk came; for D3 also when FETCH began */
+    struct storage_incoming_pairs pairs; /* of that snapshot, for the status */
+    const char *setback;                 /* why the pairs are being fetched again; NULL = this is the first attempt */
     struct child *child;
     uint64_t installs; /* the storage's count before PLACE */
     uint64_t failed_ns, pause_ns;
@@ -73,6 +77,16 @@ static void install_cancel(struct apply *apply, bool drops_chunks)
     if (drops_chunks) storage_install_drop(apply->storage);
 }
 
+/* Stops the install, and schedules another attempt. */
+static void install_retry(struct apply *apply, bool drops_chunks)
+{
+    struct node_install *in = apply->install;
+    in->failed_ns = apply->now_ns;
+    in->pause_ns = in->pause_ns == 0 || in->for_log ? INSTALL_PAUSE_NS : 2 * in->pause_ns;
+    if (in->pause_ns > INSTALL_PAUSE_NS_MAX) in->pause_ns = INSTALL_PAUSE_NS_MAX;
+    install_cancel(apply, drops_chunks);
+}
+
 /* Gives up after the snapshot could not be restored or placed, and schedules another attempt. */
 static void install_fail(struct apply *apply, const char *why)
 {
@@ -85,10 +99,56 @@ static void install_fail(struct apply *apply, const char *why)
         node_log(apply, NODE_LOG_WARN, "install abandoned: index=%" PRIu64 ": %s; requesting it again",
                  in->snapshot.base.index, why);
 
-    in->failed_ns = apply->now_ns;
-    in->pause_ns = in->pause_ns == 0 || in->for_log ? INSTALL_PAUSE_NS : 2 * in->pause_ns;
-    if (in->pause_ns > INSTALL_PAUSE_NS_MAX) in->pause_ns = INSTALL_PAUSE_NS_MAX;
-    install_cancel(apply, is_blamed);
+    install_retry(apply, is_blamed);
+}
+
+/* Notes that the pairs so far are lost. */
+static void install_setback(struct apply *apply, const char *why)
+{
+    struct node_install *in = apply->install;
+    if (in->setback != why)
+        node_log(apply, NODE_LOG_WARN, "install: index=%" PRIu64 " begins again, because %s", in->snapshot.base.index,
+                 why);
+    in->setback = why;
+}
+
+static void install_restore_begin(struct apply *apply)
+{
+    struct node_install *in = apply->install;
+    in->child = node_child_open(apply, &(struct child_plan){.source = CHILD_FROM_INCOMING});
+    if (in->child != NULL) in->step = INSTALL_RESTORE;
+}
+
+static const char *install_pairs_failure(int error)
+{
+    switch (error) {
+    case 0: return "the sender has restarted, or could not keep or read that state";
+    case LOCKSTEP_ECORRUPT: return "the received data was corrupt";
+    case LOCKSTEP_ENOSPC: return "the disk was full";
+    default: return "the received data could not be stored";
+    }
+}
+
+/* Stores the next pairs, and starts the restoring child when they are complete. */
+static void install_fetch_pairs(struct apply *apply, const struct storage_incoming *held)
+{
+    struct node_install *in = apply->install;
+    if (held->pairs.offset != 0) in->pairs = held->pairs;
+    if (held->pairs.complete) {
+        install_restore_begin(apply);
+        return;
+    }
+
+    struct fetch_chunk chunk = {0};
+    if (held->pairs.error == 0 && !node_fetch_pairs(&apply->replication, held, in->donor, &chunk)) return;
+    if (chunk.count > 0) {
+        in->chunk_ns = apply->now_ns;
+        storage_install_pairs(apply->storage, chunk.bytes, chunk.count);
+        return;
+    }
+
+    install_setback(apply, install_pairs_failure(held->pairs.error));
+    install_retry(apply, true);
 }
 
 /* Stores the next fetched chunk, and starts the restoring child when the snapshot is complete. During RESTORE the
@@ -111,9 +171,13 @@ static void install_fetch(struct apply *apply, const struct storage_incoming *he
 
     /* No more bytes: the donor confirms that we hold its whole snapshot. */
     if (chunk.count == 0) {
-        if (held->complete && snapshot_same(&held->snapshot, &is))
-            in->child = node_child_open(apply, &(struct child_plan){.source = CHILD_FROM_INCOMING});
-        if (in->child != NULL) in->step = INSTALL_RESTORE;
+        if (!held->complete || !snapshot_same(&held->snapshot, &is)) return;
+
+        if (chunk.head.has_pairs)
+            in->step = INSTALL_PAIRS;
+        else
+            install_restore_begin(apply);
+        node_wake(apply, NODE_LOOP);
         return;
     }
 
@@ -226,6 +290,8 @@ static void install_placed(struct apply *apply, const struct storage_status *sta
     node_machine_adopt(apply, &in->child);
     in->step = INSTALL_IDLE;
     in->pause_ns = 0;
+    in->pairs = (struct storage_incoming_pairs){0};
+    in->setback = NULL;
 }
 
 /* Chooses the donor and enters FETCH, unless the pause after a failure is still running or no donor is known. */
@@ -250,6 +316,10 @@ static bool install_is_useful(const struct apply *apply, bool for_log, raft_inde
     const struct node_install *in = apply->install;
     if (needed == 0 || for_log != in->for_log) return false;
     if (in->step == INSTALL_RESTORE) return needed <= (for_log ? in->snapshot.base.index : in->needed);
+    if (in->step == INSTALL_PAIRS && for_log)
+        return needed <= in->snapshot.base.index && in->donor == in->announced.from;
+    if (in->step == INSTALL_PAIRS)
+        return needed <= in->snapshot.base.index && apply->now_ns - in->chunk_ns <= FETCH_PAIRS_SILENCE_NS;
     if (for_log) return needed == in->needed && in->donor == in->announced.from;
     return needed <= in->needed && apply->now_ns - in->chunk_ns <= INSTALL_SILENCE_NS;
 }
@@ -275,10 +345,20 @@ void node_install_step(struct apply *apply)
         return;
     }
 
-    if (in->step != INSTALL_IDLE && !install_is_useful(apply, for_log, needed))
-        install_cancel(apply, needed == 0 && !install_log_lags(apply));
+    if (in->step != INSTALL_IDLE && !install_is_useful(apply, for_log, needed)) {
+        bool is_over = needed == 0 && !install_log_lags(apply);
+        bool is_outgrown = for_log && needed > in->snapshot.base.index;
+        if (in->step == INSTALL_PAIRS && !is_over)
+            install_setback(apply, is_outgrown ? "the sender could not keep the log for that long"
+                                               : "its sender was lost or has changed");
+        install_cancel(apply, is_over);
+    }
     if (in->step == INSTALL_IDLE && needed != 0) install_begin(apply, for_log, needed);
-    if (in->step != INSTALL_IDLE) install_fetch(apply, &held);
+
+    if (in->step == INSTALL_PAIRS)
+        install_fetch_pairs(apply, &held);
+    else if (in->step != INSTALL_IDLE)
+        install_fetch(apply, &held);
 
     const struct report *donor = in->step != INSTALL_IDLE ? node_report_of(apply, in->donor) : NULL;
     if (donor != NULL) in->is_disputed = (donor->flags & REPORT_SNAPSHOT_DISPUTED) != 0;
@@ -303,18 +383,36 @@ bool node_install_restores(const struct apply *apply)
 struct install_progress node_install_progress(const struct apply *apply)
 {
     const struct node_install *in = apply->install;
-    return (struct install_progress){in->for_log ? in->chunk_ns : 0, in->snapshot.bytes};
+    return (struct install_progress){in->for_log ? in->chunk_ns : 0, in->snapshot.bytes + in->pairs.total_bytes};
+}
+
+/* Describes the size of the incoming state, and how much of its pairs has arrived. */
+static void install_describe(const struct node_install *in, char *to, size_t capacity)
+{
+    snprintf(to, capacity, "%s", text_about_bytes(in->snapshot.bytes + in->pairs.total_bytes).text);
+    if (in->pairs.total_bytes != 0)
+        text_append(to, capacity, ", of which %.0f%% has arrived",
+                    100 * (double)in->pairs.bytes / (double)in->pairs.total_bytes);
+    if (in->setback != NULL) text_append(to, capacity, " (the transfer began again, because %s)", in->setback);
 }
 
 static void install_status(const struct apply *apply, struct node_status *ret)
 {
     const struct node_install *in = apply->install;
-    if (!ret->operational || !install_log_lags(apply) || in->snapshot.bytes == 0) return;
-    if (in->why[0] != 0)
+    if (!ret->operational || in->snapshot.bytes == 0) return;
+    if (!install_log_lags(apply) && in->step != INSTALL_PAIRS) return;
+
+    char progress[160];
+    install_describe(in, progress, sizeof progress);
+
+    if (!install_log_lags(apply))
+        text_append(ret->members[apply->options.self].note, sizeof ret->members->note, "is receiving a state of %s",
+                    progress);
+    else if (in->why[0] != 0)
         node_warn(ret, PROBLEM_SNAPSHOT_INSTALL_FAILED, "this node cannot take the leader's snapshot: %s", in->why);
     else if (node_disk_trouble(&apply->replication) == NULL) /* otherwise the disk is the problem to name */
         node_warn(ret, PROBLEM_NEEDS_SNAPSHOT, "this node stores no commands until it has the leader's snapshot of %s",
-                  text_about_bytes(in->snapshot.bytes).text);
+                  progress);
 }
 
 const struct apply_module node_install_module = {NODE_STATE(install), .status = install_status};

@@ -136,7 +136,10 @@ static void application_status(const struct health *health, struct node_status *
     bool is_host = host_bytes != 0 && (bytes == 0 || host_bytes < bytes);
     if (is_host) bytes = host_bytes;
 
-    if (bytes != 0 && totals->quota_bytes > bytes / 2)
+    /* A state in SSTables needs disk space instead (DK14). */
+    uint64_t memtable_bytes = health->options.memtable_bytes;
+    bool is_on_disk = ret->runner.uses_map && memtable_bytes != 0 && memtable_bytes < totals->quota_bytes;
+    if (!is_on_disk && bytes != 0 && totals->quota_bytes > bytes / 2)
         node_warn(ret, PROBLEM_MEMORY_LOW, "this node has %s %s, and the state may %s twice its quota of %s",
                   text_about_bytes(bytes).text, is_host ? "of memory" : "as runner.memory",
                   totals->is_managed ? "need" : "grow to", text_about_bytes(totals->quota_bytes).text);

@@ -32,7 +32,9 @@ static uint64_t quota_member_bytes(const struct health *health, const struct nod
     const struct overview_figures *figures = &view->latest.health.figures;
     if (!view->has_reported || figures->disk_total_bytes == 0) return UINT64_MAX;
 
-    uint64_t space_bytes = MAX(status->storage.space_bytes, figures->disk_free_bytes);
+    /* The measured space misses files that are just being written or deleted, which can take about one share. */
+    uint64_t own_bytes = MIN(status->storage.space_bytes, UINT64_MAX / 2) / (BUDGET_SHARES - 1) * BUDGET_SHARES;
+    uint64_t space_bytes = MAX(own_bytes, figures->disk_free_bytes);
     return budget_quota_bytes(MIN(space_bytes, quota_disk_bytes(health, figures->disk_total_bytes)));
 }
 

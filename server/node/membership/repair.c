@@ -28,6 +28,7 @@
 #include "storage/advice.h"
 
 enum { FROM_ANY_MEMBER = 0 }; /* for node_fetch(): ask all members in turn */
+#define REPAIR_PAUSE_NS (1000 * NODE_MS)
 
 struct node_repair {
     bool is_running;                        /* a repair runs: the storage is corrupt and not open yet */
@@ -35,6 +36,10 @@ struct node_repair {
     struct storage *receiver;               /* stores that snapshot; NULL = not opened yet */
     struct storage_replacement replacement; /* snapshot.base.index 0 = no snapshot is complete and checked */
     raft_index needed;                      /* the new snapshot must contain the log up to this entry at least */
+    raft_member donor;                      /* of that snapshot; 0 = it was received before this start */
+    uint64_t chunk_ns;                      /* when the donor last sent something */
+    uint64_t again_ns;                      /* after a failed transfer of pairs, no snapshot is fetched before then */
+    bool lacks_pairs;                       /* the snapshot is complete and checked, but its pairs are not (DK10) */
     struct storage_missing missing[STORAGE_MISSING_MAX]; /* the ranges of corrupt entries, as reported by the storage */
     uint32_t missing_count;
     uint32_t lacking_peers;        /* a bit for each peer that lacks the next entry */
@@ -171,6 +176,7 @@ static void repair_reopen_storage(struct membership *membership)
     raft_index snapshot = repair->replacement.snapshot.base.index;
     storage_close(repair->receiver);
     repair->receiver = NULL;
+    repair->lacks_pairs = false;
 
     int rc = node_become_operational(membership, why, sizeof why);
     if (rc == LOCKSTEP_EUNAVAILABLE) return; /* node_repair_begin() has started another round */
@@ -203,7 +209,8 @@ static struct storage_incoming repair_incoming(const struct membership *membersh
 /* Checks that the received snapshot decompresses, belongs to our state machine, and ends at the entry that its
  * sender announced. Stores the snapshot's configuration in *ret. The state itself is not restored here. If that
  * fails later, the replica halts and asks for a state transfer (D3). */
-static int repair_snapshot_read(struct membership *membership, struct storage_install_configuration *ret)
+static int repair_snapshot_read(struct membership *membership, struct storage_install_configuration *ret,
+                                bool *ret_has_pairs)
 {
     struct storage_reader *reader = NULL;
     struct storage_content *content = NULL;
@@ -216,6 +223,7 @@ static int repair_snapshot_read(struct membership *membership, struct storage_in
     if (rc == 0) rc = storage_content_open(reader, STORAGE_SNAPSHOT_INCOMING, &content);
     if (rc == 0) rc = storage_content_read(content, bytes, sizeof bytes, &count);
     if (rc == 0) rc = runner_snapshot_peek(bytes, count, membership->options.plugin->name, &base, &configuration);
+    if (rc == 0) rc = runner_snapshot_peek_map(bytes, count, ret_has_pairs, &(struct lsm_totals){0});
     if (rc == 0 && !node_base_same(&base, &announced)) rc = LOCKSTEP_ECORRUPT;
 
     if (rc == 0) {
@@ -237,22 +245,62 @@ static void repair_disk_failed(struct membership *membership, int error)
               membership->options.data_directory, lockstep_error_text(error));
 }
 
-/* The whole snapshot is here: check the content, then open the storage. */
+static void repair_snapshot_drop(struct membership *membership)
+{
+    membership->repair->lacks_pairs = false;
+    int rc = storage_receive_drop(membership->repair->receiver);
+    if (rc != 0) repair_disk_failed(membership, rc);
+}
+
+/* The whole snapshot is here: check the content, then open the storage unless pairs are missing. */
 static void snapshot_place(struct membership *membership, const struct storage_snapshot *snapshot)
 {
     struct node_repair *repair = membership->repair;
-    int rc = repair_snapshot_read(membership, &repair->replacement.configuration);
-    if (rc == 0) {
-        repair->replacement.snapshot = *snapshot;
-        repair_reopen_storage(membership);
+    bool has_pairs = false;
+    int rc = repair_snapshot_read(membership, &repair->replacement.configuration, &has_pairs);
+    if (rc != 0) {
+        node_log(membership, NODE_LOG_WARN,
+                 "repair: the snapshot of entry %" PRIu64 " cannot be used: %s; requesting it again",
+                 snapshot->base.index, lockstep_error_text(rc));
+        repair_snapshot_drop(membership);
         return;
     }
 
-    node_log(membership, NODE_LOG_WARN,
-             "repair: the snapshot of entry %" PRIu64 " cannot be used: %s; requesting it again", snapshot->base.index,
-             lockstep_error_text(rc));
-    rc = storage_receive_drop(repair->receiver);
-    if (rc != 0) repair_disk_failed(membership, rc);
+    bool has_table = storage_incoming_manifest(repair->receiver, &repair->replacement.manifest);
+    repair->lacks_pairs = has_pairs && !has_table;
+    if (repair->lacks_pairs) return;
+
+    repair->replacement.snapshot = *snapshot;
+    repair_reopen_storage(membership);
+}
+
+/* Stores the next pairs. Only the donor of the snapshot has them, so after any failure both are fetched again. */
+static void repair_pairs_step(struct membership *membership, const struct storage_incoming *held)
+{
+    struct node_repair *repair = membership->repair;
+    struct fetch_chunk chunk = {0};
+    bool has_reply = repair->donor != 0 && node_fetch_pairs(&membership->replication, held, repair->donor, &chunk);
+    if (!has_reply && repair->donor != 0 && membership->now_ns - repair->chunk_ns < FETCH_PAIRS_SILENCE_NS) return;
+
+    int rc = chunk.count > 0 ? storage_receive_pairs(repair->receiver, chunk.bytes, chunk.count) : LOCKSTEP_EGONE;
+    const struct storage_incoming_pairs pairs = repair_incoming(membership).pairs;
+    repair->chunk_ns = node_clock_ns(membership);
+    repair->lacks_pairs = !pairs.complete;
+
+    if (rc == 0) {
+        repair_explain(membership,
+                       ": this node neither votes nor leads until %s has sent the state, %" PRIu64 " of %" PRIu64
+                       " bytes have arrived",
+                       membership->options.members[chunk.peer].name, pairs.bytes, pairs.total_bytes);
+        return;
+    }
+
+    if (rc == LOCKSTEP_ENOSPC) {
+        repair_explain(membership, ", and there is no space left for a state of %" PRIu64 " bytes", pairs.total_bytes);
+        problem_advise(&repair->why, "free some space");
+    }
+    repair->again_ns = membership->now_ns + REPAIR_PAUSE_NS;
+    repair_snapshot_drop(membership);
 }
 
 /* Stores a fetched chunk of the snapshot. An empty chunk means that the donor has no suitable snapshot. */
@@ -270,6 +318,9 @@ static void repair_chunk_take(struct membership *membership, const struct fetch_
 
     /* These chunks overwrite a snapshot that did not reach far enough. */
     repair->replacement.snapshot.base.index = 0;
+
+    repair->donor = node_peer_at(&membership->replication, chunk->peer)->id;
+    repair->chunk_ns = membership->now_ns;
 
     struct storage_snapshot offered = snapshot_from_bytes(&chunk->head.snapshot);
     int rc = storage_receive(repair->receiver, &offered, chunk->head.offset, chunk->bytes, chunk->count);
@@ -306,7 +357,11 @@ static void snapshot_step(struct membership *membership)
 
     /* The replacement describes the received file, and is void if that file was dropped or is being overwritten. */
     if (!held.complete) repair->replacement.snapshot.base.index = 0;
-    if (held.complete && held.snapshot.base.index >= repair->needed)
+    if (membership->now_ns < repair->again_ns) return;
+
+    if (repair->lacks_pairs)
+        repair_pairs_step(membership, &held);
+    else if (held.complete && held.snapshot.base.index >= repair->needed)
         snapshot_place(membership, &held.snapshot);
     else if (node_fetch_snapshot(&membership->replication, &held, repair->needed, FROM_ANY_MEMBER, &chunk))
         repair_chunk_take(membership, &chunk);

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* donor.c - answers the requests of members that fetch entries, a snapshot or a plugin (fetch.c).
+/* donor.c - answers the requests of members that fetch entries, a snapshot, its pairs or a plugin (fetch.c).
  * Thread: loop, except the functions that read. Owns: a queue of requests for each peer, and the batch that is read.
  *
  * The loop must not wait for the disk, so a request is served in two stages. "Find" runs on the loop, and answers from
@@ -15,6 +15,7 @@
 #include <sys/param.h>
 
 #include "server/node/replication/replication.h"
+#include "storage/snapshot/transfer.h"
 
 enum {
     FILE_CHUNK_BYTES = 32 << 10, /* for a request without a range */
@@ -53,6 +54,12 @@ struct donor_memory {
     uint8_t chunk[SNAPSHOT_CHUNK_BYTES_MAX];
 };
 
+/* The pairs that a peer is fetching. Thread: control. */
+struct donor_export {
+    struct storage_export *stream; /* NULL = none */
+    struct storage_snapshot snapshot;
+};
+
 struct node_donor {
     /* enum node_load_state. In state READING, the jobs and their bytes belong to the control thread. */
     _Atomic int state;
@@ -60,6 +67,7 @@ struct node_donor {
     unsigned queued, job_count;  /* the requests in all queues; the jobs in the batch */
     unsigned peer;               /* was served last */
     struct fetch_progress progress[RAFT_MEMBERS_MAX];
+    struct donor_export exports[RAFT_MEMBERS_MAX];
     bool state_differs; /* this replica has diverged, so its snapshot must not be handed out */
 };
 
@@ -172,6 +180,50 @@ static void donor_snapshot_read(struct replication *replication, struct donor_jo
         offset += count;
     }
     reply->snapshot = snapshot_to_bytes(&pin->is);
+    reply->has_pairs = pin->manifest.count != 0;
+}
+
+static bool donor_pairs_find(struct replication *replication, struct donor_job *job)
+{
+    job->is_progress = job->reply.offset != replication->donor->progress[job->peer].pairs_offset;
+    return !replication->donor->state_differs && job->range.bytes != 0 && job->range.bytes <= SNAPSHOT_CHUNK_BYTES;
+}
+
+static void donor_export_close(struct donor_export *export)
+{
+    storage_export_close(export->stream);
+    export->stream = NULL;
+}
+
+/* Reads a part of the pairs of a pinned snapshot. Flushes and compactions continue meanwhile (DK10). */
+static void donor_pairs_read(struct replication *replication, struct donor_job *job)
+{
+    struct donor_export *export = &replication->donor->exports[job->peer];
+    const struct fetch_request *request = &job->reply.request;
+    const struct storage_pin *pin =
+        node_pin_find(replication, job->peer, request->index, request->crc, job->is_progress);
+    if (pin == NULL || pin->manifest.count == 0) return;
+
+    bool continues = export->stream != NULL && snapshot_same(&export->snapshot, &pin->is) &&
+                     storage_export_reaches(export->stream, request->offset);
+    if (!continues && request->offset != 0) return;
+
+    int rc = 0;
+    if (!continues) {
+        donor_export_close(export);
+        export->snapshot = pin->is;
+        rc = storage_export_open(replication->storage, &pin->manifest, &export->stream);
+    }
+    if (rc == 0) rc = storage_export_read(export->stream, request->offset, job->bytes, job->capacity, &job->count);
+    if (rc == 0) {
+        job->reply.total_bytes = storage_export_bytes(export->stream);
+        return;
+    }
+
+    node_log(replication, NODE_LOG_WARN, "the state as of entry %" PRIu64 " cannot be read for a transfer: %s",
+             request->index, lockstep_error_text(rc));
+    donor_export_close(export);
+    node_pin_drop(replication, pin);
 }
 
 static void donor_file_read(struct replication *replication, struct donor_job *job)
@@ -194,6 +246,7 @@ static const struct donor_kind {
     [FETCH_ENTRY] = {donor_entries_find, donor_entries_read, ENTRY_BYTES_MAX},
     [FETCH_SNAPSHOT] = {donor_snapshot_find, donor_snapshot_read, SNAPSHOT_CHUNK_BYTES_MAX},
     [FETCH_FILE] = {NULL, donor_file_read, FILE_CHUNK_BYTES},
+    [FETCH_PAIRS] = {donor_pairs_find, donor_pairs_read, 0},
 };
 static_assert(sizeof kinds / sizeof kinds[0] == FETCH_KINDS, "every kind needs a row");
 
@@ -256,7 +309,10 @@ void node_donor_request_message(struct replication *replication, const struct tr
 static void donor_progress_note(struct replication *replication, const struct donor_job *job)
 {
     struct fetch_progress *progress = &replication->donor->progress[job->peer];
-    const struct fetch_progress now = {job->reply.snapshot.base.index, job->reply.offset, job->reply.snapshot.bytes};
+    if (job->reply.request.kind == FETCH_PAIRS) progress->pairs_offset = job->reply.offset;
+
+    const struct fetch_progress now = {
+        .index = job->reply.snapshot.base.index, .offset = job->reply.offset, .bytes = job->reply.snapshot.bytes};
     if (now.index == 0) return;
 
     if (now.index != progress->index)
@@ -352,6 +408,14 @@ void node_donor_step(struct replication *replication, bool state_differs)
 static void donor_control_work(struct replication *replication)
 {
     struct node_donor *donor = replication->donor;
+
+    /* An export keeps its files open, so it must end with its pin. */
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
+        struct donor_export *export = &donor->exports[peer];
+        if (export->stream != NULL && !node_pin_is_held(replication, peer, &export->snapshot))
+            donor_export_close(export);
+    }
+
     if (atomic_load_explicit(&donor->state, memory_order_acquire) != NODE_LOAD_READING) return;
 
     for (struct donor_job *job = donor->memory->jobs; job < donor->memory->jobs + donor->job_count; job++)
@@ -366,4 +430,10 @@ const struct fetch_progress *node_fetch_progress(const struct replication *repli
     return &replication->donor->progress[peer];
 }
 
-const struct replication_module node_donor_module = {NODE_STATE(donor), .control_work = donor_control_work};
+static void donor_close(struct replication *replication)
+{
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) donor_export_close(&replication->donor->exports[peer]);
+}
+
+const struct replication_module node_donor_module = {NODE_STATE(donor), .close = donor_close,
+                                                     .control_work = donor_control_work};

@@ -22,12 +22,14 @@
 
 #include "raft/flow.h"
 #include "server/node/replication/replication.h"
+#include "storage/snapshot/transfer.h"
 
 enum {
     BUFFER_BYTES_MIN = 4 * SNAPSHOT_CHUNK_BYTES,
-    BUFFER_BYTES_MAX = 16 << 20, /* fills a link of 1 Gbit/s with a round trip of 100 ms */
-    REQUESTS_PER_REPLY_MAX = 2,  /* no heartbeat could pass between the replies to a burst of requests */
-    RETRY_TIMEOUTS_MAX = 4,      /* the longest back-off, in election timeouts */
+    BUFFER_BYTES_MAX = 16 << 20,  /* fills a link of 1 Gbit/s with a round trip of 100 ms */
+    PAIRS_STEP_BYTES = 512 << 10, /* the log thread imports this much at a time, while entries wait */
+    REQUESTS_PER_REPLY_MAX = 2,   /* no heartbeat could pass between the replies to a burst of requests */
+    RETRY_TIMEOUTS_MAX = 4,       /* the longest back-off, in election timeouts */
 };
 #define LATENCY_NS_MAX (5000 * NODE_MS)  /* a longer wait was an outage, and says nothing about the link */
 #define ABANDONED_NS   (60000 * NODE_MS) /* without a call of node_fetch(), before the buffer is freed */
@@ -152,6 +154,7 @@ static uint64_t fetch_range_bytes(const struct replication *replication, const s
         uint64_t chunk_left = fetch_chunk_bytes(replication) - stream->requested % fetch_chunk_bytes(replication);
         bytes = MIN(raft_flow_budget(&stream->flow, stream->requested - stream->received), chunk_left);
     }
+    if (stream->requested >= stream->head.total_bytes) return 0;
     bytes = MIN(bytes, stream->head.total_bytes - stream->requested);
 
     /* Request only as much as the buffer can hold, so that a slow caller never forces us to drop a reply. */
@@ -214,7 +217,8 @@ static void fetch_stream_open(struct replication *replication, struct fetch_stre
                                     .expected = *request,
                                     .from = from,
                                     .peer = peer,
-                                    .has_ranges = node_format_level(replication) >= FETCH_RANGES_LEVEL,
+                                    .has_ranges = node_format_level(replication) >= FETCH_RANGES_LEVEL ||
+                                                  request->kind == FETCH_PAIRS,
                                     .opened_ns = replication->now_ns,
                                     .wanted_ns = replication->now_ns};
 
@@ -238,12 +242,13 @@ static bool fetch_stream_serves(const struct fetch_stream *stream, const struct 
     return fetch_request_same(request, &expected);
 }
 
-/* Returns how many bytes the caller can take now, starting at the buffer offset `at`. A plugin is delivered as it
- * arrives, entries only all at once, and a snapshot in whole chunks. */
+/* Returns how many bytes the caller can take now, starting at the buffer offset `at`. A plugin and pairs are delivered as
+ * they arrive, entries only all at once, and a snapshot in whole chunks. */
 static uint64_t fetch_ready_bytes(const struct replication *replication, const struct fetch_stream *stream, uint64_t at)
 {
     uint64_t bytes = MIN(stream->received - stream->taken, stream->capacity - at);
     if (stream->opening.kind == FETCH_FILE) return bytes;
+    if (stream->opening.kind == FETCH_PAIRS) return MIN(bytes, PAIRS_STEP_BYTES);
     if (stream->opening.kind == FETCH_ENTRY) return stream->received == stream->head.total_bytes ? bytes : 0;
 
     uint32_t chunk_bytes = fetch_chunk_bytes(replication);
@@ -306,6 +311,16 @@ bool node_fetch_snapshot(struct replication *replication, const struct storage_i
     return node_fetch(replication, &request, from, ret);
 }
 
+bool node_fetch_pairs(struct replication *replication, const struct storage_incoming *held, raft_member from,
+                      struct fetch_chunk *ret)
+{
+    const struct fetch_request request = {.kind = FETCH_PAIRS,
+                                          .crc = held->snapshot.checksum,
+                                          .index = held->snapshot.base.index,
+                                          .offset = held->pairs.offset};
+    return node_fetch(replication, &request, from, ret);
+}
+
 /* --- replies ---------------------------------------------------------------------------------------------------- */
 
 /* Returns false if the message is malformed. Every kind then has head.total_bytes. */
@@ -364,6 +379,11 @@ static void fetch_opening_reply(struct replication *replication, struct fetch_st
     /* Entries are delivered all at once, so their buffer must hold the whole stream. */
     stream->capacity = chunk->head.total_bytes - chunk->head.offset;
     if (stream->opening.kind != FETCH_ENTRY) stream->capacity = MIN(stream->capacity, fetch_buffer_bytes(replication));
+    if (stream->opening.kind == FETCH_PAIRS) {
+        uint64_t window_bytes = (uint64_t)TRANSFER_WINDOW_CHUNKS * fetch_chunk_bytes(replication);
+        stream->capacity = MIN(stream->capacity, MAX(window_bytes, chunk->count));
+    }
+
     stream->buffer = malloc(stream->capacity);
     if (stream->buffer == NULL) return; /* the request is repeated */
     replication->fetch->has_buffers = true;
@@ -418,9 +438,15 @@ static void fetch_range_reply(struct replication *replication, struct fetch_stre
     while (range < end && range->offset != request.offset) range++;
     if (range == end || range->has_arrived || (stream->has_ranges && echo->bytes != range->bytes)) return;
 
-    bool is_same = head->offset == range->offset && head->total_bytes == stream->head.total_bytes &&
+    /* The size of the pairs becomes known only near their end, so the last ranges may come back short or empty. */
+    bool is_open_ended = request.kind == FETCH_PAIRS && head->total_bytes >= stream->received;
+    if (is_open_ended) stream->head.total_bytes = MIN(stream->head.total_bytes, head->total_bytes);
+    uint64_t left_bytes = stream->head.total_bytes - MIN(range->offset, stream->head.total_bytes);
+
+    bool has_size = is_open_ended || head->total_bytes == stream->head.total_bytes;
+    bool is_same = head->offset == range->offset && has_size &&
                    memcmp(&head->snapshot, &stream->head.snapshot, sizeof head->snapshot) == 0;
-    size_t count_min = stream->has_ranges ? range->bytes : 1;
+    size_t count_min = stream->has_ranges ? MIN(range->bytes, left_bytes) : 1;
     if (!is_same || chunk->count < count_min || chunk->count > range->bytes) {
         fetch_stream_end(stream, STREAM_CLOSED); /* the donor no longer has these bytes */
         return;

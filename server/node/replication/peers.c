@@ -1125,6 +1125,14 @@ static void peer_progress_status(const struct replication *replication, struct n
     const struct fetch_progress *given = node_fetch_progress(replication, number);
     ret->members[number].match = ret->raft.peers[at].match;
     if (ret->raft.peers[at].state != RAFT_PROGRESS_SNAPSHOT || ret->members[number].note[0] != 0) return;
+
+    if (given->pairs_offset != 0) {
+        snprintf(ret->members[number].note, sizeof ret->members[number].note,
+                 "is behind the log: it is receiving the state as of entry %llu, %llu bytes so far",
+                 (unsigned long long)given->index, (unsigned long long)given->pairs_offset);
+        return;
+    }
+
     snprintf(
         ret->members[number].note, sizeof ret->members[number].note,
         "is behind the log, which begins at entry %llu: it is receiving the snapshot of entry %llu, %llu of %llu bytes",

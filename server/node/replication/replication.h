@@ -55,8 +55,9 @@ struct replication {
     void (*on_configuration_committed)(void *listener, const struct storage_configuration *configuration);
     /* The read rounds up to ready_ticket are confirmed with this index, and those up to failed_ticket are given up. */
     void (*on_reads_confirmed)(void *listener, uint64_t ready_ticket, uint64_t failed_ticket, raft_index index);
-    void (*on_snapshot_wanted)(void *listener, raft_index needed); /* a member needs a newer snapshot */
-    bool (*member_is_caught_up)(void *listener, raft_member id);   /* a query rather than an event (O12) */
+    void (*on_snapshot_wanted)(void *listener, raft_index needed);      /* a member needs a newer snapshot */
+    bool (*member_is_caught_up)(void *listener, raft_member id);        /* a query rather than an event (O12) */
+    raft_index (*member_applied_index)(void *listener, raft_member id); /* by its last report; 0 = not known */
 
     /* Each of these structs is defined in the file of its name. */
     struct node_clocks *clocks;
@@ -207,8 +208,9 @@ bool node_disk_abstains(const struct replication *replication);
 const char *node_disk_trouble(const struct replication *replication);
 
 /* --- fetch.c: the one way to get bytes from another member, the donor: by their checksum, as a stream. */
-#define FETCH_RETRY_NS_MIN (100 * NODE_MS)
-enum { FETCH_REQUESTS_MAX = 256 }; /* in flight to one donor */
+#define FETCH_RETRY_NS_MIN     (100 * NODE_MS)
+#define FETCH_PAIRS_SILENCE_NS (10000 * NODE_MS) /* before the pairs so far are given up for those of another donor */
+enum { FETCH_REQUESTS_MAX = 256 };               /* in flight to one donor */
 
 /* These numbers are sent to peers. Each kind is a row of the table in donor.c. */
 enum fetch_kind {
@@ -219,6 +221,9 @@ enum fetch_kind {
      * snapshot, it sends its newest one from the beginning. The caller gets what storage_install_chunk() takes. */
     FETCH_SNAPSHOT,
     FETCH_FILE, /* a version's file, by sha256 (U5) */
+    /* The stream of pairs (storage/snapshot/transfer.h) of the pinned snapshot with this index and crc (DK10). Always
+     * with a range. total_bytes is TRANSFER_SIZE_UNKNOWN until the donor nears the end, and 0 if it cannot continue. */
+    FETCH_PAIRS,
     FETCH_KINDS,
 };
 
@@ -242,7 +247,11 @@ struct fetch_request {
 /* The body of MESSAGE_FETCH_REPLY begins with this struct, and the chunk follows. */
 struct fetch_reply {
     struct fetch_request request;
-    uint64_t offset, total_bytes;   /* of the chunk; of the whole file, or of all entries */
+    uint64_t offset; /* of the chunk */
+    union {
+        uint64_t total_bytes; /* of the whole file, or of all entries or pairs */
+        uint64_t has_pairs;   /* FETCH_SNAPSHOT without a chunk: not 0 = the snapshot's pairs must be fetched, too */
+    };
     struct snapshot_bytes snapshot; /* the donor's snapshot; base.index 0 = it has none to give */
 };
 static_assert(sizeof(struct fetch_reply) == 64 + 16 + 48, "no padding on the wire");
@@ -265,6 +274,10 @@ bool node_fetch(struct replication *replication, const struct fetch_request *req
 /* The same for the chunks after `held`. Chunks that were stored before a restart are not fetched again (T40). */
 bool node_fetch_snapshot(struct replication *replication, const struct storage_incoming *held, raft_index needed,
                          raft_member from, struct fetch_chunk *ret);
+
+/* The same for the next pairs of the complete snapshot `held`. No bytes: the transfer must begin again. */
+bool node_fetch_pairs(struct replication *replication, const struct storage_incoming *held, raft_member from,
+                      struct fetch_chunk *ret);
 void node_fetch_reply_message(struct replication *replication, const struct transport_message *message);
 
 /* --- donor.c: answers the members that fetch. */
@@ -272,6 +285,7 @@ void node_fetch_reply_message(struct replication *replication, const struct tran
 struct fetch_progress {
     raft_index index;
     uint64_t offset, bytes;
+    uint64_t pairs_offset;
 };
 const struct fetch_progress *node_fetch_progress(const struct replication *replication, unsigned peer);
 
@@ -457,6 +471,10 @@ int node_pin_newest(struct replication *replication, unsigned reader, const stru
 /* NULL: this snapshot is not pinned. is_progress: the reader has advanced, which renews the pin. */
 const struct storage_pin *node_pin_find(struct replication *replication, unsigned reader, raft_index index,
                                         uint32_t checksum, bool is_progress);
+/* Whether this reader still has a pin on that snapshot. */
+bool node_pin_is_held(const struct replication *replication, unsigned reader, const struct storage_snapshot *snapshot);
+/* Close a pin whose files cannot be read. */
+void node_pin_drop(struct replication *replication, const struct storage_pin *pin);
 /* As storage_pin_read(). A corrupt snapshot loses its pin. */
 int node_pin_read(struct replication *replication, const struct storage_pin *pin, uint64_t offset, void *to,
                   size_t *ret_count);

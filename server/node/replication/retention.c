@@ -8,6 +8,7 @@
  *
  *   a transfer or a backup  pins its snapshot, and also the log after that snapshot
  *   a follower              needs the log after its match index
+ *   any member              with SSTables, needs the log after its applied index, even while it is down
  *
  * Snapshots are taken as usual meanwhile; only compaction waits. A reader loses its claim without progress,
  * or when compaction passes that reader because the log has outgrown its budget. */
@@ -32,6 +33,8 @@ struct retention_follower {
     raft_index match;
     uint64_t progress_ns;
     bool needs_snapshot;
+    raft_member id;     /* to which `applied` belongs */
+    raft_index applied; /* the highest that it has reported */
 };
 
 struct node_retention {
@@ -123,15 +126,26 @@ int node_pin_newest(struct replication *replication, unsigned reader, const stru
     return 0;
 }
 
+bool node_pin_is_held(const struct replication *replication, unsigned reader, const struct storage_snapshot *snapshot)
+{
+    const struct node_retention *retention = replication->retention;
+    for (const struct retention_pin *at = retention->pins; at < retention->pins + PINS_MAX; at++)
+        if (at->pin.file != NULL && snapshot_same(&at->pin.is, snapshot)) return (at->readers & (1u << reader)) != 0;
+    return false;
+}
+
+void node_pin_drop(struct replication *replication, const struct storage_pin *pin)
+{
+    struct node_retention *retention = replication->retention;
+    for (struct retention_pin *at = retention->pins; at < retention->pins + PINS_MAX; at++)
+        if (&at->pin == pin) storage_pin_close(&at->pin);
+}
+
 int node_pin_read(struct replication *replication, const struct storage_pin *pin, uint64_t offset, void *to,
                   size_t *ret_count)
 {
-    struct node_retention *retention = replication->retention;
     int rc = storage_pin_read(replication->storage, pin, offset, to, ret_count);
-    if (rc == 0 || rc == LOCKSTEP_ENOTFOUND) return rc;
-
-    for (struct retention_pin *at = retention->pins; at < retention->pins + PINS_MAX; at++)
-        if (&at->pin == pin) storage_pin_close(&at->pin);
+    if (rc != 0 && rc != LOCKSTEP_ENOTFOUND) node_pin_drop(replication, pin);
     return rc;
 }
 
@@ -181,11 +195,37 @@ static raft_index retention_followers_match(struct replication *replication, raf
     return lowest;
 }
 
+/* The lowest applied index of the other members that can still catch up from this log, connected or not. With
+ * SSTables, snapshots come every few seconds, and even a short absence would cost a transfer of the whole state. Any
+ * member may be the leader by then, so all of them keep the log (DK11). */
+static raft_index retention_members_applied(struct replication *replication, raft_index base)
+{
+    raft_index lowest = UINT64_MAX;
+    for (unsigned peer = 0; peer < replication->peers_used; peer++) {
+        const struct node_peer *member = node_peer_at(replication, peer);
+        struct retention_follower *follower = &replication->retention->followers[peer];
+        if (member->kind != NODE_PEER_MEMBER || peer == replication->options.self) continue;
+
+        /* A member that has not reported yet may need the whole log. */
+        if (follower->id != member->id) follower->applied = base;
+        follower->id = member->id;
+
+        /* A restarted member reports a lower index while it replays its own log. */
+        raft_index reported = replication->member_applied_index(replication->listener, member->id);
+        follower->applied = MAX(follower->applied, reported);
+        if (follower->applied >= base) lowest = MIN(lowest, follower->applied);
+    }
+    return lowest;
+}
+
 /* How much log may be kept for readers. The storage also applies the disk budget (J11). */
 static uint64_t retention_budget_bytes(const struct replication *replication, const struct storage_status *status,
                                        uint64_t interval_bytes)
 {
     if (retention_lacks_space(status)) return 0;
+
+    /* A log that is larger than the state takes longer to send than the state (DK11). */
+    interval_bytes = MAX(interval_bytes, status->tables.state_bytes / BUDGET_INTERVALS);
     return BUDGET_INTERVALS * MIN(interval_bytes, replication->options.map_bytes / NODE_MAP_PER_LOG);
 }
 
@@ -202,6 +242,11 @@ void node_retention_step(struct replication *replication, uint64_t interval_byte
     struct storage_status status;
     storage_status_read(replication->storage, &status);
     raft_index match = retention_followers_match(replication, status.base);
+    if (status.tables.count != 0) {
+        raft_index applied = retention_members_applied(replication, status.base);
+        match = MIN(match, applied);
+    }
+
     storage_retain(replication->storage, MIN(pinned, match),
                    retention_budget_bytes(replication, &status, interval_bytes));
 

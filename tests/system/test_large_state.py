@@ -1,0 +1,260 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A state in SSTables, on real nodes under load: transfers, small disks, and a state that is larger than memory.
+
+LargerThanMemory needs root. LOCKSTEP_MEMORY_MIB is each node's memory limit (default 768), and LOCKSTEP_MINUTES is how
+long the faults continue once the state has four times that size. The disk needs about 50 times the limit."""
+
+import base64
+import os
+import pathlib
+import random
+import shutil
+import threading
+import time
+
+import grpc
+
+from harness import privileges, process, settings
+from harness.api import Client
+from harness.case import Case, main, say
+from harness.cluster import until
+
+MIB = 1 << 20
+VALUE_BYTES = 32 << 10
+NOISE = base64.b64encode(random.Random(0).randbytes(12 * MIB))
+LONG_SECONDS = settings.timeout(1800 if settings.FULL else 60)
+
+
+def value_of(key, number):
+    at = random.Random(b"%s %d" % (key, number)).randrange(len(NOISE) - VALUE_BYTES)
+    return b"%d:%s" % (number, NOISE[at : at + VALUE_BYTES])
+
+
+class Writers:
+    """Each thread overwrites its own keys in turn, and repeats every write until it is acknowledged."""
+
+    THREADS = 4
+
+    def __init__(self, cluster, state_bytes):
+        self.cluster = cluster
+        self.key_count = state_bytes // VALUE_BYTES
+        self.acknowledged = {}  # the number of the newest write, by key
+        self.counts = [0] * self.THREADS
+        self.pause_seconds = 0
+        self.rejection = None
+        self.stops = threading.Event()
+        self.threads = [threading.Thread(target=self._write, args=(i,)) for i in range(self.THREADS)]
+
+    def __enter__(self):
+        for thread in self.threads:
+            thread.start()
+        return self
+
+    def __exit__(self, *_):
+        self.stops.set()
+        for thread in self.threads:
+            thread.join()
+
+    def _write(self, worker):
+        keys = [b"key%d" % i for i in range(worker, self.key_count, self.THREADS)]
+        choices = random.Random(worker)
+        choices.shuffle(keys)
+
+        while not self.stops.wait(0.05):
+            with Client(choices.choice(self.cluster.nodes).client_endpoint) as client:
+                self._write_until_error(client, worker, keys)
+
+    def _write_until_error(self, client, worker, keys):
+        while not self.stops.wait(self.pause_seconds):
+            number = self.counts[worker]
+            key = keys[number % len(keys)]
+            try:
+                response = client.propose(b"put %s %s" % (key, value_of(key, number)))
+            except grpc.RpcError:
+                return
+            if response.code != 0:
+                self.rejection = response.reply
+                return
+
+            self.acknowledged[key] = number
+            self.counts[worker] += 1
+
+    def is_complete(self):
+        return len(self.acknowledged) == self.key_count
+
+    def wait(self, written_bytes):
+        """Wait until every thread has written its part of this many more bytes."""
+        goals = [count + written_bytes // VALUE_BYTES // self.THREADS for count in self.counts]
+
+        def is_written():
+            self.cluster.check_alive()
+            assert self.rejection is None, self.rejection
+            return all(count >= goal for count, goal in zip(self.counts, goals))
+
+        until(is_written, LONG_SECONDS, self.cluster.tails)
+
+
+class StateCase(Case):
+    def make(self, nodes, memtable_bytes, snapshot_after):
+        storage = {"snapshot_after": snapshot_after}
+        cluster = self.cluster(nodes=nodes, ring=8 * MIB, sections={"storage": storage})
+        for node in cluster.nodes:
+            node.environment["LOCKSTEP_TEST_MEMTABLE"] = str(memtable_bytes)
+        return cluster
+
+    def lockstep(self, *words):
+        code, out, errors = process.run([settings.PROGRAM, *words], seconds=LONG_SECONDS)
+        self.assertEqual(code, 0, out + errors)
+
+    def wait_ready(self, node):
+        until(lambda: node.cluster.check_alive() or node.readyz()[0] == 200, LONG_SECONDS, node.tail)
+
+    def expect_writes(self, node, acknowledged):
+        """Each key has its acknowledged value, or a later one."""
+        self.wait_ready(node)
+        self.assertTrue(any(node.data.glob("state/*.sst")))
+
+        for key, number in sorted(acknowledged.items()):
+            response = node.read(b"get " + key)
+            self.assertEqual(response.code, 0, key)
+
+            found = int(response.reply.partition(b":")[0])
+            self.assertGreaterEqual(found, number, key)
+            self.assertTrue(response.reply == value_of(key, found), key)
+
+
+class Transfers(StateCase):
+    def test_a_member_is_added_under_load_and_killed_while_it_receives_the_state(self):
+        cluster = self.make(1, MIB, "1MiB")
+        cluster.start().leader()
+        late = cluster.newcomer("n2")
+        late.environment.update(cluster["n1"].environment)
+        self.addCleanup(late.close)
+        late.start()
+        late.status_now()
+        add = ["add", "n2", "--client", late.client_endpoint, "--peer", late.peer_endpoint]
+
+        with Writers(cluster, 12 * MIB) as writers:
+            writers.wait(12 * MIB)
+            writers.pause_seconds = 0.1
+
+            adding = threading.Thread(target=cluster.change, args=add)
+            adding.start()
+            until(lambda: any(late.data.glob("state/*.sst")), LONG_SECONDS, late.tail, pause=0.001)
+            late.kill()
+            late.start()
+            adding.join()
+
+            cluster.nodes.append(late)
+            writers.wait(MIB // 4)
+
+        cluster.wait_equal()
+        cluster.hand_over(late)
+        self.expect_writes(late, writers.acknowledged)
+
+
+class SmallDisk(StateCase):
+    def test_a_state_at_its_quota_can_be_overwritten_and_deleted(self):  # J11
+        cluster = self.make(1, 2 * MIB, "256MiB")
+        privileges.mount_tmpfs(self, cluster["n1"].data, "size=100m")
+        node = cluster.start().leader()
+        quota_bytes = int(until(lambda: node.metrics().get("state_quota_bytes"), LONG_SECONDS, node.tail))
+
+        with Writers(cluster, quota_bytes - MIB // 4) as writers:
+            writers.wait(settings.by_length(5, 5, 50) * quota_bytes)
+
+        self.expect_writes(node, writers.acknowledged)
+        for key in writers.acknowledged:
+            self.assertEqual(node.write(b"del " + key).code, 0)
+
+
+class LargerThanMemory(StateCase):
+    def limit_memory(self, name, limit_bytes):
+        """Return a command prefix that enters a new cgroup. Its limit includes the page cache."""
+        parent, setting = pathlib.Path("/sys/fs/cgroup"), "memory.max"
+        for line in pathlib.Path("/proc/self/cgroup").read_text().splitlines():
+            _, controllers, path = line.split(":", 2)
+            if "memory" in controllers.split(","):  # version 1
+                parent, setting = pathlib.Path(f"/sys/fs/cgroup/memory{path}"), "memory.limit_in_bytes"
+
+        group = parent / f"lockstep-{os.getpid()}-{name}"
+        group.mkdir()
+        self.addCleanup(until, lambda: process.run(["rmdir", group])[0] == 0, LONG_SECONDS, f"{group} is empty")
+        (group / setting).write_text(str(limit_bytes))
+        return ["sh", "-c", f'echo $$ >{group}/cgroup.procs && exec "$@"', "sh"]
+
+    def timed(self, what, step, *arguments):
+        began = time.monotonic()
+        step(*arguments)
+        say(f"{what}: {time.monotonic() - began:.1f} s")
+
+    def kill_one(self, cluster, writers, absence_bytes):
+        node = self.random.choice(cluster.nodes)
+        node.kill()
+        writers.wait(absence_bytes)
+        node.start()
+        self.timed(f"{node.name} restarts with {len(writers.acknowledged)} keys", self.wait_ready, node)
+
+    def replace_one(self, cluster):
+        node = self.random.choice(cluster.nodes)
+        node.kill()
+        shutil.rmtree(node.data)
+        cluster.leader()
+        node.start()
+        node.status_now()
+
+        code, out, errors = cluster.member("replace", node.name, timeout=LONG_SECONDS)
+        self.assertEqual(code, 0, out + errors)
+
+    def test_a_state_of_four_times_the_memory_survives_kills_a_replacement_and_a_restore(self):
+        privileges.require_root("to limit the nodes' memory")
+        limit_bytes = int(os.environ.get("LOCKSTEP_MEMORY_MIB", "768")) * MIB
+        wrappers = [self.limit_memory(i, limit_bytes) for i in range(3)]
+        cluster = self.make(3, min(64 * MIB, limit_bytes // 12), f"{limit_bytes // 3}B")
+        for node, wrapper in zip(cluster.nodes, wrappers):
+            node.wrapper = wrapper
+
+        cluster.start().leader()
+        endpoints, backup = ",".join(cluster.endpoints()), cluster.directory / "backup"
+        self.lockstep("state", "quota", f"{5 * limit_bytes}B", "--to", endpoints)
+
+        with Writers(cluster, 4 * limit_bytes) as writers:
+            while not writers.is_complete():
+                writers.wait(limit_bytes // 2)
+                self.kill_one(cluster, writers, limit_bytes // 4)
+
+            # A member catches up only if it is faster than the load, and here all nodes share one host.
+            writers.pause_seconds = 0.02
+            self.timed("a member is replaced", self.replace_one, cluster)
+            backed_up = dict(writers.acknowledged)
+            self.timed("a backup is taken", self.lockstep, "backup", "create", "--from", endpoints, "--to", backup)
+
+            end = time.monotonic() + 60 * float(os.environ.get("LOCKSTEP_MINUTES", "2"))
+            while time.monotonic() < end:
+                self.kill_one(cluster, writers, self.random.randrange(limit_bytes // 2))
+
+        cluster.wait_equal(LONG_SECONDS)
+        for node in cluster.nodes:
+            self.timed(f"{node.name} has every write", self.expect_writes, node, writers.acknowledged)
+
+        cluster.stop()
+        for node in cluster.nodes:
+            shutil.rmtree(node.data)
+        self.timed(
+            "the backup is restored",
+            self.lockstep,
+            "backup",
+            "restore",
+            backup,
+            "--config",
+            cluster.config,
+            "--node",
+            "n1",
+        )
+        cluster["n1"].start(bootstrap=False)
+        self.expect_writes(cluster["n1"], backed_up)
+
+
+if __name__ == "__main__":
+    privileges.enter()
+    main()

@@ -1,0 +1,236 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* test_transfer.c - state transfers between members with SSTables (DK10, DK11). The test machine checks all of its
+ * pairs whenever it restores a snapshot. */
+#include <stdio.h>
+
+#include "server/node/layers.h"
+#include "tests/unit/server/node/nodes.h"
+
+enum { ROUND_TRIP_MS = 100, SHORT_ABSENCE = 100, LONG_ABSENCE = 900 /* commands */ };
+
+static struct cluster *cluster;
+static unsigned leader, far;
+
+static void set_up(void)
+{
+    cluster = nodes_start(&(struct cluster_options){.nodes = 3,
+                                                    .seed = unit_seed(0x7a5f),
+                                                    .payload_bytes = 100,
+                                                    .snapshot_after_bytes = 4096,
+                                                    .memtable_bytes = 8192});
+    leader = leader_of(cluster);
+    far = (leader + 1) % 3;
+
+    propose_many(cluster, leader, 2 * CLUSTER_PAIRS, 10);
+    cluster_run(cluster, SECOND);
+    ck_assert_uint_gt(status_of(cluster, leader).storage.tables.count, 0);
+}
+
+static void tear_down(void)
+{
+    cluster_close(cluster);
+}
+
+TEST_FIXTURE(set_up, tear_down);
+
+static void miss_commands(unsigned count)
+{
+    cluster_kill(cluster, far);
+    propose_many(cluster, leader, count, 10);
+    cluster_run(cluster, SECOND);
+}
+
+static void return_over_a_link(uint64_t bytes_per_second)
+{
+    const struct sim_net_shape shape = {ROUND_TRIP_MS * CLUSTER_MS / 2, bytes_per_second};
+    for (unsigned i = 0; i < 3; i++) {
+        sim_net_shape(cluster_net(cluster), i, far, shape);
+        sim_net_shape(cluster_net(cluster), far, i, shape);
+    }
+    ck_assert(cluster_start(cluster, far));
+}
+
+static void run_until_midway(void)
+{
+    struct storage_incoming held = {0};
+    for (unsigned ms = 0; ms < 20000 && held.pairs.bytes == 0; ms++) {
+        cluster_run(cluster, CLUSTER_MS);
+        (void)storage_incoming(cluster_node(cluster, far)->storage, &held);
+    }
+
+    ck_assert_uint_gt(held.pairs.bytes, 0);
+    ck_assert(!held.pairs.complete);
+}
+
+static void run_until_status_says(const char *words)
+{
+    for (unsigned step = 0; step < 2000; step++) {
+        const struct node_status status = status_of(cluster, far);
+        for (uint32_t i = 0; i < status.warning_count; i++)
+            if (strstr(status.warnings[i], words) != NULL) return;
+        cluster_run(cluster, 10 * CLUSTER_MS);
+    }
+    ck_abort_msg("the status never says '%s'", words);
+}
+
+/* Also checks that the new state survives a power cut, and that no member keeps a file that it does not need. */
+static void expect_caught_up(uint64_t installs)
+{
+    ck_assert(cluster_run_until_level(cluster, 60 * SECOND));
+    ck_assert_uint_eq(status_of(cluster, far).storage.installs, installs);
+
+    cluster_crash(cluster, far);
+    ck_assert(cluster_start(cluster, far));
+    cluster_run(cluster, 35 * SECOND);
+    ck_assert(cluster_run_until_level(cluster, 10 * SECOND));
+    ck_assert_uint_eq(status_of(cluster, far).storage.installs, 0);
+
+    for (unsigned i = 0; i < 3; i++) {
+        const struct storage_tables_status tables = status_of(cluster, i).storage.tables;
+        ck_assert_uint_gt(tables.count, 0);
+        ck_assert_uint_eq(tables.disk_bytes, tables.bytes);
+    }
+    cluster_check(cluster);
+}
+
+TEST(the_donor_flushes_and_compacts_while_a_member_receives_its_pairs) /* DK10 */
+{
+    miss_commands(LONG_ABSENCE);
+    return_over_a_link(100000);
+    run_until_midway();
+    run_until_status_says("% has arrived");
+    const raft_index pinned = status_of(cluster, leader).storage.snapshot;
+    const uint64_t compactions = status_of(cluster, leader).storage.tables.compactions;
+
+    cluster_pause(cluster, far, true);
+    for (int i = 0; i < 12; i++) {
+        propose_many(cluster, leader, 5, 5);
+        (void)node_snapshot_want(&cluster_node(cluster, leader)->apply);
+        cluster_run(cluster, 100 * CLUSTER_MS);
+    }
+    ck_assert_uint_gt(status_of(cluster, leader).storage.tables.compactions, compactions);
+    cluster_pause(cluster, far, false);
+
+    expect_caught_up(1);
+    ck_assert_uint_eq(node_fetch_progress(&cluster_node(cluster, leader)->replication, far)->index, pinned);
+}
+
+enum { RECEIVER_CRASHES, DONOR_CRASHES, LINK_BREAKS, LOG_OUTGROWS, PIN_EXPIRES, DISK_FILLS, BYTES_FLIP, SETBACKS };
+
+static void flip_pairs(void *context, unsigned from, unsigned to, const struct transport_send *send)
+{
+    (void)context, (void)from, (void)to;
+    if (send->type == MESSAGE_FETCH_REPLY && send->more_bytes > 0)
+        memset((void *)(uintptr_t)send->more, 1, send->more_bytes);
+}
+
+TEST_LOOP(an_interrupted_transfer_completes_and_the_status_says_why_it_began_again, 0, SETBACKS)
+{
+    miss_commands(LONG_ABSENCE);
+    return_over_a_link(100000);
+    run_until_midway();
+
+    switch (_i) {
+    case RECEIVER_CRASHES:
+        cluster_crash(cluster, far);
+        ck_assert(cluster_start(cluster, far));
+        break;
+    case DONOR_CRASHES:
+        cluster_crash(cluster, leader);
+        run_until_status_says("its sender was lost");
+        ck_assert(cluster_start(cluster, leader));
+        break;
+    case LINK_BREAKS:
+        sim_net_partition(cluster_net(cluster), leader, far, true);
+        cluster_run(cluster, SECOND);
+        sim_net_partition(cluster_net(cluster), leader, far, false);
+        break;
+    case LOG_OUTGROWS:
+    case PIN_EXPIRES:
+        cluster_pause(cluster, far, true);
+        if (_i == LOG_OUTGROWS) propose_many(cluster, leader, 2 * LONG_ABSENCE, 10);
+        cluster_run(cluster, _i == PIN_EXPIRES ? 35 * SECOND : SECOND);
+        cluster_pause(cluster, far, false);
+        run_until_status_says("could not keep");
+        break;
+    case DISK_FILLS:
+        cluster_files_full(cluster, far, true);
+        run_until_status_says("does not fit");
+        cluster_files_full(cluster, far, false);
+        break;
+    case BYTES_FLIP:
+        sim_net_watch_set(cluster_net(cluster), &(struct sim_net_watch){.sent = flip_pairs});
+        run_until_status_says("was corrupt");
+        sim_net_watch_set(cluster_net(cluster), &(struct sim_net_watch){0});
+        break;
+    }
+
+    expect_caught_up(1);
+}
+
+static void corrupt_oldest_table(unsigned i)
+{
+    struct storage *storage = cluster_node(cluster, i)->storage;
+    struct manifest manifest;
+    char name[64] = MANIFEST_DIRECTORY "/";
+    storage_manifest_newest(storage, &manifest);
+    sstable_name(name + strlen(name), manifest.tables[0].id);
+    storage_manifest_replace(storage, &manifest, NULL);
+
+    uint64_t count;
+    uint8_t *bytes = cluster_file(cluster, i, name, &count);
+    memset(bytes, 0xee, count / 2);
+}
+
+TEST(a_donor_with_a_corrupt_sstable_gives_no_state_and_is_repaired_itself)
+{
+    miss_commands(LONG_ABSENCE);
+    corrupt_oldest_table(leader);
+
+    ck_assert(cluster_start(cluster, far));
+    cluster_run(cluster, 20 * SECOND);
+
+    ck_assert_uint_eq(status_of(cluster, leader).storage.installs, 1);
+    expect_caught_up(1);
+}
+
+/* _i: 0 = no other fault; otherwise node _i - 1 is killed during the transfer */
+TEST_LOOP(a_corrupt_snapshot_is_replaced_together_with_its_pairs_at_a_start, 0, 4) /* J7 */
+{
+    char name[SNAPSHOT_NAME_BYTES];
+    uint64_t count;
+    snapshot_file_name(name, status_of(cluster, far).storage.snapshot);
+    miss_commands(SHORT_ABSENCE);
+    uint8_t *bytes = cluster_file(cluster, far, name, &count);
+    bytes[count - 1] ^= 1;
+
+    return_over_a_link(100000);
+    ck_assert(!status_of(cluster, far).operational);
+    if (_i > 0) {
+        run_until_status_says("has sent the state");
+        const unsigned victim = (unsigned)_i - 1;
+        cluster_kill(cluster, victim);
+        cluster_run(cluster, 15 * SECOND);
+        ck_assert(cluster_start(cluster, victim));
+    }
+    cluster_run(cluster, 15 * SECOND);
+
+    expect_caught_up(0);
+}
+
+TEST(every_member_keeps_the_log_for_one_that_is_down) /* DK11 */
+{
+    const unsigned third = (far + 1) % 3;
+    const uint64_t snapshots = status_of(cluster, third).storage.snapshots;
+    miss_commands(SHORT_ABSENCE);
+    cluster_run(cluster, 35 * SECOND);
+    ck_assert_uint_gt(status_of(cluster, third).storage.snapshots, snapshots);
+
+    cluster_kill(cluster, leader);
+    ck_assert(cluster_start(cluster, far));
+    cluster_run(cluster, 5 * SECOND);
+    ck_assert(cluster_start(cluster, leader));
+
+    expect_caught_up(0);
+    ck_assert_uint_lt(status_of(cluster, third).storage.log_bytes, 12000);
+}
