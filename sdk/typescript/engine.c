@@ -30,7 +30,6 @@ enum {
 };
 
 struct lockstep_state *engine_state;
-int64_t engine_steps;
 
 static struct {
     const struct script *script;
@@ -133,11 +132,6 @@ void engine_stop(const char *why)
     engine_steps = INT64_MAX; /* reading the stack takes steps too */
     if (engine.js != NULL) JS_VisitStackFrames(engine.js, fault_append_frame);
     longjmp(run.stop, 1);
-}
-
-void engine_stop_at_limit(void)
-{
-    engine_stop("the call takes too many steps");
 }
 
 /* QuickJS calls this after every 10,000 jumps and calls. A long migration must not be mistaken for a hang. */
@@ -394,6 +388,7 @@ static void engine_start(void)
 int lockstep_typescript_load(const void *script, struct lockstep_machine *ret, char *why, size_t why_capacity)
 {
     engine.script = script;
+    steps_init(engine_stop);
     engine_start();
     if (run.fault[0] == 0) return lockstep_managed_load(&engine.definition, ret, why, why_capacity);
 

@@ -18,6 +18,11 @@ enum { STEPS_OF_A_CALL = 100000000 };
  * that of the function's latest call or slow instruction, or else of its start. A missing name starts with '<'. */
 void JS_VisitStackFrames(JSContext *js, void (*visit)(const char *name, uint32_t line, uint32_t column));
 
+/* --- steps.c --- */
+
+/* Set the function that ends a call at its step limit. It must not return. */
+void steps_init(void (*stop)(const char *why));
+
 /* --- date.c --- */
 
 /* Date.parse(), called by QuickJS. Returns milliseconds since 1970, NaN, or an exception. */

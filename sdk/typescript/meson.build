@@ -25,6 +25,7 @@ if has_typescript
     'heap.c',
     'host.c',
     'random.c',
+    'steps.c',
     include_directories: inc,
     dependencies: dep_quickjs_header,
     override_options: ['optimization=2'],

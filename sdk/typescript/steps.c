@@ -1,0 +1,19 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* steps.c - the step counter. All counted code depends on this file, so it depends on no other. */
+#include <stdlib.h>
+
+#include "sdk/typescript/engine.h"
+
+int64_t engine_steps;
+static void (*stop_call)(const char *why);
+
+void steps_init(void (*stop)(const char *why))
+{
+    stop_call = stop;
+}
+
+void engine_stop_at_limit(void)
+{
+    stop_call("the call takes too many steps");
+    abort();
+}
