@@ -256,12 +256,12 @@ class Kv(Upgrade):
         self.assertEqual([int(self.ask("query", f"get {key}")) for key in ("count", "keyed")], counts)
         self.check_equal()
 
-        before = cluster.leader().status_now().state_hash
+        before = cluster.leader().view().state_hash
         self.assertTrue(before)
         for plugin in ("--configured", self.old.build / "kv.so"):
             self.ask("machine", "upgrade", plugin)
             self.check_equal()
-            self.assertEqual(cluster.leader().status_now().state_hash, before)
+            self.assertEqual(cluster.leader().view().state_hash, before)
         say(f"{counts} commands, none lost or refused")
 
     def test_a_machine_that_only_the_new_program_loads_waits_for_the_level(self):
