@@ -37,7 +37,7 @@ enum {
     FORMAT(HASHES, 200, 200),        /* server/node/apply/replays.c */
 
     /* The files of a backup. */
-    FORMAT(BACKUP, 200, 200),        /* storage/backup/backup.h */
+    FORMAT(BACKUP, 400, 200),        /* storage/backup/backup.h */
     FORMAT(BACKUP_POINTS, 200, 200), /* storage/backup/points.h */
     FORMAT(BACKUP_LOG, 200, 200),    /* storage/backup/archive.h */
 

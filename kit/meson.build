@@ -8,6 +8,7 @@ lib_kit = static_library(
   'harness/message.c',
   'replay/backup_replay.c',
   'replay/seek.c',
+  'replay/tables.c',
   'testing/calls.c',
   'testing/delays.c',
   'testing/limits.c',

@@ -36,6 +36,7 @@ static Output__Backup *output_backup(const char *file, const struct backup_summa
         .machine = head->bootstrap.machine, .durability = offline_level_name(head->bootstrap.configuration.level),
         .snapshot = head->snapshot.base.index, .snapshot_bytes = head->snapshot.bytes, .last = head->last,
         .last_position = s->base.next_position - 1, .last_term = s->base.term, .last_time_ns = s->base.time_ns,
+        .pairs = lsm_totals_sum(&head->pairs).count, .pairs_bytes = backup_head_pairs_bytes(head),
         .entries = s->entries, .bytes = s->bytes, .versions = output_machine(members, &s->versions));
     for (uint32_t i = 0; i < members->member_count; i++) OUTPUT_ADD(ret, members, members->members[i].name);
     return ret;
@@ -55,6 +56,9 @@ static void backup_summary_show(const char *file, const struct backup_summary *s
                head->snapshot.base.index, show_bytes(head->snapshot.bytes), s->entries);
     else
         printf("          the whole log, %" PRIu64 " entries\n", s->entries);
+    if (head->has_pairs)
+        printf("          the snapshot's %s keys and their values, %s\n",
+               show_count(lsm_totals_sum(&head->pairs).count), show_bytes(backup_head_pairs_bytes(head)));
 
     offline_show_machine(members, &s->versions);
     printf("members  ");
@@ -75,7 +79,7 @@ static int create_offline(const struct cli *cli, const struct backup_target *tar
     if (code == EXIT_REFUSED) fputs("  or omit the directory to back up the running cluster\n", stderr);
     if (code != EXIT_OK) return code;
 
-    int rc = backup_create(inspection, target, cli_wall_ns(), ret, why, sizeof why);
+    int rc = backup_create(inspection, target, cli_wall_ns(), show_replay_progress, ret, why, sizeof why);
     inspect_close(inspection);
     return rc == 0 ? EXIT_OK : offline_fail(cli, rc, why);
 }
@@ -295,7 +299,7 @@ static int backup_input_plan(const struct cli *cli, const struct backup_input *i
                              char why[BACKUP_WHY_BYTES])
 {
     const char *path = in->part.text;
-    int rc = backup_plan_open(plan, disk_posix(), path, in->until, why, BACKUP_WHY_BYTES);
+    int rc = backup_plan_open(plan, disk_posix(), path, in->until, show_replay_progress, why, BACKUP_WHY_BYTES);
 
     /* The path of the temporary file means nothing to the user, so replace it in the error message. */
     if (rc != 0 && in->path != cli->words[0] && strncmp(why, path, strlen(path)) == 0) {
@@ -597,7 +601,7 @@ const struct command command_backup_verify = {
                "  lockstep backup verify --restore /backup/demo-2026-11-21\n"
                "With --restore, the command also loads the snapshot, compares its hash(), and replays the log, "
                "including upgrades and skipped commands. The backup's plugin runs in a child process, as your user, "
-               "and needs enough memory for the whole state.\n"
+               "and needs as much memory as on a node. A state on disk is written to TMPDIR, or to /var/tmp.\n"
                "With --list, the command shows the ranges of a continuous backup. You can restore to any point in a "
                "range. A recovered or restored cluster reuses positions, so each incarnation has its own "
                "subdirectory; the latest is listed last.\n"

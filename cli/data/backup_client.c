@@ -22,8 +22,9 @@ static void link_progress(void *context, const struct backup_summary *summary, u
     uint64_t total = summary->head.last - snapshot->base.index;
 
     if (summary->entries == 0) {
-        text_append(amount, sizeof amount, "of %s", show_bytes(snapshot->bytes));
-        show_progress(&link->shown_ns, "snapshot", snapshot_bytes, snapshot->bytes, amount);
+        const uint64_t total_bytes = backup_head_pairs_bytes(&summary->head) + snapshot->bytes;
+        text_append(amount, sizeof amount, "of %s", show_bytes(total_bytes));
+        show_progress(&link->shown_ns, "snapshot", snapshot_bytes, total_bytes, amount);
     } else {
         text_append(amount, sizeof amount, "of %s entries", show_count(total));
         show_progress(&link->shown_ns, "log", summary->entries, total, amount);
@@ -71,6 +72,7 @@ static int link_ask(void *context, const struct backup_request *request, struct 
     message.offset = request->offset;
     message.checksum = request->checksum;
     message.age_ms = request->age_ms;
+    message.cursor = (ProtobufCBinaryData){request->cursor_bytes, (uint8_t *)(uintptr_t)request->cursor};
     if (request->part == BACKUP_FILE) message.sha256 = (ProtobufCBinaryData){sizeof id.sha256, id.sha256};
 
     /* Members compact their logs independently, so data is gone only if no endpoint can serve it. */

@@ -87,12 +87,16 @@ static void snapshot_show(struct inspection *inspection, enum storage_which whic
     if (!counts) state = held == is.bytes ? "arrived" : "arriving";
     if (counts) snapshot_file_name(file, is.base.index);
 
+    const struct lsm_tables tables = counts ? inspect_tables(inspection) : (struct lsm_tables){0};
+    uint64_t tables_bytes = 0;
+    for (size_t i = 0; i < tables.count; i++) tables_bytes += tables.infos[i].file_bytes;
+
     if (output != NULL) {
         OUTPUT_ADD(output, snapshots,
                    OUTPUT(Snapshot, .file = file, .state = state, .index = is.base.index, .term = is.base.term,
                           .next_position = is.base.next_position, .time_ns = is.base.time_ns, .bytes = is.bytes,
-                          .held_bytes = held, .checksum = is.checksum,
-                          .version = counts ? output_version(version) : NULL));
+                          .held_bytes = held, .checksum = is.checksum, .sstables = tables.count,
+                          .sstables_bytes = tables_bytes, .version = counts ? output_version(version) : NULL));
         return;
     }
 
@@ -102,6 +106,9 @@ static void snapshot_show(struct inspection *inspection, enum storage_which whic
         printf(", by version %s (%.12s)\n", version->text, version_hex(&version->id).text);
     else
         printf(": %s, with %s\n", state, show_bytes(held));
+    if (tables.count > 0)
+        printf("          and %zu SSTable%s in " MANIFEST_DIRECTORY "/, %s\n", tables.count,
+               tables.count == 1 ? "" : "s", show_bytes(tables_bytes));
 }
 
 static void members_show(const struct inspect_view *v)

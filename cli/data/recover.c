@@ -62,14 +62,19 @@ static int recover_inspect(const struct cli *cli, const struct restore_options *
     int code = offline_open(cli, word, options->storage.journal_directory, &inspection);
     if (code != EXIT_OK) return code;
 
+    /* A start does not read the SSTables, so their corruption could go unnoticed until all other copies are gone. */
     const struct inspect_view *view = inspect_view(inspection);
+    const int verified = view->has_table ? inspect_verify_tables(inspection) : 0;
+
     struct entry_header last = {0};
     size_t count;
     (void)inspect_issues(inspection, &count);
 
     /* A journal cut short by a power loss is reported as one issue, but is not corruption. */
     const size_t expected_issues = view->power_lost ? 1 : 0;
-    if (count > expected_issues)
+    if (verified != 0)
+        code = offline_fail(cli, verified, "out of memory; free some memory");
+    else if (count > expected_issues)
         code = cli_fail(cli, EXIT_DIVERGED, "recover",
                         "'lockstep inspect --verify' shows where; recover another survivor, or restore a backup",
                         "%s is corrupt", word);

@@ -52,7 +52,7 @@ static int past_find_time(struct past *past, uint64_t time_ns, struct child_stam
     *ret = (struct child_stamp){.position = past->end, .time_ns = time_ns};
 
     backup_plan_begin_before(&past->plan, &past->range, (struct backup_until){BACKUP_UNTIL_TIME, time_ns});
-    const struct backup_sink sink = {.context = ret, .entry = past_find_time_on_entry};
+    const struct backup_sink sink = {.context = ret, .entry = past_find_time_on_entry, .skips_pairs = true};
     const int rc = backup_plan_read(&past->plan, &sink, why, sizeof why);
     return rc < 0 ? offline_fail(past->prompt.cli, rc, why) : EXIT_OK;
 }

@@ -119,8 +119,8 @@ static int source_choose_range(struct past *past, const char *path, struct backu
                                char why[BACKUP_WHY_BYTES])
 {
     struct backup_plan *plan = &past->plan;
-    int rc =
-        backup_plan_open(plan, disk_posix(), path, (struct backup_until){BACKUP_UNTIL_END, 0}, why, BACKUP_WHY_BYTES);
+    int rc = backup_plan_open(plan, disk_posix(), path, (struct backup_until){BACKUP_UNTIL_END, 0},
+                              show_replay_progress, why, BACKUP_WHY_BYTES);
     *ret_is_corrupt =
         (rc == LOCKSTEP_EGONE || rc == LOCKSTEP_ECORRUPT) && plan->is_folder && plan->summary.base.index != 0;
     if (rc == 0 || *ret_is_corrupt) rc = backup_plan_choose_range(plan, point, &past->range, why, BACKUP_WHY_BYTES);

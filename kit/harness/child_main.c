@@ -241,6 +241,12 @@ static void child_main_on_wake_node(void *context)
     (void)context;
 }
 
+static void child_main_on_exit(void *context)
+{
+    (void)context;
+    _exit(1);
+}
+
 _Noreturn static void child_main_fail(enum fault_cause cause, int error, const char *why)
 {
     channel_fail(self.board, cause, error, why);
@@ -289,8 +295,9 @@ static void child_main_do_load(uint8_t *memory)
     const struct version_file file = {.bytes = memory + self.page->file_at, .count = self.page->file_bytes};
 
     /* Confine the process before loading, because a plugin's constructors already run user code. */
+    const char *readable = self.page->state_directory[0] != 0 ? self.page->state_directory : NULL;
     channel_protect(self.board);
-    if (confinement_is_wanted() && confinement_enter(why, sizeof why) != 0)
+    if (confinement_is_wanted() && confinement_enter_reading(readable, why, sizeof why) != 0)
         child_main_fail(CAUSE_FILE, LOCKSTEP_EIO, why);
     crash_watch(self.board, &self.plugin, self.page->path);
     int rc = plugin_load(&file, self.page->path, NULL, &self.plugin, why, sizeof why);
@@ -391,11 +398,16 @@ static void child_main_replay(void)
 /* Handle CHILD_WORK: open the runner if necessary, and run until no work remains. */
 static void child_main_do_work(void)
 {
-    static const struct runner_env env = {
-        .wake_node = child_main_on_wake_node, .wake = child_main_on_wake, .wait = child_main_on_wait};
     if (self.runner == NULL) {
+        const struct runner_env env = {.wake_node = child_main_on_wake_node,
+                                       .wake = child_main_on_wake,
+                                       .wait = child_main_on_wait,
+                                       .disk = disk_posix(),
+                                       .state_directory = self.page->state_directory,
+                                       .exit = child_main_on_exit};
         int rc = runner_open(self.board, &self.wrapped, &env, &self.runner);
         if (rc != 0) child_main_fail(CAUSE_PROCESS, rc, "");
+        if (self.page->state_directory[0] != 0) crash_watch_runner(self.runner);
         if (self.page->setup.poison_seed != 0) poison_scatter_heap();
     }
 

@@ -250,6 +250,8 @@ static void child_process_take_state(struct child_process *child, struct mailbox
         char reason[CHANNEL_TEXT_BYTES_MAX];
         text_printable(reason, sizeof reason, record.bytes, record.count);
         (void)child_process_fail(child, reason);
+    } else if (child->on_state != NULL) {
+        child->on_state(child->on_state_context, record);
     } else if (record.type == RECORD_STATE && child->successor != NULL) {
         (void)child_process_put_state(child->successor, record.bytes, record.count);
     } else if (record.type == RECORD_STATE) {
@@ -397,6 +399,17 @@ bool child_process_write(struct child_process *child, struct child_process *succ
     return child_process_finish(child, CHILD_WRITE);
 }
 
+bool child_process_write_to(struct child_process *child, void (*on_state)(void *context, struct mailbox_record record),
+                            void *context)
+{
+    child->on_state = on_state;
+    child->on_state_context = context;
+    const bool is_alive = child_process_finish(child, CHILD_WRITE);
+
+    child->on_state = NULL;
+    return is_alive;
+}
+
 /* --- starting --- */
 
 /* Reset the channel for a new runner. A script needs the reply to every command; a replay asks for replies only
@@ -487,6 +500,8 @@ bool child_process_load(struct child_process *child, const struct machine_under_
 
     *page = (struct child_page){.setup = setup, .file_at = file_at, .file_bytes = machine->file.count};
     memcpy(page->path, machine->path, sizeof page->path);
+    if (setup.state_directory != NULL)
+        text_append(page->state_directory, sizeof page->state_directory, "%s", setup.state_directory);
     memcpy((uint8_t *)page + file_at, machine->file.bytes, machine->file.count);
 
     child_process_prepare(child, sizes);

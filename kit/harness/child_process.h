@@ -92,6 +92,7 @@ struct child_setup {
     bool is_unwrapped;       /* for a real log: none of the above, no limit of memory, and commands keep their index */
     bool only_describes;     /* no handler will run, so a debugger has nothing to see there */
     bool checks_invariant;   /* after each command and tick; may be changed in the page between calls */
+    const char *state_directory; /* of SSTables, which the child may read; NULL = none. The page has a copy */
 };
 
 /* Where and when a generated command is applied. resumed_ns is the log time at which the last outage ended, or 0. */
@@ -152,6 +153,7 @@ struct child_checks {
 struct child_page {
     struct child_setup setup;
     char path[PATH_MAX];
+    char state_directory[PATH_MAX];
     size_t file_at, file_bytes;
     struct guard_report report;
     struct broken_invariant broken;
@@ -177,6 +179,8 @@ struct child_process {
 
     bool has_more;                   /* the process has stopped in the middle of its work, and waits for the kit */
     struct child_process *successor; /* gets the snapshot being written; NULL = the snapshot becomes the answer */
+    void (*on_state)(void *context, struct mailbox_record record); /* during child_process_write_to() */
+    void *on_state_context;
 
     struct entry_base base;     /* the end of the log so far */
     struct entry_header header; /* of `entry` */
@@ -228,6 +232,10 @@ bool child_process_freeze(struct child_process *child);
 
 /* Write the snapshot into the inbox of `successor`, or into the answer if `successor` is NULL. */
 bool child_process_write(struct child_process *child, struct child_process *successor);
+
+/* Write the snapshot, and pass each record of the snapshot mailbox to a function. */
+bool child_process_write_to(struct child_process *child, void (*on_state)(void *context, struct mailbox_record record),
+                            void *context);
 
 void child_process_stop(struct child_process *child);
 

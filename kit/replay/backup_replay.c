@@ -33,6 +33,7 @@ static void replay_report_progress(const struct replay *r, const char *stage, ui
     if (r->progress != NULL) r->progress(stage, done, total);
 }
 
+#define REPLAY_DISK_ADVICE         "set TMPDIR to a directory with space for the state"
 #define REPLAY_FAIL(r, error, ...) text_fail(error, (r)->why, sizeof(r)->why, __VA_ARGS__)
 
 /* --- the first pass: versions, skips and plugins --- */
@@ -69,6 +70,8 @@ static int replay_plan_head(void *context, const struct backup_head *head)
                               .format_level = first->format_level};
 
     r->writer = record->active;
+    r->has_pairs = head->has_pairs;
+    r->log_bytes = 0;
     r->skipped_count = record->skipped_count;
     r->base = backup_head_base(head);
     replay_plan_version(r, (struct replay_version){.is = r->writer});
@@ -81,7 +84,9 @@ static int replay_plan_entry(void *context, const uint8_t *entry, const struct e
     struct replay *r = context;
     struct configuration configuration;
     const struct machine_record *record = &configuration.machine;
+    r->log_bytes += header->bytes;
     if (header->type != ENTRY_CONFIGURATION) return 0;
+
     int rc = configuration_read(entry + ENTRY_HEADER_BYTES, header->bytes - ENTRY_HEADER_BYTES, &configuration);
 
     /* Every configuration entry repeats the newest machine change. Use only the entry that made the change. */
@@ -134,18 +139,21 @@ static struct replay_version *replay_version_at(const struct replay *r, log_posi
 /* Run the first pass over the history that follows r->plan->base. */
 static int replay_plan(struct replay *r)
 {
-    const struct backup_sink sink = {
-        .context = r, .head = replay_plan_head, .entry = replay_plan_entry, .file = replay_plan_file};
+    const struct backup_sink sink = {.context = r,
+                                     .head = replay_plan_head,
+                                     .entry = replay_plan_entry,
+                                     .file = replay_plan_file,
+                                     .skips_pairs = true};
     r->planned.text[0] = 0;
     buffer_clear(&r->versions);
     buffer_clear(&r->skips);
+    replay_tables_clear(&r->tables);
 
     int rc = backup_plan_read(r->plan, &sink, r->why, sizeof r->why);
     if (rc != 0) return rc;
 
     r->planned = r->plan->base;
     r->end = r->plan->summary.base.next_position;
-    r->snapshot_bytes = r->plan->summary.head.snapshot.bytes;
 
     /* Put the user's build in place of the version that ran. */
     if (r->substitute == NULL) return 0;
@@ -215,8 +223,8 @@ static int replay_reader_open(struct replay *r)
     if (is_reader) {
         (void)setsid(); /* Ctrl-C may be meant for gdb; this process ends when nobody reads the pipe */
         (void)fcntl(ends[1], F_SETPIPE_SZ, REPLAY_ADVANCE_BYTES);
-        const int rc = backup_plan_read(r->plan, &(struct backup_sink){.context = end, .entry = replay_reader_on_entry},
-                                        reader->why, sizeof reader->why);
+        const struct backup_sink sink = {.context = end, .entry = replay_reader_on_entry, .skips_pairs = true};
+        const int rc = backup_plan_read(r->plan, &sink, reader->why, sizeof reader->why);
         if (fflush(end) == 0) reader->error = rc;
         _exit(0);
     }
@@ -317,12 +325,14 @@ static int replay_start_version(struct replay *r, const struct machine_version *
     int rc = replay_machine_for(r, &version->is, &machine);
     if (rc != 0) return rc;
 
+    setup.memtable_bytes = replay_memtable_bytes();
     setup.restores = writer != NULL;
     setup.converts = writer != NULL && !version_same(&writer->id, &version->is.id);
     setup.first_position = version->from.position;
     if (writer != NULL) memcpy(setup.written_by, writer->text, sizeof setup.written_by);
 
-    if (child_process_load(r->child, machine, (struct child_setup){.is_unwrapped = true}))
+    if (child_process_load(r->child, machine,
+                           (struct child_setup){.is_unwrapped = true, .state_directory = r->tables.directory}))
         (void)child_process_open(r->child, setup);
     return replay_check(r, r->child);
 }
@@ -330,8 +340,29 @@ static int replay_start_version(struct replay *r, const struct machine_version *
 struct replay_restoring {
     struct replay *replay;
     struct expand *stream;
-    uint64_t bytes;
+    bool has_begun; /* the child has got the SSTables and the first chunk */
 };
+
+static int replay_on_table(void *context, struct sstable_target *ret)
+{
+    struct replay_restoring *restoring = context;
+    *ret = replay_tables_target(&restoring->replay->tables);
+    return 0;
+}
+
+static void replay_on_table_end(void *context, const struct manifest *manifest)
+{
+    struct replay_restoring *restoring = context;
+    restoring->replay->tables.base = *manifest;
+    replay_tables_use(&restoring->replay->tables, manifest);
+}
+
+static int replay_on_progress(void *context, uint64_t offset, uint64_t file_bytes)
+{
+    struct replay_restoring *restoring = context;
+    replay_report_progress(restoring->replay, "snapshot", offset, file_bytes);
+    return 0;
+}
 
 /* Decompress one chunk of the snapshot, and pass the bytes to the child process. */
 static int replay_on_chunk(void *context, const uint8_t *bytes, size_t count)
@@ -340,6 +371,9 @@ static int replay_on_chunk(void *context, const uint8_t *bytes, size_t count)
     struct replay *r = restoring->replay;
     uint8_t expanded[CHANNEL_STATE_BYTES_MAX];
     struct compress_in in = {bytes, count, 0};
+
+    if (!restoring->has_begun) replay_tables_offer(&r->tables, r->child);
+    restoring->has_begun = true;
 
     /* A full output buffer means that the decompressor may have more, even if all input is consumed. */
     for (bool has_ended = false, is_full = true; !has_ended && (is_full || in.done < in.count);) {
@@ -350,8 +384,6 @@ static int replay_on_chunk(void *context, const uint8_t *bytes, size_t count)
         is_full = out.done == out.capacity;
     }
 
-    restoring->bytes += count;
-    replay_report_progress(r, "snapshot", restoring->bytes, r->snapshot_bytes);
     return replay_check(r, r->child);
 }
 
@@ -367,8 +399,13 @@ static int replay_restore(struct replay *r)
 {
     static struct backup_summary unused;
     struct replay_restoring restoring = {.replay = r};
-    const struct backup_sink sink = {
-        .context = &restoring, .chunk = replay_on_chunk, .snapshot_end = replay_on_snapshot_end};
+    const struct backup_sink sink = {.context = &restoring,
+                                     .chunk = replay_on_chunk,
+                                     .snapshot_end = replay_on_snapshot_end,
+                                     .table = replay_on_table,
+                                     .table_end = replay_on_table_end,
+                                     .skips_pairs = r->tables.base.count > 0,
+                                     .progress = replay_on_progress};
 
     if (expand_open(&restoring.stream) != 0) kit_out_of_memory();
     int rc = backup_read_file(r->plan->archive.disk, r->plan->base.text, &sink, &unused, r->why, sizeof r->why);
@@ -387,6 +424,13 @@ int replay_start(struct replay *r)
     /* The result of the first pass stays valid as long as the replay starts from the same snapshot. */
     int rc = strcmp(r->planned.text, r->plan->base.text) != 0 ? replay_plan(r) : 0;
     if (rc != 0) return rc;
+
+    /* The directory must exist before the child is confined. Only the pairs of a snapshot cannot do without. */
+    const bool may_flush = r->has_pairs || r->log_bytes >= replay_memtable_bytes();
+    if (may_flush && !replay_tables_open(&r->tables) && r->has_pairs)
+        return REPLAY_FAIL(r, LOCKSTEP_EIO, "cannot create a temporary directory: %s; " REPLAY_DISK_ADVICE,
+                           strerror(errno));
+    replay_tables_use(&r->tables, &r->tables.base);
 
     buffer_clear(&r->applied_skips);
     for (size_t i = 0; i < ITEM_COUNT(struct skipped_command, r->skips); i++)
@@ -420,11 +464,32 @@ static int replay_upgrade(struct replay *r)
     r->commands += old.status.commands;
     r->is_ending = false;
 
+    /* A plugin of an older release has all pairs in its snapshot. Any other shares its SSTables (DK13). */
+    if ((old.channel.board->flags & RUNNER_USES_MAP) == 0) replay_tables_use(&r->tables, &(struct manifest){0});
+
     int rc = replay_start_version(r, &ITEMS(struct replay_version, r->versions)[r->next_version - 1].is);
+    if (rc == 0) replay_tables_offer(&r->tables, r->child);
     if (rc == 0 && child_process_write(&old, r->child)) (void)child_process_end_state(r->child);
     if (rc == 0) rc = replay_check(r, &old);
     child_process_stop(&old);
     return rc == 0 ? replay_check(r, r->child) : rc;
+}
+
+static int replay_flush_if_due(struct replay *r)
+{
+    const int rc = replay_tables_flush(&r->tables, r->child);
+    if (rc == 0) return replay_check(r, r->child);
+
+    /* The child would wait for the result of the flush forever. Callers still look at its state machine. */
+    const struct machine_under_test *machine = r->child->machine;
+    child_process_stop(r->child);
+    r->child->machine = machine;
+
+    if (rc == LOCKSTEP_EPROTO || rc == LOCKSTEP_EMACHINE)
+        return REPLAY_FAIL(r, LOCKSTEP_ECORRUPT,
+                           "the state machine has overwritten its map in memory before command %" PRIu64, r->position);
+    return REPLAY_FAIL(r, LOCKSTEP_EIO, "%.200s: an SSTable cannot be written: %s; " REPLAY_DISK_ADVICE,
+                       r->tables.directory, lockstep_error_text(rc));
 }
 
 /* Drop the entries that have been applied completely. */
@@ -523,6 +588,8 @@ int replay_advance(struct replay *r, log_position until)
     if (replay_version_end(r) <= r->position) {
         rc = replay_upgrade(r);
         r->fed.next_position = r->position; /* the new version gets the same entry */
+    } else {
+        rc = replay_flush_if_due(r);
     }
     if (rc == 0) rc = replay_apply(r, until);
 
@@ -540,6 +607,7 @@ void replay_close(struct replay *r)
     replay_report_progress(r, NULL, 0, 0);
     if (r->child != NULL) child_process_stop(r->child);
     replay_reader_close(r);
+    replay_tables_close(&r->tables);
 
     for (size_t i = 0; i < ITEM_COUNT(struct machine_under_test *, r->machines); i++) {
         machine_under_test_close(ITEMS(struct machine_under_test *, r->machines)[i]);
@@ -548,7 +616,7 @@ void replay_close(struct replay *r)
     for (size_t i = 0; i < sizeof buffers / sizeof buffers[0]; i++) buffer_close(buffers[i]);
 }
 
-int replay_whole(struct backup_plan *plan, uint64_t call_timeout_ns, replay_progress_fn *progress,
+int replay_whole(struct backup_plan *plan, uint64_t call_timeout_ns, backup_progress_fn *progress,
                  struct backup_restored *ret, char *why, size_t why_capacity)
 {
     static struct replay r; /* large */

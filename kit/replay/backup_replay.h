@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* backup_replay.h - restores and applies a backup as a starting node would, but stores nothing, and can pause before
+/* backup_replay.h - restores and applies a backup as a starting node would, but keeps no files, and can pause before
  * any command. This is the engine of `backup verify --restore` and `machine replay`. The backup's plugins run in
  * confined child processes.
  * Thread: main. */
@@ -7,14 +7,12 @@
 #define LOCKSTEP_KIT_REPLAY_BACKUP_REPLAY_H
 
 #include "kit/harness/child_process.h"
+#include "kit/replay/tables.h"
 #include "storage/backup/plan.h"
 
 #define REPLAY_CALL_TIMEOUT_NS LOCKSTEP_SECONDS(30)
 
 enum { REPLAY_WHY_BYTES = 2048 };
-
-/* Reports the progress of a stage, such as "snapshot". A NULL stage means that no work is under way. */
-typedef void replay_progress_fn(const char *stage, uint64_t done, uint64_t total);
 
 struct replay_version {
     struct log_point from;
@@ -35,7 +33,7 @@ struct replay {
     uint64_t call_timeout_ns;
     bool describes;               /* fill in each plugin's info and service */
     bool shows_output;            /* of the state machine */
-    replay_progress_fn *progress; /* may be NULL */
+    backup_progress_fn *progress; /* may be NULL */
     /* Replaces the version that applied substitute_position; NULL = none. */
     const struct machine_under_test *substitute;
     log_position substitute_position;
@@ -59,12 +57,14 @@ struct replay {
     struct machine_version writer; /* of the snapshot */
     struct entry_base base;
     log_position end; /* after the last command */
-    uint64_t snapshot_bytes;
+    bool has_pairs;   /* see struct backup_head */
+    uint64_t log_bytes;
     uint64_t skipped_count;
     struct buffer versions, skips; /* of struct replay_version and struct skipped_command */
     struct buffer machines;        /* of pointers to struct machine_under_test, for the files of all bases so far */
 
     /* The run. */
+    struct replay_tables tables;
     size_t next_version;
     struct buffer applied_skips; /* without `unskipped` */
     struct replay_reader *reader;
@@ -109,7 +109,7 @@ struct backup_restored {
 };
 
 /* Restore the snapshot of a backup, and apply the whole log. */
-int replay_whole(struct backup_plan *plan, uint64_t call_timeout_ns, replay_progress_fn *progress,
+int replay_whole(struct backup_plan *plan, uint64_t call_timeout_ns, backup_progress_fn *progress,
                  struct backup_restored *ret, char *why, size_t why_capacity);
 
 #endif

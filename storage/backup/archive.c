@@ -169,7 +169,7 @@ int archive_base_add(struct archive *a, const struct backup_head *head)
 {
     const struct archive_base base = {.snapshot = backup_head_base(head),
                                       .made_ns = head->made_ns,
-                                      .snapshot_bytes = head->snapshot.bytes,
+                                      .snapshot_bytes = head->snapshot.bytes + backup_head_pairs_bytes(head),
                                       .first_cluster_id = head->bootstrap.cluster_id};
     if (!buffer_append(&a->bases, &base, sizeof base)) return LOCKSTEP_ENOMEM;
 

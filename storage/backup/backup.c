@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* backup.c - writes and reads backup files, and makes a backup from the directory of a stopped node.
  *
- * A backup file is a head followed by numbered, checksummed parts: the chunks of a snapshot, the log entries after
+ * A backup file is a head followed by numbered, checksummed parts: a snapshot with its pairs, the log entries after
  * the snapshot, the plugins that apply those entries, and an end record. It is written strictly in order, so it can
  * be sent to a pipe. The numbers and the end record reveal a missing part or a truncated file. backup.h has the
  * layout.
@@ -31,7 +31,7 @@ enum {
     FLUSH_BYTES = 4 << 20, /* flush this often, so that other writers on this disk wait for few bytes */
 };
 
-enum part_kind { PART_CHUNK = 1, PART_ENTRY = 2, PART_END = 3, PART_FILE_CHUNK = 4, PART_FILE_END = 5 };
+enum part_kind { PART_CHUNK = 1, PART_ENTRY = 2, PART_END = 3, PART_FILE_CHUNK = 4, PART_FILE_END = 5, PART_PAIRS = 6 };
 
 struct head_bytes {
     uint32_t magic, crc, version, bytes;
@@ -40,7 +40,7 @@ struct head_bytes {
     struct base_bytes snapshot_base;
     uint32_t base_zero;
     uint64_t snapshot_bytes;
-    uint32_t snapshot_checksum, zero;
+    uint32_t snapshot_checksum, has_pairs;
     uint64_t last, configuration_index;
     uint32_t bootstrap_bytes, configuration_bytes;
 };
@@ -59,17 +59,15 @@ struct end_bytes {
 };
 static_assert(sizeof(struct end_bytes) == 48, "as documented");
 
-enum { PART_BYTES_MAX = ENTRY_BYTES_MAX };
+enum { PART_BYTES_MAX = MAX((int)ENTRY_BYTES_MAX, (int)LSM_BATCH_BYTES_MAX) };
 
 /* --- head and summary --------------------------------------------------------------------------------------------- */
 
-/* The format version for a backup file. It follows the cluster's format level rather than this build's, so that any
- * release that can run the cluster can also read the backup. */
+/* The format version for a backup file. It is the oldest that can hold the content, so that any release
+ * that can run the cluster can also read the backup. */
 static uint32_t backup_head_version(const struct backup_head *head)
 {
-    const struct configuration *newest =
-        head->configuration.index != 0 ? &head->configuration.configuration : &head->bootstrap.configuration;
-    return FORMAT_WRITTEN(BACKUP, newest->format_level);
+    return head->has_pairs ? BACKUP_VERSION : BACKUP_VERSION_BEFORE;
 }
 
 uint32_t backup_head_write(const struct backup_head *head, uint8_t to[BACKUP_HEAD_BYTES_MAX])
@@ -81,6 +79,7 @@ uint32_t backup_head_write(const struct backup_head *head, uint8_t to[BACKUP_HEA
                            .snapshot_base = base_to_bytes(&head->snapshot.base),
                            .snapshot_bytes = head->snapshot.bytes,
                            .snapshot_checksum = head->snapshot.checksum,
+                           .has_pairs = head->has_pairs,
                            .last = head->last,
                            .configuration_index = head->configuration.index};
     memcpy(h.node, head->node, strlen(head->node));
@@ -91,6 +90,11 @@ uint32_t backup_head_write(const struct backup_head *head, uint8_t to[BACKUP_HEA
             configuration_write(&head->configuration.configuration, to + sizeof h + h.bootstrap_bytes);
 
     h.bytes = (uint32_t)sizeof h + h.bootstrap_bytes + h.configuration_bytes;
+    if (head->has_pairs) {
+        memcpy(to + h.bytes, &head->pairs, sizeof head->pairs);
+        h.bytes += sizeof head->pairs;
+    }
+
     memcpy(to, &h, sizeof h);
     h.crc = storage_record_crc(to, h.bytes);
     memcpy(to, &h, sizeof h);
@@ -112,14 +116,18 @@ int backup_head_read(const uint8_t *bytes, size_t count, struct backup_head *ret
                                              .bytes = h.snapshot_bytes,
                                              .checksum = h.snapshot_checksum},
                                 .last = h.last,
+                                .has_pairs = h.has_pairs != 0,
                                 .configuration.index = h.configuration_index};
     if (!FORMAT_IS_READ(BACKUP, h.version)) return LOCKSTEP_EVERSION;
 
-    if ((uint64_t)sizeof h + h.bootstrap_bytes + h.configuration_bytes != h.bytes) return LOCKSTEP_ECORRUPT;
-    if (h.zero != 0 || h.base_zero != 0) return LOCKSTEP_ECORRUPT;
+    const size_t totals_bytes = ret->has_pairs ? sizeof ret->pairs : 0;
+    if ((uint64_t)sizeof h + h.bootstrap_bytes + h.configuration_bytes + totals_bytes != h.bytes)
+        return LOCKSTEP_ECORRUPT;
+    if (h.has_pairs > 1 || (ret->has_pairs && h.snapshot_bytes == 0) || h.base_zero != 0) return LOCKSTEP_ECORRUPT;
     if (!configuration_text_valid(h.node, sizeof h.node)) return LOCKSTEP_ECORRUPT;
     if ((h.configuration_index != 0) != (h.configuration_bytes != 0)) return LOCKSTEP_ECORRUPT;
     memcpy(ret->node, h.node, sizeof ret->node);
+    memcpy(&ret->pairs, bytes + h.bytes - totals_bytes, totals_bytes);
 
     const uint8_t *bootstrap = bytes + sizeof h;
     const uint8_t *configuration = bootstrap + h.bootstrap_bytes;
@@ -312,6 +320,29 @@ static int write_part(struct backup_writer *w, enum part_kind kind, const void *
     return backup_write_bytes(w, &part, sizeof part, bytes, count);
 }
 
+int backup_write_pairs(struct backup_writer *w, const struct backup_head *head,
+                       int (*source)(void *context, const struct lsm_import_progress *progress,
+                                     struct lockstep_bytes *ret),
+                       void *context)
+{
+    if (!head->has_pairs) return 0;
+
+    struct lsm_import *check = NULL;
+    int rc = lsm_import_open(&(struct lsm_import_options){.expected = head->pairs}, &check);
+    while (rc == 0 && !lsm_import_progress(check)->is_done) {
+        struct lockstep_bytes batch;
+        rc = source(context, lsm_import_progress(check), &batch);
+        if (rc != 0) break;
+
+        rc = batch.count <= PART_BYTES_MAX ? lsm_import_batch(check, batch) : LOCKSTEP_ECORRUPT;
+        if (rc == LOCKSTEP_EGONE) rc = LOCKSTEP_ECORRUPT; /* not the batch that was asked for */
+        if (rc == 0) rc = write_part(w, PART_PAIRS, batch.at, batch.count);
+    }
+
+    lsm_import_close(check);
+    return rc;
+}
+
 int backup_write_chunk(void *writer, const uint8_t *bytes, size_t count)
 {
     return write_part(writer, PART_CHUNK, bytes, count);
@@ -340,13 +371,45 @@ int backup_write_end(struct backup_writer *w, struct backup_summary *summary)
 
 /* --- a backup of a stopped node ----------------------------------------------------------------------------------- */
 
+struct backup_export {
+    struct lsm_export *export;
+    backup_progress_fn *progress;
+};
+
+static int backup_export_next(void *context, const struct lsm_import_progress *progress, struct lockstep_bytes *ret)
+{
+    const struct backup_export *source = context;
+    if (source->progress != NULL) source->progress("snapshot", progress->bytes, progress->total_bytes);
+
+    return lsm_export_batch(source->export, progress->cursor, LSM_BATCH_BUDGET_BYTES_MAX, ret);
+}
+
+static int backup_export_pairs(struct backup_writer *w, struct inspection *inspection, const struct backup_head *head,
+                               backup_progress_fn *progress)
+{
+    const struct lsm_tables tables = inspect_tables(inspection);
+    struct backup_export source = {.progress = progress};
+
+    int rc = lsm_export_open(&tables, &source.export);
+    if (rc == 0) rc = backup_write_pairs(w, head, backup_export_next, &source);
+    lsm_export_close(source.export);
+
+    if (progress != NULL) progress(NULL, 0, 0);
+    return rc == LOCKSTEP_ENOTFOUND || rc == LOCKSTEP_EMACHINE ? LOCKSTEP_ECORRUPT : rc;
+}
+
 /* Write all parts of the backup. Sets `why` for read errors; backup_writer_close() reports write errors. */
 static int backup_write_all(struct backup_writer *w, struct inspection *inspection, struct backup_summary *summary,
-                            char *why, size_t why_capacity)
+                            backup_progress_fn *progress, char *why, size_t why_capacity)
 {
     const struct backup_head *head = &summary->head;
     uint64_t offset = 0;
     int rc = backup_write_head(w, head);
+
+    if (rc == 0 && head->has_pairs) rc = backup_export_pairs(w, inspection, head, progress);
+    if (rc != 0 && w->error == 0)
+        return text_fail(rc, why, why_capacity, "its SSTables cannot be read: %s; make the backup from another node",
+                         lockstep_error_text(rc));
 
     if (rc == 0 && head->snapshot.base.index != 0) {
         rc = inspect_snapshot_read(inspection, backup_write_chunk, w, &offset);
@@ -388,7 +451,7 @@ static int backup_write_all(struct backup_writer *w, struct inspection *inspecti
 }
 
 int backup_create(struct inspection *inspection, const struct backup_target *target, uint64_t now_ns,
-                  struct backup_summary *ret, char *why, size_t why_capacity)
+                  backup_progress_fn *progress, struct backup_summary *ret, char *why, size_t why_capacity)
 {
     const struct inspect_view *v = inspect_view(inspection);
     size_t issues;
@@ -411,7 +474,9 @@ int backup_create(struct inspection *inspection, const struct backup_target *tar
                                .member_id = v->identity.member_id,
                                .bootstrap = v->identity.bootstrap,
                                .snapshot = v->table.snapshot,
-                               .last = v->commit};
+                               .last = v->commit,
+                               .has_pairs = v->table.manifest.count > 0,
+                               .pairs = v->table.manifest.state};
     struct backup_writer writer;
     char reason[512] = "";
     memcpy(head.node, v->identity.name, sizeof head.node);
@@ -422,7 +487,7 @@ int backup_create(struct inspection *inspection, const struct backup_target *tar
     int rc = backup_writer_open(&writer, target, why, why_capacity);
     if (rc != 0) return rc;
 
-    rc = backup_write_all(&writer, inspection, ret, reason, sizeof reason);
+    rc = backup_write_all(&writer, inspection, ret, progress, reason, sizeof reason);
     if (rc != 0) snprintf(why, why_capacity, "%s: %s", target->path, reason);
     return backup_writer_close(&writer, rc, why, why_capacity);
 }
@@ -439,9 +504,12 @@ struct reading {
     uint64_t number;         /* of the last good part */
     uint64_t snapshot_bytes; /* read so far */
     uint32_t snapshot_checksum;
+    uint64_t file_bytes;              /* only known for sink.progress */
+    struct lsm_import *import;        /* NULL = there are no pairs, or they are skipped */
     struct buffer file;               /* collects the chunks of the current plugin */
     bool has_file[VERSION_FILES_MAX]; /* for each element of summary.versions */
     bool entries_ended, ended;
+    struct sstable_target table; /* from sink.table */
     struct buffer space;
     uint8_t *buffer;  /* the part that was read last, in `space` */
     char reason[256]; /* of an error at `offset`; "" = there is no error, or the sink has returned the error */
@@ -507,6 +575,46 @@ static int backup_read_head(struct reading *r)
     return rc;
 }
 
+static int backup_import_result(struct reading *r, int rc)
+{
+    if (rc == 0) return 0;
+    if (rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_EGONE) return backup_corrupt(r, "the pairs do not match the header");
+    if (rc == LOCKSTEP_ENOMEM) return BACKUP_REFUSE(r, rc, "out of memory; free some memory");
+
+    const uint64_t needed_bytes = sstable_estimate_bytes(lsm_totals_sum(&r->summary.head.pairs));
+    return BACKUP_REFUSE(r, rc, "its pairs cannot be written to %.120s: %s; check that disk, which needs %s for them",
+                         r->table.directory, lockstep_error_text(rc), text_about_bytes(needed_bytes).text);
+}
+
+static int backup_import_begin(struct reading *r)
+{
+    if (!r->summary.head.has_pairs || r->sink.skips_pairs) return 0;
+
+    struct lsm_import_options options = {.expected = r->summary.head.pairs};
+    if (r->sink.table != NULL) {
+        int rc = r->sink.table(r->sink.context, &r->table);
+        if (rc != 0) return rc;
+        options.target = &r->table;
+    }
+    return backup_import_result(r, lsm_import_open(&options, &r->import));
+}
+
+static int backup_take_pairs(struct reading *r, uint32_t count)
+{
+    const struct backup_head *head = &r->summary.head;
+    if (!head->has_pairs || r->snapshot_bytes != 0) return backup_corrupt(r, "unexpected pairs");
+    if (r->sink.skips_pairs) return 0;
+
+    int rc = backup_import_result(r, lsm_import_batch(r->import, (struct lockstep_bytes){r->buffer, count}));
+    const struct lsm_import_progress *progress = lsm_import_progress(r->import);
+    if (rc != 0 || !progress->is_done || r->sink.table == NULL) return rc;
+
+    const struct manifest manifest = {
+        .count = 1, .oldest_ns = head->snapshot.base.time_ns, .state = head->pairs, .tables = {progress->output}};
+    r->sink.table_end(r->sink.context, &manifest);
+    return 0;
+}
+
 /* Verify the snapshot chunk in r->buffer, and pass it to the sink. The functions below do the same for the other
  * kinds of part. */
 static int backup_take_chunk(struct reading *r, uint32_t count)
@@ -517,6 +625,7 @@ static int backup_take_chunk(struct reading *r, uint32_t count)
     if (r->summary.entries != 0 || count == 0 || count > SNAPSHOT_CHUNK_BYTES_MAX ||
         count > is->bytes - r->snapshot_bytes)
         return backup_corrupt(r, "unexpected snapshot chunk");
+    if (r->import != NULL && !lsm_import_progress(r->import)->is_done) return backup_corrupt(r, "pairs are missing");
 
     r->snapshot_checksum = crc32c_extend(r->snapshot_checksum, r->buffer, count);
     r->snapshot_bytes += count;
@@ -610,11 +719,14 @@ static int read_part(struct reading *r)
     if (part.magic != PART_MAGIC || part.bytes > PART_BYTES_MAX || part.number != r->number + 1)
         return backup_corrupt(r, "a part is corrupt or missing");
 
-    rc = backup_read_content(r, part.bytes, r->offset + sizeof part);
-    if (rc != 0) return rc;
-    if (part.crc != part_crc(&part, r->buffer)) return backup_corrupt(r, "a part is corrupt");
+    if (part.kind != PART_PAIRS || !r->sink.skips_pairs) {
+        rc = backup_read_content(r, part.bytes, r->offset + sizeof part);
+        if (rc != 0) return rc;
+        if (part.crc != part_crc(&part, r->buffer)) return backup_corrupt(r, "a part is corrupt");
+    }
 
     switch (part.kind) {
+    case PART_PAIRS: rc = backup_take_pairs(r, part.bytes); break;
     case PART_CHUNK: rc = backup_take_chunk(r, part.bytes); break;
     case PART_ENTRY: rc = backup_take_entry(r, part.bytes); break;
     case PART_FILE_CHUNK: rc = backup_take_file_chunk(r, part.bytes); break;
@@ -626,7 +738,7 @@ static int read_part(struct reading *r)
 
     r->number = part.number;
     r->offset += sizeof part + part.bytes;
-    return 0;
+    return r->sink.progress != NULL ? r->sink.progress(r->sink.context, r->offset, r->file_bytes) : 0;
 }
 
 int backup_read_file(const struct disk *disk, const char *path, const struct backup_sink *sink,
@@ -641,7 +753,10 @@ int backup_read_file(const struct disk *disk, const char *path, const struct bac
 
     buffer_open(&r.space, SIZE_MAX / 4);
     buffer_open(&r.file, VERSION_FILE_BYTES_MAX);
+    if (r.sink.progress != NULL) (void)disk->size(r.source, &r.file_bytes);
+
     rc = backup_read_head(&r);
+    if (rc == 0) rc = backup_import_begin(&r);
     while (rc == 0 && !r.ended) rc = read_part(&r);
 
     /* Nothing may follow the end record. */
@@ -650,6 +765,7 @@ int backup_read_file(const struct disk *disk, const char *path, const struct bac
     if (rc == 0) rc = backup_read_some(&r, &more, 1, r.offset, &count);
     if (rc == 0 && count != 0) rc = backup_corrupt(&r, "unexpected data after the end record");
 
+    lsm_import_close(r.import);
     disk->close(r.source);
     buffer_close(&r.space);
     buffer_close(&r.file);

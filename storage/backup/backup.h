@@ -3,14 +3,17 @@
  * snapshot, and the plugins that apply those entries (U2).
  *
  *   head    0 magic u32  4 crc u32 (bytes 8..)  8 version u32  12 bytes u32  16 made_ns u64  24 member_id u64
- *          32 node[64]  96 snapshot: base (40 bytes), bytes u64, checksum u32, zero u32   152 last u64
+ *          32 node[64]  96 snapshot: base (40 bytes), bytes u64, checksum u32  148 has_pairs u32  152 last u64
  *         160 configuration_index u64
- *         168 bootstrap_bytes u32  172 configuration_bytes u32   176 the bootstrap record, the configuration
+ *         168 bootstrap_bytes u32  172 configuration_bytes u32   176 the bootstrap record, the configuration,
+ *             and with has_pairs a struct lsm_totals
  *   part    0 magic u32  4 crc u32 (bytes 8.., with the content)  8 kind u32  12 bytes u32  16 number u64, from 1
- *          24 the content: a chunk of the snapshot | an entry | a chunk of a file | that file's SHA-256 | the end
+ *          24 the content: a batch of pairs (storage/lsm/batch.h) | a chunk of the snapshot | an entry |
+ *             a chunk of a file | that file's SHA-256 | the end
  *   end     0 entries u64  8 the base after the last entry (40 bytes)
  *   base    0 index u64  8 term u64  16 next_position u64  24 time_ns u64  32 crc u32  36 zero u32
- * The order is: the head, the snapshot's chunks, the entries, the files, the end. Nothing follows the end.
+ * The order is: the head, the batches, the snapshot's chunks, the entries, the files, the end. Nothing follows the end.
+ * Only a snapshot whose pairs are in SSTables has batches. They came with version 400.
  * Magic, crc and version of the head keep their places in every later version.
  * A backup holds committed entries only. An uncommitted entry may never become part of the log.
  * Thread: the caller's. Allocates. The reader treats the file as untrusted input. */
@@ -26,6 +29,7 @@
 #include "storage/directory/identity.h"
 #include "storage/directory/inspect.h"
 #include "storage/directory/record_file.h"
+#include "storage/lsm/batch.h"
 #include "storage/snapshot/snapshot.h"
 
 /* A marker file in the data directory, dated with the newest backup made from this node. The file is empty unless
@@ -41,6 +45,8 @@ struct backup_head {
     struct storage_snapshot snapshot;           /* index 0 = none */
     raft_index last;                            /* newest entry in the backup, or in its snapshot's state */
     struct storage_configuration configuration; /* in force at the snapshot; index 0 = the bootstrap record's */
+    bool has_pairs;                             /* the snapshot's pairs are not in its chunks, but in batches */
+    struct lsm_totals pairs;                    /* zero without has_pairs */
 };
 
 struct backup_summary {
@@ -54,6 +60,15 @@ struct backup_summary {
 /* The base that the backup's first log entry follows: the snapshot's, or the bootstrap record's. */
 struct entry_base backup_head_base(const struct backup_head *head);
 
+/* The size of the keys and values in the batches, before compression. */
+static inline uint64_t backup_head_pairs_bytes(const struct backup_head *head)
+{
+    return lsm_totals_sum(&head->pairs).bytes;
+}
+
+/* Reports the progress of a stage, such as "snapshot". A NULL stage means that no work is under way. */
+typedef void backup_progress_fn(const char *stage, uint64_t done, uint64_t total);
+
 /* Begin a summary with a head, and continue it with each checked log entry.
  * ECORRUPT: the entry does not follow the summary's last entry, or its configuration cannot be read. */
 void backup_summary_begin(struct backup_summary *summary, const struct backup_head *head);
@@ -63,7 +78,10 @@ int backup_summary_add(struct backup_summary *summary, const uint8_t *entry, con
  * EVERSION: the entry, or the configuration in it, needs the level ret->version. */
 int backup_entry_read(const uint8_t *bytes, size_t count, struct entry_header *ret);
 
-enum { BACKUP_HEAD_BYTES_MAX = 176 + (int)BOOTSTRAP_RECORD_BYTES_MAX + (int)CONFIGURATION_BYTES_MAX };
+enum {
+    BACKUP_HEAD_BYTES_MAX =
+        176 + (int)BOOTSTRAP_RECORD_BYTES_MAX + (int)CONFIGURATION_BYTES_MAX + sizeof(struct lsm_totals)
+};
 /* Returns the number of bytes. */
 uint32_t backup_head_write(const struct backup_head *head, uint8_t to[BACKUP_HEAD_BYTES_MAX]);
 /* Read the head at the beginning of these bytes. ECORRUPT; EVERSION: see ret->version. */
@@ -97,6 +115,14 @@ int backup_write_entry(struct backup_writer *writer, const uint8_t *entry, size_
 int backup_write_file(struct backup_writer *writer, const struct version_file *file);
 int backup_write_end(struct backup_writer *writer, struct backup_summary *summary); /* sets summary->bytes */
 
+/* Write the batches of the head's pairs, if it has any, and check them on the way.
+ * source  gives the batch after progress->cursor, valid until its next call. Its errors are returned
+ * ECORRUPT: a batch is malformed, or the pairs do not have the head's totals. ENOMEM. */
+int backup_write_pairs(struct backup_writer *writer, const struct backup_head *head,
+                       int (*source)(void *context, const struct lsm_import_progress *progress,
+                                     struct lockstep_bytes *ret),
+                       void *context);
+
 /* Write bytes without a frame, for files of another format. */
 int backup_write_bytes(struct backup_writer *writer, const void *first, size_t first_bytes, const void *second,
                        size_t second_bytes);
@@ -107,10 +133,11 @@ int backup_writer_close(struct backup_writer *writer, int error, char *why, size
 
 /* Write the committed state of a stopped node's directory.
  * Rejects a directory with issues (inspect.h), or without a needed file. ret: a summary of the backup.
+ * progress may be NULL.
  * EEXIST, ECORRUPT, EINVAL (the node was never part of a cluster), EIO, ENOSPC, ENOMEM. why: a sentence for the
  * user. */
 int backup_create(struct inspection *inspection, const struct backup_target *target, uint64_t now_ns,
-                  struct backup_summary *ret, char *why, size_t why_capacity);
+                  backup_progress_fn *progress, struct backup_summary *ret, char *why, size_t why_capacity);
 
 /* Receives the content of a backup. An error from a function ends the reading and is returned. Each function may be
  * NULL. */
@@ -121,11 +148,19 @@ struct backup_sink {
     int (*snapshot_end)(void *context);
     int (*entry)(void *context, const uint8_t *entry, const struct entry_header *header);
     int (*file)(void *context, const struct version_file *file);
+
+    /* The reader checks the pairs itself. With `table`, it also writes them to the SSTable that this function names,
+     * and passes the finished file to `table_end`. */
+    int (*table)(void *context, struct sstable_target *ret);
+    void (*table_end)(void *context, const struct manifest *manifest);
+    bool skips_pairs; /* do not even read them */
+
+    int (*progress)(void *context, uint64_t offset, uint64_t file_bytes); /* after each part */
 };
 
 /* Read and check the whole backup. Each part is checked before the sink gets it, so the parts before an error are good.
- * ECORRUPT (why and ret->bytes say where), EVERSION (why names the release), ENOTFOUND, EIO, ENOMEM; `why` begins with
- * the path. The sink's errors leave `why` unchanged. */
+ * ECORRUPT (why and ret->bytes say where), EVERSION (why names the release), ENOTFOUND, EIO, ENOMEM, and ENOSPC for
+ * the SSTable; `why` begins with the path. The sink's errors leave `why` unchanged. */
 int backup_read_file(const struct disk *disk, const char *path, const struct backup_sink *sink,
                      struct backup_summary *ret, char *why, size_t why_capacity);
 

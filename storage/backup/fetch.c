@@ -33,10 +33,11 @@ static int fetch_no_memory(struct backup_fetch *f)
 /* Request one part from the cluster. The bytes of the answer are valid until the next request. */
 static int fetch_part(struct backup_fetch *f, struct backup_request request, struct backup_answer *ret)
 {
-    static const char *const names[BACKUP_DONE + 1] = {[BACKUP_HEAD] = "a snapshot that is new enough",
-                                                       [BACKUP_SNAPSHOT] = "the rest of the snapshot",
-                                                       [BACKUP_ENTRIES] = "the next log entries",
-                                                       [BACKUP_FILE] = "a plugin that the log needs"};
+    static const char *const names[BACKUP_PAIRS + 1] = {[BACKUP_HEAD] = "a snapshot that is new enough",
+                                                        [BACKUP_SNAPSHOT] = "the rest of the snapshot",
+                                                        [BACKUP_PAIRS] = "the rest of the snapshot",
+                                                        [BACKUP_ENTRIES] = "the next log entries",
+                                                        [BACKUP_FILE] = "a plugin that the log needs"};
 
     request.is_continuous = f->is_continuous;
     request.wants_snapshot = f->wants_snapshot;
@@ -173,6 +174,39 @@ static void fetch_report_progress(struct backup_fetch *f, const struct backup_su
     if (f->client->progress != NULL) f->client->progress(f->client->context, summary, snapshot_bytes);
 }
 
+struct fetch_pairs {
+    struct backup_fetch *fetch;
+    const struct backup_summary *summary;
+    int error; /* of the last request, which has its message already */
+};
+
+static int fetch_next_pairs(void *context, const struct lsm_import_progress *progress, struct lockstep_bytes *ret)
+{
+    struct fetch_pairs *pairs = context;
+    const struct storage_snapshot *is = &pairs->summary->head.snapshot;
+    struct backup_request request = {.part = BACKUP_PAIRS,
+                                     .index = is->base.index,
+                                     .checksum = is->checksum,
+                                     .cursor_bytes = progress->cursor.count};
+    memcpy(request.cursor, progress->cursor.at, request.cursor_bytes);
+
+    struct backup_answer answer = {0};
+    fetch_report_progress(pairs->fetch, pairs->summary, progress->bytes);
+    pairs->error = fetch_part(pairs->fetch, request, &answer);
+    *ret = (struct lockstep_bytes){answer.bytes, answer.count};
+    return pairs->error;
+}
+
+/* Copy the pairs that the member has in the SSTables of the snapshot. */
+static int fetch_copy_pairs(struct backup_fetch *f, struct backup_writer *w, const struct backup_summary *summary)
+{
+    struct fetch_pairs pairs = {.fetch = f, .summary = summary};
+    int rc = backup_write_pairs(w, &summary->head, fetch_next_pairs, &pairs);
+    if (rc == 0 || pairs.error != 0 || w->error != 0) return rc;
+
+    return rc == LOCKSTEP_ENOMEM ? fetch_no_memory(f) : fetch_malformed(f, "pairs that do not match its snapshot");
+}
+
 /* Copy the snapshot that the head describes. Requests name the snapshot by checksum as well as index, because two
  * members' snapshots of the same entry need not have the same bytes. */
 static int fetch_copy_snapshot(struct backup_fetch *f, struct backup_writer *w, const struct backup_summary *summary)
@@ -193,7 +227,7 @@ static int fetch_copy_snapshot(struct backup_fetch *f, struct backup_writer *w, 
 
         checksum = crc32c_extend(checksum, a.bytes, a.count);
         request.offset += a.count;
-        fetch_report_progress(f, summary, request.offset);
+        fetch_report_progress(f, summary, backup_head_pairs_bytes(&summary->head) + request.offset);
     }
     return checksum == is->checksum ? 0 : fetch_malformed(f, "a corrupt snapshot");
 }
@@ -217,7 +251,7 @@ static int fetch_copy_log(struct backup_fetch *f, struct backup_writer *w, struc
             buffer_consume(&entries, header.bytes);
         }
 
-        fetch_report_progress(f, summary, summary->head.snapshot.bytes);
+        fetch_report_progress(f, summary, backup_head_pairs_bytes(&summary->head) + summary->head.snapshot.bytes);
     }
     buffer_close(&entries);
     if (rc != 0 || summary->versions.outdated == 0) return rc;
@@ -238,6 +272,7 @@ int backup_fetch_whole(struct backup_fetch *f, const struct backup_head *head, c
 
     backup_summary_begin(ret, head);
     rc = backup_write_head(&w, head);
+    if (rc == 0) rc = fetch_copy_pairs(f, &w, ret);
     if (rc == 0) rc = fetch_copy_snapshot(f, &w, ret);
     if (rc == 0) rc = fetch_copy_log(f, &w, ret);
 

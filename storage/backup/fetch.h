@@ -13,7 +13,15 @@
 enum { BACKUP_ANSWER_BYTES = 1 << 20 };
 
 /* BackupPart, BackupRequest and BackupResponse in admin.proto describe these three types. */
-enum backup_part { BACKUP_NEWEST = 1, BACKUP_HEAD, BACKUP_SNAPSHOT, BACKUP_ENTRIES, BACKUP_FILE, BACKUP_DONE };
+enum backup_part {
+    BACKUP_NEWEST = 1,
+    BACKUP_HEAD,
+    BACKUP_SNAPSHOT,
+    BACKUP_ENTRIES,
+    BACKUP_FILE,
+    BACKUP_DONE,
+    BACKUP_PAIRS
+};
 
 struct backup_request {
     enum backup_part part;
@@ -23,6 +31,8 @@ struct backup_request {
     raft_index index, last;
     uint64_t offset, age_ms;
     struct version_id sha256;
+    size_t cursor_bytes;
+    uint8_t cursor[LSM_CURSOR_BYTES_MAX];
 };
 
 struct backup_answer {
@@ -43,7 +53,7 @@ struct backup_client {
                size_t why_capacity);
     uint64_t (*now_ns)(void);  /* monotonic */
     uint64_t (*wall_ns)(void); /* since 1970 */
-    /* Reports how much of the snapshot and the log has arrived. May be NULL. */
+    /* Reports how much of the snapshot, with its pairs, and of the log has arrived. May be NULL. */
     void (*progress)(void *context, const struct backup_summary *summary, uint64_t snapshot_bytes);
 };
 

@@ -513,12 +513,12 @@ int backup_follow_log(struct backup_follow *f, char *why, size_t why_capacity)
 
 /* --- checking a base --- */
 
-/* Called for each chunk while a base is verified, so that the caller can keep copying the log, or cancel. */
-static int follow_on_chunk(void *context, const uint8_t *bytes, size_t count)
+/* Called for each part while a base is verified, so that the caller can keep copying the log, or cancel. */
+static int follow_on_progress(void *context, uint64_t offset, uint64_t file_bytes)
 {
     const struct follow_options *o = context;
-    (void)bytes;
-    (void)count;
+    (void)offset;
+    (void)file_bytes;
 
     return o->meanwhile == NULL || o->meanwhile(o->context) ? 0 : LOCKSTEP_ECLOSED;
 }
@@ -535,7 +535,7 @@ static bool follow_base_check(struct backup_follow *f, struct archive *a, raft_i
     bool is_there = true;
     int rc;
     if (reads) {
-        const struct backup_sink sink = {.context = &f->options, .chunk = follow_on_chunk};
+        const struct backup_sink sink = {.context = &f->options, .progress = follow_on_progress};
         struct backup_summary summary;
         char why[512];
         rc = backup_read_file(disk, path.text, &sink, &summary, why, sizeof why);

@@ -48,6 +48,25 @@ static int plan_on_head(void *context, const struct backup_head *head)
     return r->sink.head != NULL ? r->sink.head(r->sink.context, head) : 0;
 }
 
+static int plan_on_table(void *context, struct sstable_target *ret)
+{
+    struct plan_reading *r = context;
+    return r->sink.table(r->sink.context, ret);
+}
+
+static void plan_on_table_end(void *context, const struct manifest *manifest)
+{
+    struct plan_reading *r = context;
+    r->sink.table_end(r->sink.context, manifest);
+}
+
+static int plan_on_progress(void *context, uint64_t offset, uint64_t file_bytes)
+{
+    struct plan_reading *r = context;
+    r->plan->progress(r->sink.table != NULL ? "restore" : "checking", offset, file_bytes);
+    return 0;
+}
+
 static int plan_on_chunk(void *context, const uint8_t *bytes, size_t count)
 {
     struct plan_reading *r = context;
@@ -223,16 +242,22 @@ static int plan_give_all(struct plan_reading *r)
 {
     struct backup_plan *plan = r->plan;
     struct backup_summary *summary = &plan->summary;
+    const bool shows_progress = plan->progress != NULL && !r->sink.skips_pairs;
     const struct backup_sink filter = {.context = r,
                                        .head = plan_on_head,
                                        .chunk = plan_on_chunk,
                                        .snapshot_end = plan_on_snapshot_end,
                                        .entry = plan_on_entry,
-                                       .file = plan_on_file};
+                                       .file = plan_on_file,
+                                       .table = r->sink.table != NULL ? plan_on_table : NULL,
+                                       .table_end = plan_on_table_end,
+                                       .skips_pairs = r->sink.skips_pairs,
+                                       .progress = shows_progress ? plan_on_progress : NULL};
 
     int rc = plan_read_base(plan, &filter, r->why, r->why_capacity);
     r->base_is_intact = rc == 0;
     if (rc == 0) rc = plan_give_logs(r);
+    if (shows_progress) r->plan->progress(NULL, 0, 0);
 
     /* A later skip or upgrade may affect commands before the end. Without that change, the restored cluster would
      * apply those commands differently from the original. */
@@ -395,7 +420,8 @@ static int plan_find_end(struct backup_plan *plan, struct backup_until until, ch
 {
     struct archive *a = &plan->archive;
     struct plan_scan scan = {.archive = a, .time_ns = until.kind == BACKUP_UNTIL_TIME ? until.value : UINT64_MAX};
-    const struct backup_sink sink = {.context = &scan, .head = plan_scan_head, .entry = plan_scan_entry};
+    const struct backup_sink sink = {
+        .context = &scan, .head = plan_scan_head, .entry = plan_scan_entry, .skips_pairs = true};
 
     /* A single file is scanned into an archive with one base, so that the later steps treat both kinds alike. The
      * sink sets no message of its own. */
@@ -480,10 +506,11 @@ static void plan_find_doubts(struct backup_plan *plan, struct backup_until until
 }
 
 int backup_plan_open(struct backup_plan *plan, const struct disk *disk, const char *path, struct backup_until until,
-                     char *why, size_t why_capacity)
+                     backup_progress_fn *progress, char *why, size_t why_capacity)
 {
     struct buffer folders;
-    *plan = (struct backup_plan){.is_folder = archive_folders(disk, path, &folders, why, why_capacity) == 0};
+    *plan = (struct backup_plan){.is_folder = archive_folders(disk, path, &folders, why, why_capacity) == 0,
+                                 .progress = progress};
     archive_open(&plan->archive, disk, path);
     plan->base = plan->archive.folder;
 

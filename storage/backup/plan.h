@@ -21,6 +21,7 @@ struct backup_plan {
     struct archive archive;   /* of a file: its one base and its changes */
     struct archive_path base; /* the file with the snapshot */
     bool is_folder;
+    backup_progress_fn *progress;               /* of reading the base; may be NULL */
     char avoided[STORAGE_PATH_BYTES_MAX + 512]; /* why a newer base is not used; "" = there is no such reason */
     char doubts[1024];    /* warnings, as lines of "problem; advice", where the result may differ from the request */
     struct log_point end; /* the last entry and the last command; UINT64_MAX = no limit */
@@ -31,10 +32,10 @@ struct backup_plan {
  *       or the directory of one incarnation
  * EGONE: the backup does not reach that point. ECORRUPT, EVERSION, ENOTFOUND, EINVAL, EIO, ENOMEM. */
 int backup_plan_open(struct backup_plan *plan, const struct disk *disk, const char *path, struct backup_until until,
-                     char *why, size_t why_capacity);
+                     backup_progress_fn *progress, char *why, size_t why_capacity);
 
-/* Give the history to a sink. The head's field `last` is not final. Errors as above, and those of the sink, which
- * leave `why` unchanged. */
+/* Give the history to a sink. The head's field `last` is not final, and plan->progress replaces the sink's.
+ * Errors as above, and those of the sink, which leave `why` unchanged. */
 int backup_plan_read(struct backup_plan *plan, const struct backup_sink *sink, char *why, size_t why_capacity);
 
 /* For readers of the whole history, after backup_plan_open() without a limit: choose the gapless range that contains

@@ -15,6 +15,7 @@
 #include "base/text.h"
 #include "lockstep/errors.h"
 #include "storage/directory/builder.h"
+#include "storage/snapshot/tables.h"
 
 /* Complete the caller's storage options with the values that a running node would take from its identity. */
 static struct storage_options storage_of(const struct restore_options *options, const struct identity *identity)
@@ -69,6 +70,7 @@ struct restoring {
     struct builder *builder;
     struct identity identity;
     struct storage_snapshot snapshot;
+    struct manifest manifest;                           /* of the snapshot's pairs */
     struct storage_install_configuration configuration; /* at the snapshot */
     char *why;
     size_t why_capacity;
@@ -102,6 +104,22 @@ static int restore_builder_result(struct restoring *r, int rc)
     return rc;
 }
 
+static int restore_name_table(void *context, struct sstable_target *ret)
+{
+    struct restoring *r = context;
+    int rc = storage_table_new(builder_storage(r->builder), ret);
+    if (rc == 0) return 0;
+
+    return text_fail(rc, r->why, r->why_capacity, "data directory %s: an SSTable cannot be created: %s; check the disk",
+                     r->options->storage.directory, lockstep_error_text(rc));
+}
+
+static void restore_take_table(void *context, const struct manifest *manifest)
+{
+    struct restoring *r = context;
+    r->manifest = *manifest;
+}
+
 static int restore_take_chunk(void *context, const uint8_t *bytes, size_t count)
 {
     struct restoring *r = context;
@@ -111,6 +129,7 @@ static int restore_take_chunk(void *context, const uint8_t *bytes, size_t count)
 static int take_snapshot_end(void *context)
 {
     struct restoring *r = context;
+    if (r->manifest.count > 0) storage_incoming_manifest_set(builder_storage(r->builder), &r->manifest);
     return restore_builder_result(r, builder_install(r->builder, &r->snapshot, &r->configuration));
 }
 
@@ -156,7 +175,9 @@ int restore_from_backup(const struct restore_options *options, struct backup_pla
                                      .chunk = restore_take_chunk,
                                      .snapshot_end = take_snapshot_end,
                                      .entry = restore_take_entry,
-                                     .file = restore_take_file};
+                                     .file = restore_take_file,
+                                     .table = restore_name_table,
+                                     .table_end = restore_take_table};
     lk_assert(options->random_id != 0 && options->cluster_id != 0);
 
     int rc =

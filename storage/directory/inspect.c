@@ -36,6 +36,8 @@ struct inspection {
     struct inspect_view view;
     char snapshot_name[SNAPSHOT_NAME_BYTES]; /* this field and the next: of the last inspect_snapshot_read() */
     struct snapshot_file_header snapshot_header;
+    char tables_directory[STORAGE_PATH_BYTES_MAX];
+    char table_names[MANIFEST_TABLES_MAX][sizeof MANIFEST_DIRECTORY + SSTABLE_NAME_BYTES]; /* for issues */
     struct inspect_issue issues[ISSUES_MAX];
     size_t issue_count;
     uint8_t entry[ENTRY_BYTES_MAX]; /* an entry from the journal, or a chunk of a snapshot */
@@ -551,6 +553,37 @@ static void inspect_verify_snapshot(struct inspection *i)
               ADVICE_REPAIR);
 }
 
+struct lsm_tables inspect_tables(struct inspection *i)
+{
+    const struct manifest *manifest = &i->view.table.manifest;
+
+    (void)storage_path(i->tables_directory, i->options.directory, MANIFEST_DIRECTORY); /* longer names have fitted */
+    return (struct lsm_tables){i->options.disk, i->tables_directory, manifest->tables, manifest->count};
+}
+
+int inspect_verify_tables(struct inspection *i)
+{
+    const struct lsm_tables tables = inspect_tables(i);
+
+    for (size_t k = 0; k < tables.count; k++) {
+        struct sstable *table = NULL;
+        int rc = sstable_open(tables.disk, tables.directory, &tables.infos[k], SSTABLE_BUFFERED, &table);
+        if (rc == 0) rc = sstable_check(table, &(uint64_t){0}, SIZE_MAX);
+        sstable_close(table);
+        if (rc == LOCKSTEP_ENOMEM) return rc;
+        if (rc == 0) continue;
+
+        char *name = i->table_names[k];
+        sstable_name(stpcpy(name, MANIFEST_DIRECTORY "/"), tables.infos[k].id);
+        if (rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_ENOTFOUND)
+            issue_add(i, LOCKSTEP_ECORRUPT, name, UINT64_MAX, 0, "is %s; %s",
+                      rc == LOCKSTEP_ECORRUPT ? "corrupt" : "missing", ADVICE_REPAIR);
+        else
+            issue_add(i, rc, name, UINT64_MAX, 0, "cannot be read: %s; %s", lockstep_error_text(rc), ADVICE_DISK);
+    }
+    return 0;
+}
+
 int inspect_version(struct inspection *i, const struct version_id *id, struct version_file *ret)
 {
     return version_file_read(i->options.disk, i->options.directory, id, ret);
@@ -591,7 +624,7 @@ int inspect_verify(struct inspection *i)
     }
 
     inspect_verify_snapshot(i);
-    return 0;
+    return inspect_verify_tables(i);
 }
 
 /* --- snapshots ---------------------------------------------------------------------------------------------------- */

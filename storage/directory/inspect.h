@@ -18,6 +18,7 @@
 #include "storage/directory/identity.h"
 #include "storage/log/journal.h"
 #include "storage/log/kv.h"
+#include "storage/lsm/merge.h"
 #include "storage/snapshot/snapshot.h"
 #include "storage/log/table.h"
 #include "storage/directory/version_file.h"
@@ -72,8 +73,10 @@ const struct inspect_view *inspect_view(const struct inspection *inspection);
 const struct inspect_issue *inspect_issues(const struct inspection *inspection, size_t *ret_count);
 
 /* Read and check all data that is still in use: each entry of the log and its link to the previous entry, term runs,
- * configurations, the snapshot. O(bytes). ENOMEM. */
+ * configurations, the snapshot and its SSTables. O(bytes). ENOMEM. */
 int inspect_verify(struct inspection *inspection);
+/* Check only the SSTables. ENOMEM. */
+int inspect_verify_tables(struct inspection *inspection);
 /* Check the files of view->versions. inspect_verify() leaves them out, because a node starts without them (U5). */
 void inspect_verify_versions(struct inspection *inspection);
 /* Read and check a version's file, as version_file_read() does. */
@@ -97,5 +100,8 @@ void inspect_incoming(struct inspection *inspection, struct storage_snapshot *re
 int inspect_snapshot_read(struct inspection *inspection,
                           int (*chunk)(void *context, const uint8_t *bytes, size_t count), void *context,
                           uint64_t *ret_offset);
+
+/* The SSTables of the newest snapshot. Valid until inspect_close(). */
+struct lsm_tables inspect_tables(struct inspection *inspection);
 
 #endif

@@ -11,7 +11,7 @@
 #include "lockstep/errors.h"
 #include "storage/snapshot/compress.h"
 
-enum { RECORDS_BYTES_MAX = LSM_BATCH_BUDGET_BYTES_MAX + LSM_RECORD_BYTES_MAX };
+enum { RECORDS_BYTES_MAX = LSM_RECORD_BYTES_MAX };
 
 struct batch_header {
     uint32_t crc, asked_crc, records_bytes, cursor_bytes;
@@ -35,6 +35,7 @@ static struct lsm_key lsm_cursor_key(struct lockstep_bytes cursor)
 struct lsm_export {
     struct lsm_merge *merge;
     struct buffer records, batch;
+    struct lsm_key last_key; /* in `records` */
 };
 
 int lsm_export_open(const struct lsm_tables *tables, struct lsm_export **ret)
@@ -77,6 +78,7 @@ static int lsm_export_append(struct lsm_export *export, const struct lsm_merged 
     memcpy(to, &record, sizeof record);
     memcpy(to + sizeof record, merged->pair, pair_bytes(merged->pair));
     buffer_commit(&export->records, bytes);
+    export->last_key = lsm_record_key((const void *)to);
     return 0;
 }
 
@@ -123,7 +125,16 @@ int lsm_export_batch(struct lsm_export *export, struct lockstep_bytes cursor, si
     buffer_clear(&export->records);
     do {
         rc = lsm_merge_next(export->merge, &merged);
-        if (rc == 0 && merged.pair != NULL) rc = lsm_export_append(export, &merged);
+        if (rc != 0) return rc;
+        if (merged.pair == NULL) continue;
+
+        /* A very large pair waits for the next batch, so that every batch fits into a message. */
+        if (buffer_count(&export->records) + lsm_record_bytes(merged.pair) > RECORDS_BYTES_MAX) {
+            merged.key = export->last_key;
+            break;
+        }
+
+        rc = lsm_export_append(export, &merged);
         if (rc != 0) return rc;
     } while (merged.key.bytes > 0 && lsm_merge_read_bytes(export->merge) < end_bytes);
 

@@ -17,8 +17,8 @@
 enum {
     LSM_CURSOR_BYTES_MAX = 1 + LOCKSTEP_STATE_KEY_BYTES_MAX,
     LSM_BATCH_BUDGET_BYTES_MAX = 1 << 20,
-    /* The budget, one record that exceeds it, and what header, cursor and zstd can add. */
-    LSM_BATCH_BYTES_MAX = LSM_BATCH_BUDGET_BYTES_MAX + LSM_RECORD_BYTES_MAX + (32 << 10),
+    /* The largest record, and what header, cursor and zstd can add. */
+    LSM_BATCH_BYTES_MAX = LSM_RECORD_BYTES_MAX + (32 << 10),
 };
 
 struct lsm_export;

@@ -26,6 +26,7 @@ system_tests = {
   'backtraces': ['backtraces'],
   'backups': ['backups', 'Single'],
   'backups_continuous': ['backups', 'Continuous'],
+  'backups_on_disk': ['backups', 'OnDisk'],
   'bad_disk': ['bad_disk'],
   'bench': ['demo', 'Bench'],
   'bootstrap': ['bootstrap'],
@@ -175,6 +176,7 @@ sanitized_tests = {
   # These tests feed every parser, and run each kind of state machine until its node shuts down cleanly.
   'address,undefined': [
     'backups',
+    'backups_on_disk',
     'calls',
     'confinement',
     'entities_commands',

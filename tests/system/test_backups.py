@@ -3,6 +3,7 @@
 these tests add the command line, the client port, and kill -9. How much a continuous backup lacks at its end is
 measured and printed, not asserted."""
 
+import contextlib
 import datetime
 import json
 import os
@@ -104,6 +105,136 @@ class Single(BackupCase):
 
         node, _ = self.restored(cluster, "-", stdin=piped)
         self.assertEqual([node.read(b"get key%d" % number).reply for number in range(7)], values)
+
+
+class OnDisk(BackupCase):
+    """A state in SSTables."""
+
+    def setUp(self):
+        super().setUp()
+        self.values = {}
+
+    def start(self, **options):
+        cluster = self.cluster(**options)
+        self.temporary = cluster.directory / "tmp"
+        self.temporary.mkdir()
+        self.environment = {"TMPDIR": str(self.temporary), "LOCKSTEP_STORAGE_MEMTABLE": "1MiB"}
+        for node in cluster.nodes:
+            node.environment = {"LOCKSTEP_TEST_MEMTABLE": str(1 << 20)}
+        cluster.start().ready()
+        return cluster
+
+    def write(self, cluster, count):
+        """Put and delete keys, with values on both sides of the size from which they are stored apart."""
+        lines = []
+        for _ in range(count):
+            key = b"disk%d" % self.random.randrange(600)
+            if key in self.values and self.random.random() < 0.2:
+                del self.values[key]
+                lines.append(b"del %s\n" % key)
+            else:
+                self.values[key] = self.random.randbytes(self.random.choice((20, 8000))).hex().encode()
+                lines.append(b"put %s %s\n" % (key, self.values[key]))
+        self.lockstep("propose", "-", "--to", ",".join(cluster.endpoints()), "--timeout", "100s", stdin=b"".join(lines))
+
+    def backup_with_pairs(self, node, file):
+        def create():
+            file.unlink(missing_ok=True)
+            return self.json("backup", "create", "--from", node.client_endpoint, "--to", file)["pairs_bytes"] > 1 << 20
+
+        self.wait(create, "a flushed snapshot with several batches")
+
+    def expect_values(self, node):
+        self.assertEqual(int(node.read(b"count disk").reply), len(self.values))
+        for key, value in self.values.items():
+            self.assertTrue(node.read(b"get " + key).reply == value, key)
+
+    def test_a_backup_under_load_is_restored_with_progress(self):
+        cluster = self.start()
+        file = cluster.directory / "one"
+        self.write(cluster, 900)
+        with self.load(cluster, unary=1, streams=1, readers=0, bytes_max=4000) as load:
+            load.wait_acknowledged(100)
+            self.backup_with_pairs(cluster.followers(cluster.settled())[0], file)
+        cluster.stop()
+
+        ours, theirs = pty.openpty()
+        shutil.rmtree(cluster["n1"].data)
+        restore = process.start_on(
+            [settings.PROGRAM, "backup", "restore", file, "--config", cluster.config, "--node", "n1"], theirs
+        )
+        os.close(theirs)
+        shown = b""
+        with open(ours, "rb", buffering=0) as terminal, contextlib.suppress(OSError):  # EIO is the terminal's end
+            while more := terminal.read(4096):
+                shown += more
+        self.assertEqual(restore.wait(), 0, shown)
+        self.assertRegex(shown.decode(), r"(?s)checking \[#+\] 100%.*restore +\[#+\] 100%")
+
+        self.expect_values(self.restored(cluster, file)[0])
+
+    def test_a_replay_flushes_and_upgrades_and_leaves_no_files(self):
+        cluster = self.start(nodes=1)
+        node, folder = cluster["n1"], cluster.directory / "continuous"
+        self.write(cluster, 600)
+        self.backup_with_pairs(node, cluster.directory / "one")
+        follow = process.start(
+            [settings.PROGRAM, "backup", "follow", folder, "--from", node.client_endpoint, "--every", "100ms"],
+            cluster.directory / "follow.log",
+        )
+        self.addCleanup(process.end, follow)
+        self.wait(lambda: any(folder.glob("*/base-*[0-9]")), "a base")
+
+        early = node.write(b"put moment early").position
+        self.write(cluster, 800)
+        plugin = cluster.directory / "next.so"
+        plugin.write_bytes((settings.BUILD / "kv.so").read_bytes() + b"another version")
+        self.lockstep("machine", "upgrade", plugin, "--to", node.client_endpoint, "--timeout", "100s")
+        self.write(cluster, 800)
+        last = node.write(b"put moment late").position
+        self.wait(lambda: self.json("backup", "verify", folder)["last_position"] >= last, "the backup has everything")
+        process.end(follow)
+
+        restored = self.json("backup", "verify", "--restore", folder)["restored"]
+        self.assertEqual((restored["hash_compared"], restored["versions"]), (True, 2))
+        lines = f"? get moment\n? count disk\n.goto {early + 1}\n? get moment\n"
+        said = self.lockstep("machine", "replay", folder, "--until", "end", stdin=lines.encode())
+        self.assertRegex(said, rf"(?s)late.*\b{len(self.values)}\n.*early")
+        self.assertEqual(list(self.temporary.iterdir()), [])
+
+        command = [settings.PROGRAM, "machine", "replay", folder, "--until", "end"]
+        with subprocess.Popen(
+            command, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, env=process.clean_environment(self.environment)
+        ) as replay:
+            self.wait(lambda: any(int(f.stem, 16) > 5 for f in self.temporary.glob("*/*.sst")), "the replay flushes")
+            replay.kill()
+        self.wait(lambda: not any(self.temporary.iterdir()), "the temporary directory is removed")
+
+    def test_offline_commands_read_the_sstables_and_notice_corruption(self):
+        cluster = self.start(nodes=1)
+        node, file = cluster["n1"], cluster.directory / "offline"
+        self.write(cluster, 600)
+        self.backup_with_pairs(node, cluster.directory / "one")
+        cluster.stop()
+
+        self.lockstep("inspect", node.data, "--verify")
+        self.assertRegex(self.lockstep("inspect", node.data), r"and \d+ SSTables? in state/")
+        self.assertGreater(self.json("backup", "create", node.data, "--to", file)["pairs"], 0)
+        recover = ("recover", "--config", cluster.config, "--node", "n1", "--confirm", cluster.name)
+        self.lockstep(*recover)
+        node.start(bootstrap=False)
+        cluster.ready()
+        self.expect_values(node)
+        cluster.stop()
+
+        for table in node.data.glob("state/*.sst"):
+            with open(table, "r+b") as content:
+                content.write(bytes(table.stat().st_size // 2))
+        self.assertRegex(self.lockstep("inspect", node.data, "--verify", code=7), r"state/\w+\.sst.*is corrupt")
+        self.assertIn("SSTables", self.lockstep("backup", "create", node.data, "--to", f"{file}.2", code=7))
+        self.lockstep(*recover, code=7)
+
+        self.expect_values(self.restored(cluster, file)[0])
 
 
 class Continuous(BackupCase):

@@ -5,7 +5,7 @@
 #include "proto/admin.pb-c.h"
 #include "server/api/grpc/handlers.h"
 
-static_assert(LOCKSTEP__V1__BACKUP_PART__BACKUP_PART_DONE == (int)BACKUP_DONE, "the same numbers");
+static_assert(LOCKSTEP__V1__BACKUP_PART__BACKUP_PART_PAIRS == (int)BACKUP_PAIRS, "the same numbers");
 
 static void backup_message(struct call *call, const uint8_t *bytes, size_t n)
 {
@@ -23,6 +23,10 @@ static void backup_message(struct call *call, const uint8_t *bytes, size_t n)
                                      .offset = asked->offset,
                                      .age_ms = asked->age_ms};
     if (asked->sha256.len == sizeof request.sha256) memcpy(&request.sha256, asked->sha256.data, asked->sha256.len);
+
+    request.cursor_bytes = asked->cursor.len; /* the node rejects a cursor that is too long */
+    if (asked->cursor.len > 0 && asked->cursor.len <= sizeof request.cursor)
+        memcpy(request.cursor, asked->cursor.data, asked->cursor.len);
 
     /* Audit only the first call on a connection, because a backup's many calls would fill the log (F7). */
     if (call->audit.fields != NULL) call->connection->has_read_backup = true;

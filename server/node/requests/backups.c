@@ -17,7 +17,7 @@
 
 enum {
     BACKUP_JOBS_MAX = 32,
-    BACKUP_BUFFER_BYTES = BACKUP_ANSWER_BYTES + SNAPSHOT_CHUNK_BYTES_MAX,
+    BACKUP_BUFFER_BYTES = MAX(BACKUP_ANSWER_BYTES + SNAPSHOT_CHUNK_BYTES_MAX, (int)LSM_BATCH_BYTES_MAX),
     KEEP_INTERVALS = 3,      /* BK6, in units of snapshot_after_bytes */
     KEEP_PARTS_OF_MAP = 32,  /* BK6: but the map must never become full */
     KEEP_MS = 3600000,       /* BK6: after a continuous backup's last report */
@@ -189,7 +189,12 @@ static int backup_read_snapshot_head(struct requests *requests, struct backup_jo
     struct backup_head *head = &requests->backups->head;
     const struct storage_pin *pin;
     int rc = node_pin_newest(&requests->replication, PIN_READER_BACKUP, &pin);
-    if (rc == 0) head->snapshot = pin->is;
+    if (rc == 0) {
+        head->snapshot = pin->is;
+        head->has_pairs = pin->manifest.count > 0;
+        head->pairs = pin->manifest.state;
+    }
+
     head->last = head->snapshot.base.index;
     if (rc == 0) rc = storage_configuration_at(requests->control_reader, head->last, &head->configuration);
     if (rc != 0 && rc != LOCKSTEP_ENOTFOUND) return rc; /* a young cluster has no snapshot yet */
@@ -198,18 +203,45 @@ static int backup_read_snapshot_head(struct requests *requests, struct backup_jo
     return 0;
 }
 
+/* The pin on the snapshot that a request names, or NULL. */
+static const struct storage_pin *backup_find_pin(struct requests *requests, const struct backup_request *request)
+{
+    /* After a long pause or a restart the pin is gone, but the snapshot may still be the newest. */
+    const struct storage_pin *pin =
+        node_pin_find(&requests->replication, PIN_READER_BACKUP, request->index, request->checksum, true);
+    if (pin == NULL && node_pin_newest(&requests->replication, PIN_READER_BACKUP, &pin) != 0) return NULL;
+
+    return pin->is.base.index == request->index && pin->is.checksum == request->checksum ? pin : NULL;
+}
+
+static int backup_read_pairs(struct requests *requests, struct backup_job *job, uint8_t *buffer)
+{
+    const struct storage_pin *pin = backup_find_pin(requests, &job->request);
+    if (pin == NULL || pin->manifest.count == 0) return LOCKSTEP_EGONE;
+
+    const struct lockstep_bytes cursor = {job->request.cursor, job->request.cursor_bytes};
+    const struct lsm_tables tables = storage_tables_of(requests->storage, &pin->manifest);
+    struct lsm_export *export = NULL;
+    struct lockstep_bytes batch = {0};
+
+    /* Opening the files takes much less time than making a batch, so nothing is kept between requests. */
+    int rc = lsm_export_open(&tables, &export);
+    if (rc == 0) rc = lsm_export_batch(export, cursor, BACKUP_ANSWER_BYTES, &batch);
+    if (rc == 0) memcpy(buffer, batch.at, batch.count);
+    job->answer.count = batch.count;
+    lsm_export_close(export);
+    if (rc == 0 || rc == LOCKSTEP_EINVAL || rc == LOCKSTEP_ENOMEM) return rc;
+
+    storage_tables_suspect(requests->storage, 0);
+    return LOCKSTEP_EGONE;
+}
+
 static int backup_read_chunks(struct requests *requests, struct backup_job *job, uint8_t *buffer)
 {
     struct backup_answer *a = &job->answer;
     const struct backup_request *request = &job->request;
-
-    /* After a long pause or a restart the pin is gone, but the snapshot may still be the newest. */
-    const struct storage_pin *pin =
-        node_pin_find(&requests->replication, PIN_READER_BACKUP, request->index, request->checksum, true);
-    if (pin == NULL && node_pin_newest(&requests->replication, PIN_READER_BACKUP, &pin) != 0) return LOCKSTEP_EGONE;
-    if (pin->is.base.index != request->index || pin->is.checksum != request->checksum ||
-        request->offset >= pin->is.bytes)
-        return LOCKSTEP_EGONE;
+    const struct storage_pin *pin = backup_find_pin(requests, request);
+    if (pin == NULL || request->offset >= pin->is.bytes) return LOCKSTEP_EGONE;
 
     while (a->count < BACKUP_ANSWER_BYTES && request->offset + a->count < pin->is.bytes) {
         size_t count = 0;
@@ -232,10 +264,9 @@ static int backup_read_version(struct requests *requests, struct backup_job *job
 static void backups_control_work(struct requests *requests)
 {
     static int (*const readers[])(struct requests *, struct backup_job *, uint8_t *) = {
-        [BACKUP_HEAD] = backup_read_snapshot_head,
-        [BACKUP_SNAPSHOT] = backup_read_chunks,
-        [BACKUP_ENTRIES] = backup_read_entries,
-        [BACKUP_FILE] = backup_read_version,
+        [BACKUP_HEAD] = backup_read_snapshot_head, [BACKUP_SNAPSHOT] = backup_read_chunks,
+        [BACKUP_ENTRIES] = backup_read_entries,    [BACKUP_FILE] = backup_read_version,
+        [BACKUP_PAIRS] = backup_read_pairs,
     };
     struct node_backups *b = requests->backups;
 
@@ -260,7 +291,8 @@ static void backups_control_work(struct requests *requests)
 int requests_backup(struct requests *requests, const struct backup_request *request, uint64_t tag)
 {
     struct node_backups *b = requests->backups;
-    if (request->part < BACKUP_NEWEST || request->part > BACKUP_DONE) return LOCKSTEP_EINVAL;
+    if (request->part < BACKUP_NEWEST || request->part > BACKUP_PAIRS) return LOCKSTEP_EINVAL;
+    if (request->cursor_bytes > sizeof request->cursor) return LOCKSTEP_EINVAL;
     if (request->part == BACKUP_ENTRIES && (request->index == 0 || request->last < request->index))
         return LOCKSTEP_EINVAL;
     if (!node_is_operational(requests) || requests->stopping) return LOCKSTEP_EUNAVAILABLE;
@@ -316,12 +348,14 @@ static bool backup_begin(struct requests *requests, struct backup_job *job)
     if (request->part == BACKUP_NEWEST) {
         struct storage_status status;
         storage_status_read(requests->storage, &status);
-        job->answer.total_bytes = status.snapshot_bytes + status.tables.state_bytes;
+        job->answer.total_bytes = status.snapshot_bytes + status.tables.state_bytes + status.tables.state_bytes;
         return false;
     }
 
     /* A diverged replica has a good log, but its snapshot may be wrong (D2). */
-    if ((request->part == BACKUP_HEAD || request->part == BACKUP_SNAPSHOT) && node_state_differs(&requests->apply)) {
+    const bool reads_state =
+        request->part == BACKUP_HEAD || request->part == BACKUP_SNAPSHOT || request->part == BACKUP_PAIRS;
+    if (reads_state && node_state_differs(&requests->apply)) {
         job->error = LOCKSTEP_EUNAVAILABLE;
         return false;
     }

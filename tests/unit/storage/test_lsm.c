@@ -111,6 +111,12 @@ TEST(the_largest_incompressible_pairs_are_stored_and_transferred)
 
     OK(write_table(2, LOCKSTEP_STATE_KEY_BYTES_MAX, LOCKSTEP_STATE_VALUE_BYTES_MAX, LSM_ADDED));
     OK(transfer());
+
+    /* Now a small pair comes before a large one. */
+    const struct tree_totals large = lsm_pair_totals(pair);
+    OK(write_table(1, LOCKSTEP_STATE_KEY_BYTES_MAX, 10, LSM_CHANGED));
+    lsm_totals_add(&written.spaces[0], large);
+    OK(transfer());
 }
 
 TEST(an_import_with_other_totals_fails)

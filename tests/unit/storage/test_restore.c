@@ -164,7 +164,8 @@ static int restore_file(const struct restore_options *options, const char *file,
                         struct restore_result *ret)
 {
     static struct backup_plan plan;
-    int rc = backup_plan_open(&plan, disk_posix(), file, (struct backup_until){BACKUP_UNTIL_END, 0}, why, sizeof why);
+    int rc =
+        backup_plan_open(&plan, disk_posix(), file, (struct backup_until){BACKUP_UNTIL_END, 0}, NULL, why, sizeof why);
     if (rc == 0) rc = restore_from_backup(options, &plan, ret, why, sizeof why);
     *ret_summary = plan.summary;
     backup_plan_close(&plan);
@@ -175,8 +176,8 @@ static void backup_make(const char *directory, const char *file)
 {
     struct backup_summary summary;
     struct inspection *inspection = look(directory);
-    int rc =
-        backup_create(inspection, &(struct backup_target){disk_posix(), file, NULL}, 5000, &summary, why, sizeof why);
+    int rc = backup_create(inspection, &(struct backup_target){disk_posix(), file, NULL}, 5000, NULL, &summary, why,
+                           sizeof why);
     ck_assert_msg(rc == 0, "%s", why);
     ck_assert_uint_eq(summary.head.last, ENTRIES);
     inspect_close(inspection);
@@ -562,8 +563,8 @@ TEST(a_backup_that_cannot_get_its_name_leaves_nothing) /* so that the next backu
         bool there = false;
         sim_disk_full_at(disk, full[i]);
         why[0] = 0;
-        int rc = backup_create(inspection, &(struct backup_target){sim_disk(disk), "b/file", NULL}, 1, &summary, why,
-                               sizeof why);
+        int rc = backup_create(inspection, &(struct backup_target){sim_disk(disk), "b/file", NULL}, 1, NULL, &summary,
+                               why, sizeof why);
         ck_assert_msg(rc == (i < 2 ? LOCKSTEP_ENOSPC : 0), "%d: %d %s", i, rc, why);
         ck_assert_int_eq(sim_disk(disk)->exists(sim_disk(disk)->context, "b/file", &there), 0);
         ck_assert_msg(there == (i == 2), "%d: %s", i, why);
@@ -595,7 +596,7 @@ TEST(a_snapshot_that_cannot_be_read_is_not_called_a_file_that_cannot_be_written)
     old_directory(old, true, &bootstrap.configuration);
     ck_assert_int_eq(inspect_open(&options, &inspection, why, sizeof why), 0);
     disk.pread = no_pread;
-    ck_assert_int_eq(backup_create(inspection, &(struct backup_target){disk_posix(), path_of("file"), NULL}, 1,
+    ck_assert_int_eq(backup_create(inspection, &(struct backup_target){disk_posix(), path_of("file"), NULL}, 1, NULL,
                                    &summary, why, sizeof why),
                      LOCKSTEP_EIO);
     ck_assert_msg(strstr(why, "its snapshot cannot be read") != NULL && strstr(why, "another node") != NULL, "%s", why);
@@ -615,9 +616,9 @@ TEST(a_corrupt_directory_is_not_backed_up)
     ck_assert_int_eq(truncate(why, 10), 0);
     const struct inspect_options options = {.directory = old, .disk = disk_posix(), .kv = kv_lmdb()};
     ck_assert_int_eq(inspect_open(&options, &inspection, why, sizeof why), 0);
-    ck_assert_int_eq(
-        backup_create(inspection, &(struct backup_target){disk_posix(), file, NULL}, 1, &summary, why, sizeof why),
-        LOCKSTEP_ECORRUPT);
+    ck_assert_int_eq(backup_create(inspection, &(struct backup_target){disk_posix(), file, NULL}, 1, NULL, &summary,
+                                   why, sizeof why),
+                     LOCKSTEP_ECORRUPT);
     inspect_close(inspection);
     ck_assert_int_ne(stat(file, &status), 0);
 }
@@ -686,7 +687,7 @@ TEST(a_directory_from_which_no_machine_can_start_is_not_backed_up)
         if (i < 2) ck_assert_int_eq(i == 0 ? unlink(plugin) : truncate(plugin, 8), 0);
         struct inspection *inspection = look(old);
         ck_assert_int_eq(backup_create(inspection, &(struct backup_target){disk_posix(), path_of("file"), NULL}, 1,
-                                       &summary, why, sizeof why),
+                                       NULL, &summary, why, sizeof why),
                          LOCKSTEP_ECORRUPT);
         ck_assert_msg(strstr(why, reasons[i]) != NULL, "%s", why);
         ck_assert_int_ne(access(path_of("file"), F_OK), 0);

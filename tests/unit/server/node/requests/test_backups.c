@@ -6,9 +6,11 @@
 #include "base/random.h"
 #include "base/text.h"
 #include "server/node/health/overview.h"
+#include "server/node/layers.h"
 #include "storage/backup/follow.h"
 #include "storage/backup/plan.h"
 #include "storage/backup/points.h"
+#include "storage/state.h"
 #include "kit/sim/host/sim_disk.h"
 #include "tests/unit/server/node/machines.h"
 
@@ -120,7 +122,7 @@ static struct backup_until position(log_position value)
 static int plan_for(const char *path, struct backup_until until)
 {
     backup_plan_close(&plan);
-    return backup_plan_open(&plan, sim_disk(disk), path, until, why, sizeof why);
+    return backup_plan_open(&plan, sim_disk(disk), path, until, NULL, why, sizeof why);
 }
 
 static log_position last_position(void)
@@ -279,6 +281,111 @@ TEST(a_backup_is_marked_in_the_data_directory_before_it_ends)
     expect_ok(create("f/one", false));
     (void)cluster_file(cluster, asked[0], BACKUP_MARK, &bytes);
     ck_assert_uint_eq(bytes, 0);
+}
+
+/* --- a state on disk. The test machine checks its pairs after each restore. --- */
+
+enum { MEMTABLE_BYTES = 4096 };
+
+static void write_pairs(unsigned count)
+{
+    for (unsigned k = 0; k < count; k += 5) {
+        propose_many(cluster, leader_of(cluster), 5, 5);
+        cluster_run(cluster, 30 * CLUSTER_MS);
+    }
+    cluster_run(cluster, 500 * CLUSTER_MS);
+}
+
+static void begin_on_disk(void)
+{
+    begin_with((struct cluster_options){.memtable_bytes = MEMTABLE_BYTES, .snapshot_after_bytes = 1 << 20});
+    write_pairs(CLUSTER_PAIRS);
+}
+
+static void expect_restored_on_disk(const char *path, log_position last)
+{
+    expect_ok(plan_for(path, the_end));
+    ck_assert(plan.summary.head.has_pairs);
+
+    struct cluster *again = cluster_open(&(struct cluster_options){.nodes = 1,
+                                                                   .seed = last,
+                                                                   .ring_bytes = 1 << 19,
+                                                                   .payload_bytes = 500,
+                                                                   .memtable_bytes = MEMTABLE_BYTES,
+                                                                   .snapshot_after_bytes = 1 << 22});
+    cluster_inherit(again, cluster);
+    ck_assert_msg(cluster_restore(again, 0, &plan) == 0, "%s", cluster_why(again));
+    cluster_bootstrap(again, false);
+    ck_assert_msg(cluster_start(again, 0), "%s", cluster_why(again));
+
+    ck_assert(cluster_run_until_level(again, 20 * SECOND));
+    ck_assert_uint_eq(status_of(again, 0).runner.applied_position, last);
+    ck_assert_uint_gt(status_of(again, 0).storage.tables.count, 0);
+    cluster_close(again);
+}
+
+static void compact_during_backup(const struct backup_request *request, bool for_bases)
+{
+    (void)for_bases;
+    events[FOLLOW_BEGINS] += request->part == BACKUP_HEAD;
+    if (request->part == BACKUP_PAIRS) write_pairs(300);
+}
+
+TEST(a_member_flushes_and_compacts_while_a_backup_reads_its_older_pairs)
+{
+    begin_on_disk();
+    const log_position last = last_position();
+    const uint64_t compactions = status_of(cluster, 0).storage.tables.compactions;
+
+    before_request = compact_during_backup;
+    expect_ok(create("f/one", false));
+
+    ck_assert_uint_eq(events[FOLLOW_BEGINS], 1);
+    ck_assert_uint_gt(status_of(cluster, 0).storage.tables.compactions, compactions);
+    expect_restored_on_disk("f/one", last);
+}
+
+TEST(a_continuous_backup_spans_many_flushes_and_counts_the_pairs_of_its_base) /* DK12 */
+{
+    begin_on_disk();
+    expect_ok(follow_round());
+    write_pairs(200);
+    expect_ok(follow_round());
+
+    ck_assert_uint_eq(range_count(NULL), 1);
+    expect_restored_on_disk("b", last_position());
+    ck_assert_uint_gt(archive_bases(&plan.archive)[0].snapshot_bytes, plan.summary.head.snapshot.bytes);
+}
+
+TEST(a_backup_whose_pairs_have_other_totals_is_corrupt) /* DK12 */
+{
+    begin_on_disk();
+    expect_ok(create("f/one", false));
+
+    uint64_t bytes;
+    struct backup_head head;
+    uint8_t *file = sim_disk_bytes(disk, "f/one", &bytes);
+    ck_assert_int_eq(backup_head_read(file, bytes, &head), 0);
+    head.pairs.spaces[0].hash++;
+    backup_head_write(&head, file);
+
+    ck_assert_int_eq(plan_for("f/one", the_end), LOCKSTEP_ECORRUPT);
+    expect_words(why, "the pairs do not match");
+}
+
+TEST(a_backup_leaves_a_member_whose_sstable_is_corrupt)
+{
+    begin_on_disk();
+    const log_position last = last_position();
+    char path[64] = "state/";
+    uint64_t bytes;
+    sstable_name(path + strlen(path), cluster_node(cluster, follower)->storage->tables.newest.tables[0].id);
+    uint8_t *file = cluster_file(cluster, follower, path, &bytes);
+    memset(file, 0, bytes / 2);
+
+    asked[0] = follower;
+    expect_ok(create("f/one", false));
+    expect_restored_on_disk("f/one", last);
 }
 
 /* --- going back --- */
@@ -612,7 +719,7 @@ TEST(log_files_are_merged_under_the_eyes_of_a_restore_and_of_a_check) /* BK7 */
     follow_for_minutes(2);
     expect_done(upgrade(CLUSTER_V2));
     follow_for_minutes(2);
-    expect_ok(backup_plan_open(&reading, sim_disk(disk), "b", the_end, why, sizeof why));
+    expect_ok(backup_plan_open(&reading, sim_disk(disk), "b", the_end, NULL, why, sizeof why));
     const raft_index end = reading.summary.base.index;
     expect_ok(archive_load(&checked, sim_disk(disk), reading.archive.folder.text, why, sizeof why));
     follow_for_minutes(18);
