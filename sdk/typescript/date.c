@@ -1,11 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* date.c - Date.parse() and new Date(text). Thread: the state machine's.
+/* date.c - the clock, the time zone and the parser behind Date. Thread: the state machine's.
  *
  * ECMAScript specifies only the ISO format, but clients also send the formats of SQL, Python, HTTP and e-mail. This
  * parser reads them as Node.js does, because that is what applications and npm packages expect. It follows the ISO
  * format as far as possible, and assigns each remaining token by its context. Local time is UTC (TS3). */
 #include <math.h>
 #include <string.h>
+#include <sys/time.h>
+#include <time.h>
 
 #include "sdk/typescript/engine.h"
 
@@ -34,6 +36,31 @@ struct date_parser {
     int zone_sign, zone_hours, zone_minutes;
     bool is_iso, has_number;
 };
+
+static uint64_t now_ns;
+
+void date_set_now(uint64_t time_ns)
+{
+    now_ns = time_ns;
+}
+
+/* --- QuickJS calls these functions in place of the C library's. They are visible nowhere else. --- */
+
+/* Return log time, so that Date gives the same result on every replica. Outside a call, the time is 0. */
+int gettimeofday(struct timeval *restrict time, void *restrict zone)
+{
+    const uint64_t us = now_ns / 1000;
+    (void)zone;
+    *time = (struct timeval){(time_t)(us / 1000000), (suseconds_t)(us % 1000000)};
+    return 0;
+}
+
+/* Report UTC, whatever the host's time zone. QuickJS reads only the offset from the result. */
+struct tm *localtime_r(const time_t *restrict time, struct tm *restrict parts)
+{
+    (void)time;
+    return memset(parts, 0, sizeof *parts);
+}
 
 /* --- tokens --- */
 

@@ -209,6 +209,7 @@ static int engine_call(struct lockstep_state *state, const struct call *call)
 {
     const uint64_t keys = call->visits_map ? lockstep_count(state, &(struct lockstep_range){0}) : 0;
     engine_begin(state, STEPS_OF_A_CALL + keys * STEPS_FOR_EACH_KEY, call->visits_map);
+    date_set_now(state->command->time_ns);
     random_begin(call->texts[0]);
 
     const int code = engine_run_within_limits(call);
@@ -388,7 +389,7 @@ static void engine_start(void)
 int lockstep_typescript_load(const void *script, struct lockstep_machine *ret, char *why, size_t why_capacity)
 {
     engine.script = script;
-    steps_init(engine_stop);
+    steps_set_stop(engine_stop);
     engine_start();
     if (run.fault[0] == 0) return lockstep_managed_load(&engine.definition, ret, why, why_capacity);
 

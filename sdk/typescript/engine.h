@@ -21,9 +21,12 @@ void JS_VisitStackFrames(JSContext *js, void (*visit)(const char *name, uint32_t
 /* --- steps.c --- */
 
 /* Set the function that ends a call at its step limit. It must not return. */
-void steps_init(void (*stop)(const char *why));
+void steps_set_stop(void (*stop)(const char *why));
 
 /* --- date.c --- */
+
+/* Set the log time that Date reports. */
+void date_set_now(uint64_t time_ns);
 
 /* Date.parse(), called by QuickJS. Returns milliseconds since 1970, NaN, or an exception. */
 JSValue date_parse(JSContext *js, JSValueConst text);

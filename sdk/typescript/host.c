@@ -1,9 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* host.c - a script's only access to the outside: the functions of lockstep/state.h, and log time (TS3). Operations
+/* host.c - a script's only access to the outside: the functions of lockstep/state.h (TS3). Operations
  * on the state are charged in steps (TS2). */
 #include <math.h>
-#include <sys/time.h>
-#include <time.h>
 
 #include "sdk/typescript/engine.h"
 
@@ -14,24 +12,6 @@ enum {
     TEXTS_MAX = 3,
     NS_PER_MS = 1000000
 };
-
-/* --- QuickJS calls these functions in place of the C library's. They are visible nowhere else. --- */
-
-/* Return log time, so that Date gives the same result on every replica. Outside a call, the time is 0. */
-int gettimeofday(struct timeval *restrict time, void *restrict zone)
-{
-    const uint64_t us = engine_state != NULL ? engine_state->command->time_ns / 1000 : 0;
-    (void)zone;
-    *time = (struct timeval){(time_t)(us / 1000000), (suseconds_t)(us % 1000000)};
-    return 0;
-}
-
-/* Report UTC, whatever the host's time zone. QuickJS reads only the offset from the result. */
-struct tm *localtime_r(const time_t *restrict time, struct tm *restrict parts)
-{
-    (void)time;
-    return memset(parts, 0, sizeof *parts);
-}
 
 /* --- the map, timers and jobs --- */
 

@@ -7,7 +7,7 @@
 int64_t engine_steps;
 static void (*stop_call)(const char *why);
 
-void steps_init(void (*stop)(const char *why))
+void steps_set_stop(void (*stop)(const char *why))
 {
     stop_call = stop;
 }
