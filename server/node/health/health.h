@@ -150,7 +150,7 @@ const struct overview *node_overview_read(struct health *health, const struct no
 
 /* --- quota.c --- */
 
-/* As the leader, lower the quota if the newest snapshot shows that the state has outgrown the disks (J11). */
+/* As the leader, lower the quota if the newest snapshot shows that the state would outgrow the disks (J11). */
 void node_quota_check(struct health *health, const struct node_status *status, const struct application_totals *totals);
 /* Add a warning if this node's disk is too small for the quota. */
 void node_quota_warn(const struct health *health, const struct application_totals *totals, struct node_status *ret);

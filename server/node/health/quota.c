@@ -4,13 +4,15 @@
  * A state that leaves no space for its own snapshot stops the log, and with it the commands that would delete data. The
  * first quota prevents that. But an operator can raise it, a backup can be restored to smaller disks, and other files
  * can take the space. So each member warns if the quota is too high for its disk, and the leader lowers the quota once
- * the stored state really outgrows the disks of a majority. */
+ * the stored state comes near what the disks of a majority sustain. */
 #include <sys/param.h>
 
 #include "base/text.h"
 #include "proto/api/methods.h"
 #include "server/node/health/health.h"
 #include "storage/budget.h"
+
+enum { QUOTA_PER_STEP_MIN = 16 }; /* the estimates are too noisy for smaller changes */
 
 struct node_quota {
     raft_index checked; /* the snapshot that was last compared with the disks */
@@ -57,6 +59,16 @@ static uint64_t quota_outgrown_bytes(const struct health *health, const struct n
     return outgrown > voters / 2 ? best_bytes : 0;
 }
 
+/* The usage at which the stored state will reach sustained_bytes, if it compresses as well as now. Never less than the
+ * present usage, so that the state only stops growing. */
+static uint64_t quota_usage_bytes(const struct application_totals *totals, uint64_t stored_bytes,
+                                  uint64_t sustained_bytes)
+{
+    double growth = MAX((double)sustained_bytes / (double)stored_bytes, 1.0); /* below 2 */
+    double usage_bytes = (double)MIN(totals->bytes, UINT64_MAX / 4);
+    return MAX(sustained_bytes, (uint64_t)(usage_bytes * growth));
+}
+
 /* Proposes the command of `lockstep state quota`. If it is lost, the next snapshot repeats it. */
 static int quota_propose(struct health *health, uint64_t bytes)
 {
@@ -78,15 +90,15 @@ void node_quota_check(struct health *health, const struct node_status *status, c
     /* An SSTable needs at most a little more for a pair than the quota counts. */
     uint64_t stored_bytes = status->storage.snapshot_bytes + MIN(status->storage.tables.bytes, totals->bytes);
 
-    /* Snapshots are compressed, so the usage can be far above what the disks sustain in general. Only stop its growth. */
-    uint64_t sustained_bytes = quota_outgrown_bytes(health, status, stored_bytes);
-    uint64_t bytes = MAX(sustained_bytes, totals->bytes);
-    if (sustained_bytes != 0 && bytes < totals->quota_bytes) {
+    /* Act at half of the limit, because the state can grow a lot before the next snapshot is complete. */
+    uint64_t sustained_bytes = quota_outgrown_bytes(health, status, 2 * stored_bytes);
+    uint64_t bytes = sustained_bytes != 0 ? quota_usage_bytes(totals, stored_bytes, sustained_bytes) : UINT64_MAX;
+    if (bytes < totals->quota_bytes - totals->quota_bytes / QUOTA_PER_STEP_MIN) {
         if (quota_propose(health, bytes) != 0) return;
 
         node_wake(health, NODE_LOOP);
         node_log(health, NODE_LOG_WARN,
-                 "the state has outgrown the disks of most voters, so its quota is lowered from %s to %s; enlarge the "
+                 "the state would outgrow the disks of most voters, so its quota is lowered from %s to %s; enlarge the "
                  "disks, and then run `lockstep state quota SIZE`",
                  text_about_bytes(totals->quota_bytes).text, text_about_bytes(bytes).text);
     }
