@@ -994,6 +994,15 @@ void checks_attempt(struct world *world, uint64_t payload_hash, int change)
     *map_find(&world->truth->attempts, payload_hash) = (uint64_t)left;
 }
 
+uint64_t checks_time_at_ns(const struct world *world, raft_index index)
+{
+    for (log_position position = world->truth->applied_last; position > 0; position--) {
+        const struct command_applied *applied = ITEM(world->truth->applied, position, struct command_applied);
+        if (applied->there && applied->index <= index) return applied->time_ns;
+    }
+    return 0;
+}
+
 /* A tick may report a skip only if the previous tick was skipped (A18). Called for the first replica only. */
 static void check_tick(struct world *world, const struct lockstep_command *tick)
 {

@@ -587,6 +587,10 @@ static void owner_queried(void *context, uint64_t tag, const struct reply *answe
     struct member *m = context;
     struct world *world = m->world;
     if (!member_can_answer(m)) return;
+    if (tag == SIM_PROBE) {
+        if (answer->error == 0) clocks_probe_answered(m, checks_time_at_ns(world, answer->index));
+        return;
+    }
     if ((tag & SIM_STREAM) != 0) {
         streams_answered(world, tag, answer);
         return;

@@ -266,6 +266,16 @@ static void run_slow(struct world *world)
     (void)health_settle(world, true, run_progress_bound_ns(world));
 }
 
+/* Only for the simulator's own state machines, which tolerate any query. */
+static void run_idle(struct world *world)
+{
+    run_enter_phase(world, "idle", 20);
+    world_run_until(world, world->now_ns + 2 * SIM_S);
+
+    clocks_probe_queries(world);
+    world_run_until(world, world->now_ns + SIM_S);
+}
+
 /* Lift all limits, and check that all postponed work completes and that every waiting client gets its result. */
 static void run_drain(struct world *world)
 {
@@ -392,7 +402,10 @@ void run_seed(const struct sim_plan *plan, struct copies *copies, struct workloa
     if (plan->troubles_machine && plan->seed % 3 == 0) run_divergence(world);
     if (random_chance(&world->random, 1, 5) && run_has_stable_members(world)) run_promise(world);
     if (plan->slow.happens && run_has_stable_members(world)) run_slow(world);
-    if (world->audit.has_accounts || world->audit.has_locks) run_drain(world);
+    if (world->audit.has_accounts || world->audit.has_locks) {
+        run_idle(world);
+        run_drain(world);
+    }
 
     world->admin.due_ns = SIM_NEVER;
     clients_judge(world);

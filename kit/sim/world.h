@@ -354,6 +354,9 @@ struct world {
         log_position may_crash_last; /* the locks crash in no later tick: the last position of the faults */
         log_position crashed;        /* the latest tick of this incarnation in which the locks have crashed */
     } ticks;
+    struct {
+        uint64_t asked_ns, log_ns; /* when the query with the tag SIM_PROBE was sent, and the leader's log time then */
+    } probe;
     struct transfers {
         struct transfer *list; /* by rising numbers of their replies */
         struct awaited *awaited;
@@ -570,6 +573,9 @@ void transfers_answered(struct world *world, uint64_t number, int32_t code, cons
 
 /* clocks.c */
 void clocks_move(struct member *m, int64_t by_ns); /* step the wall clock */
+/* Send a query to some member of a healthy cluster, and check the time that it sees (A40). */
+void clocks_probe_queries(struct world *world);
+void clocks_probe_answered(struct member *m, uint64_t seen_ns);
 void clocks_check_leader(struct member *m, bool has_appended);
 
 /* leases.c */
@@ -578,6 +584,7 @@ void leases_said(struct world *world, unsigned from, const struct raft_message *
 /* keeper.c */
 #define SIM_KEEPER (UINT64_C(1) << 63) /* this bit of a tag: the keeper asked */
 #define SIM_THIEF  (SIM_KEEPER >> 1)   /* the tag of all requests in a session of another client */
+#define SIM_PROBE  (SIM_THIEF - 1)     /* the tag of a query of clocks_probe_queries() */
 void keeper_open(struct world *world);
 uint64_t keeper_next_ns(const struct world *world);
 void keeper_work(struct world *world);
@@ -651,6 +658,8 @@ bool checks_joint(const struct world *world);
 bool checks_in_use(const struct world *world, raft_member id);
 /* Whether the nodes that are neither given up nor lost are a majority in every configuration in use. */
 bool checks_majority_left(const struct world *world);
+/* The time that a query sees after this entry: that of the newest command or tick up to it. */
+uint64_t checks_time_at_ns(const struct world *world, raft_index index);
 raft_index checks_committed(const struct world *world);
 /* A committed entry that this member still holds. */
 const uint8_t *checks_entry(const struct member *m, raft_index index, struct entry_header *ret);

@@ -150,7 +150,8 @@ impl View {
     }
 
     /// The log time in ns since 1970, which is the same on every replica. A call that is not in the log, such as a
-    /// query, has the time of the newest command, or 0 before the first.
+    /// query, has the time of the newest command, or 0 before the first. For a linearizable query, that time is
+    /// normally under a second old.
     pub fn time_ns(&self) -> u64 {
         self.command().time_ns
     }

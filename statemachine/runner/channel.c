@@ -364,6 +364,8 @@ void channel_status_read(const struct channel *channel, struct runner_status *re
         .shards = (uint32_t)board->shards,
         .session_due_ns = board->session_due_ns,
         .tick_due_ns = board->tick_due_ns,
+        .takes_ticks = (flags & RUNNER_TAKES_TICKS) != 0,
+        .command_time_ns = board->command_time_ns,
         .snapshot_interval = board->snapshot_interval,
     };
 }

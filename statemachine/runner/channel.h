@@ -103,6 +103,7 @@ struct hash_board {
 enum runner_flag {
     RUNNER_STARTED = 1,         /* the state machine is open and restored; `version` is set */
     RUNNER_HAS_HASH = 2,        /* the state machine has a hash(), and the runner calls it (X8) */
+    RUNNER_TAKES_TICKS = 4,     /* the state machine has a due_ns() */
     RUNNER_PARKED = 8,          /* the next entry has a required type that this build does not know */
     RUNNER_AT_END = 16,         /* the runner has reached `end_index` and `end_position` */
     RUNNER_FAILED = 32,         /* the state machine is never called again; `fault` and `why` are set */
@@ -180,7 +181,7 @@ struct channel_board {
     _Atomic uint64_t call, call_number, call_progress, call_index, call_position, call_is_tick, batch_position;
     _Atomic uint64_t suspect_session, suspect_seq, suspect_hash, suspect_method;
     _Atomic log_position applied_position; /* stored before the command's answer is published */
-    _Atomic uint64_t commands, repeated, skipped;
+    _Atomic uint64_t commands, repeated, skipped, command_time_ns;
 
     _Atomic uint8_t abandoned[CHANNEL_TAGS_MAX]; /* H8: written by the node; nobody waits for the query with this tag */
 };
@@ -370,7 +371,9 @@ struct runner_status {
     uint32_t shards;   /* the highest number of a shard that the state machine knows; 0 = the cluster is not a shard */
     /* the log time at which the next session expires if nothing touches it; UINT64_MAX = there is none */
     uint64_t session_due_ns;
-    uint64_t tick_due_ns;       /* M9: the result of the state machine's due_ns(); UINT64_MAX = never */
+    uint64_t tick_due_ns; /* M9: the result of the state machine's due_ns(); UINT64_MAX = never */
+    bool takes_ticks;
+    uint64_t command_time_ns;   /* M14: of the newest command or tick that this runner gave to apply(); 0 = none */
     uint64_t snapshot_interval; /* N1: bytes of entries between two snapshots */
     uint64_t apply_ns;          /* how long this runner has spent applying entries */
 };

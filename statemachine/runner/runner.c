@@ -748,6 +748,8 @@ static bool stage_command(struct runner *runner)
     board_set(&runner->board->call_index, run->command.index);
     board_set(&runner->board->call_position, run->command.position);
     board_set(&runner->board->call_is_tick, command_is_tick(run->command.kind));
+
+    board_set(&runner->board->command_time_ns, run->command.time_ns);
     return true;
 }
 
@@ -1092,6 +1094,7 @@ static void runner_start(struct runner *runner)
     if (runner->runtime->kind == RUNTIME_ENTITIES) flags |= RUNNER_HAS_ENTITIES;
     if (runner->runtime->kind != RUNTIME_NONE) flags |= RUNNER_HAS_RUNTIME;
     if (runner->map != NULL) flags |= RUNNER_USES_MAP;
+    if (runner->table.due_ns != NULL) flags |= RUNNER_TAKES_TICKS;
     board_flag(runner, flags);
     runner_wake_node(runner);
 }

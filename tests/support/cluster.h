@@ -49,6 +49,7 @@ struct cluster_options {
     uint64_t memtable_bytes;          /* not 0: the machine also keeps pairs in the map, and checks them */
     uint32_t snapshot_padding_bytes;  /* incompressible bytes in each snapshot */
     uint32_t chunk_bytes;             /* of snapshots; 0 = 256 */
+    bool takes_ticks;                 /* the machine has due_ns(), for cluster_timer(). Queries then cause ticks too */
     uint64_t command_ns;              /* how long the machine needs for a command */
     uint64_t writer_delay_ns;         /* between snapshot_begin() and snapshot_write() */
     uint64_t snapshot_look_ns;        /* time between checks of the newest snapshot; 0 = the default */

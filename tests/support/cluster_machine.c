@@ -358,7 +358,7 @@ void cluster_versions_make(struct cluster *cluster)
                                            .apply = machine_apply,
                                            .query = machine_query,
                                            .hash = machine_hash,
-                                           .due_ns = machine_due_ns};
+                                           .due_ns = cluster->options.takes_ticks ? machine_due_ns : NULL};
         bool spools = cluster->options.spools_from != 0 && version >= cluster->options.spools_from;
         table->snapshot_begin = spools ? NULL : machine_snapshot_begin;
         table->snapshot_write = spools ? machine_snapshot_spool : machine_snapshot_write;

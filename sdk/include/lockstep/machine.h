@@ -309,7 +309,7 @@ struct lockstep_machine {
     /* The log time at which the state machine wants a tick; UINT64_MAX = never. Keep the wanted times in the state.
      * The tick comes at that time or later, after the commands that are in the log by then. If a tick leaves work
      * undone, return the tick's time_ns + 1: an earlier time gets only one tick per second. lockstep asks after every
-     * batch. */
+     * batch. A tick also comes before a query if the newest command is old, so that queries can use its time. */
     uint64_t (*due_ns)(void *machine) LOCKSTEP_OPTIONAL;
 
     /* The state machine's own gRPC service. Its commands come to apply(). */

@@ -306,7 +306,7 @@ int requests_backup(struct requests *requests, const struct backup_request *requ
                                    .due_ns = node_clock_ns(requests) + BACKUP_INDEX_WAIT_NS,
                                    .waits = request->part == BACKUP_NEWEST && !request->is_stale,
                                    .answer.index = raft_commit_index(requests->raft)};
-    int rc = job.waits ? node_index_from(requests, NODE_ORIGIN_BACKUPS, job.number) : 0;
+    int rc = job.waits ? node_index_from(requests, NODE_ORIGIN_BACKUPS, job.number, false) : 0;
     if (rc != 0) return rc;
 
     b->jobs[b->job_count++] = job;

@@ -175,7 +175,7 @@ static void events_ask(struct requests *requests)
 {
     struct node_events *e = requests->events;
     e->retry_ns = e->quiet_ns = requests->now_ns + EVENTS_RETRY_NS;
-    if (node_index_from(requests, NODE_ORIGIN_EVENTS, 0) != 0) return;
+    if (node_index_from(requests, NODE_ORIGIN_EVENTS, 0, false) != 0) return;
 
     e->open = (struct events_question){
         .era = node_era(&requests->replication), .asked_ns = requests->now_ns, .index = UINT64_MAX};

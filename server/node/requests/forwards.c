@@ -42,8 +42,9 @@ struct forward_request {
     uint16_t zero16;
     uint64_t session, seq;
     union {
-        uint64_t min_index; /* of a query */
-        uint64_t term;      /* of a command; M13: the only term in which it may be appended, or 0 = any */
+        uint64_t min_index;  /* of a query */
+        uint64_t term;       /* of a command; M13: the only term in which it may be appended, or 0 = any */
+        uint64_t needs_time; /* of a request for an index (M14); release 0.3 sends 0, and ignores the field */
     };
 };
 static_assert(sizeof(struct forward_request) == 40, "no padding on the wire");
@@ -234,9 +235,9 @@ bool node_forward_cancel(struct requests *requests, uint32_t place)
     return true;
 }
 
-int node_forward_index(struct requests *requests, uint64_t ticket)
+int node_forward_index(struct requests *requests, uint64_t ticket, bool needs_time)
 {
-    struct forward_request request = {.kind = FORWARD_INDEX};
+    struct forward_request request = {.kind = FORWARD_INDEX, .needs_time = needs_time};
     return forward_send(requests, &request, NULL, 0, 0, ticket);
 }
 
@@ -374,7 +375,7 @@ void node_forward_request_message(struct requests *requests, const struct transp
         (void)node_reads_cancel(requests, place, (uint8_t)message->peer, request.id);
         return;
     } else if (request.kind == FORWARD_INDEX) {
-        rc = node_index_from(requests, (uint8_t)message->peer, request.id);
+        rc = node_index_from(requests, (uint8_t)message->peer, request.id, request.needs_time != 0);
     } else {
         requests->counters.frames_refused++;
         return;

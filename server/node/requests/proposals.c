@@ -73,6 +73,15 @@ uint64_t node_proposals_log_at_ns(const struct requests *requests)
     return requests->proposals->log_at_ns;
 }
 
+uint64_t node_proposals_age_ns(const struct requests *requests, uint64_t time_ns)
+{
+    const struct node_proposals *p = requests->proposals;
+    if (p->term_entry_due || p->log_was_stopped) return UINT64_MAX;
+
+    uint64_t log_ns = p->log_ns + (node_clock_ns(requests) - p->log_at_ns);
+    return log_ns - MIN(log_ns, time_ns);
+}
+
 /* The shortest pause that counts as a gap in log time (M8). On slow disks or links, every commit takes longer than an
  * election timeout. If those waits were gaps, each entry would renew all leases, and none would ever expire. */
 static uint64_t log_time_gap_ns(const struct requests *requests)

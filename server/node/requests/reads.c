@@ -20,10 +20,13 @@
  * A read index covers everything that was acknowledged before the index was requested. So BOUNDED_STALE needs only this
  * node's clock: an index's age counts from the request, never from the answer.
  *
+ * If a query can see the time, the leader may first commit a tick, which the read index then includes (M14, ticks.c).
+ *
  * A query is "parked" if its index is not committed here yet. Such queries have their own queue, because they may wait
  * for a long time and must not delay the others. */
 #include <string.h>
 
+#include "proto/api/methods.h"
 #include "server/node/requests/requests.h"
 
 #define NODE_READ_WAIT_NS (10000 * NODE_MS) /* for min_index, unless the query has its own timeout */
@@ -51,6 +54,7 @@ struct node_read {
     uint32_t query; /* slot in the table of queries; UINT32_MAX = this record is empty, skip it */
     uint32_t bytes;
     bool index_only; /* a follower asked for the committed index alone, there is no query to run */
+    bool needs_time;
 };
 
 enum { NODE_READS_ROUNDS, NODE_READS_INDEXES, NODE_READS_PARKED, NODE_READ_QUEUES };
@@ -58,6 +62,7 @@ enum { NODE_READS_ROUNDS, NODE_READS_INDEXES, NODE_READS_PARKED, NODE_READ_QUEUE
 struct node_read_queue {
     uint8_t *bytes;                /* a ring of records: a struct node_read and its query. No record wraps around. */
     uint64_t head, tail, ticketed; /* positions in the ring; ticketed = the first record without a ticket */
+    bool needs_time;               /* some record without a ticket does */
 };
 
 struct node_reads {
@@ -66,11 +71,13 @@ struct node_reads {
     uint32_t taken;                /* slots that are not free */
     struct node_read_queue queues[NODE_READ_QUEUES];
     uint64_t index_ticket; /* ticket of the newest request for the leader's index */
+    bool index_needs_time;
     /* When to repeat that request, because a message may be lost; UINT64_MAX = no request is open. */
     uint64_t index_due_ns;
     /* A state with this index applied shows all that was acknowledged before known_ns; 0 = no index is known. */
     raft_index known_index;
     uint64_t known_ns;
+    uint64_t known_time_ns;   /* as known_ns, but only of reads that needed the time */
     raft_index parked_commit; /* the commit index when the parked queries were last checked */
     uint64_t parked_due_ns;   /* the earliest deadline of a parked query */
     /* Total size of the queries that are still parked. The queue also holds records of queries that have left it. */
@@ -224,6 +231,7 @@ static void read_release(struct requests *requests, struct node_read *read, int 
         r->known_ns = read->asked_ns;
         r->known_index = index;
     }
+    if (error == 0 && read->needs_time && read->asked_ns > r->known_time_ns) r->known_time_ns = read->asked_ns;
 
     if (r->table[read->query].state == NODE_QUERY_CANCELLED) {
         read_slot_free(requests, read->query);
@@ -272,6 +280,15 @@ static void queue_release(struct requests *requests, struct node_read_queue *q, 
     node_queries_give(&requests->apply);
 }
 
+/* Whether a query runs the author's code, which can read the time. Workers' polls and the later steps of a service's
+ * stream do not count: they recur for as long as a client waits, and would keep an idle cluster writing. */
+static bool query_needs_time(const struct requests *requests, const struct node_query *query)
+{
+    if (!node_ticks_give_time(requests)) return false;
+    if (query->kind == COMMAND_CALL) return query->consistency != NODE_BOUNDED_STALE;
+    return query->kind == COMMAND_MACHINE || query->kind == KIND_READ;
+}
+
 /* Choose the queue that a query joins first. NODE_READ_QUEUES: none, the query only waits for its min_index and
  * *ret_index. */
 static int queue_choose(const struct requests *requests, const struct node_query *query, uint64_t now_ns,
@@ -279,6 +296,7 @@ static int queue_choose(const struct requests *requests, const struct node_query
 {
     const struct node_reads *r = requests->reads;
     bool leads = raft_is_leader(requests->raft);
+    uint64_t known_ns = query_needs_time(requests, query) ? r->known_time_ns : r->known_ns;
     *ret_queue = leads ? NODE_READS_ROUNDS : NODE_READS_INDEXES;
     *ret_index = 0;
 
@@ -288,7 +306,7 @@ static int queue_choose(const struct requests *requests, const struct node_query
         return requests->leader != 0 ? LOCKSTEP_ENOTLEADER : LOCKSTEP_EUNAVAILABLE;
     case NODE_LOCAL: *ret_queue = NODE_READ_QUEUES; return 0;
     case NODE_BOUNDED_STALE:
-        if (r->known_ns != 0 && now_ns - r->known_ns <= query->max_staleness_ns) {
+        if (known_ns != 0 && now_ns - known_ns <= query->max_staleness_ns) {
             *ret_queue = NODE_READ_QUEUES;
             *ret_index = r->known_index;
             return 0;
@@ -300,8 +318,8 @@ static int queue_choose(const struct requests *requests, const struct node_query
 }
 
 /* Accepts a query, or with index_only a request for a read index. After an error, no answer will follow. */
-static int query_take(struct requests *requests, const struct node_query *query, bool index_only, uint8_t origin,
-                      uint64_t tag)
+static int query_take(struct requests *requests, const struct node_query *query, bool index_only, bool needs_time,
+                      uint8_t origin, uint64_t tag)
 {
     struct node_reads *r = requests->reads;
     if (!node_is_operational(requests)) return LOCKSTEP_EUNAVAILABLE;
@@ -330,13 +348,16 @@ static int query_take(struct requests *requests, const struct node_query *query,
         .query = read_slot_take(requests, origin, tag),
         .bytes = query->query_bytes,
         .index_only = index_only,
+        .needs_time = needs_time,
     };
     if (query->client != NULL)
         memcpy(read.record.client, query->client, strnlen(query->client, sizeof read.record.client - 1));
 
     if (queue == NODE_READ_QUEUES) {
         rc = read_run(requests, &read, query->query);
-    } else if (!read_put(requests, &r->queues[queue], &read, query->query)) {
+    } else if (read_put(requests, &r->queues[queue], &read, query->query)) {
+        r->queues[queue].needs_time |= needs_time;
+    } else {
         rc = LOCKSTEP_EFULL;
     }
 
@@ -350,15 +371,15 @@ static int query_take(struct requests *requests, const struct node_query *query,
 
 int node_query_from(struct requests *requests, const struct node_query *query, uint8_t origin, uint64_t tag)
 {
-    return query_take(requests, query, false, origin, tag);
+    return query_take(requests, query, false, query_needs_time(requests, query), origin, tag);
 }
 
-int node_index_from(struct requests *requests, uint8_t origin, uint64_t tag)
+int node_index_from(struct requests *requests, uint8_t origin, uint64_t tag, bool needs_time)
 {
     /* A peer's request must be served by the leader itself, and is never passed on. */
     const struct node_query query = {.consistency = origin < RAFT_MEMBERS_MAX ? NODE_LINEARIZABLE : NODE_FOLLOWER};
     if (origin < RAFT_MEMBERS_MAX) requests->reads->serves_until_ns[origin] = requests->now_ns + NODE_SERVES_NS;
-    return query_take(requests, &query, true, origin, tag);
+    return query_take(requests, &query, true, needs_time, origin, tag);
 }
 
 bool node_peer_serves_reads(const struct requests *requests, unsigned peer)
@@ -372,6 +393,8 @@ bool node_peer_serves_reads(const struct requests *requests, unsigned peer)
 void node_read_round_step(struct requests *requests)
 {
     struct node_read_queue *q = &requests->reads->queues[NODE_READS_ROUNDS];
+    if (node_ticks_hold_reads(requests, q->needs_time)) return;
+
     struct node_read *read = read_queue_at(requests, q, &q->ticketed);
     if (read == NULL) return;
 
@@ -380,6 +403,7 @@ void node_read_round_step(struct requests *requests)
     const struct raft_result result = node_step(&requests->replication, event);
     if (result.error == LOCKSTEP_EFULL) return; /* the next iteration asks again */
 
+    q->needs_time = false;
     for (; read != NULL; read = read_queue_at(requests, q, &q->ticketed)) {
         /* Without leadership there is no ticket. Ticket 0 is released below as failed, with all reads before it. */
         read->ticket = result.error == 0 ? result.read_ticket : 0;
@@ -402,7 +426,7 @@ static void ask_index(struct requests *requests)
     struct node_read_queue *q = &r->queues[NODE_READS_INDEXES];
     if (requests->now_ns >= r->index_due_ns) { /* the question or the answer may be lost */
         r->index_due_ns = requests->now_ns + INDEX_HEARTBEATS * requests->options.heartbeat_ns;
-        (void)node_forward_index(requests, r->index_ticket);
+        (void)node_forward_index(requests, r->index_ticket, r->index_needs_time);
     }
 
     struct node_read *read = read_queue_at(requests, q, &q->ticketed);
@@ -412,10 +436,12 @@ static void ask_index(struct requests *requests)
     uint64_t ticket = r->index_ticket + 1;
     uint64_t now_ns = node_clock_ns(requests);
     bool may_ask = !raft_is_leader(requests->raft) && !requests->stopping;
-    int rc = may_ask ? node_forward_index(requests, ticket) : LOCKSTEP_EUNAVAILABLE;
+    int rc = may_ask ? node_forward_index(requests, ticket, q->needs_time) : LOCKSTEP_EUNAVAILABLE;
     if (rc == LOCKSTEP_EFULL) return; /* the next iteration tries again */
 
     r->index_ticket = ticket;
+    r->index_needs_time = q->needs_time;
+    q->needs_time = false;
     if (rc == 0) r->index_due_ns = now_ns + INDEX_HEARTBEATS * requests->options.heartbeat_ns;
     for (; read != NULL; read = read_queue_at(requests, q, &q->ticketed)) {
         read->ticket = ticket;

@@ -86,7 +86,7 @@ void node_events_index(struct requests *requests, const struct reply *answer);
  * EUNAVAILABLE (no leader is known), ENOTLEADER (the leader is not connected) or EFULL. */
 int node_forward_command(struct requests *requests, const struct node_command *command, uint64_t tag);
 int node_forward_query(struct requests *requests, const struct node_query *query, uint64_t tag);
-int node_forward_index(struct requests *requests, uint64_t ticket);
+int node_forward_index(struct requests *requests, uint64_t ticket, bool needs_time);
 
 /* Cancel a query of this node that was forwarded. place: its slot in the table. Returns false if the leader cannot
  * be told now. */
@@ -145,6 +145,8 @@ void node_proposals_give_up(struct requests *requests, log_position position);
 uint64_t node_proposals_log_ns(const struct requests *requests);
 /* When log time last advanced, by the monotonic clock. It does not advance while no command can enter the log. */
 uint64_t node_proposals_log_at_ns(const struct requests *requests);
+/* How long ago a log time was, on the leader. UINT64_MAX = unknown, because log time has yet to leap over a gap. */
+uint64_t node_proposals_age_ns(const struct requests *requests, uint64_t time_ns);
 /* How many accepted proposals wait for their outcome. */
 uint64_t node_proposals_waiting(const struct requests *requests);
 
@@ -154,8 +156,9 @@ int node_query_from(struct requests *requests, const struct node_query *query, u
 /* Whether this peer has asked for an index within the last second, so it has readers or watchers of its own. */
 bool node_peer_serves_reads(const struct requests *requests, unsigned peer);
 
-/* Request a read index, for a follower, events.c or backups.c. The result is the answer's index. */
-int node_index_from(struct requests *requests, uint8_t origin, uint64_t tag);
+/* Request a read index, for a follower, events.c or backups.c. The result is the answer's index.
+ * needs_time  the state at that index should have a recent time (M14) */
+int node_index_from(struct requests *requests, uint8_t origin, uint64_t tag, bool needs_time);
 /* The leader's answer to the request with this ticket, or an error. term: the leader's term when it answered. */
 void node_reads_index(struct requests *requests, uint64_t ticket, int error, raft_index index, raft_term term);
 /* The core has confirmed the rounds up to ready_ticket with this index, and given up those up to failed_ticket. */
@@ -184,7 +187,12 @@ void node_member_heard(struct requests *requests, unsigned peer);
 /* Append the entry that skips the command at which this leader is halted. Errors as node_append_version_change(). */
 int node_skip_halting_command(struct requests *requests);
 
-/* --- ticks.c: the leader appends a tick when the state machine's timers are due. */
+/* --- ticks.c: the leader appends a tick when the state machine's timers are due, or queries need the time. */
+/* Whether the state machine learns the time from ticks. */
+bool node_ticks_give_time(const struct requests *requests);
+/* Whether the next read round must wait for a tick (M14). Call this in every iteration.
+ * needs_time  a read of that round can see the time */
+bool node_ticks_hold_reads(struct requests *requests, bool needs_time);
 /* The outcome of the tick that this node has proposed. */
 void node_ticks_answer(struct requests *requests, const struct reply *outcome);
 /* Another version is active. That version may be repaired, so its timers get a fresh try, without a pause. */

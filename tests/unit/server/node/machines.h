@@ -14,6 +14,7 @@
 
 static struct cluster *cluster;
 static unsigned node_count;
+static bool takes_ticks;
 static unsigned leader, follower, other;  /* the roles at the cluster's beginning */
 static struct node_machine_result result; /* of the operator's newest request */
 
@@ -98,6 +99,7 @@ static inline void begin_with(struct cluster_options options)
     if (seed == 0) seed = unit_seed(1);
     node_count = options.nodes = options.nodes != 0 ? options.nodes : 3;
     options.seed = seed;
+    options.takes_ticks = takes_ticks;
     options.ring_bytes = 1 << 19;
     options.payload_bytes = 500;
     if (options.snapshot_after_bytes == 0) options.snapshot_after_bytes = 64 << 10;
@@ -115,6 +117,12 @@ static inline void begin_with(struct cluster_options options)
 static inline void begin(void)
 {
     begin_with((struct cluster_options){.nodes = 3});
+}
+
+/* The set-up of tests that use cluster_timer(). */
+static inline void enable_ticks(void)
+{
+    takes_ticks = true;
 }
 
 /* The teardown of each test. */

@@ -9,7 +9,7 @@
 static struct cluster *start(unsigned nodes, uint64_t seed)
 {
     return nodes_start(&(struct cluster_options){
-        .nodes = nodes, .seed = unit_seed(seed), .ring_bytes = 1 << 20, .payload_bytes = 8000});
+        .nodes = nodes, .takes_ticks = true, .seed = unit_seed(seed), .ring_bytes = 1 << 20, .payload_bytes = 8000});
 }
 
 static const char *not_ready(struct cluster *cluster, unsigned i)

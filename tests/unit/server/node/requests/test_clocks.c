@@ -41,7 +41,7 @@ static int rewind_log_time(void)
     return outcome_of(cluster_propose_as(cluster, leader_of(cluster), command)).error;
 }
 
-TEST_FIXTURE(NULL, finish);
+TEST_FIXTURE(enable_ticks, finish);
 
 TEST_LOOP(wrong_clock_is_named_before_its_node_leads_and_does_not_move_log_time, 0, 2)
 {

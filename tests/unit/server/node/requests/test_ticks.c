@@ -1,5 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_ticks.c - when a leader gives its machine a tick (M9), with whole nodes. */
+#include <stdlib.h>
+
 #include "tests/unit/server/node/machines.h"
 
 static struct cluster_timer *timer;
@@ -27,7 +29,7 @@ static uint32_t iterations_of(unsigned i)
     return cluster_query_result(cluster, query)->iteration;
 }
 
-TEST_FIXTURE(NULL, finish);
+TEST_FIXTURE(enable_ticks, finish);
 
 TEST(one_tick_comes_at_the_due_time_and_no_entry_before_or_after)
 {
@@ -181,4 +183,89 @@ TEST(former_leader_does_not_warn_of_its_pause)
     ck_assert_int_eq(cluster_transfer(cluster, leader, ""), 0);
     ck_assert_uint_eq(ticks_after(SECOND), 1);
     ck_assert_str_eq(warnings_of(leader), "");
+}
+
+/* --- M14: the time that queries see --- */
+
+/* Run a query, and return how old the time of its state was when the query arrived. */
+static int64_t query_age_ns(unsigned i, enum node_consistency consistency)
+{
+    const struct node_query request = {.consistency = consistency, .max_staleness_ns = 100 * CLUSTER_MS};
+    uint64_t asked_ns = cluster_wall_ns(cluster);
+    uint32_t query = cluster_query_with(cluster, i, &request, consistency == NODE_LINEARIZABLE);
+
+    ck_assert_int_eq(answer_of(query), 0);
+    ck_assert_uint_ge(cluster_query_result(cluster, query)->index, timer->last_tick.index);
+    return (int64_t)(asked_ns - timer->last_tick.time_ns);
+}
+
+static void begin_idle(void)
+{
+    begin();
+    timer = cluster_timer(cluster);
+    ck_assert_int_eq(outcome_of(propose_to(leader)).state, PROPOSAL_APPLIED);
+    ck_assert_uint_eq(ticks_after(5 * SECOND), 0);
+}
+
+TEST_LOOP(query_in_an_idle_cluster_sees_a_recent_time_and_costs_one_tick, 0, 6)
+{
+    static const enum node_consistency levels[] = {NODE_LINEARIZABLE, NODE_FOLLOWER, NODE_BOUNDED_STALE};
+    begin_idle();
+
+    ck_assert_int_lt(query_age_ns((leader + (unsigned)_i % 2) % node_count, levels[_i / 2]), SECOND);
+    ck_assert_uint_eq(ticks_after(5 * SECOND), 1);
+}
+
+TEST(local_query_and_query_after_a_command_cost_no_tick)
+{
+    begin_idle();
+    ck_assert_int_eq(answer_of(cluster_query(cluster, leader, NODE_LOCAL, false)), 0);
+    ck_assert_int_eq(outcome_of(propose_to(leader)).state, PROPOSAL_APPLIED);
+    ck_assert_int_eq(answer_of(cluster_query(cluster, leader, NODE_LINEARIZABLE, false)), 0);
+    ck_assert_uint_eq(ticks_after(SECOND), 0);
+}
+
+TEST(frequent_queries_share_two_ticks_a_second_and_wait_for_no_disk)
+{
+    begin_idle();
+    for (unsigned i = 0; i < node_count; i++) cluster_disk_delay(cluster, i, 50 * CLUSTER_MS);
+    (void)query_age_ns(leader, NODE_LINEARIZABLE);
+
+    for (unsigned i = 0; i < 200; i++) {
+        uint32_t query = cluster_query(cluster, leader, NODE_LINEARIZABLE, false);
+        cluster_run(cluster, 20 * CLUSTER_MS);
+        ck_assert_uint_ne(cluster_query_result(cluster, query)->index, 0);
+        ck_assert_uint_lt(cluster_wall_ns(cluster) - timer->last_tick.time_ns, SECOND);
+    }
+    ck_assert_uint_le(timer->ticks, 9);
+}
+
+TEST(first_query_after_an_outage_sees_the_time_after_it)
+{
+    begin_idle();
+    power_cut_everywhere();
+    sleep_through(HOUR);
+    ck_assert_int_lt(query_age_ns(leader_of(cluster), NODE_LINEARIZABLE), SECOND);
+}
+
+TEST(query_does_not_see_the_wrong_clock_of_its_leader)
+{
+    begin_idle();
+    cluster_wall_clock(cluster, leader, HOUR);
+    ck_assert_int_lt(llabs(query_age_ns(leader, NODE_LINEARIZABLE)), SECOND);
+}
+
+TEST(tick_that_cannot_be_committed_delays_only_the_first_query)
+{
+    begin_with((struct cluster_options){.nodes = 1});
+    timer = cluster_timer(cluster);
+    cluster_run(cluster, 5 * SECOND);
+    cluster_disk_delay(cluster, 0, 3 * SECOND);
+    cluster_propose_kind(cluster, 0, COMMAND_SESSION_OPEN, 0); /* the tick has to wait behind this flush */
+    cluster_run(cluster, CLUSTER_MS);
+    ck_assert_int_gt(query_age_ns(0, NODE_LINEARIZABLE), SECOND);
+
+    uint32_t query = cluster_query(cluster, 0, NODE_LINEARIZABLE, false);
+    cluster_run(cluster, 10 * CLUSTER_MS);
+    ck_assert_uint_ne(cluster_query_result(cluster, query)->index, 0);
 }
