@@ -291,6 +291,9 @@ int admission_check_request(struct call *call, uint32_t kind, struct word reques
 int admission_check_command(struct call *call, const struct pb_propose_request *request);
 int admission_check_watch(struct call *call, const struct history_cursor *cursor);
 
+/* Whether a watch must leave out the events with this name (F13). */
+bool admission_hides_event(const struct call *call, struct word name);
+
 /* The same for a call of the state machine's service. */
 int admission_check_method(struct call *call);
 

@@ -113,6 +113,16 @@ static bool admission_lets_writer_read(const struct call *call, uint32_t kind, s
            access_row_has(admission_row(call->connection), "write", type);
 }
 
+/* A queue's jobs are shown to operators, and to clients that could take them anyway (F13). */
+static int admission_check_job_contents(struct call *call, struct word request)
+{
+    if ((admission_unlimited_permissions(call->connection) & (PERMISSION_OPERATE | PERMISSION_WRITE)) != 0) return 0;
+    if ((admission_permissions(call->connection) & PERMISSION_WRITE) != 0)
+        return admission_check_scope(call, PERMISSION_WRITE, target_of_request(KIND_LIST_JOBS, request));
+
+    return admission_deny_request(call, access_permission_name(PERMISSION_OPERATE), ", and is no worker of this queue");
+}
+
 int admission_check_request(struct call *call, uint32_t kind, struct word request, bool is_query)
 {
     const struct pb_method *method = pb_method_of(kind);
@@ -127,6 +137,7 @@ int admission_check_request(struct call *call, uint32_t kind, struct word reques
     }
 
     int rc = method != NULL && method->permission != 0 ? admission_grant_method(call, method, request) : 0;
+    if (kind == KIND_LIST_JOBS) rc = admission_check_job_contents(call, request);
 
     /* Remember which permission the call relies on, for the recheck after a reload (F5). */
     if (kind != KIND_AWAIT_REPLY && kind != KIND_GET_MAP) call->permission = permission;
@@ -161,13 +172,26 @@ int admission_check_method(struct call *call)
     return admission_deny_request(call, limited, "");
 }
 
+bool admission_hides_event(const struct call *call, struct word name)
+{
+    if (!word_is(name, EVENT_DEAD_LETTER)) return false;
+
+    /* A plain state machine has no dead letters, and may use any name for its own events. */
+    const struct connection *connection = call->connection;
+    if (node_machine_kind_of(connection->api->node) == NODE_MACHINE_PLAIN) return false;
+    return (admission_permissions(connection) & PERMISSION_OPERATE) == 0;
+}
+
 int admission_check_watch(struct call *call, const struct history_cursor *cursor)
 {
+    /* Deny a watch that asks for hidden events by name. It would otherwise wait in vain. */
+    const struct word prefix = word_of_bytes(cursor->prefix.bytes, cursor->prefix.count);
+    if (!cursor->commands && admission_hides_event(call, prefix))
+        return admission_deny_request(call, access_permission_name(PERMISSION_OPERATE), "");
+
     if ((call->unlimited_permissions & (cursor->commands ? PERMISSION_TAIL : PERMISSION_READ)) != 0) return 0;
     if (cursor->commands) return admission_deny_request(call, access_permission_name(PERMISSION_TAIL), "");
-    return admission_check_scope(
-        call, PERMISSION_READ,
-        target_of_events(word_of_bytes(cursor->prefix.bytes, cursor->prefix.count), cursor->exact));
+    return admission_check_scope(call, PERMISSION_READ, target_of_events(prefix, cursor->exact));
 }
 
 /* End an open call that has lost its permission (F5). Commands may already be in the log, so no "not-appended"

@@ -99,20 +99,24 @@ static struct pb_command watch_batch_command(struct watch_batch *batch, const st
     return command;
 }
 
-/* Collect the subscriber's next events. Returns 0 or EGONE. */
-static int watch_batch_fill(struct watch_batch *batch, const struct node_watch_view *view,
-                            struct subscriber *subscriber, int64_t *budget)
+/* Collect the watcher's next events. Returns 0 or EGONE. */
+static int watch_batch_fill(struct watch_batch *batch, const struct node_watch_view *view, struct watcher *watcher,
+                            int64_t *budget)
 {
+    struct subscriber *subscriber = &watcher->subscriber;
     const struct history_cursor *cursor = &subscriber->cursor;
+    batch->count = 0;
     batch->why.text[0] = 0;
 
     /* The batch has storage for only one fault text, so a skipped command ends the batch. */
-    for (batch->count = 0; batch->count < WATCH_EVENTS_MAX && batch->why.text[0] == 0; batch->count++) {
+    while (batch->count < WATCH_EVENTS_MAX && batch->why.text[0] == 0) {
         struct history_item item;
         int rc = topics_next(view->topics, subscriber, view->last, budget, &item);
         if (rc != 1) return rc;
 
         const struct word name = word_of_bytes(item.name.bytes, item.name.count);
+        if (!cursor->commands && admission_hides_event(watcher->call, name)) continue;
+
         struct pb_event *event = &batch->events[batch->count];
         *event = (struct pb_event){.position = item.record.head.position, .number = item.record.head.number};
         event->data = cursor->commands ? name : word_of_bytes(item.content.bytes, item.content.count);
@@ -120,6 +124,7 @@ static int watch_batch_fill(struct watch_batch *batch, const struct node_watch_v
             event->command = watch_batch_command(batch, &item);
         else
             event->name = name;
+        batch->count++;
     }
     return 0;
 }
@@ -191,7 +196,7 @@ static int watcher_visit(struct api *api, struct watcher *watcher, const struct 
     struct watch_batch batch;
     const struct history_cursor before = *cursor;
     int64_t left = WATCH_VISIT_BYTES;
-    int rc = watch_batch_fill(&batch, view, subscriber, &left);
+    int rc = watch_batch_fill(&batch, view, watcher, &left);
     if (rc != 0 && batch.count == 0) return rc; /* with events in the batch, the next visit reports the gap */
     *budget -= WATCH_VISIT_BYTES - left;
 

@@ -471,8 +471,6 @@ static const struct limited_request {
     {KIND_GET_QUEUE, TEXT("pay"), "", NULL},
     {KIND_LIST_JOBS, TEXT("order"), "", "work:order"},
     {KIND_LIST_QUEUES, TEXT("pay"), "", "read"},
-    {KIND_LIST_DEAD_LETTERS, TEXT("order"), "", "read"},
-    {KIND_LIST_WAITING, TEXT("order"), "", "read"},
     {KIND_GET_MAP, TEXT(""), "", NULL},
 };
 
@@ -578,6 +576,53 @@ TEST(a_narrowed_permission_reaches_a_call_that_waits_for_its_reply) /* F5, SV17 
     RIG_RUN_UNTIL(&rig, client->calls[0].ends > 0);
     expect_lack(&client->calls[0], "read:user");
     ck_assert_str_eq(client->calls[0].outcome, "");
+}
+
+TEST(read_alone_lists_no_raw_state_jobs_or_dead_letters) /* F13 */
+{
+    static const enum pb_kind kinds[] = {KIND_LIST_KEYS, KIND_LIST_JOBS, KIND_LIST_WAITING, KIND_LIST_DEAD_LETTERS};
+    struct client *client = client_open(&rig, 0);
+
+    for (size_t i = 0; i < sizeof kinds / sizeof *kinds; i++) {
+        const char *path = pb_method_of(kinds[i])->path;
+        const struct word empty = word_of("");
+        ann = (struct access_row){.name = "ann", .permissions = PERMISSION_READ | PERMISSION_MONITOR};
+        expect_lack(call_and_answer(client, 0, path, empty), "operate");
+        expect_lack(call_and_answer(client, 0, rpc_path(RPC_QUERY), rig_wrap(RPC_QUERY, kinds[i], empty)), "operate");
+
+        ann.permissions = PERMISSION_READ | PERMISSION_OPERATE;
+        expect_lack_or_response(call_and_answer(client, 0, path, empty), NULL);
+
+        limit_ann();
+        ann.permissions = PERMISSION_OPERATE;
+        expect_lack(call_and_answer(client, 0, path, empty), "read");
+    }
+}
+
+TEST(a_reader_lists_only_the_jobs_that_it_may_take) /* F13 */
+{
+    struct client *client = client_open(&rig, 0);
+    limit_ann();
+    ann.permissions = PERMISSION_READ;
+
+    expect_lack_or_response(call_with_kind(client, 0, RPC_QUERY, KIND_LIST_JOBS, "pay"), NULL);
+    expect_lack(call_with_kind(client, 0, RPC_QUERY, KIND_LIST_JOBS, "order"), "work:order");
+}
+
+TEST_LOOP(only_an_operator_receives_dead_letters_as_events, 0, 2) /* F13 */
+{
+    const bool is_operator = _i == 1;
+    struct client *client = client_open(&rig, 0);
+    ann.permissions = is_operator ? PERMISSION_READ | PERMISSION_OPERATE : PERMISSION_READ;
+    rig_add_event(&rig, EVENT_DEAD_LETTER, word_of("secret"));
+
+    const struct word from_start = ENCODED((struct pb_watch_request){.start.position = 1});
+    const struct client_call *all = call_and_answer(client, 0, rpc_path(RPC_WATCH), from_start);
+    ck_assert_uint_gt(all->messages, 0);
+    ck_assert_int_eq(memmem(all->last, all->last_bytes, "secret", strlen("secret")) != NULL, is_operator);
+
+    expect_lack_or_response(call_with_text(client, 1, RPC_WATCH, EVENT_DEAD_LETTER, ""),
+                            is_operator ? NULL : "operate");
 }
 
 TEST(watching_commands_and_watching_events_are_two_permissions) /* F3 */
