@@ -282,10 +282,11 @@ int prompt_run_line(struct prompt *prompt, const char *line, unsigned number)
 
     /* Capture the text even with -o json, because the following expectations match against the text. */
     FILE *output = expectations_begin_output(expectations);
-    for (size_t at = first; at < HISTORY_COUNT(*runner); at++) {
+    const size_t first_shown = first < HISTORY_COUNT(*runner) && HISTORY(*runner)[first].is_hidden ? first + 1 : first;
+    for (size_t at = first_shown; at < HISTORY_COUNT(*runner); at++) {
         const char *found = prompt_print(output, cli, runner, &HISTORY(*runner)[at], number, why);
         if (mistake == NULL) mistake = found;
-        if (at == first) expectations->method = interaction_method(runner->machine, &HISTORY(*runner)[at]);
+        if (at == first_shown) expectations->method = interaction_method(runner->machine, &HISTORY(*runner)[at]);
     }
     if (fclose(output) != 0) kit_out_of_memory();
 

@@ -198,7 +198,7 @@ static void test_count(struct machine_test *test, const struct interaction *inte
         test->commands++;
         if (result.number != 0 && !interaction_is_pending(interaction)) test->refusals++;
     }
-    if (interaction->kind == LOCKSTEP_TICK) test->ticks++;
+    if (interaction->kind == LOCKSTEP_TICK && !interaction->is_hidden) test->ticks++;
     if (interaction->kind == INTERACTION_QUERY && interaction->deferred_by == 0) test->queries++;
     if (interaction->request == KIND_FINISH) test->answers++;
 

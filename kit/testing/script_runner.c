@@ -530,6 +530,31 @@ static bool script_runner_work(struct script_runner *runner, const struct line *
     return is_alive;
 }
 
+/* Whether the script's clock has moved since the last command or tick. */
+static bool script_runner_has_idled(const struct script_runner *runner)
+{
+    size_t at = HISTORY_COUNT(*runner);
+    while (at > 0 && HISTORY(*runner)[at - 1].kind == INTERACTION_QUERY) at--;
+
+    return runner->now.time_ns > (at > 0 ? HISTORY(*runner)[at - 1].stamp.time_ns : SCRIPT_START_NS);
+}
+
+/* As in a cluster, a tick first brings the time up to date (M14). In a replay, that tick would leave the real log. */
+static bool script_runner_query(struct script_runner *runner, const struct line *line)
+{
+    const bool sees_time = pb_method_of(line->request) == NULL || line->request == KIND_READ;
+    const bool may_tick = runner->machine->info.takes_ticks && runner->restart == NULL && !runner->has_tick_failed;
+
+    if (sees_time && may_tick && script_runner_has_idled(runner)) {
+        const size_t at = HISTORY_COUNT(*runner);
+        const bool has_work = runner->child.state.due_ns <= runner->now.time_ns;
+        if (!script_runner_tick(runner)) return false;
+        HISTORY(*runner)[at].is_hidden = !has_work;
+    }
+
+    return script_runner_submit(runner, INTERACTION_QUERY, line);
+}
+
 bool script_runner_run_line(struct script_runner *runner, const char *text)
 {
     char why[WHY_BYTES];
@@ -539,7 +564,7 @@ bool script_runner_run_line(struct script_runner *runner, const char *text)
     if (line_parse(runner->machine, text, &line, why)) {
         strcpy(runner->client, line.client);
         switch (line.kind) {
-        case LINE_QUERY: is_alive = script_runner_submit(runner, INTERACTION_QUERY, &line); break;
+        case LINE_QUERY: is_alive = script_runner_query(runner, &line); break;
         case LINE_COMMAND:
         case LINE_OPERATOR: is_alive = script_runner_submit(runner, LOCKSTEP_FROM_CLIENT, &line); break;
         case LINE_WORK:

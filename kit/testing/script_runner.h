@@ -48,6 +48,7 @@ struct interaction {
     struct buffer line; /* the request of a method in the notation; empty for the kit's own requests */
     struct buffer payload, result;
     struct child_state state;
+    bool is_hidden; /* a tick that only gives the following query its time */
 };
 
 struct script_runner {

@@ -12,6 +12,7 @@ import urllib.request
 
 from harness import node, process, settings
 from harness.case import Case, main
+from harness.cluster import until
 
 HEAD = "import { command, table, timer } from 'lockstep-machine';\n"
 COMMAND = "export const nothing = command(() => {});\n"
@@ -241,6 +242,16 @@ class InACluster(Project):
         events = self.lockstep("watch", "--from", "1", "--count", "3")
         self.assertIn("paid/ada", events)
         self.assertNotIn("hash", events)
+
+    def test_a_query_sees_time_pass_without_commands_in_the_kit_and_on_a_follower(self):
+        query = "import { query } from 'lockstep-machine'; export const now = query(() => Date.now());"
+        file = self.build("clock", HEAD + COMMAND + query)
+        self.assertIn("> ? now\n1735693200000\n", self.machine("run", file, stdin="nothing\n+ 1h\n? now\n"))
+
+        cluster = self.start(file)
+        self.to = cluster.followers(cluster.ready())[0].client_endpoint
+        first = int(self.lockstep("query", "now"))
+        until(lambda: int(self.lockstep("query", "now")) > first, 60, "the time of a query advances")
 
     def test_a_migration_may_take_more_steps_and_make_more_garbage_than_a_command(self):
         first = (
