@@ -588,7 +588,7 @@ static void owner_queried(void *context, uint64_t tag, const struct reply *answe
     struct world *world = m->world;
     if (!member_can_answer(m)) return;
     if (tag == SIM_PROBE) {
-        if (answer->error == 0) clocks_probe_answered(m, checks_time_at_ns(world, answer->index));
+        if (answer->error == 0) query_time_check(m, checks_time_at_ns(world, answer->index));
         return;
     }
     if ((tag & SIM_STREAM) != 0) {

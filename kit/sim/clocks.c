@@ -80,38 +80,3 @@ void clocks_check_leader(struct member *m, bool has_appended)
         world_violated(world, "A25: n%u writes a log time that is %lld ms ahead of the majority's clocks", m->i + 1,
                        (long long)((log_offset_ns - world->majority_offset_ns_max) / (int64_t)SIM_MS));
 }
-
-/* The leader's log time; 0 = no member leads. */
-static uint64_t clocks_log_ns(const struct world *world)
-{
-    for (const struct member *m = world->members; m < world->members + world->plan.nodes; m++)
-        if (world_serves(m) && raft_is_leader(m->host.node->raft))
-            return node_proposals_log_ns(&m->host.node->requests);
-    return 0;
-}
-
-void clocks_probe_queries(struct world *world)
-{
-    const struct node_query query = {.consistency = NODE_FOLLOWER, .query = (const uint8_t *)"?", .query_bytes = 1};
-    struct member *m = &world->members[random_between(&world->random, 0, world->plan.nodes - 1)];
-    if (!world_serves(m)) return;
-
-    world->probe.asked_ns = world->now_ns;
-    world->probe.log_ns = clocks_log_ns(world);
-    (void)node_query(m->host.node, &query, false, SIM_PROBE);
-    sim_host_wake(&m->host, NODE_LOOP);
-}
-
-void clocks_probe_answered(struct member *m, uint64_t seen_ns)
-{
-    struct world *world = m->world;
-
-    /* The leader pauses its ticks after a skip, and waits only about a second for a tick. */
-    const bool may_pause = world->ticks.has_failure || world->ticks.crashed != 0;
-    const bool may_have_given_up = world->now_ns - world->probe.asked_ns > 900 * SIM_MS;
-    if (may_pause || may_have_given_up) return;
-
-    if (seen_ns + SIM_S < world->probe.log_ns)
-        world_violated(world, "A40: a query on n%u sees a time that is %llu ms old", m->i + 1,
-                       (unsigned long long)((world->probe.log_ns - seen_ns) / SIM_MS));
-}

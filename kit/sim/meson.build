@@ -51,6 +51,7 @@ lib_simulator = static_library(
   'notes.c',
   'observers.c',
   'plan.c',
+  'query_time.c',
   'rot.c',
   'run.c',
   'scheduler.c',

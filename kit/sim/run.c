@@ -272,7 +272,7 @@ static void run_idle(struct world *world)
     run_enter_phase(world, "idle", 20);
     world_run_until(world, world->now_ns + 2 * SIM_S);
 
-    clocks_probe_queries(world);
+    query_time_probe(world);
     world_run_until(world, world->now_ns + SIM_S);
 }
 

@@ -571,11 +571,13 @@ void transfers_await(struct world *world, const char *query);
 bool transfers_make_query(struct world *world, struct workload_operation *ret);
 void transfers_answered(struct world *world, uint64_t number, int32_t code, const char *text);
 
+/* query_time.c */
+/* Send a query to some member of a healthy cluster, and check the time that it sees (A40). */
+void query_time_probe(struct world *world);
+void query_time_check(struct member *m, uint64_t seen_ns);
+
 /* clocks.c */
 void clocks_move(struct member *m, int64_t by_ns); /* step the wall clock */
-/* Send a query to some member of a healthy cluster, and check the time that it sees (A40). */
-void clocks_probe_queries(struct world *world);
-void clocks_probe_answered(struct member *m, uint64_t seen_ns);
 void clocks_check_leader(struct member *m, bool has_appended);
 
 /* leases.c */
@@ -584,7 +586,7 @@ void leases_said(struct world *world, unsigned from, const struct raft_message *
 /* keeper.c */
 #define SIM_KEEPER (UINT64_C(1) << 63) /* this bit of a tag: the keeper asked */
 #define SIM_THIEF  (SIM_KEEPER >> 1)   /* the tag of all requests in a session of another client */
-#define SIM_PROBE  (SIM_THIEF - 1)     /* the tag of a query of clocks_probe_queries() */
+#define SIM_PROBE  (SIM_THIEF - 1)     /* the tag of a query of query_time_probe() */
 void keeper_open(struct world *world);
 uint64_t keeper_next_ns(const struct world *world);
 void keeper_work(struct world *world);
