@@ -26,6 +26,7 @@ quickjs_sources = custom_target(
     'division-steps.patch',
     'embedding.patch',
     'hashes.patch',
+    'inlining.patch',
     'musl-names.patch',
     'ropes.patch',
     'shortest-digits.patch',
