@@ -21,6 +21,7 @@
 #include "base/tsan.h"
 #include "base/word.h"
 #include "cli/help/help.h"
+#include "cli/kit/call_server.h"
 #include "cli/kit/descriptor_filter.h"
 #include "kit/harness/child_process.h"
 #include "cli/shards/group_client.h"
@@ -293,6 +294,7 @@ int main(int argc, char **argv)
     crashes_main(argc, argv);
     json_process_main(argc, argv);
     child_main(argc, argv);
+    call_server_main(argc, argv);
     descriptor_filter_main(argc, argv);
 
     tsan_ignore_process();

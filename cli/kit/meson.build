@@ -30,6 +30,7 @@ kit_sources = [
   files(
     'build.c',
     'plugin_argument.c',
+    'call_server.c',
     'check.c',
     'descriptor_filter.c',
     'expectations.c',
