@@ -3,6 +3,72 @@
 // that packages without I/O expect.
 export const host = globalThis.lockstep;
 
+// TS6: the engine has no locale data. QuickJS's own methods would ignore the locale, the options and the time zone.
+const NO_LOCALES = 'a state machine has no locale data; format in the client, and use moment-timezone for time zones';
+const unsupported = (name, advice) => new TypeError(`${name} is not supported: ${advice}`);
+const defineMethod = (type, name, value) =>
+  Object.defineProperty(type.prototype, name, { value, writable: true, configurable: true });
+
+function forbid(type, name, advice = NO_LOCALES) {
+  defineMethod(type, name, () => {
+    throw unsupported(`${name}()`, advice);
+  });
+}
+
+// An array calls the method of its elements.
+for (const type of [BigInt, Date, Number]) forbid(type, 'toLocaleString');
+forbid(Date, 'toLocaleDateString');
+forbid(Date, 'toLocaleTimeString');
+forbid(String, 'localeCompare', 'a state machine has no locale data; compare with < and >, or sort in the client');
+
+for (const name of ['toLocaleLowerCase', 'toLocaleUpperCase']) {
+  const convert = String.prototype[name];
+  defineMethod(String, name, function (locale) {
+    if (locale !== undefined) throw unsupported(`${name}() with a locale`, NO_LOCALES);
+    return convert.call(this);
+  });
+}
+
+// Packages take an exception from these constructors for invalid input: z.url() would reject every URL. In a handler,
+// they end the call. At the top level they only throw, so that a polyfill can detect that it is needed.
+function missing(name, advice) {
+  return function () {
+    const error = unsupported(name, advice);
+    host.stop(String(error));
+    throw error;
+  };
+}
+
+const URL = missing('URL', 'validate with a regular expression, or in the client');
+URL.canParse = URL;
+URL.parse = URL;
+
+const Intl = {};
+for (const name of [
+  'Collator',
+  'DateTimeFormat',
+  'DisplayNames',
+  'DurationFormat',
+  'ListFormat',
+  'Locale',
+  'NumberFormat',
+  'PluralRules',
+  'RelativeTimeFormat',
+  'Segmenter',
+  'getCanonicalLocales',
+  'supportedValuesOf',
+])
+  Intl[name] = missing(`Intl.${name}`, NO_LOCALES);
+
+// The standard makes the name of the time zone optional. V8 prints it.
+for (const name of ['toString', 'toTimeString']) {
+  const format = Date.prototype[name];
+  defineMethod(Date, name, function () {
+    const text = format.call(this);
+    return text === 'Invalid Date' ? text : `${text} (Coordinated Universal Time)`;
+  });
+}
+
 // QuickJS creates built-in functions lazily. The heap is restored after each call, so each call would pay for that
 // again. Reading the descriptors creates the functions now.
 for (const type of [Array, Date, JSON, Map, Math, Number, Object, RegExp, Set, String, DataView])
@@ -11,11 +77,16 @@ for (const type of [Array, Date, JSON, Map, Math, Number, Object, RegExp, Set, S
 // 21 + 32 random bits fill the mantissa of a double.
 Math.random = () => ((host.random() >>> 11) * 2 ** 32 + host.random()) / 2 ** 53;
 
-const bytesOf = (data) =>
-  ArrayBuffer.isView(data) ? new Uint8Array(data.buffer, data.byteOffset, data.byteLength) : new Uint8Array(data);
+function bytesOf(data) {
+  if (ArrayBuffer.isView(data)) return new Uint8Array(data.buffer, data.byteOffset, data.byteLength);
+  if (data instanceof ArrayBuffer) return new Uint8Array(data);
+  throw new TypeError('the argument must be a typed array, a DataView or an ArrayBuffer');
+}
 
 const crypto = {
   getRandomValues(array) {
+    if (!/int/i.test(array[Symbol.toStringTag])) throw new TypeError('the argument must be a typed array of integers');
+
     const bytes = bytesOf(array);
     for (let at = 0; at < bytes.length; at++) bytes[at] = host.random();
     return array;
@@ -35,49 +106,36 @@ const show = (value) =>
 const log = (...values) => host.log(values.map(show).join(' '));
 
 class TextEncoder {
+  encoding = 'utf-8';
+
   encode(text = '') {
     return new Uint8Array(host.encode(String(text).toWellFormed()));
   }
 }
 
 class TextDecoder {
-  constructor(encoding = 'utf-8') {
+  encoding = 'utf-8';
+
+  constructor(encoding = 'utf-8', options = {}) {
     if (!/^utf-?8$/i.test(encoding)) throw new RangeError('the only encoding is utf-8');
+    this.fatal = Boolean(options?.fatal);
+    this.ignoreBOM = Boolean(options?.ignoreBOM);
   }
-  decode(data = []) {
-    return host.decode(bytesOf(data).slice().buffer).toWellFormed();
+
+  decode(data = new Uint8Array(), options = {}) {
+    if (options?.stream) throw unsupported('the option stream', 'decode all bytes at once');
+
+    const text = host.decode(bytesOf(data), this.fatal);
+    return text.startsWith('\ufeff') && !this.ignoreBOM ? text.slice(1) : text;
   }
-}
-
-// Both conversions expand their input to a string of binary digits, and regroup it into 6 or 8 bits.
-const BASE64 = 'ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/';
-const bitsOf = (text, valueOf, width) =>
-  Array.from(text, (letter) => valueOf(letter).toString(2).padStart(width, '0')).join('');
-
-function btoa(text) {
-  if (/[^\0-\xff]/.test(text)) throw new Error('btoa() takes only Latin-1');
-  const digits = bitsOf(String(text), (letter) => letter.charCodeAt(0), 8).replace(
-    /.{1,6}/g,
-    (bits) => BASE64[parseInt(bits.padEnd(6, '0'), 2)],
-  );
-  return digits.padEnd(4 * Math.ceil(digits.length / 4), '=');
-}
-
-function atob(text) {
-  const whole = String(text).replace(/[\t\n\f\r ]/g, '');
-  const digits = whole.length % 4 === 0 ? whole.replace(/==?$/, '') : whole;
-  if (digits.length % 4 === 1 || /[^A-Za-z0-9+/]/.test(digits)) throw new Error('atob() takes only base64');
-  return bitsOf(digits, (letter) => BASE64.indexOf(letter), 6).replace(/.{1,8}/g, (bits) =>
-    bits.length < 8 ? '' : String.fromCharCode(parseInt(bits, 2)),
-  );
 }
 
 Object.assign(globalThis, {
   self: globalThis,
-  atob,
-  btoa,
   crypto,
   console: { log, debug: log, info: log, warn: log, error: log },
+  Intl,
+  URL,
   TextEncoder,
   TextDecoder,
 });

@@ -2,8 +2,12 @@
 /* host.c - a script's only access to the outside: the functions of lockstep/state.h (TS3). Operations
  * on the state are charged in steps (TS2). */
 #include <math.h>
+#include <sys/param.h>
 
+#include "sdk/typescript/codec.h"
 #include "sdk/typescript/engine.h"
+
+#include "sdk/typescript/counted.h"
 
 enum {
     STEPS_OF_THE_MAP = 500,
@@ -57,6 +61,13 @@ static uint64_t host_ns_of(double ms)
     return ms > 0 ? (uint64_t)ceil(ms) * NS_PER_MS : 0;
 }
 
+/* TS5: an event's name contains a row's id, and a key may be longer than a name. A row that was written before its
+ * table became watchable could otherwise not be deleted. The event's data has the whole id. */
+static struct lockstep_bytes host_event_name(struct lockstep_bytes name)
+{
+    return (struct lockstep_bytes){name.at, MIN(name.count, LOCKSTEP_EVENT_NAME_BYTES_MAX)};
+}
+
 /* Perform a call. `number` is the argument after the strings: a timer's time, or the `reverse` flag of a range. */
 static JSValue host_run(JSContext *js, enum host_call call, const struct lockstep_bytes *texts, double number)
 {
@@ -70,7 +81,7 @@ static JSValue host_run(JSContext *js, enum host_call call, const struct lockste
     case HOST_DELETE: return JS_NewBool(js, lockstep_delete(state, texts[0]));
     case HOST_NEXT: return lockstep_next(state, &range) ? host_pair(js, &range) : JS_UNDEFINED;
     case HOST_COUNT: return JS_NewInt64(js, (int64_t)lockstep_count(state, &range));
-    case HOST_EMIT: lockstep_emit(state, texts[0], texts[1]); break;
+    case HOST_EMIT: lockstep_emit(state, host_event_name(texts[0]), texts[1]); break;
     case HOST_SET_TIMER: lockstep_timer_set(state, texts[0], host_ns_of(number), texts[1]); break;
     case HOST_GET_TIMER:
         return lockstep_timer_get(state, texts[0], &time_ns) ? JS_NewInt64(js, (int64_t)(time_ns / NS_PER_MS))
@@ -104,7 +115,98 @@ static JSValue host_call(JSContext *js, JSValueConst self, int count, JSValueCon
     return result;
 }
 
+/* --- Native in lockstep-machine/host.ts --- */
+
+static JSValue host_encode_json(JSContext *js, JSValueConst self, int count, JSValueConst *arguments)
+{
+    int32_t depth_max;
+    (void)self, (void)count;
+
+    if (JS_ToInt32(js, &depth_max, arguments[1]) != 0) return JS_EXCEPTION;
+    return codec_encode(js, arguments[0], depth_max, arguments[2]);
+}
+
+static JSValue host_decode_json(JSContext *js, JSValueConst self, int count, JSValueConst *arguments)
+{
+    struct lockstep_bytes text;
+    (void)self, (void)count;
+
+    text.at = JS_ToCStringLen(js, &text.count, arguments[0]);
+    if (text.at == NULL) return JS_EXCEPTION;
+
+    const JSValue value = codec_decode(js, text, arguments[1]);
+    JS_FreeCString(js, text.at);
+    return value;
+}
+
+static JSValue host_key_of(JSContext *js, JSValueConst self, int count, JSValueConst *arguments)
+{
+    (void)self, (void)count;
+    return codec_key(js, arguments[0]);
+}
+
+/* The rows are decoded straight from the map, so neither their keys nor their texts become JavaScript strings. */
+static JSValue host_read_rows(JSContext *js, struct lockstep_range range, double limit, bool is_index,
+                              JSValueConst revive)
+{
+    const JSValue rows = JS_NewArray(js);
+    engine_charge(STEPS_OF_THE_MAP);
+
+    for (uint32_t count = 0; count < limit && lockstep_next(engine_state, &range); count++) {
+        struct lockstep_bytes text = range.value;
+        engine_charge(is_index ? 2 * STEPS_OF_THE_MAP : STEPS_OF_THE_MAP);
+        if (is_index) (void)lockstep_get(engine_state, range.value, &text);
+
+        const JSValue row = codec_decode(js, text, revive);
+        if (JS_IsException(row)) {
+            JS_FreeValue(js, rows);
+            return row;
+        }
+        (void)JS_DefinePropertyValueUint32(js, rows, count, row, JS_PROP_C_W_E);
+    }
+    return rows;
+}
+
+static JSValue host_rows(JSContext *js, JSValueConst self, int count, JSValueConst *arguments)
+{
+    enum { FROM, TO, AFTER, REVERSE, LIMIT, IS_INDEX, REVIVE };
+    struct lockstep_bytes keys[AFTER + 1];
+    double limit;
+    (void)self, (void)count;
+
+    if (engine_state == NULL) return JS_ThrowTypeError(js, "only a handler can use the state");
+    if (JS_ToFloat64(js, &limit, arguments[LIMIT]) != 0) return JS_EXCEPTION;
+    for (int i = FROM; i <= AFTER; i++) {
+        keys[i].at = JS_ToCStringLen(js, &keys[i].count, arguments[i]);
+        if (keys[i].at == NULL) return JS_EXCEPTION;
+    }
+
+    const struct lockstep_range range = {
+        .from = keys[FROM], .to = keys[TO], .key = keys[AFTER], .reverse = JS_ToBool(js, arguments[REVERSE])};
+    const JSValue rows = host_read_rows(js, range, limit, JS_ToBool(js, arguments[IS_INDEX]), arguments[REVIVE]);
+
+    for (int i = FROM; i <= AFTER; i++) JS_FreeCString(js, keys[i].at);
+    return rows;
+}
+
+static JSValue host_steps_left(JSContext *js, JSValueConst self, int count, JSValueConst *arguments)
+{
+    (void)self, (void)count, (void)arguments;
+    return JS_NewFloat64(js, (double)engine_steps / (double)STEPS_OF_A_CALL);
+}
+
 /* --- for globals.js --- */
+
+/* End the call with a fault that no script can catch. Does nothing while the modules' top level runs. */
+static JSValue host_stop(JSContext *js, JSValueConst self, int count, JSValueConst *arguments)
+{
+    (void)self, (void)count;
+    if (engine_state == NULL) return JS_UNDEFINED;
+
+    const char *why = JS_ToCString(js, arguments[0]);
+    if (why == NULL) return JS_EXCEPTION;
+    engine_stop(why);
+}
 
 static JSValue host_log(JSContext *js, JSValueConst self, int count, JSValueConst *arguments)
 {
@@ -135,12 +237,56 @@ static JSValue host_encode(JSContext *js, JSValueConst self, int count, JSValueC
     return buffer;
 }
 
+/* The length of the UTF-8 sequence at `bytes`, or of the part of an invalid sequence that one U+FFFD replaces.
+ * Source: WHATWG Encoding Standard, "UTF-8 decoder". */
+static size_t host_measure_utf8(const uint8_t *bytes, size_t count, bool *ret_is_valid)
+{
+    const uint8_t lead = bytes[0];
+    *ret_is_valid = lead < 0x80;
+    if (lead < 0xc2 || lead > 0xf4) return 1;
+
+    /* The second byte rules out overlong forms, surrogates, and code points above U+10FFFF. */
+    uint8_t min = 0x80, max = 0xbf;
+    if (lead == 0xe0) min = 0xa0;
+    if (lead == 0xf0) min = 0x90;
+    if (lead == 0xed) max = 0x9f;
+    if (lead == 0xf4) max = 0x8f;
+    if (count < 2 || bytes[1] < min || bytes[1] > max) return 1;
+
+    const size_t wanted = 2u + (lead >= 0xe0) + (lead >= 0xf0);
+    size_t length = 2;
+    while (length < MIN(wanted, count) && (bytes[length] & 0xc0) == 0x80) length++;
+
+    *ret_is_valid = length == wanted;
+    return length;
+}
+
+/* The text of a Uint8Array. Invalid UTF-8 is replaced, or throws if the second argument is true. */
 static JSValue host_decode(JSContext *js, JSValueConst self, int count, JSValueConst *arguments)
 {
-    struct lockstep_bytes bytes;
+    const struct lockstep_bytes replacement = lockstep_text("\ufffd");
+    size_t byte_count, text_bytes = 0;
+    const uint8_t *bytes = JS_GetUint8Array(js, &byte_count, arguments[0]);
     (void)self, (void)count;
-    bytes.at = JS_GetArrayBuffer(js, &bytes.count, arguments[0]);
-    return bytes.at != NULL ? host_string(js, bytes) : JS_EXCEPTION;
+    if (bytes == NULL) return JS_EXCEPTION;
+
+    char *text = js_malloc(js, replacement.count * byte_count + 1);
+    bool is_valid, are_all_valid = true;
+    for (size_t at = 0; at < byte_count;) {
+        const struct lockstep_bytes sequence = {bytes + at, host_measure_utf8(bytes + at, byte_count - at, &is_valid)};
+        const struct lockstep_bytes output = is_valid ? sequence : replacement;
+
+        memcpy(text + text_bytes, output.at, output.count);
+        text_bytes += output.count;
+        at += sequence.count;
+        are_all_valid &= is_valid;
+    }
+
+    const bool fails = !are_all_valid && JS_ToBool(js, arguments[1]);
+    const JSValue string =
+        fails ? JS_ThrowTypeError(js, "the data is not UTF-8") : JS_NewStringLen(js, text, text_bytes);
+    js_free(js, text);
+    return string;
 }
 
 JSValue host_new_object(JSContext *js)
@@ -148,7 +294,21 @@ JSValue host_new_object(JSContext *js)
     static const struct {
         const char *name;
         JSCFunction *function;
-    } helpers[] = {{"log", host_log}, {"random", host_random}, {"encode", host_encode}, {"decode", host_decode}};
+        int argument_count; /* QuickJS pads the arguments with undefined */
+    } helpers[] = {
+        {"encodeJson", host_encode_json, 3},
+        {"decodeJson", host_decode_json, 2},
+        {"keyOf", host_key_of, 1},
+        {"rows", host_rows, 7},
+        {"stepsLeft", host_steps_left, 0},
+        {"stop", host_stop, 1},
+        {"log", host_log, 1},
+        {"random", host_random, 0},
+        {"encode", host_encode, 1},
+        {"decode", host_decode, 2},
+    };
+
+    codec_open(js);
 
     JSValue host = JS_NewObject(js);
     for (int i = 0; i < (int)(sizeof host_calls / sizeof *host_calls); i++) {
@@ -159,6 +319,6 @@ JSValue host_new_object(JSContext *js)
 
     for (size_t i = 0; i < sizeof helpers / sizeof *helpers; i++)
         (void)JS_SetPropertyStr(js, host, helpers[i].name,
-                                JS_NewCFunction(js, helpers[i].function, helpers[i].name, 1));
+                                JS_NewCFunction(js, helpers[i].function, helpers[i].name, helpers[i].argument_count));
     return host;
 }

@@ -7,6 +7,8 @@ foreach name : [
   'index.ts',
   'json.ts',
   'keys.ts',
+  'plugin.ts',
+  'register.mjs',
   'serve.ts',
   'table.ts',
   'testing.ts',
@@ -21,6 +23,8 @@ if has_typescript
   lib_typescript = static_library(
     'typescript',
     'date.c',
+    'decode.c',
+    'encode.c',
     'engine.c',
     'heap.c',
     'host.c',

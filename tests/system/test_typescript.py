@@ -89,19 +89,16 @@ class Engine(Project):
         lines = [f'compare {{"seed":{self.seed() >> 2}}}' for _ in range(settings.by_length(3, 10, 300))]
         self.assertEqual(set(self.replies(self.build("model"), *lines)), {'"equal"'})
 
-    def test_a_bigint_is_the_same_as_in_node(self):
-        in_node = self.succeed(
-            "node",
-            "--import",
-            "tsx",
-            "--input-type=module",
-            "-e",
-            "import { arithmetic } from './model.js'; console.log(JSON.stringify(arithmetic.handler()))",
+    def test_a_rebuilt_plugin_writes_and_reads_the_same_bytes_as_release_0_3(self):
+        self.machine("run", self.build("stored"), "stored.txt", "--call-timeout", "60s")
+
+    def test_unit_tests_run_in_the_engine_which_agrees_with_v8(self):
+        self.succeed(
+            *("node", "--import", "tsx", "--import", "lockstep-machine/register", "engine.test.ts"),
+            LOCKSTEP=str(settings.PROGRAM),
+            LOCKSTEP_SEED=str(settings.SEED),
+            ROUNDS=str(settings.by_length(50, 100, 3000)),
         )
-        for found, expected in zip(
-            json.loads(self.replies(self.build("model"), "? arithmetic")[0]), json.loads(in_node), strict=True
-        ):
-            self.assertEqual(found, expected)
 
     def test_machine_test_finds_an_exception_of_a_command_or_a_timer(self):
         file = self.build("vandal")

@@ -19,6 +19,32 @@ export interface Host {
   addJob(queue: string, request: string): string;
 }
 
+type Revive = (tag: object) => unknown;
+type EncodeInScript = (value: unknown, name: string, depth: number, depthMax: number) => string;
+
+/** The functions that only the production engine has; see ../codec.h. Like Host, this interface only grows. */
+export interface Native {
+  encodeJson(value: unknown, depthMax: number, encodeInScript: EncodeInScript): string;
+  decodeJson(text: string, revive: Revive): any;
+  /** Returns undefined for the values that only keys.ts handles. */
+  keyOf(value: unknown): string | undefined;
+  /** The decoded values of a range as for Host.next(), or the rows to which those of an index point. */
+  rows(
+    from: string,
+    to: string,
+    after: string,
+    reverse: boolean,
+    limit: number,
+    isIndex: boolean,
+    revive: Revive,
+  ): any[];
+  /** The steps that remain for this call, as a multiple of a command's limit. */
+  stepsLeft(): number;
+}
+
+const engine = (globalThis as any).lockstep;
+export const native: Native | undefined = engine?.encodeJson ? engine : undefined;
+
 /** The call that is running. */
 export const present: { host: Host | undefined; isReadOnly: boolean } = { host: undefined, isReadOnly: true };
 

@@ -14,7 +14,7 @@ import type { Id } from './table.js';
 export { refuse } from './host.js';
 export type { Id, Range, Table } from './table.js';
 
-/** A schema of any library that follows https://standardschema.dev, such as Zod, Valibot or ArkType. */
+/** A schema of any library that follows https://standardschema.dev, such as Zod or Valibot. */
 export interface Schema<Input = unknown, Output = Input> {
   readonly '~standard': {
     readonly validate: (value: unknown) => unknown;

@@ -2,6 +2,7 @@
 // An order-preserving encoding of values as map keys. A key is a name, followed by a space and a string for each value.
 // These strings contain no spaces, and `!` is the character after the space, so all keys that begin with certain values
 // lie between `start` and `${start}!`.
+import { native } from './host.js';
 
 /** A value that an index can hold. Absent values come first. */
 export type Ordered = string | number | bigint | boolean | Date | Uint8Array | null | undefined;
@@ -36,7 +37,9 @@ const escape = (unit: string) =>
   unit <= '!' ? `!${hex(unit.charCodeAt(0), 2)}` : `\ud7ff${hex(unit.charCodeAt(0), 4)}`;
 
 /** The part of a key for this value. `field` is for an error. */
-export function keyOf(value: unknown, field = 'id'): string {
+export const keyOf = (value: unknown, field?: string): string => native?.keyOf(value) ?? keyInScript(value, field);
+
+function keyInScript(value: unknown, field = 'id'): string {
   if (typeof value === 'string') return ` '${ESCAPED.test(value) ? value.replace(ALL_ESCAPED, escape) : value}`;
   if (typeof value === 'number') return ` n${ofNumber(value)}`;
   if (value instanceof Date) return ` d${ofNumber(value.getTime())}`;

@@ -3,9 +3,9 @@
 // `TABLE:FIELDS VALUES... ID`, and the row's key as its value.
 //
 // Every command runs this code in an interpreter, so index names are built once, and the hottest loops avoid iterators.
-import { Part, refuse } from './host.js';
+import { Part, native, refuse } from './host.js';
 import type { Host } from './host.js';
-import { decode, encode } from './json.js';
+import { DEPTH_MAX, decode, encode, revive } from './json.js';
 import { keyOf } from './keys.js';
 import type { Ordered } from './keys.js';
 
@@ -35,6 +35,12 @@ export interface Index {
   sortedBy: string[];
   isUnique: boolean;
 }
+
+// A reply may wrap a row in further arrays and objects.
+const ROW_DEPTH_MAX = DEPTH_MAX / 2;
+
+// The share of a command's steps that encoding and decoding a row may take. An update decodes it three times.
+const ROW_STEPS_MAX = 1 / 3;
 
 const RANGE = new Set(['where', 'orderBy', 'from', 'to', 'reverse', 'after', 'limit']);
 const AFTER_ALL_NUMBERS = keyOf(Infinity);
@@ -80,8 +86,7 @@ export class Table<Row extends { id: Id }> extends Part {
 
   /** Declare an index. An upgrade builds new indexes, and drops those that are gone. */
   index(...fields: [Field<Row>, ...Field<Row>[]]): this {
-    this.indexes.push(indexOf(fields, false));
-    return this;
+    return this.#declare(indexOf(fields, false));
   }
 
   /**
@@ -89,8 +94,7 @@ export class Table<Row extends { id: Id }> extends Part {
    * exempt.
    */
   unique(...fields: [Field<Row>, ...Field<Row>[]]): this {
-    this.indexes.push(indexOf(fields, true));
-    return this;
+    return this.#declare(indexOf(fields, true));
   }
 
   /** A copy of the row. A change of that copy counts only after put(). */
@@ -100,16 +104,25 @@ export class Table<Row extends { id: Id }> extends Part {
 
   /** Insert the row, or replace the row with its id. Returns the row. */
   put(row: Row): Row {
-    if (typeof row?.id !== 'string' && typeof row?.id !== 'number' && typeof row?.id !== 'bigint') {
+    // Read the row back. The keys must be those that delete() will compute, whatever the row's getters do. And a
+    // migration, which has more steps, must not write a row that no command can read.
+    const stepsBefore = native?.stepsLeft() ?? 0;
+    const text = encode(row, ROW_DEPTH_MAX);
+    const stored: Row | undefined = decode(text);
+    if (native && stepsBefore - native.stepsLeft() > ROW_STEPS_MAX)
+      throw new RangeError(`this row of ${this.name} would take too many steps to read; split it into several rows`);
+
+    const id = stored?.id;
+    if (typeof id !== 'string' && typeof id !== 'number' && typeof id !== 'bigint')
       throw new TypeError(`a row of ${this.name} needs an id, which is a string, a number or a bigint`);
-    }
-    this.#change(row.id, row);
+
+    this.#change(id, stored, text);
     return row;
   }
 
   /** Returns whether the row existed. */
   delete(id: Row['id']): boolean {
-    return this.#change(id, undefined);
+    return this.#change(id, undefined, '');
   }
 
   /**
@@ -131,7 +144,11 @@ export class Table<Row extends { id: Id }> extends Part {
   }
 
   list<Order extends Field<Row> | 'id' = 'id'>(range: Range<Row, Order> = {}): Row[] {
-    return [...this.scan(range)];
+    if (!native) return [...this.scan(range)];
+
+    void this.reader; // throws outside a handler
+    const { from, to, after, isIndex } = this.#plan(range);
+    return native.rows(from, to, after, range.reverse ?? false, range.limit ?? Infinity, isIndex, revive);
   }
 
   /**
@@ -176,6 +193,21 @@ export class Table<Row extends { id: Id }> extends Part {
     for (const row of this.scan()) this.#checkUnique(index, row, 1);
   }
 
+  // A space ends the name of an index in a key, and a comma separates its fields. Both can occur in a field's name.
+  #declare(index: Index): this {
+    for (const other of this.indexes) {
+      const [shorter, longer] = [index.suffix, other.suffix].sort();
+      const isRepeated = encode(index.fields) === encode(other.fields);
+      if (!isRepeated && `${longer} `.startsWith(`${shorter} `))
+        throw new TypeError(
+          `the indexes ${encode(other.fields)} and ${encode(index.fields)} would share their keys; rename a field`,
+        );
+    }
+
+    this.indexes.push(index);
+    return this;
+  }
+
   #entryOf(index: Index, row: Row, key: string): string {
     return this.nameOf(index) + valuesOf(row, index.fields) + key.slice(this.name.length);
   }
@@ -187,14 +219,14 @@ export class Table<Row extends { id: Id }> extends Part {
     if (this.reader.count(start, `${start}!`, '', false) <= allowed) return;
     if (values.some((value) => value === undefined || value === null)) return;
 
-    refuse(`another row of ${this.name} has the same ${index.fields.join(' and ')}: ${values.map(encode).join(', ')}`);
+    const texts = values.map((value) => encode(value));
+    refuse(`another row of ${this.name} has the same ${index.fields.join(' and ')}: ${texts.join(', ')}`);
   }
 
   // All that can throw comes before the first change, because a handler may catch the error and continue.
-  #change(id: Id, row: Row | undefined): boolean {
+  #change(id: Id, row: Row | undefined, text: string): boolean {
     const host = this.writer;
     const key = this.name + keyOf(id);
-    const text = encode(row);
 
     if (this.indexes.length > 0) this.#changeEntries(host, key, decode(host.get(key) ?? ''), row);
     if (row) host.put(key, text);

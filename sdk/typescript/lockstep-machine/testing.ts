@@ -1,10 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
-// Runs a state machine in a unit test: the same library as in a node, but in Node.js, on an in-memory map, and with a
-// clock that the test controls. Unlike in a node, module variables keep their values, calls have no limits, and methods
-// such as localeCompare() are locale-aware.
+// Runs a state machine in a unit test, on an in-memory map, and with a clock that the test controls.
+//
+// The handlers run in the production engine (plugin.ts). For a debugger, they can run in Node.js itself. There, module
+// variables keep their values, calls have no limits, and methods such as localeCompare() work.
+import inspector from 'node:inspector';
 import { Refused } from './host.js';
 import type { Host } from './host.js';
 import { decode, encode } from './json.js';
+import { Plugin } from './plugin.js';
 import { serve } from './serve.js';
 import type { Kind, Served } from './serve.js';
 
@@ -159,6 +162,19 @@ function asInANode<Result>(nowMs: number, random: () => number, run: () => Resul
   }
 }
 
+let hasWarned = false;
+
+function warnAboutV8(): void {
+  const isDebugging = inspector.url() !== undefined;
+  if (hasWarned || isDebugging) return;
+
+  hasWarned = true;
+  process.emitWarning(
+    'this Simulation runs in V8, without the limits of the production engine. Start Node.js with ' +
+      '`--import tsx --import lockstep-machine/register`, and pass a whole module, as from `import * as machine`',
+  );
+}
+
 /**
  * Every method throws what a handler throws, after the call is undone; a rejection is a `Refused`. The invariant is
  * checked after each change.
@@ -168,6 +184,7 @@ export class Simulation<Machine extends object> {
   #served!: Served;
   #exports!: Machine;
   #seed = 1;
+  #position = 0;
 
   /**
    * @param machine the module: `import * as machine from './machine.js'`
@@ -283,17 +300,26 @@ export class Simulation<Machine extends object> {
     return this.#seed / 0x7fffffff;
   }
 
+  #run(kind: Kind, client: string, texts: string[]): [code: number, reply: string] {
+    const { nowMs } = this.#state;
+    const plugin = Plugin.of(this.#exports);
+    if (plugin) return plugin.call(this.#state, { kind, client, nowMs, position: this.#position, texts });
+
+    warnAboutV8();
+    const random = () => this.#random();
+    return asInANode(nowMs, random, () => this.#served.call(kind, client, ...texts));
+  }
+
   #call(kind: Kind, client: string, ...texts: string[]): string {
     const state = this.#state;
-    const random = () => this.#random();
-    const run = (what: Kind) => asInANode(state.nowMs, random, () => this.#served.call(what, client, ...texts));
+    if (kind !== 'query') this.#position++;
 
     state.undo = [];
     try {
-      const [code, reply] = run(kind);
+      const [code, reply] = this.#run(kind, client, texts);
       if (code !== 0) throw new Refused(code, reply);
 
-      const [broken, why] = kind === 'query' ? [0] : run('invariant');
+      const [broken, why] = kind === 'query' ? [0] : this.#run('invariant', client, []);
       if (broken !== 0) throw new Error(`the invariant is broken: ${why}`);
       return reply;
     } catch (error) {

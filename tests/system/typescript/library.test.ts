@@ -129,6 +129,13 @@ test('a range without an index names the index that it needs', () => {
   assert.throws(() => run(() => users.list({ where: { email: 'a' } })), /declare \.index\('email'\)/);
 });
 
+test('indexes that would share their keys are rejected', () => {
+  const people = () => table<{ id: number; a: 1; b: 1; 'a b': 1; 'a,b': 1 }>();
+  assert.throws(() => people().index('a b').index('a'), /would share their keys/);
+  assert.throws(() => people().index('a', 'b').unique('a,b'), /would share their keys/);
+  people().index('a').unique('a').index('a', 'b');
+});
+
 test('a range with an unknown part, or with an id in place of a row, is an error', () => {
   const users = table<User>();
   const [, run] = machineOf({ users }).start();

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // A table beside an array, under random changes and ranges. library.test.ts runs this in Node.js, and
 // test_typescript.py in QuickJS.
-import { command, query, table } from 'lockstep-machine';
+import { command, table } from 'lockstep-machine';
 import * as v from 'valibot';
 
 const VALUES = {
@@ -63,40 +63,4 @@ export const compare = command(v.object({ seed: v.number() }), ({ seed }) => {
       throw new Error(`${show(range)} gives ${show(found.map(({ id }) => id))}`);
   }
   return 'equal';
-});
-
-// QuickJS must compute what Node.js computes, or a unit test would prove nothing. The guide names the one exception.
-export const arithmetic = query(() => {
-  const edges = [0n, 7n, 31n, 32n, 63n, 64n, 127n, 128n, 192n].flatMap((bits) => [
-    2n ** bits - 1n,
-    2n ** bits,
-    -(2n ** bits),
-    -(2n ** bits) - 1n,
-  ]);
-  return [
-    ...edges.map((a) => [2, 8, 10, 16, 32, 36].map((radix) => a.toString(radix)).join()),
-    ...edges.map((a) =>
-      [1, 63, 64, 65, 128]
-        .flatMap((bits) => [BigInt.asIntN(bits, a), BigInt.asUintN(bits, a), a >> BigInt(bits), a << BigInt(bits)])
-        .join(),
-    ),
-    ...edges.map((a) =>
-      [
-        Number(a),
-        BigInt(Number(a)),
-        BigInt(String(a)),
-        -a,
-        ~a,
-        a ** 3n,
-        new BigUint64Array([a])[0],
-        new BigInt64Array([a])[0],
-      ].join(),
-    ),
-    ...edges.flatMap((a) =>
-      edges.map((b) =>
-        [a + b, a - b, a * b, b && a / b, b && a % b, a & b, a | b, a ^ b, a < b, b < 0n || a < Number(b)].join(),
-      ),
-    ),
-    ...['', 'a', 'ab', '\0\xff\x80', 'abcd'].map((text) => btoa(text) + encodeURI(atob(btoa(text)))),
-  ];
 });

@@ -15,6 +15,7 @@ const checks = {
   ropeAsKey: () => new Set([...numbers(1000), rope()]).has(halves.join('')),
   ropeAndBigint: () => 2n ** 53n < ((' '.repeat(9000) + '9007199254740993'.padEnd(9000)) as any),
   utf8Name: () => new RegExp('(?<é>a)').exec('a')!.groups!['Ã©'] === undefined,
+  shortestDigits: () => String(2 ** 89) === '6.189700196426902e+26',
 
   // These fail by exceeding a limit.
   setOfIntegers: () => numbers(100).every(() => new Set(numbers(1000)).size === 1000),
