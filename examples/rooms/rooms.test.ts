@@ -19,6 +19,20 @@ test('a meeting may begin when another ends', () => {
   for (const hour of ['09', '10', '08']) rooms.command('book', { ...meeting, from: `2030-01-07T${hour}:00Z` });
 });
 
+test('a weekly meeting keeps its local time when daylight saving time begins', () => {
+  const rooms = new Simulation(machine);
+  const series = rooms.command('book', {
+    ...meeting,
+    from: '2030-03-04 09:00-05:00',
+    weeks: 52,
+    zone: 'America/New_York',
+  });
+
+  assert.deepEqual(series[0].from, new Date('2030-03-04T09:00-05:00'));
+  assert.deepEqual(series[1].from, new Date('2030-03-11T09:00-04:00'));
+  assert.throws(() => rooms.command('book', { ...meeting, zone: 'Atlantis' }), /Unknown time zone/);
+});
+
 test('the reminder goes out ten minutes before, unless the booking was cancelled', () => {
   const rooms = new Simulation(machine);
   const [first, second] = rooms.command('book', { ...meeting, weeks: 2 });

@@ -2,6 +2,7 @@
 // A state machine for booking meeting rooms. Bookings of a room never overlap, a weekly series is booked atomically,
 // and each booking gets a reminder.
 import { command, query, queue, refuse, table, timer } from 'lockstep-machine';
+import moment from 'moment-timezone';
 import * as z from 'zod';
 
 const MINUTE = 60_000;
@@ -9,12 +10,14 @@ const WEEK = 7 * 24 * 60 * MINUTE;
 const MINUTES_PER_DAY = 24 * 60;
 
 const Name = z.string().trim().min(1).max(40);
+const Zone = z.string().refine((name) => moment.tz.zone(name)?.offsets, 'Unknown time zone');
 const Series = z.object({
   room: Name,
   user: Name,
   from: z.coerce.date<Date | string>(),
   minutes: z.int().min(1).max(MINUTES_PER_DAY),
   weeks: z.int().min(1).max(52),
+  zone: Zone.optional(), // such as America/New_York; the default is UTC
 });
 
 export interface Booking {
@@ -28,11 +31,18 @@ export interface Booking {
 
 export const bookings = table<Booking>().index('room', 'from').index('to').watchable();
 
-export const book = command(Series, ({ room, user, from: first, minutes, weeks }) => {
+// A 9:00 meeting stays at 9:00 when daylight saving time begins, so a week does not always have 168 hours. The rules
+// of all time zones are part of the plugin, and are therefore the same on every node.
+function addWeeks(time: Date, weeks: number, zone: string | undefined): Date {
+  if (zone === undefined) return new Date(time.getTime() + weeks * WEEK);
+  return moment.tz(time, zone).add(weeks, 'weeks').toDate();
+}
+
+export const book = command(Series, ({ room, user, from: first, minutes, weeks, zone }) => {
   const series: Booking[] = [];
 
   for (let week = 0; week < weeks; week++) {
-    const from = new Date(first.getTime() + week * WEEK);
+    const from = addWeeks(first, week, zone);
     const to = new Date(from.getTime() + minutes * MINUTE);
 
     // Existing bookings never overlap, so it is enough to check the last one that starts before `to`.

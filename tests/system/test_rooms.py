@@ -85,8 +85,11 @@ class Rooms(Case):
         return [json.loads(json.loads(line.partition('" ')[2])) for line in out.splitlines()]
 
     def test_the_types_and_unit_tests_of_the_service_pass(self):
-        code, out, errors = process.run(["npm", "test"], settings.timeout(120), directory=self.project)
+        code, out, errors = process.run(
+            ["npm", "test"], settings.timeout(120), {"LOCKSTEP": str(settings.PROGRAM)}, self.project
+        )
         self.assertEqual(code, 0, out + errors)
+        self.assertNotIn("runs in V8", out + errors)
 
     def visit(self):
         browser = Browser()
