@@ -16,7 +16,8 @@
 #include "statemachine/map/map_internal.h"
 
 enum {
-    CHANGES_KEPT_BYTES_MAX = 4 << 20, /* a larger undo log is freed when it is empty */
+    CHANGES_MIN = 64,
+    CHANGES_KEPT_MAX = 1 << 16, /* a larger undo log is freed when it is empty */
     READS_PER_REPORT = 8,
 };
 
@@ -104,11 +105,23 @@ static const struct map_totals *map_on_totals(struct lockstep_map *face, uint32_
 
 /* --- changes --- */
 
-/* Reserve an entry of the undo log before the map is changed, so that no change can go unrecorded. The log only
- * grows by whole entries, so they are aligned. NULL = out of memory. */
+__attribute__((noinline)) static bool map_changes_grow(struct map *map)
+{
+    const size_t capacity = MAX(2 * map->change_capacity, CHANGES_MIN);
+    struct layers_change *changes = realloc(map->changes, capacity * sizeof *changes);
+    if (changes == NULL) return false;
+
+    map->changes = changes;
+    map->change_capacity = capacity;
+    return true;
+}
+
+/* Reserve an entry of the undo log before the map is changed, so that no change can go unrecorded. NULL = out of
+ * memory. */
 static inline struct layers_change *map_change_claim(struct map *map)
 {
-    return (struct layers_change *)(void *)buffer_claim(&map->changes, sizeof(struct layers_change));
+    if (map->change_count == map->change_capacity && !map_changes_grow(map)) return NULL;
+    return &map->changes[map->change_count];
 }
 
 static inline void map_change_end_plain(struct map *map, struct layers_change *change, uint32_t keyspace,
@@ -119,14 +132,14 @@ static inline void map_change_end_plain(struct map *map, struct layers_change *c
                                      .space = (uint8_t)keyspace,
                                      .removed_weight = LSM_ADDED,
                                      .added_weight = LSM_ADDED};
-    buffer_commit(&map->changes, sizeof *change);
+    map->change_count++;
     map_totals_set(map, keyspace, *tree_totals(layers_only_tree(map->layers, keyspace)));
 }
 
 /* A failed change enters the undo log too, because it may own a record. */
 static int map_change_end_layered(struct map *map, uint32_t keyspace, int rc)
 {
-    buffer_commit(&map->changes, sizeof(struct layers_change));
+    map->change_count++;
 
     /* The runtime reports a lack of memory itself, because a command that needs too much can be at fault (X11). */
     map->has_failed = rc != 0;
@@ -208,27 +221,24 @@ static int map_on_remove(struct lockstep_map *face, uint32_t keyspace, struct lo
 
 /* --- commit and rollback. Both take time in proportion to the changes, and so report progress (MS11). --- */
 
-static struct layers_change *map_changes(struct map *map, size_t *ret_count)
-{
-    *ret_count = buffer_count(&map->changes) / sizeof(struct layers_change);
-    return (struct layers_change *)(void *)map->changes.memory;
-}
-
 static int map_on_commit(struct lockstep_map *face)
 {
     struct map *map = map_of(face);
-    size_t count;
-    struct layers_change *changes = map_changes(map, &count);
 
-    for (size_t i = 0; i < count; i++) {
-        if (layers_release(map->layers, &changes[i]) != 0) return LOCKSTEP_ENOMEM;
+    for (; map->change_count > 0; map->change_count--) {
+        struct layers_change *change = &map->changes[map->change_count - 1];
+        struct tree *tree = layers_only_tree(map->layers, change->space);
+
+        const bool is_released =
+            tree != NULL ? tree_release(tree, change->removed) : layers_release(map->layers, change) == 0;
+        if (!is_released) return LOCKSTEP_ENOMEM;
         map->env.host->progress(map->env.host->context);
     }
 
-    buffer_clear(&map->changes);
-    if (map->changes.capacity_bytes > CHANGES_KEPT_BYTES_MAX) {
-        buffer_close(&map->changes);
-        buffer_open(&map->changes, SIZE_MAX / 4);
+    if (map->change_capacity > CHANGES_KEPT_MAX) {
+        free(map->changes);
+        map->changes = NULL;
+        map->change_capacity = 0;
     }
     return 0;
 }
@@ -236,12 +246,10 @@ static int map_on_commit(struct lockstep_map *face)
 static int map_on_rollback(struct lockstep_map *face)
 {
     struct map *map = map_of(face);
-    size_t count;
-    struct layers_change *changes = map_changes(map, &count);
     if (map->has_failed) return LOCKSTEP_ENOMEM;
 
-    while (count > 0) {
-        struct layers_change *change = &changes[--count];
+    for (size_t left = map->change_count; left > 0; left--) {
+        struct layers_change *change = &map->changes[left - 1];
         map->env.host->progress(map->env.host->context);
 
         map->has_failed = layers_undo(map->layers, change) != 0;
@@ -259,10 +267,13 @@ uint64_t map_memtable_bytes(const struct map *map)
 {
     if (!map_is_plain(map)) return layers_memtable_bytes(map->layers) + (map->is_flushing ? 0 : map->sealed_bytes);
 
-    uint64_t bytes = 0;
-    for (unsigned i = 0; i < MAP_KEYSPACES; i++)
-        bytes += map->totals[i].bytes + map->totals[i].count * LOCKSTEP_STATE_OVERHEAD_BYTES;
-    return bytes;
+    uint64_t bytes = 0, count = 0;
+#pragma GCC unroll 16
+    for (unsigned i = 0; i < MAP_KEYSPACES; i++) {
+        bytes += map->totals[i].bytes;
+        count += map->totals[i].count;
+    }
+    return bytes + count * LOCKSTEP_STATE_OVERHEAD_BYTES;
 }
 
 /* Keep a later malloc_trim() short. glibc keeps freed chunks in an unsorted list, and malloc_trim() visits each one. A
@@ -315,7 +326,6 @@ int map_open(const struct map_env *env, struct map **ret)
         .rollback = map_on_rollback,
     };
     map->env = *env;
-    buffer_open(&map->changes, SIZE_MAX / 4);
 
     map->layers = layers_open();
     if (map->layers == NULL) {
@@ -337,10 +347,8 @@ void map_close(struct map *map)
 {
     if (map == NULL) return;
 
-    size_t count;
-    struct layers_change *changes = map_changes(map, &count);
-    for (size_t i = 0; i < count; i++) free(changes[i].removed);
-    buffer_close(&map->changes);
+    for (size_t i = 0; i < map->change_count; i++) free(map->changes[i].removed);
+    free(map->changes);
 
     map_collect(map);
     layers_close(map->layers);

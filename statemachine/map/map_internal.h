@@ -5,7 +5,7 @@
 
 #include <assert.h>
 
-#include "base/buffer.h"
+#include "base/assert.h"
 #include "statemachine/map/layers.h"
 #include "statemachine/map/map.h"
 
@@ -18,7 +18,10 @@ struct map {
     struct map_env env;
     struct layers *layers;
     struct map_totals totals[MAP_KEYSPACES];
-    struct buffer changes; /* the undo log: a struct layers_change for each change since the last commit */
+
+    /* The undo log: the changes since the last commit, the oldest first. */
+    struct layers_change *changes;
+    size_t change_count, change_capacity;
 
     bool has_failed; /* `layers` may no longer be searched */
     bool has_tables;

@@ -53,7 +53,7 @@ static int map_seal(struct map *map)
 
 int map_freeze(struct map *map, bool flushes)
 {
-    lk_assert(buffer_count(&map->changes) == 0);
+    lk_assert(map->change_count == 0);
     if (map->is_frozen || map->is_flushing) return LOCKSTEP_EINVAL;
 
     if (map_is_plain(map) && !flushes)

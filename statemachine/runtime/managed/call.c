@@ -148,7 +148,9 @@ static bool managed_get(struct lockstep_state *state, struct lockstep_bytes key,
     return value.at != NULL;
 }
 
-static void managed_put(struct lockstep_state *state, struct lockstep_bytes key, struct lockstep_bytes value)
+/* Nearly every command comes here, and flattening saves it a call. */
+__attribute__((flatten)) static void managed_put(struct lockstep_state *state, struct lockstep_bytes key,
+                                                 struct lockstep_bytes value)
 {
     struct managed_call *call = managed_call_of(state);
     if (!managed_call_allows_change(call, "lockstep_put") || !managed_call_allows_key(call, key) ||

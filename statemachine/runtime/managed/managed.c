@@ -245,7 +245,12 @@ static int managed_open(const struct lockstep_host *host, void **ret_machine)
 
 static bool managed_find(void *machine, struct lockstep_bytes key, struct lockstep_bytes *ret_value)
 {
-    return lockstep_get(managed_call_begin(&((struct managed *)machine)->call, NULL, false), key, ret_value);
+    struct managed_call *call = &((struct managed *)machine)->call;
+    const bool exists = lockstep_get(managed_call_begin(call, NULL, false), key, ret_value);
+
+    /* Within an open call, the runtime's own changes would stay uncommitted. */
+    (void)managed_call_end(call, 0, NULL);
+    return exists;
 }
 
 const struct lockstep_runtime managed_runtime = {

@@ -423,6 +423,15 @@ static const char *shown(enum notation_use use, const char *line)
 #define shows(query, expected)      ck_assert_str_eq(shown(NOTATION_QUERY, query), expected)
 #define operates(command, expected) ck_assert_str_eq(shown(NOTATION_OPERATORS_COMMAND, command), expected)
 
+TEST(a_debuggers_lookup_leaves_no_call_open_that_would_undo_the_removal_of_a_timer)
+{
+    machine.time_ns = 100;
+    says("timer A 500", 0, "");
+    ck_assert(!managed_runtime.find(machine.machine, lockstep_text("k"), &(struct lockstep_bytes){0}));
+    tick_at(500, "return 1");
+    ck_assert_uint_eq(figures().dead_letters, 1);
+}
+
 TEST(timers_fire_once_by_time_and_name_and_never_early)
 {
     ck_assert_uint_eq(due_ns(), LOCKSTEP_NEVER);
