@@ -281,6 +281,36 @@ class Kv(Upgrade):
         self.ask("cluster", "finalize-upgrade")
         self.ask("machine", "upgrade", "--configured")
 
+    def test_an_old_plugins_state_goes_into_sstables_and_back(self):
+        old_uses_map = self.old.facts["format_level"] >= 400
+        old_plugin, self.old = self.old.build / "kv.so", self.new
+        cluster = self.cluster(nodes=1, machine=str(old_plugin))
+        cluster["n1"].environment["LOCKSTEP_TEST_MEMTABLE"] = str(1 << 20)
+        node, values = cluster.start().ready(), {}
+
+        def put(keys):
+            for key in keys:
+                values[key] = self.random.randbytes(20000).hex().encode()
+                self.assertEqual(node.write(b"put %d %s" % (key, values[key])).code, 0)
+
+        def upgrade(plugin, has_sstables):
+            before = cluster.wait_hashes()[0].state_hash
+            self.ask("machine", "upgrade", plugin)
+            until(lambda: any(node.data.glob("state/*.sst")) == has_sstables, settings.timeout(60), node.tail)
+
+            node.kill()
+            cluster.start().ready()
+            self.assertEqual(cluster.wait_hashes()[0].state_hash, before)
+            self.assertTrue({key: node.read(b"get %d" % key).reply for key in values} == values)
+
+        put(range(80))
+        upgrade(self.new.build / "kv.so", has_sstables=True)
+
+        put(range(70, 90))
+        self.assertEqual(node.write(b"del 0").code, 0)
+        del values[0]
+        upgrade(old_plugin, has_sstables=old_uses_map)
+
     def test_a_development_build_refuses_another_commit(self):
         self.old = programs.TODAY
         cluster = self.cluster(nodes=2)
