@@ -17,6 +17,13 @@ endforeach
 foreach name : ['chores', 'meters', 'players']
   benchmarks += shared_module(name, name + '.c', name_prefix: '', dependencies: dep_machine)
 endforeach
+benchmarks += shared_module(
+  'poisoned_kv',
+  '../system/poisoned_kv.c',
+  name_prefix: '',
+  include_directories: inc,
+  dependencies: dep_machine,
+)
 if not has_grpc
   subdir_done()
 endif

@@ -90,8 +90,7 @@ def compiled(source):
     return program
 
 
-@functools.cache
-def of_commit(commit):
+def source_of(commit):
     source = FOLDER / commit
     with alone():
         if not source.exists():
@@ -106,6 +105,13 @@ def of_commit(commit):
                 )
                 shutil.unpack_archive(f"{work}/source.tar", f"{work}/source")
                 os.rename(f"{work}/source", source)
+    return source
+
+
+@functools.cache
+def of_commit(commit):
+    source = source_of(commit)
+    with alone():
         return compiled(source)
 
 
