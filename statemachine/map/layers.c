@@ -4,6 +4,7 @@
  * Every change looks up the pair that it replaces, because the state's hash must lose that pair. So every record knows
  * its weight, and a key that no lower layer has never needs a tombstone. */
 #include <stdlib.h>
+#include <sys/param.h>
 
 #include "base/assert.h"
 #include "base/prefetch.h"
@@ -68,10 +69,23 @@ static int memtable_replace(struct memtable *memtable, const struct layers_recor
 
 /* --- lookups --- */
 
+/* A key that is too long is truncated to one that is still too long to be found. */
+static struct lsm_key layers_lookup_key(unsigned space, struct lockstep_bytes key)
+{
+    return (struct lsm_key){key.at, (uint32_t)MIN(key.count, LOCKSTEP_STATE_KEY_BYTES_MAX + 1), space};
+}
+
+/* Search the active memtable. The hash indexes are fetched into the CPU cache meanwhile, for layers_find_below(). */
+static struct layers_record layers_find_active(struct layers *layers, unsigned space, struct lockstep_bytes key)
+{
+    for (size_t i = 0; i < layers->table_count; i++)
+        sstable_find_begin(layers->tables[i], layers_lookup_key(space, key));
+
+    return memtable_find(layers->active, space, key);
+}
+
 static int layers_find_in_tables(struct layers *layers, struct lsm_key key, struct layers_record *ret)
 {
-    for (size_t i = 0; i < layers->table_count; i++) sstable_find_begin(layers->tables[i], key);
-
     *ret = (struct layers_record){0};
     for (size_t i = layers->table_count; i > 0 && ret->pair == NULL; i--) {
         struct sstable *table = layers->tables[i - 1];
@@ -83,14 +97,14 @@ static int layers_find_in_tables(struct layers *layers, struct lsm_key key, stru
     return 0;
 }
 
-/* Find the newest record of a key below the active memtable. */
+/* Find the newest record of a key below the active memtable. Must follow layers_find_active(). */
 static int layers_find_below(struct layers *layers, unsigned space, struct lockstep_bytes key,
                              struct layers_record *ret)
 {
     *ret = memtable_find(layers->sealed, space, key);
-    if (ret->pair != NULL || key.count == 0 || key.count > LOCKSTEP_STATE_KEY_BYTES_MAX) return 0;
+    if (ret->pair != NULL) return 0;
 
-    return layers_find_in_tables(layers, (struct lsm_key){key.at, (uint32_t)key.count, space}, ret);
+    return layers_find_in_tables(layers, layers_lookup_key(space, key), ret);
 }
 
 int layers_record_read(struct layers *layers, const struct layers_record *record, const struct pair **ret)
@@ -106,7 +120,7 @@ int layers_record_read(struct layers *layers, const struct layers_record *record
 
 int layers_get(struct layers *layers, unsigned space, struct lockstep_bytes key, const struct pair **ret)
 {
-    struct layers_record record = memtable_find(layers->active, space, key);
+    struct layers_record record = layers_find_active(layers, space, key);
     int rc = record.pair == NULL ? layers_find_below(layers, space, key, &record) : 0;
 
     *ret = NULL;
@@ -139,7 +153,7 @@ uint64_t layers_memtable_bytes(const struct layers *layers)
 static int layers_change_begin(struct layers *layers, struct lockstep_bytes key, struct layers_change *change,
                                struct layers_record *ret_old, bool *ret_is_below)
 {
-    *ret_old = memtable_find(layers->active, change->space, key);
+    *ret_old = layers_find_active(layers, change->space, key);
     *ret_is_below = ret_old->pair != NULL && ret_old->weight != LSM_ADDED;
     change->existed = layers_record_is_live(ret_old);
     if (ret_old->pair != NULL) return 0;

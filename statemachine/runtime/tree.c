@@ -769,6 +769,11 @@ struct tree *tree_open(void)
 
 static void tree_node_free(struct tree_node *node)
 {
+    /* Nearly every pair is a cache miss, and free() also looks at the memory after a pair. */
+    for (unsigned i = 0; node->is_leaf && i < node->count; i++)
+        for (size_t at = 0; at < PAIR_PREFETCH_BYTES; at += CACHE_LINE_BYTES)
+            __builtin_prefetch((const char *)node->pairs[i] - sizeof(size_t) + at, 1);
+
     for (unsigned i = 0; i < node->count; i++) {
         if (node->is_leaf)
             free(node->pairs[i]);
