@@ -99,6 +99,7 @@ pub struct lockstep_host {
     pub secret: *const u8,
     pub progress: *const c_void,
     pub cluster_id: *const c_void,
+    pub map: *mut c_void,
 }
 
 #[repr(C)]
