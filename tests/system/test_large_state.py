@@ -5,6 +5,7 @@ LargerThanMemory needs root. LOCKSTEP_MEMORY_MIB is each node's memory limit (de
 long the faults continue once the state has four times that size. The disk needs about 50 times the limit."""
 
 import base64
+import concurrent.futures
 import os
 import pathlib
 import random
@@ -114,13 +115,16 @@ class StateCase(Case):
         self.wait_ready(node)
         self.assertTrue(any(node.data.glob("state/*.sst")))
 
-        for key, number in sorted(acknowledged.items()):
+        def check(key):
             response = node.read(b"get " + key)
             self.assertEqual(response.code, 0, key)
 
             found = int(response.reply.partition(b":")[0])
-            self.assertGreaterEqual(found, number, key)
+            self.assertGreaterEqual(found, acknowledged[key], key)
             self.assertTrue(response.reply == value_of(key, found), key)
+
+        with concurrent.futures.ThreadPoolExecutor(16) as readers:
+            list(readers.map(check, sorted(acknowledged)))
 
 
 class Transfers(StateCase):
