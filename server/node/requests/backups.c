@@ -348,7 +348,7 @@ static bool backup_begin(struct requests *requests, struct backup_job *job)
     if (request->part == BACKUP_NEWEST) {
         struct storage_status status;
         storage_status_read(requests->storage, &status);
-        job->answer.total_bytes = status.snapshot_bytes + status.tables.state_bytes + status.tables.state_bytes;
+        job->answer.total_bytes = status.snapshot_bytes + status.tables.state_bytes;
         return false;
     }
 

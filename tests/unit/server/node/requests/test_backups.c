@@ -357,6 +357,17 @@ TEST(a_continuous_backup_spans_many_flushes_and_counts_the_pairs_of_its_base) /*
     ck_assert_uint_gt(archive_bases(&plan.archive)[0].snapshot_bytes, plan.summary.head.snapshot.bytes);
 }
 
+TEST(a_member_announces_the_size_that_a_base_of_its_state_has) /* BK3 */
+{
+    begin_on_disk();
+    struct backup_fetch fetch = {.client = &clients[0], .why = why, .why_capacity = sizeof why};
+    struct backup_head head;
+    expect_ok(backup_fetch_newest(&fetch, false));
+    expect_ok(backup_fetch_head(&fetch, 0, &head));
+
+    ck_assert_uint_eq(fetch.state_bytes, head.snapshot.bytes + backup_head_pairs_bytes(&head));
+}
+
 TEST(a_backup_whose_pairs_have_other_totals_is_corrupt) /* DK12 */
 {
     begin_on_disk();
