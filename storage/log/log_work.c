@@ -218,13 +218,24 @@ void storage_space_measure(struct storage *s)
         s->space_bytes = UINT64_MAX;
 }
 
+/* The free space that a full compaction still needs. Files outside the manifest count towards that: they are either
+ * its output so far, or are released when it lacks space. */
+static uint64_t compaction_reserve_bytes(const struct storage *s)
+{
+    struct storage_tables_status tables;
+    storage_tables_status_read(s, &tables);
+
+    const uint64_t output_bytes = sstable_estimate_bytes(lsm_totals_sum(&s->table.manifest.state));
+    return output_bytes - MIN(tables.disk_bytes - tables.bytes, output_bytes);
+}
+
 /* The free space that the log leaves to the state (J11). */
 static uint64_t state_reserve_bytes(const struct storage *s)
 {
     if (s->keep_bytes == UINT64_MAX) return 0; /* no snapshot will shorten this log */
 
     uint64_t copy_bytes = s->table.snapshot.bytes;
-    if (s->table.manifest.count != 0) copy_bytes += sstable_estimate_bytes(lsm_totals_sum(&s->table.manifest.state));
+    if (s->table.manifest.count != 0) copy_bytes += compaction_reserve_bytes(s);
     return budget_reserve_bytes(s->space_bytes, s->table.entries_bytes, state_files_bytes(s), copy_bytes);
 }
 

@@ -219,6 +219,40 @@ TEST(a_compaction_that_runs_out_of_space_is_dropped_and_repeated)
     expect_healthy(CLUSTER_V1);
 }
 
+static uint64_t reserved_bytes;
+
+static int note_reserve(struct kv_map *map, uint64_t bytes, uint64_t left_bytes)
+{
+    (void)map, (void)bytes;
+    reserved_bytes = left_bytes;
+    return 0;
+}
+
+/* The free space that the log would leave if it grew now. */
+static uint64_t reserve_of(struct storage *storage)
+{
+    const struct kv *kv = storage->kv;
+    storage->kv = &(struct kv){.grow = note_reserve};
+    (void)storage_grow(storage, 1);
+    storage->kv = kv;
+    return reserved_bytes;
+}
+
+TEST(the_log_reserves_no_space_for_what_a_compaction_has_already_written) /* J11 */
+{
+    enum { WRITTEN_BYTES = 1000 };
+    begin_on_disk(1);
+    struct storage *storage = cluster_node(cluster, 0)->storage;
+    const uint64_t before_bytes = reserve_of(storage);
+
+    struct sstable_target output;
+    ck_assert_int_eq(storage_table_new(storage, &output), 0);
+    storage_table_find(storage, output.id)->info.file_bytes = WRITTEN_BYTES;
+
+    ck_assert_uint_eq(reserve_of(storage), before_bytes - WRITTEN_BYTES);
+    storage_table_release(storage, output.id);
+}
+
 TEST(flushes_wait_while_the_manifest_is_full) /* DK9 */
 {
     begin_on_disk(1);
