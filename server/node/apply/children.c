@@ -451,6 +451,21 @@ static bool child_has_timed_out(const struct apply *apply, const struct child_pr
     return overdue_ns >= CHILD_BACKTRACE_NS;
 }
 
+/* Ends a child whose call has timed out. A disk can retry a bad sector for minutes before it reports an error, and the
+ * call is not to blame for that (DK30). An endless loop may wait for the disk too, but it records a backtrace between
+ * two reads. */
+static void child_time_out(struct apply *apply, struct child *child, uint16_t call)
+{
+    const bool is_stuck_in_read = child->tables.manifest.count != 0 && !channel_shows_hang(child->channel.board) &&
+                                  child->process->waits_for_disk(child->process);
+    if (is_stuck_in_read) {
+        storage_tables_suspect(apply->storage, 0);
+        node_child_lose_tables(apply, child);
+    } else {
+        child_blame(apply, child, (struct machine_fault){call, CAUSE_CALL_TIMEOUT, 0}, "");
+    }
+}
+
 /* Whether a fault may be due to a corrupt mapped entry rather than the state machine. That cannot be checked while a
  * job is running, so the decision then waits. */
 static bool child_fault_is_excused(struct apply *apply, struct child_private *c, bool is_idle)
@@ -493,7 +508,7 @@ static void child_detect_fault(struct apply *apply, struct child_private *c, boo
                !child_orders_are_intact(c)) {
         child_blame(apply, child, (struct machine_fault){CALL_NONE, CAUSE_GARBAGE, 0}, "");
     } else if (child_has_timed_out(apply, c)) {
-        child_blame(apply, child, (struct machine_fault){call, CAUSE_CALL_TIMEOUT, 0}, "");
+        child_time_out(apply, child, call);
     } else if (node_child_writes_slowly(apply, child) && (child->status.at_end || child->plan.is_dry_run)) {
         /* A slow snapshot is a fault only while a successor or a dry run is waiting for it. Otherwise commands
          * continue, and a warning is enough (X9). */

@@ -366,6 +366,20 @@ TEST(a_single_node_with_a_corrupt_table_skips_nothing_and_asks_for_a_backup) /* 
     expect_words(warnings_of(0), "restore a backup");
 }
 
+TEST(a_read_that_outlasts_the_call_timeout_skips_no_command) /* DK30 */
+{
+    begin_on_disk(1);
+    cluster_node(cluster, 0)->options.call_timeout_ns = SECOND;
+    host_of(0)->has_cold_cache = true;
+    fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .how = CLUSTER_LOOPS});
+    const uint32_t reader = propose_to(CLUSTER_FAULTY);
+    cluster_run(cluster, 6 * SECOND);
+    ck_assert(is_halted(0));
+
+    fault_everywhere(no_fault);
+    ck_assert_int_eq(outcome_of(reader).state, PROPOSAL_APPLIED);
+}
+
 TEST(a_table_that_passes_its_check_stays_in_use) /* DK30 */
 {
     begin_on_disk(3);
