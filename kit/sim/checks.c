@@ -691,6 +691,36 @@ static void rot_survived(struct member *m)
     world->repaired += node_repair_count(&m->host.node->membership);
 }
 
+/* Only rot may make an SSTable unreadable (DK4), and that is never the fault of a command or a query (DK30). */
+static void check_node_tables(struct member *m)
+{
+    struct world *world = m->world;
+    const struct node *node = m->host.node;
+    struct storage_status status;
+    storage_status_read(node->storage, &status);
+
+    const bool has_bad_table = m->host.map_faults != 0 || status.tables.corrupt_id != 0;
+    if (has_bad_table && !m->had_table_rot && m->flush_failed_ns == 0)
+        world_violated(world, "DK4: an SSTable of n%u is missing or wrong, although none has rotted", m->i + 1);
+
+    const bool calls_may_fail = world->plan.troubles_machine || world->counts[COUNT_FAILURES] != 0;
+    if (m->had_table_rot && !calls_may_fail && node->machine->suspect_index != 0)
+        world_violated(world, "DK30: n%u blames a call for a corrupt SSTable", m->i + 1);
+
+    if (node_flush_rejected(&node->apply) != 0)
+        world_violated(world, "DK4: the memtable of n%u does not add up", m->i + 1);
+
+    world->counts[COUNT_FLUSHES] += status.tables.flushes - m->seen.flushes;
+    world->counts[COUNT_COMPACTIONS] += status.tables.compactions - m->seen.compactions;
+    world->counts[COUNT_COMPACTING_SEEDS] = world->counts[COUNT_COMPACTIONS] != 0;
+    world->counts[COUNT_WRITE_STALLS] += node->counters.write_stalls - m->seen.write_stalls;
+    world->counts[COUNT_TABLE_FAULTS] += m->host.map_faults;
+    m->seen.flushes = status.tables.flushes;
+    m->seen.compactions = status.tables.compactions;
+    m->seen.write_stalls = node->counters.write_stalls;
+    m->host.map_faults = 0;
+}
+
 void checks_after_iteration(struct member *m)
 {
     struct truth *truth = m->world->truth;
@@ -709,6 +739,7 @@ void checks_after_iteration(struct member *m)
 
     if (m->host.node->counters.state_differs != 0) machine_changes_check_alarm(m);
     machine_changes_check_replay(m);
+    if (sim_disk_powered(m->host.disk)) check_node_tables(m);
 
     m->world->counts[COUNT_STATE_TRANSFERS] += m->host.node->counters.state_transfers - m->seen.state_transfers;
     m->seen.state_transfers = m->host.node->counters.state_transfers;

@@ -367,6 +367,11 @@ static void summary_print(uint64_t real_us)
         [COUNT_WRONG_SNAPSHOTS] = "wrong snapshots",
         [COUNT_DIVERGED_REPLAYS] = "differing replays",
         [COUNT_STATE_TRANSFERS] = "state transfers",
+        [COUNT_FLUSHES] = "memtable flushes",
+        [COUNT_COMPACTIONS] = "compactions",
+        [COUNT_COMPACTING_SEEDS] = "seeds with a compaction",
+        [COUNT_WRITE_STALLS] = "write stalls",
+        [COUNT_TABLE_FAULTS] = "reads of a corrupt SSTable",
         [COUNT_CONVERSIONS] = "converted states",
         [COUNT_TICKS] = "ticks",
         [COUNT_TICKS_AFTER_SKIP] = "ticks after a skip",
@@ -463,6 +468,17 @@ static bool service_is_untested(void)
     if (!runs_machine("kv") || shared->done < SEEDS_MIN) return false;
     for (unsigned i = COUNT_CALLS; i <= COUNT_REPEATED_STEPS; i++) is_untested |= shared->counts[i] == 0;
     if (is_untested) printf("a count of the service is 0: that case is untested\n");
+    return is_untested;
+}
+
+/* Whether most seeds of a run of kv have kept their state in memory. */
+static bool sstables_are_untested(void)
+{
+    enum { SEEDS_MIN = 48 };
+    if (!runs_machine("kv") || shared->done < SEEDS_MIN) return false;
+
+    bool is_untested = 2 * shared->counts[COUNT_COMPACTING_SEEDS] < shared->done;
+    if (is_untested) printf("most seeds have compacted no SSTables: state on disk is untested\n");
     return is_untested;
 }
 
@@ -603,5 +619,7 @@ int main(int argc, char **argv)
     run_all();
     summary_print(now_us(CLOCK_MONOTONIC) - begin_us);
     if (options.only_slow) return shared->failed == 0 && !slowness_is_untested() ? 0 : 1;
-    return shared->failed == 0 && !memory_is_untested() && !edge_cases_are_untested() && !service_is_untested() ? 0 : 1;
+    if (shared->failed != 0) return 1;
+    return memory_is_untested() || edge_cases_are_untested() || service_is_untested() || sstables_are_untested() ? 1
+                                                                                                                 : 0;
 }

@@ -66,6 +66,7 @@ static void member_make_options(const struct member *m, struct node_options *opt
         .snapshot_work_ns = plan->snapshot_work_ns,
         .snapshot_age_ns = plan->snapshot_age_ns,
         .snapshot_look_ns = plan->snapshot_look_ns,
+        .memtable_bytes = plan->memtable_bytes[m->i],
         .chunk_bytes = plan->chunk_bytes,
         .sessions = plan->sessions,
         .lease_reads = plan->lease_reads,

@@ -258,10 +258,22 @@ static void plan_outages(struct sim_plan *plan, struct random *r)
     plan->fault_ns[FAULT_ROT] = 0; /* there is no peer to repair corruption */
 }
 
+/* Each node flushes at other entries, so the replicas hold equal pairs in different files. Some nodes never fill their
+ * memtable, and get SSTables only by a state transfer. */
+static void plan_memtables(struct sim_plan *plan, struct random *r)
+{
+    for (unsigned i = 0; i < SIM_NODES_MAX; i++)
+        plan->memtable_bytes[i] = random_chance(r, 1, 8) ? 64 << 20 : plan_log_uniform(r, 16, 2048);
+
+    /* Without snapshots there is no flush, so keep that case rare. */
+    if (plan->snapshot_after_bytes == 0 && random_chance(r, 3, 4))
+        plan->snapshot_after_bytes = plan_log_uniform(r, 4096, 4 * plan->ring_bytes);
+}
+
 /* Choose the format level, and the faults of the state machine and its operator. */
 static void plan_machine(struct sim_plan *plan, struct random *r)
 {
-    const bool is_old_cluster = plan->seed % 4 == 0;
+    const bool is_old_cluster = plan->seed % 8 == 0;
     plan->format_level = is_old_cluster ? FORMAT_LEVEL_MIN : FORMAT_LEVEL;
     plan->next_format_level = is_old_cluster ? FORMAT_LEVEL : FORMAT_LEVEL + 1;
 
@@ -377,6 +389,9 @@ void plan_of_seed(struct sim_plan *plan, uint64_t seed)
 
     random_seed(&r, seed ^ UINT64_C(0x736c6f77));
     plan_slowness(plan, &r);
+
+    random_seed(&r, seed ^ UINT64_C(0x666c757368));
+    plan_memtables(plan, &r);
 }
 
 static void plan_print_slowness(const struct plan_slowness *slow, FILE *to)
@@ -408,6 +423,8 @@ void plan_print(const struct sim_plan *plan, FILE *to)
         plan->sessions.expiry_ns / SIM_MS, plan->has_keeper ? " kept" : "", plan->safety_ns / SIM_S,
         plan->faults_from_bootstrap ? " from bootstrap" : "", plan->hears + 1, plan->keeps_flag ? " bootstrap" : "");
 
+    for (unsigned i = 0; i < plan->nodes; i++)
+        fprintf(to, "%s%" PRIu64, i == 0 ? " memtables=" : ",", plan->memtable_bytes[i]);
     if (plan->has_service) fprintf(to, " service keys=%u", plan->sessions.keys_max);
     if (plan->slow.happens) plan_print_slowness(&plan->slow, to);
     if (plan->format_level != FORMAT_LEVEL) fprintf(to, " format_level=%u", plan->format_level);

@@ -71,13 +71,14 @@ struct sim_plan {
 
     uint64_t ring_bytes, journal_bytes;
     uint64_t grow_ns; /* nodes that start from then on have twice the ring, journal and entries (R10); 0 = none has */
-    uint64_t snapshot_after_bytes; /* 0 = no snapshot is taken */
-    uint64_t snapshot_work_ns;     /* 0 = the time of applying causes no snapshot */
-    uint64_t command_ns;           /* how long the state machine needs for a command */
-    bool writes_wrong_snapshots;   /* which verification must reject (N5) */
-    unsigned spools;               /* bit v: version v has no snapshot_begin() (N6) */
-    uint64_t snapshot_age_ns;      /* 0 = by bytes alone */
-    uint64_t snapshot_look_ns;     /* between two checks of the newest snapshot */
+    uint64_t snapshot_after_bytes;          /* 0 = no snapshot is taken */
+    uint64_t memtable_bytes[SIM_NODES_MAX]; /* by node */
+    uint64_t snapshot_work_ns;              /* 0 = the time of applying causes no snapshot */
+    uint64_t command_ns;                    /* how long the state machine needs for a command */
+    bool writes_wrong_snapshots;            /* which verification must reject (N5) */
+    unsigned spools;                        /* bit v: version v has no snapshot_begin() (N6) */
+    uint64_t snapshot_age_ns;               /* 0 = by bytes alone */
+    uint64_t snapshot_look_ns;              /* between two checks of the newest snapshot */
     uint32_t chunk_bytes;
     uint32_t command_bytes_max, entry_bytes_max;
 

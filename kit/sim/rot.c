@@ -3,7 +3,7 @@
  * Usually the member is down. The next start finds all data, fetches missing data from peers, or rejects. If no peer
  * can help, the simulator restores the bytes from a copy. Snapshots and log entries also rot while the member runs; the
  * member continues and replaces those that it finds corrupt. A corrupt snapshot is no reason to exit or to reject a
- * start, unless the member is alone.
+ * start, unless the member is alone. A corrupt SSTable never is: the replica gets a state transfer.
  * The journal's newest frames never rot. Corruption counts as a torn tail unless a later frame records the corrupt
  * frame as flushed (J2), and a power cut may remove the newest frame.
  *
@@ -39,7 +39,12 @@ static uint8_t *rot_target_bytes(struct world *world, size_t *ret_bytes)
     if (rot->where == ROT_SNAPSHOT) name = snapshot;
     if (rot->where == ROT_SMALL_FILE) name = small_files[rot->number];
 
-    snprintf(path, sizeof path, "n%u/%s", rot->i + 1, name);
+    char table[SSTABLE_NAME_BYTES];
+    sstable_name(table, rot->number);
+    if (rot->where == ROT_TABLE)
+        snprintf(path, sizeof path, "n%u/" MANIFEST_DIRECTORY "/%s", rot->i + 1, table);
+    else
+        snprintf(path, sizeof path, "n%u/%s", rot->i + 1, name);
     uint8_t *at = sim_disk_bytes(m->host.disk, path, &bytes);
     *ret_bytes = (size_t)bytes;
     return at;
@@ -68,6 +73,23 @@ static raft_index newest_snapshot(const struct member *m)
     snprintf(directory, sizeof directory, "n%u", m->i + 1);
     (void)disk->list(disk->context, directory, note_snapshot, &newest);
     return newest;
+}
+
+static void note_table(void *context, const char *name)
+{
+    uint64_t *oldest = context, id;
+    if (sstable_name_id(name, &id) && (*oldest == 0 || id < *oldest)) *oldest = id;
+}
+
+/* 0 = the member has no SSTable. */
+static uint64_t oldest_table(const struct member *m)
+{
+    const struct disk *disk = sim_disk(m->host.disk);
+    uint64_t oldest = 0;
+    char directory[32];
+    snprintf(directory, sizeof directory, "n%u/" MANIFEST_DIRECTORY, m->i + 1);
+    (void)disk->list(disk->context, directory, note_table, &oldest);
+    return oldest;
 }
 
 /* Pick a frame that a later frame of the same boot records as flushed, even if a power cut removes the newest. */
@@ -101,6 +123,7 @@ static bool rot_choose_target(struct world *world, struct member *m)
     size_t from = 0, bytes = 0, all = 0;
     const raft_index stored = rot->runs ? storage_stored(m->host.node->storage) : m->died_durable;
     const raft_index snapshot = newest_snapshot(m);
+    const uint64_t table = oldest_table(m);
 
     const uint64_t kind = random_below(&world->random, 20);
     if (kind < 10)
@@ -113,11 +136,13 @@ static bool rot_choose_target(struct world *world, struct member *m)
         rot->where = ROT_SMALL_FILE;
     if (rot->runs) rot->where = ROT_ENTRY;
     if (snapshot != 0 && random_chance(&world->random, 2, 3)) rot->where = ROT_SNAPSHOT;
+    if (table != 0 && random_chance(&world->random, 1, 2)) rot->where = ROT_TABLE;
 
     switch (rot->where) {
     case ROT_STATE: rot->number = 1; break;
     case ROT_SMALL_FILE: rot->number = random_below(&world->random, 2); break;
     case ROT_SNAPSHOT: rot->number = snapshot; break;
+    case ROT_TABLE: rot->number = table; break;
     default: rot->number = 0;
     }
 
@@ -163,6 +188,7 @@ void rot_happen(struct world *world, struct member *m, uint64_t until_ns)
     memcpy(rot->is, at, rot->count);
 
     rot->on = true;
+    m->had_table_rot |= rot->where == ROT_TABLE;
     rot->undo_ns = world->now_ns + random_between(&world->random, SIM_S, 20 * SIM_S);
     trace_event(&world->trace, world->now_ns, m->i, TRACE_ROT, rot->where, rot->number, rot->offset, rot->count);
 }
@@ -172,7 +198,7 @@ bool rot_excuses(const struct member *m, int error)
     const struct rot *rot = &m->world->rot;
     bool alone = m->died_configuration.count < 2 || m->died_alone_on_disk;
     return rot->on && rot->i == m->i && (error == LOCKSTEP_ECORRUPT || error == LOCKSTEP_EVERSION) &&
-           (rot->where != ROT_SNAPSHOT || alone);
+           rot->where != ROT_TABLE && (rot->where != ROT_SNAPSHOT || alone);
 }
 
 void rot_undo(struct world *world)

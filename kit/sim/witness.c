@@ -17,6 +17,7 @@
 
 #include "base/assert.h"
 #include "server/node/layers.h"
+#include "statemachine/host_map.h"
 #include "kit/sim/audit.h"
 #include "kit/sim/locks.h"
 #include "kit/sim/workload.h"
@@ -133,6 +134,27 @@ static int witness_write(const struct witness *w, const struct witness_state *st
     return rc;
 }
 
+/* Read all pairs of the map, and compare them with those of the other replicas, which have them in other layers (DK2).
+ * The state's hash would not do, because it is a running sum that never reads a pair. */
+static void witness_compare_pairs(const struct witness *w)
+{
+    struct lockstep_map *map = w->host.map;
+    uint64_t hash = 0;
+
+    for (uint32_t space = 0; space < MAP_KEYSPACES; space++) {
+        const uint64_t total = map->totals(map, space)->count;
+        if (total == 0) continue;
+
+        uint64_t count = 0;
+        for (struct lockstep_range range = {0}; map->next(map, space, &range); count++)
+            hash = trace_hash(trace_hash(hash, range.key.at, range.key.count), range.value.at, range.value.count);
+        if (count != total || map->count(map, space, &(struct lockstep_range){0}) != total)
+            world_violated(w->m->world, "DK7: n%u's map counts other keys than it lists", w->m->i + 1);
+    }
+
+    witness_compare(w, &w->state, "lists its pairs", 0, hash);
+}
+
 /* Audit the whole state, and hash a snapshot that is written immediately. That hash is the reference for snapshots
  * that other replicas write while commands continue. The lists are expensive, so callers clear `reads_lists` if
  * another replica has already been audited for these commands. */
@@ -141,6 +163,7 @@ static void witness_audit(const struct witness *w, bool reads_lists)
     void *frozen;
     if (!witness_compares_snapshots(w) || !witness_is_checked(w, w->state.position)) return;
     if (reads_lists) audit_state(&w->audit, w->state.position, w->state.dropped_cents, w->state.conversions != 0);
+    if (w->host.map != NULL) witness_compare_pairs(w);
 
     if (w->is_frozen || w->inner_table->snapshot_begin(w->inner, &frozen) != 0) return;
     (void)witness_write(w, &w->state, frozen, NULL);

@@ -52,7 +52,7 @@ struct seen {
     enum raft_role role;
     raft_index last, commit;
     uint32_t last_crc;
-    uint64_t state_transfers;
+    uint64_t state_transfers, flushes, compactions, write_stalls;
     bool operational; /* the node's log is open */
 };
 
@@ -61,6 +61,7 @@ struct member {
     struct world *world;
     unsigned i;                /* the index in world.members; the node is called n<i + 1> */
     unsigned configured;       /* the version in the node's configuration file */
+    bool had_table_rot;        /* an SSTable of this node was corrupted at some time */
     log_position applied_last; /* the furthest command that a state machine has applied on this host */
 
     /* Time. */
@@ -177,7 +178,7 @@ struct lease_promise {
     uint64_t until_ns;
 };
 
-enum { ROT_JOURNAL = 1, ROT_ENTRY, ROT_STATE, ROT_SMALL_FILE, ROT_SNAPSHOT };
+enum { ROT_JOURNAL = 1, ROT_ENTRY, ROT_STATE, ROT_SMALL_FILE, ROT_SNAPSHOT, ROT_TABLE };
 
 /* Corruption of a member's files whose outcome is not known yet. */
 struct rot {
@@ -272,6 +273,11 @@ enum count {
     COUNT_DIVERGED_REPLAYS,
     COUNT_WRONG_SNAPSHOTS,
     COUNT_STATE_TRANSFERS,
+    COUNT_FLUSHES,
+    COUNT_COMPACTIONS,
+    COUNT_COMPACTING_SEEDS,
+    COUNT_WRITE_STALLS,
+    COUNT_TABLE_FAULTS,
     COUNT_CONVERSIONS,
     COUNT_TICKS,
     COUNT_TICKS_AFTER_SKIP,

@@ -390,6 +390,33 @@ TEST(a_table_that_passes_its_check_stays_in_use) /* DK30 */
     ck_assert_uint_lt(tables_of(leader).count, 8);
 }
 
+enum { FOUND_BY_COMMAND, FOUND_AT_START, FILE_IS_MISSING, TOTALS_ARE_WRONG, CORRUPTIONS };
+
+TEST_LOOP(a_state_transfer_replaces_a_corrupt_table, 0, CORRUPTIONS) /* DK30 */
+{
+    begin_on_disk(3);
+    struct storage *storage = cluster_node(cluster, leader)->storage;
+
+    if (_i == TOTALS_ARE_WRONG) {
+        manifest_of(leader)->state.spaces[0].hash ^= 1;
+        manifest_of(leader)->oldest_ns = 0;
+        storage->keep_ns = HOUR;
+    } else if (_i == FILE_IS_MISSING) {
+        ck_assert_int_eq(sstable_remove(storage->disk, storage->tables.directory, manifest_of(leader)->tables[0].id),
+                         0);
+    } else {
+        corrupt_table(leader);
+    }
+    if (_i == FOUND_BY_COMMAND) propose_many(cluster, leader, 20, 20);
+    if (_i == FOUND_AT_START || _i == FILE_IS_MISSING) restart_with(leader, CLUSTER_V1, false);
+
+    run_until(status_of(cluster, leader).counters.state_transfers == 1, 20 * SECOND);
+    expect_healthy(CLUSTER_V1);
+    expect_words(warnings_of(leader), "has been replaced");
+    ck_assert_uint_eq(status_of(cluster, leader).commands_skipped, 0);
+    ck_assert_uint_eq(files_of(leader), tables_of(leader).count);
+}
+
 /* --- a cold page cache --- */
 
 TEST_LOOP(a_start_reads_the_tables_ahead_up_to_half_of_the_memory, 0, 2) /* DK15 */
