@@ -134,6 +134,10 @@ static const struct setting settings[] = {
     {"storage.journal_dir", KIND_TEXT, FIELD(node.journal_directory), 0, 0, "",
      "A separate directory for the journal (the write-ahead log), for example on a faster disk. Each node creates a "
      "subdirectory with its own name. By default, the journal is in the data directory."},
+    {"storage.memtable", KIND_BYTES, FIELD(node.memtable_bytes), 4 * KIB, 64 * TIB, "64MiB",
+     "A managed state machine keeps this much of its changes in memory before the node flushes them to an SSTable. "
+     "A smaller state stays entirely in memory. The default is at most a sixteenth of the node's memory limit, and an "
+     "eighth of runner.memory."},
     {"storage.snapshot_after", KIND_BYTES, FIELD(node.snapshot_after_bytes), 4 * KIB, 64 * TIB, "256MiB",
      "Triggers a snapshot when the log has grown by this size, or by four times the size of the last snapshot, "
      "whichever is larger. Log compaction retains a quarter of this amount before the snapshot."},
@@ -745,6 +749,17 @@ static void derived_apply(struct server_options *o)
     if (o->memory_limit_bytes == 0) o->memory_limit_bytes = system_memory_bytes();
 }
 
+/* Under load, memtables take up to four times their nominal size (DK9). By default, keep that within a quarter of the
+ * node's memory, and within half of the state machine's. */
+static void memtable_default_apply(struct reader *reader)
+{
+    struct server_options *o = reader->options;
+    if (reader->sources[SETTING(node.memtable_bytes)].origin != ORIGIN_DEFAULT) return;
+
+    const uint64_t bytes_max = MIN(o->memory_limit_bytes / 16, o->node.memory_bytes / 8);
+    o->node.memtable_bytes = MIN(o->node.memtable_bytes, bytes_max);
+}
+
 /* Check the constraints on sizes that a simple range cannot express. */
 static int sizes_check(struct reader *reader)
 {
@@ -1059,6 +1074,7 @@ int server_options_read(const char *path, const char *node_name, const struct se
     if (rc == 0) rc = required_check(&reader);
     if (rc == 0) rc = addresses_check(&reader);
     if (rc == 0) derived_apply(options);
+    if (rc == 0) memtable_default_apply(&reader);
     if (rc == 0) rc = sizes_check(&reader);
     if (rc == 0) rc = data_default_apply(&reader);
     if (rc == 0) rc = paths_resolve(&reader, path);

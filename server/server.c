@@ -571,10 +571,6 @@ int server_run(const struct server_options *options)
     const struct node_options *o = &server->options.node;
     const char *debug = getenv("LOCKSTEP_DEBUG");
 
-    /* Only tests flush, until transfers and backups can carry SSTables. */
-    const char *memtable = getenv("LOCKSTEP_TEST_MEMTABLE");
-    if (memtable != NULL) server->options.node.memtable_bytes = strtoull(memtable, NULL, 10);
-
     server_memory_divide(server);
     if (server->memory.fit == MEMORY_TOO_SMALL) return server_close(server, SERVER_EXIT_USAGE, server->memory.text);
     process_prepare(server);

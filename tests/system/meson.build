@@ -93,7 +93,7 @@ system_tests = {
   'languages_banks': ['languages', 'Banks'],
   'languages_crate': ['languages', 'Crate', 'Go'],
   'large_pages': ['large_pages'],
-  'large_state': ['large_state', 'Transfers', 'SmallDisk'],
+  'large_state': ['large_state', 'Transfers', 'Corruption', 'SmallDisk'],
   'levels': ['levels'],
   'limits': ['limits'],
   'links': ['links'],

@@ -120,7 +120,7 @@ class OnDisk(BackupCase):
         self.temporary.mkdir()
         self.environment = {"TMPDIR": str(self.temporary), "LOCKSTEP_STORAGE_MEMTABLE": "1MiB"}
         for node in cluster.nodes:
-            node.environment = {"LOCKSTEP_TEST_MEMTABLE": str(1 << 20)}
+            node.environment = {"LOCKSTEP_STORAGE_MEMTABLE": "1MiB"}
         cluster.start().ready()
         return cluster
 

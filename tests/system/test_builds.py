@@ -285,7 +285,7 @@ class Kv(Upgrade):
         old_uses_map = self.old.facts["format_level"] >= 400
         old_plugin, self.old = self.old.build / "kv.so", self.new
         cluster = self.cluster(nodes=1, machine=str(old_plugin))
-        cluster["n1"].environment["LOCKSTEP_TEST_MEMTABLE"] = str(1 << 20)
+        cluster["n1"].environment["LOCKSTEP_STORAGE_MEMTABLE"] = "1MiB"
         node, values = cluster.start().ready(), {}
 
         def put(keys):

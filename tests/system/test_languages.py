@@ -401,7 +401,7 @@ class Crate(LanguageCase):
         self.assertEqual(node.read(b"all").reply, b"from=1;")
 
     def test_a_lack_of_memory_neither_refuses_nor_skips_the_command(self):  # X11
-        node = self.start("exercise.so", sections={"runner": {"memory": "64MiB"}})
+        node = self.start("exercise.so", sections={"runner": {"memory": "64MiB"}, "storage": {"memtable": "1GiB"}})
         self.lockstep("state", "quota", "60MiB")
         for key in range(52):  # with a small state, the command would count as one that allocates without end
             node.write(b"put %d %s" % (key, b"x" * 1000000))

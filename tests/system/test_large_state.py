@@ -6,6 +6,7 @@ long the faults continue once the state has four times that size. The disk needs
 
 import base64
 import concurrent.futures
+import contextlib
 import os
 import pathlib
 import random
@@ -97,11 +98,8 @@ class Writers:
 
 class StateCase(Case):
     def make(self, nodes, memtable_bytes, snapshot_after):
-        storage = {"snapshot_after": snapshot_after}
-        cluster = self.cluster(nodes=nodes, ring=8 * MIB, sections={"storage": storage})
-        for node in cluster.nodes:
-            node.environment["LOCKSTEP_TEST_MEMTABLE"] = str(memtable_bytes)
-        return cluster
+        storage = {"memtable": f"{memtable_bytes}B", "snapshot_after": snapshot_after}
+        return self.cluster(nodes=nodes, ring=8 * MIB, sections={"storage": storage})
 
     def lockstep(self, *words):
         code, out, errors = process.run([settings.PROGRAM, *words], seconds=LONG_SECONDS)
@@ -155,6 +153,40 @@ class Transfers(StateCase):
         cluster.wait_equal()
         cluster.hand_over(late)
         self.expect_writes(late, writers.acknowledged)
+
+
+class Corruption(StateCase):
+    def test_a_leader_with_corrupt_sstables_gives_no_wrong_answer_and_is_repaired(self):  # DK30
+        cluster = self.make(3, MIB // 2, "256MiB")
+        cluster.machine_may_fail = True
+        cluster.start().leader()
+        with Writers(cluster, MIB) as writers:
+            writers.wait(MIB)
+
+        for damage in (self.overwrite, self.truncate):
+            node = cluster.leader()
+            until(lambda: node.metrics()["sstables"] > 0, LONG_SECONDS, node.tail)
+            transfers = node.metrics()["state_transfers_total"]
+            for path in node.data.glob("state/*.sst"):
+                with contextlib.suppress(FileNotFoundError), path.open("r+b") as file:
+                    damage(file)
+
+            with Client(node.client_endpoint) as client, contextlib.suppress(grpc.RpcError):
+                for key, number in writers.acknowledged.items():
+                    self.assertTrue(client.propose(b"get " + key).reply == value_of(key, number), key)
+
+            until(lambda: node.metrics()["state_transfers_total"] > transfers, LONG_SECONDS, node.tail)
+            self.expect_writes(node, writers.acknowledged)
+            self.assertEqual(node.metrics()["commands_skipped_total"], 0)
+
+    @staticmethod
+    def overwrite(file):
+        file.write(b"x" * (os.fstat(file.fileno()).st_size // 2))
+
+    @staticmethod
+    def truncate(file):
+        """A read of the mapped file then raises SIGBUS, as after a media error."""
+        file.truncate(0)
 
 
 class SmallDisk(StateCase):

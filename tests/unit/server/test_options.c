@@ -51,6 +51,22 @@ static int read_text(const char *text)
     return read_with(text, "n1", NULL, 0);
 }
 
+TEST_LOOP(the_default_memtable_fits_the_memory, 0, 4)
+{
+    static const struct {
+        const char *text;
+        uint64_t bytes;
+    } cases[] = {
+        {HEAD NODES "[testing]\nmemory = \"4GiB\"\n", 64 << 20},
+        {HEAD NODES "[testing]\nmemory = \"512MiB\"\n", 32 << 20},
+        {HEAD NODES "[runner]\nmemory = \"64MiB\"\n", 8 << 20},
+        {HEAD NODES "[runner]\nmemory = \"64MiB\"\n[storage]\nmemtable = \"1GiB\"\n", 1 << 30},
+    };
+
+    ck_assert_msg(read_text(cases[_i].text) == 0, "%s", why);
+    ck_assert_uint_eq(options.node.memtable_bytes, cases[_i].bytes);
+}
+
 TEST(defaults_are_as_documented)
 {
     ck_assert_msg(read_text(HEAD NODES) == 0, "%s", why);
