@@ -320,7 +320,12 @@ static bool install_is_useful(const struct apply *apply, bool for_log, raft_inde
         return needed <= in->snapshot.base.index && in->donor == in->announced.from;
     if (in->step == INSTALL_PAIRS)
         return needed <= in->snapshot.base.index && apply->now_ns - in->chunk_ns <= FETCH_PAIRS_SILENCE_NS;
-    if (for_log) return needed == in->needed && in->donor == in->announced.from;
+
+    /* With frequent flushes, the leader's base can move more often than once per round trip. Starting over each time
+     * would never let a reply arrive, so only a snapshot that has become too old is given up. */
+    bool is_too_old = in->chunk_ns != 0 && in->snapshot.base.index < needed;
+    if (for_log) return needed >= in->needed && !is_too_old && in->donor == in->announced.from;
+
     return needed <= in->needed && apply->now_ns - in->chunk_ns <= INSTALL_SILENCE_NS;
 }
 

@@ -26,6 +26,7 @@ struct node_verification {
     struct child *child;
     uint64_t expected_ns;
     bool is_checked;      /* a built-in runtime wrote the snapshot, and has checked it */
+    bool is_flush;        /* members flush at different entries, so none waits for this verification */
     bool was_paused;      /* no command was applied while the snapshot was written */
     bool is_provable;     /* one of these holds, or a hash can be compared */
     bool pauses, is_owed; /* the next snapshot is taken with a pause; that snapshot is not requested yet */
@@ -47,6 +48,7 @@ void node_verification_expect(struct apply *apply, const struct child *writer, c
     if (!version_same(&v->version, &writer->version.id)) v->flaw = FLAW_NONE;
     v->version = writer->version.id;
 
+    v->is_flush = writer->tables.flush_generation != 0;
     v->is_checked = writer->status.has_runtime;
     v->was_paused = was_paused || writer->status.spools;
     v->is_provable = v->was_paused || v->is_checked || writer->status.has_state_hash;
@@ -93,7 +95,7 @@ static void verification_set(struct apply *apply, enum verification_state state)
     node_child_close(apply, &v->child);
     if (state == SNAPSHOT_VERIFIED || state == SNAPSHOT_REJECTED)
         node_snapshot_conclude(apply, state == SNAPSHOT_VERIFIED);
-    node_reports_soon(apply);
+    if (!v->is_flush) node_reports_soon(apply);
 }
 
 static void verification_pass(struct apply *apply)

@@ -42,8 +42,9 @@ struct donor_job {
     struct fetch_reply reply;
     struct fetch_range range;
     uint64_t received_ns;
-    bool is_progress; /* of the peer's snapshot transfer */
-    uint8_t *bytes;   /* this job's part of donor_memory.bytes */
+    bool is_progress;              /* of the peer's snapshot transfer */
+    struct fetch_progress offered; /* the snapshot of which the peer was sent only the start; index 0 = none */
+    uint8_t *bytes;                /* this job's part of donor_memory.bytes */
     size_t capacity, count;
 };
 
@@ -144,6 +145,7 @@ static bool donor_snapshot_find(struct replication *replication, struct donor_jo
     const struct fetch_progress *before = &replication->donor->progress[job->peer];
     bool restores = request->offset == before->bytes;
     job->is_progress = request->index != before->index || request->offset > before->offset || restores;
+    if (before->offset == 0) job->offered = *before;
     return true;
 }
 
@@ -159,6 +161,11 @@ static void donor_snapshot_read(struct replication *replication, struct donor_jo
     const struct storage_pin *pin = NULL;
     if (request->index >= request->needed)
         pin = node_pin_find(replication, job->peer, request->index, request->crc, job->is_progress);
+
+    /* The first request is repeated until its reply arrives. If a flush came in between, a newer pin would replace the
+     * one that the peer is about to read. */
+    if (pin == NULL && job->offered.index >= request->needed)
+        pin = node_pin_find(replication, job->peer, job->offered.index, job->offered.checksum, false);
     if (pin == NULL && node_pin_newest(replication, job->peer, &pin) != 0) return;
 
     /* If the peer's partial copy is of another snapshot, or cannot be continued at its offset, start from the
@@ -311,8 +318,10 @@ static void donor_progress_note(struct replication *replication, const struct do
     struct fetch_progress *progress = &replication->donor->progress[job->peer];
     if (job->reply.request.kind == FETCH_PAIRS) progress->pairs_offset = job->reply.offset;
 
-    const struct fetch_progress now = {
-        .index = job->reply.snapshot.base.index, .offset = job->reply.offset, .bytes = job->reply.snapshot.bytes};
+    const struct fetch_progress now = {.index = job->reply.snapshot.base.index,
+                                       .offset = job->reply.offset,
+                                       .bytes = job->reply.snapshot.bytes,
+                                       .checksum = job->reply.snapshot.checksum};
     if (now.index == 0) return;
 
     if (now.index != progress->index)

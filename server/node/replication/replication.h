@@ -283,6 +283,7 @@ void node_fetch_reply_message(struct replication *replication, const struct tran
 /* --- donor.c: answers the members that fetch. */
 /* Up to where a peer has requested which snapshot of this node. */
 struct fetch_progress {
+    uint32_t checksum; /* of the snapshot */
     raft_index index;
     uint64_t offset, bytes;
     uint64_t pairs_offset;
