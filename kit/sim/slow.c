@@ -77,6 +77,20 @@ static void slow_hardware_set(struct world *world, const struct plan_slowness *s
     }
 }
 
+/* The estimated capacity allows for two flushes of the disk per window, but a tiny memtable needs a whole snapshot
+ * per entry. So on a slow disk, give the memtables their default proportion: the size of the ring. */
+static void slow_memtables_grow(struct world *world)
+{
+    struct sim_plan *plan = &world->plan;
+    if (plan->slow.host.flush_ns == 0 && plan->slow.host.disk_bytes_per_second == 0) return;
+
+    for (unsigned i = 0; i < plan->nodes; i++) {
+        struct node *node = world->members[i].host.node;
+        plan->memtable_bytes[i] = MAX(plan->memtable_bytes[i], plan->ring_bytes);
+        if (node != NULL) node->options.memtable_bytes = plan->memtable_bytes[i];
+    }
+}
+
 /* The time that one window of entries needs on the slow hardware, from sending to the acknowledgement. */
 static uint64_t slow_round_ns(const struct sim_plan *plan)
 {
@@ -264,6 +278,7 @@ void slow_run(struct world *world)
     slow_run_for(world, 2 * SIM_S);
 
     slow_hardware_set(world, &plan->slow, victim);
+    slow_memtables_grow(world);
     slow_load_set(plan, slow_capacity_bytes_per_second(plan) / SLOW_LOAD_DIVISOR);
     plan->client_timeout_ns = slow_bound_ns(plan, 4);
     plan->fault_length_ns_max = SIM_S; /* until a stopped node starts again */
