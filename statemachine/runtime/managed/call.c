@@ -355,7 +355,11 @@ static const char *managed_job(struct lockstep_state *state, const char *queue, 
     if (!call->has_jobs) call->before_jobs = managed->counts;
     call->has_jobs = true;
 
-    const uint64_t owner = managed_handles(managed, LOCKSTEP_WORK_ANSWER, word_of(queue)) ? JOB_AWAITED : 0;
+    uint64_t owner = JOB_UNDECLARED;
+    if (managed_handles(managed, LOCKSTEP_WORK_ANSWER, word_of(queue)))
+        owner = JOB_AWAITED;
+    else if (LOCKSTEP_HAS(managed->definition, handles) && managed_handles(managed, LOCKSTEP_WORK_JOB, word_of(queue)))
+        owner = JOB_IGNORED;
 
     /* Adding a job may emit an event that wakes workers. Buffer that event too, in case the call is undone. */
     managed->events = &call->job_events;

@@ -279,6 +279,9 @@ int32_t managed_finish_job(struct managed *managed, const struct pb_finish_reque
     delivery.client = word_of(managed->client);
     code = answer_check(managed, answer, &delivery.message.data);
 
+    /* No version wants this answer, so its dead letter could never be retried. */
+    if (code == 0 && job.head.owner == JOB_IGNORED && !delivery_has_handler(managed, &delivery)) return 0;
+
     const struct due_row row = {.type = MANAGED_ROW_ANSWER, .key = NUMBER_KEY(job.number)};
     if (code != 0)
         delivery_store_dead_letter(managed, &delivery, code);

@@ -24,8 +24,12 @@ enum {
     MANAGED_ROW_ANSWER, /* a job's answer that waits for free space (MS6) */
 };
 
-/* The `owner` of a job that was added by a version with a handler for its answer. Other jobs have 0 (MS15). */
-enum { JOB_AWAITED = 1 };
+/* The `owner` of a job says what the version that added the job would do with its answer (MS15). */
+enum {
+    JOB_UNDECLARED, /* that version has neither on_answer() nor handles(), or is of release 0.3 */
+    JOB_AWAITED,
+    JOB_IGNORED, /* its handles() says that the answer does not matter */
+};
 
 /* The keyspaces of the host's map: the author's pairs, and the system rows. */
 enum managed_keyspace { MANAGED_PAIRS, MANAGED_ROWS, MANAGED_KEYSPACES };

@@ -735,6 +735,18 @@ TEST(a_job_whose_answer_nobody_awaits_needs_only_its_queue) /* MS15 */
     ck_assert_str_eq(finish("2-0-0", word_of("data")), NO_HANDLER_FOR_ANSWER);
 }
 
+TEST(an_answer_that_does_not_matter_leaves_no_dead_letter_after_a_forced_rollback) /* MS15 */
+{
+    ck_assert_int_eq(restart(selective(), "1"), 0);
+    says("job mail one, job known two", 0, "1-0-0 2-0-0 ");
+
+    ck_assert_int_eq(restart(&least, "1"), 0);
+    operates(".take mail", "1-0-0 1 one");
+    operates(".take known", "2-0-0 1 two");
+    ck_assert_str_eq(finish("1-0-0", word_of("sent")), "");
+    ck_assert_str_eq(finish("2-0-0", word_of("sent")), NO_HANDLER_FOR_ANSWER);
+}
+
 TEST(work_that_a_handler_calls_malformed_can_be_retried)
 {
     says("timer A 5000, job q one", 0, "1-0-0 ");
