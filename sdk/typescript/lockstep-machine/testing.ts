@@ -35,6 +35,8 @@ interface Timer {
 interface Job {
   queue: string;
   request: string;
+  /** The version that added the job had an onAnswer() for it. */
+  isAwaited: boolean;
 }
 
 /** A map whose changes can be undone. */
@@ -78,6 +80,8 @@ class State implements Host {
   readonly map = new Store<string>();
   readonly timers = new Store<Timer>();
   readonly jobs = new Store<Job>();
+  /** The module of the active version. */
+  exports: Record<string, any> = {};
   nowMs = 0;
   undo: (() => void)[] = [];
   #jobCount = 0;
@@ -128,8 +132,25 @@ class State implements Host {
 
   addJob(queue: string, request: string) {
     const id = String(++this.#jobCount).padStart(9, '0');
-    this.jobs.set(id, { queue, request }, this.undo);
+    const isAwaited = Boolean(this.exports[queue].handlers.onAnswer);
+    this.jobs.set(id, { queue, request, isAwaited }, this.undo);
     return id;
+  }
+
+  /** Throw if the active version lacks a handler for pending work, as the dry run of an upgrade does. */
+  checkPendingWork(): void {
+    const lacks = (work: string) => new Error(`the new version has no handler for ${work}`);
+
+    for (const key of this.timers.keys) {
+      const name = key.split('/')[0]!;
+      if (this.exports[name]?.kind !== 'timer') throw lacks(`the pending timer ${name}`);
+    }
+
+    for (const id of this.jobs.keys) {
+      const { queue, isAwaited } = this.jobs.get(id)!;
+      if (this.exports[queue]?.kind !== 'queue') throw lacks(`the open jobs of the queue ${queue}`);
+      if (isAwaited && !this.exports[queue].handlers.onAnswer) throw lacks(`the answers of the queue ${queue}`);
+    }
   }
 }
 
@@ -182,7 +203,6 @@ function warnAboutV8(): void {
 export class Simulation<Machine extends object> {
   #state = new State();
   #served!: Served;
-  #exports!: Machine;
   #seed = 1;
   #position = 0;
 
@@ -274,14 +294,15 @@ export class Simulation<Machine extends object> {
   }
 
   /**
-   * Continue with another version of the state machine, whose migrations run now. If they throw, this version stays.
+   * Continue with another version of the state machine, whose migrations run now. This version stays if they throw,
+   * or if pending timers or jobs would lose their handlers.
    */
   upgrade<Next extends object>(next: Next): Simulation<Next> {
-    const exports = this.#exports;
+    const { exports } = this.#state;
     try {
       this.#start(next as any, 'convert');
     } catch (error) {
-      this.#exports = exports;
+      this.#state.exports = exports;
       this.#served = serve(exports, this.#state);
       throw error;
     }
@@ -289,7 +310,7 @@ export class Simulation<Machine extends object> {
   }
 
   #start(machine: Machine, kind: Kind): void {
-    this.#exports = machine;
+    this.#state.exports = machine;
     this.#served = serve(machine, this.#state);
     this.#call(kind, '');
   }
@@ -301,8 +322,8 @@ export class Simulation<Machine extends object> {
   }
 
   #run(kind: Kind, client: string, texts: string[]): [code: number, reply: string] {
-    const { nowMs } = this.#state;
-    const plugin = Plugin.of(this.#exports);
+    const { exports, nowMs } = this.#state;
+    const plugin = Plugin.of(exports);
     if (plugin) return plugin.call(this.#state, { kind, client, nowMs, position: this.#position, texts });
 
     warnAboutV8();
@@ -318,6 +339,7 @@ export class Simulation<Machine extends object> {
     try {
       const [code, reply] = this.#run(kind, client, texts);
       if (code !== 0) throw new Refused(code, reply);
+      if (kind === 'convert') state.checkPendingWork();
 
       const [broken, why] = kind === 'query' ? [0] : this.#run('invariant', client, []);
       if (broken !== 0) throw new Error(`the invariant is broken: ${why}`);

@@ -248,6 +248,24 @@ test('an upgrade builds new indexes, and runs each new migration once, in order'
   assert.equal(app.rows('users')[0]!.team, 'abc');
 });
 
+test('an upgrade needs a handler for each pending timer, job and awaited answer', () => {
+  const remind = timer((_: number) => {});
+  const bills = queue<number, undefined>({ onAnswer() {} });
+  const mails = queue<number>();
+  const [app, run] = machineOf({ remind, bills, mails }).start();
+  const upgrade = (exports: object) => app.upgrade(machineOf(exports).module);
+  run(() => remind.set(1, Date.now() + 1000));
+  run(() => [bills.add(1), mails.add(1)]);
+
+  assert.throws(() => upgrade({ bills, mails }), /no handler for the pending timer remind/);
+  assert.throws(() => upgrade({ remind, bills }), /no handler for the open jobs of the queue mails/);
+  assert.throws(() => upgrade({ remind, bills: queue(), mails }), /no handler for the answers of the queue bills/);
+
+  app.advance(1000);
+  app.work('bills');
+  upgrade({ mails });
+});
+
 test('an index that was dropped comes back without stale entries', () => {
   const { upgrade } = withUsers();
   const without = table<User>();
