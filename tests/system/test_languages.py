@@ -400,6 +400,16 @@ class Crate(LanguageCase):
         self.lockstep("machine", "upgrade", self.folder / "careless.so")
         self.assertEqual(node.read(b"all").reply, b"from=1;")
 
+    def test_an_upgrade_asks_the_new_version_about_pending_work(self):  # MS15
+        for command, work in (
+            (b"someday retired", "the pending timer retired"),
+            (b"job faxes one", "the open jobs of the queue faxes"),
+            (b"job mails one", "the answers of the queue mails"),
+        ):
+            self.start("exercise.so").write(command)
+            self.assertIn(work, self.lockstep("machine", "upgrade", self.folder / "careless.so", code=5))
+            self.nodes.close()
+
     def test_a_lack_of_memory_neither_refuses_nor_skips_the_command(self):  # X11
         node = self.start("exercise.so", sections={"runner": {"memory": "64MiB"}, "storage": {"memtable": "1GiB"}})
         self.lockstep("state", "quota", "60MiB")

@@ -3,7 +3,7 @@
 //! names.
 #![forbid(unsafe_code)]
 
-use lockstep_state::{Job, Refusal, Result, State, View};
+use lockstep_state::{Job, Refusal, Result, State, View, Work};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 lockstep_state::machine! {
@@ -16,6 +16,7 @@ lockstep_state::machine! {
     on_answer: job_ends,
     on_failure: |state, job, why| job_ends(state, job, format!("failed: {why}").as_bytes()),
     convert: convert,
+    handles: handles,
     invariant: |view| view.get("broken").map_or(Ok(()), |_| Err(Refusal::new(1, "a key is broken"))),
 }
 
@@ -52,6 +53,7 @@ fn apply(state: &State, command: &[u8]) -> Result {
             state.resumed_ns() <= state.time_ns()
         )?,
         ["alarm", name, bytes] => state.set_timer(name, state.time_ns() + 1_000_000_000, bytes),
+        ["someday", name] => state.set_timer(name, u64::MAX - 1, ""),
         ["cancel", name] => write!(state, "{}", state.cancel_timer(name))?,
         ["job", queue, request] => state.reply(state.job(queue, request))?,
         ["report"] => {
@@ -129,6 +131,14 @@ fn job_ends(state: &State, job: &Job, result: &[u8]) -> Result {
         [job.request, b" ", result].concat(),
     );
     Ok(())
+}
+
+fn handles(work: Work) -> bool {
+    env!("VERSION") == "1"
+        || !matches!(
+            work,
+            Work::Timer(b"retired") | Work::Job("faxes") | Work::Answer("mails")
+        )
 }
 
 fn convert(state: &State, from_version: &str) -> Result {
