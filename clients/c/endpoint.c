@@ -18,6 +18,7 @@
  * clients/c/README.md. Thread: the owner's. Owns: sockets, gRPC codecs, send buffers. */
 #include <assert.h>
 #include <errno.h>
+#include <inttypes.h>
 #include <netinet/in.h>
 #include <netinet/tcp.h>
 #include <stdio.h>
@@ -102,6 +103,35 @@ int endpoint_add(struct lockstep_client *client, const char *address, bool liste
     return 0;
 }
 
+struct endpoint *endpoint_learn(struct lockstep_client *client, const char *address, uint64_t cluster_id)
+{
+    struct endpoint *endpoint = NULL;
+    if (endpoint_add(client, address, false, &endpoint, NULL, 0) != 0) return NULL;
+
+    if (!endpoint->listed && cluster_id != 0)
+        snprintf(endpoint->referrer, sizeof endpoint->referrer, "%016" PRIx64, cluster_id);
+    return endpoint;
+}
+
+/* Note the cluster that sends a redirect, or that an earlier redirect has led to another cluster (C15). */
+static void endpoint_read_referral(struct endpoint *endpoint, const struct grpc_client_result *result)
+{
+    char leader[LOCKSTEP_ENDPOINT_BYTES_MAX] = "";
+    char referrer[sizeof endpoint->referrer] = "";
+
+    for (size_t i = 0; i < result->pair_count; i++) {
+        const struct grpc_pair *pair = &result->pairs[i];
+        if (grpc_text_equals(pair->name, "lockstep-leader"))
+            snprintf(leader, sizeof leader, "%.*s", (int)pair->value.bytes, pair->value.at);
+        else if (grpc_text_equals(pair->name, "lockstep-referrer"))
+            snprintf(referrer, sizeof referrer, "%.*s", (int)pair->value.bytes, pair->value.at);
+        else if (grpc_text_equals(pair->name, "lockstep-cause"))
+            endpoint->is_stranger = grpc_text_equals(pair->value, "referrer");
+    }
+
+    if (referrer[0] != 0) (void)endpoint_learn(endpoint->client, leader, strtoull(referrer, NULL, 16));
+}
+
 /* --- pings, which distinguish a slow node from a dead one (C11) --- */
 
 /* Record the outcome of a ping. A success restarts the measurement of silence, so a node that is busy with a slow
@@ -159,6 +189,7 @@ static void call_message(void *context, struct grpc_client_call *call, const uin
     struct endpoint *endpoint = context;
     struct call_owner *owner = grpc_client_user(call);
     if (owner != &ping_owner) endpoint->answered_ns = endpoint->heard_ns;
+    endpoint->is_stranger = false;
     grpc_client_consumed(call, n); /* first: the owner's callback may close other streams and watches */
     if (owner->answer != NULL) owner->answer(owner, endpoint, bytes, n);
 }
@@ -166,6 +197,7 @@ static void call_message(void *context, struct grpc_client_call *call, const uin
 static void call_end(void *endpoint, struct grpc_client_call *call, const struct grpc_client_result *result)
 {
     struct call_owner *owner = grpc_client_user(call);
+    if (result->status != GRPC_OK) endpoint_read_referral(endpoint, result);
     if (owner->end != NULL) owner->end(owner, endpoint, result);
 }
 
@@ -671,8 +703,7 @@ uint64_t endpoint_deadline_ns(const struct endpoint *endpoint)
 
 void client_endpoint_learn(struct lockstep_client *client, const char *address)
 {
-    struct endpoint *endpoint;
-    (void)endpoint_add(client, address, false, &endpoint, NULL, 0);
+    (void)endpoint_learn(client, address, 0);
 }
 
 uint32_t client_endpoint_leave(struct lockstep_client *client)
@@ -746,10 +777,12 @@ int endpoint_start_call(struct endpoint *endpoint, const char *path, uint64_t ti
     struct grpc_pair all[GRPC_PAIRS_MAX];
     for (size_t i = 0; i < pair_count; i++) all[i] = pairs[i];
 
-    /* Name the expected cluster. If another shard's node has taken over this address, it rejects the call instead of
+    /* Name the expected cluster. If another shard's or cluster's node has this address, it rejects the call instead of
      * serving it. */
     if (cluster_id[0] != 0)
         all[pair_count++] = (struct grpc_pair){grpc_text("lockstep-cluster-id"), grpc_text(cluster_id)};
+    else if (endpoint->referrer[0] != 0)
+        all[pair_count++] = (struct grpc_pair){grpc_text("lockstep-referrer"), grpc_text(endpoint->referrer)};
     return grpc_client_start(endpoint->codec, path, timeout_ns, all, pair_count, owner, ret);
 }
 

@@ -118,6 +118,9 @@ struct endpoint {
     enum locate_state locate; /* the search's call */
     uint64_t member_id;       /* from the last answer to that call; 0 = not known */
 
+    char referrer[17]; /* the id, in hex, of the cluster that has named this learnt address (C15); "" = not known */
+    bool is_stranger;  /* the node at this address is not a member of that cluster */
+
     uint8_t *out; /* CLIENT_IO_BYTES; the socket has not yet taken the bytes from out_at to out_end */
     size_t out_at, out_end;
     char cause[CLIENT_WHY_BYTES_MAX]; /* the current problem, human-readable. "" = none is known */
@@ -428,6 +431,10 @@ void endpoint_dial(struct endpoint *endpoint, uint64_t now_ns);
 /* This endpoint does not lead or cannot serve now: use the leader for the next call. If the leader is not known (""),
  * use the next endpoint. */
 void endpoint_pass(struct endpoint *endpoint, struct grpc_text leader);
+
+/* Find or add an address that this cluster advertises. Unless the application has listed that address, no other
+ * cluster may serve the calls there (C15). Returns NULL if the address is invalid, or the array is full. */
+struct endpoint *endpoint_learn(struct lockstep_client *client, const char *address, uint64_t cluster_id);
 
 /* Close the connection, if there is one, and remember the cause. All calls on the connection end. */
 void endpoint_fail(struct endpoint *endpoint, const char *phase, const char *cause, uint64_t now_ns);

@@ -101,13 +101,13 @@ static void search_recheck_answered(struct endpoint *endpoint, const struct lock
 {
     struct lockstep_client *client = endpoint->client;
     const bool leads = strcmp(status->role, "leader") == 0;
-    struct endpoint *named = NULL;
 
     if (endpoint == client->search.named) {
         client->search.named = NULL;
         if (leads) search_found(endpoint, now_ns);
-    } else if (!leads && endpoint_add(client, status->leader_client, false, &named, NULL, 0) == 0) {
-        if (search_want(named, now_ns)) client->search.named = named;
+    } else if (!leads) {
+        struct endpoint *named = endpoint_learn(client, status->leader_client, status->cluster_id);
+        if (named != NULL && search_want(named, now_ns)) client->search.named = named;
     }
 }
 
@@ -130,9 +130,10 @@ static void search_answer(void *owner, struct endpoint *endpoint, const uint8_t 
     if (endpoint->member_id == client->search.presumed->member_id) return; /* another address of that leader */
 
     /* A follower's view may be stale, so the leader that it names must confirm its role before requests move. */
-    struct endpoint *named = NULL;
-    if (strcmp(status.role, "leader") == 0)
+    if (strcmp(status.role, "leader") == 0) {
         search_found(endpoint, now_ns);
-    else if (client->search.may_follow && endpoint_add(client, status.leader_client, false, &named, NULL, 0) == 0)
-        client->search.may_follow = !search_want(named, now_ns);
+    } else if (client->search.may_follow) {
+        struct endpoint *named = endpoint_learn(client, status.leader_client, status.cluster_id);
+        if (named != NULL) client->search.may_follow = !search_want(named, now_ns);
+    }
 }

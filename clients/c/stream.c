@@ -239,6 +239,7 @@ static void stream_located(void *context, const struct lockstep_result *result, 
     bool immediately = status->leader_client[0] != 0 && stream->pause_ms == 0;
     if (status->leader_client[0] == 0)
         snprintf(endpoint->cause, sizeof endpoint->cause, "no leader is known (%s)", status->role);
+    (void)endpoint_learn(stream->client, status->leader_client, status->cluster_id);
     endpoint_pass(endpoint, grpc_text(status->leader_client));
     /* client_may_be_forwarded() looks at the leader that endpoint_pass() has just stored */
     if (status->leader_client[0] != 0 && client_may_be_forwarded(stream->client)) {

@@ -459,7 +459,8 @@ static void watch_found(void *context, const struct lockstep_result *result, con
     if (watch_notice_shards(watch, status->shards)) return;
 
     /* Learn the other members now, while this one still answers. */
-    for (uint32_t i = 0; i < status->member_count; i++) client_endpoint_learn(watch->client, status->members[i].client);
+    for (uint32_t i = 0; i < status->member_count; i++)
+        (void)endpoint_learn(watch->client, status->members[i].client, status->cluster_id);
 
     watch_await_response(watch, 0);
     int rc = watch_call_start(watch);

@@ -5,7 +5,7 @@ import re
 
 from harness import process, settings
 from harness.case import Case, main
-from harness.cluster import until
+from harness.cluster import STEADY, until
 
 
 class BehindAForwardedPort(Case):
@@ -40,6 +40,33 @@ class BehindAForwardedPort(Case):
             lambda: (done := process.run(command))[0] == 0 and re.search(wanted, done[1]), settings.timeout(30), wanted
         )
         self.assertNotIn("does not answer", found.string)
+
+
+class BesideAnotherCluster(Case):
+    def test_the_cluster_at_the_advertised_address_serves_no_request(self):  # C15
+        def lockstep(*words, stdin=b""):
+            timeout = f"{settings.timeout(30)}s"
+            command = [settings.PROGRAM, *words, "--to", follower.client_endpoint, "--timeout", timeout]
+            code, out, err = process.run(command, seconds=settings.timeout(40), stdin=stdin)
+            self.assertEqual(code, 0, err)
+            return out.split()
+
+        stranger = self.cluster(nodes=1, directory=f"{self.directory}/other").start().settled()
+        stranger.write(b"put count 100")
+
+        cluster = self.cluster(nodes=3, sections=STEADY)
+        leader, follower, _ = cluster.nodes
+        cluster.config.write_text(cluster.config.read_text().replace(leader.client_endpoint, stranger.client_endpoint))
+        leader.environment["LOCKSTEP_LISTEN_CLIENT"] = leader.client_endpoint
+        for node in cluster.nodes:
+            node.start(bootstrap=node is follower)
+        cluster.settled()
+        cluster.hand_over(leader)
+
+        self.assertEqual(lockstep("propose", "incr count 1"), ["1"])
+        self.assertEqual(lockstep("propose", "-", stdin=b"incr count 1\n" * 2), ["2", "3"])
+        self.assertEqual(lockstep("query", "get count"), ["3"])
+        self.assertEqual(stranger.read(b"get count").reply, b"100")
 
 
 if __name__ == "__main__":

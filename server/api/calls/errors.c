@@ -204,14 +204,17 @@ void call_fail_reply(struct call *call, const struct reply *reply, const char *w
     reply = reply_for_client(api, reply);
     int error = reply->error;
 
-    char text[API_ERROR_TEXT_BYTES_MAX], retry[16], position[24];
+    char text[API_ERROR_TEXT_BYTES_MAX], retry[16], position[24], cluster[17];
     struct grpc_pair pairs[3];
     size_t count = 0;
 
     /* Clients act on the trailers. The message is only for people. */
     const struct node_member_options *leader = leader_of(api);
-    if (error == LOCKSTEP_ENOTLEADER && leader != NULL)
+    if (error == LOCKSTEP_ENOTLEADER && leader != NULL) {
+        snprintf(cluster, sizeof cluster, "%016" PRIx64, node_cluster_id(api->node));
         pairs[count++] = (struct grpc_pair){grpc_text("lockstep-leader"), grpc_text(leader->client)};
+        pairs[count++] = (struct grpc_pair){grpc_text("lockstep-referrer"), grpc_text(cluster)};
+    }
     if (error == LOCKSTEP_EFULL) {
         snprintf(retry, sizeof retry, "%u", node_retry_after_ms(api->node));
         pairs[count++] = (struct grpc_pair){grpc_text("lockstep-retry-after-ms"), grpc_text(retry)};

@@ -20,18 +20,25 @@ static bool request_has_metadata(const struct grpc_request *request, const char 
     return false;
 }
 
-/* Whether the call is addressed to a different shard, for example by a map from before a restore (SH14). */
-static bool request_targets_other_cluster(const struct api *api, const struct grpc_request *request)
+/* Whether the call has the metadata `name`, with a value other than this cluster id. */
+static bool request_names_other_id(const struct grpc_request *request, const char *name, uint64_t cluster_id)
 {
     char own[17];
     for (size_t i = 0; i < request->pair_count; i++) {
-        if (!grpc_text_equals(request->pairs[i].name, "lockstep-cluster-id")) continue;
+        if (!grpc_text_equals(request->pairs[i].name, name)) continue;
 
-        const uint64_t big_endian_id = __builtin_bswap64(node_cluster_id(api->node));
+        const uint64_t big_endian_id = __builtin_bswap64(cluster_id);
         *text_write_hex(own, &big_endian_id, sizeof big_endian_id) = 0;
-        if (node_shards(api->node) == 0 || !grpc_text_equals(request->pairs[i].value, own)) return true;
+        if (cluster_id == 0 || !grpc_text_equals(request->pairs[i].value, own)) return true;
     }
     return false;
+}
+
+/* Whether the call is addressed to a different shard, for example by a map from before a restore (SH14). */
+static bool request_targets_other_cluster(const struct api *api, const struct grpc_request *request)
+{
+    const uint64_t shard_id = node_shards(api->node) != 0 ? node_cluster_id(api->node) : 0;
+    return request_names_other_id(request, "lockstep-cluster-id", shard_id);
 }
 
 /* Charge a new call to the client's quota. Returns false if the quota is exceeded, and the call has ended. */
@@ -112,10 +119,10 @@ static struct route route_of(const struct api *api, struct grpc_text path)
 
 /* Reject a call before call_begin(). `is_wrong_cluster` adds a trailer saying that the client reached the wrong cluster
  * (SH14). */
-static void call_refuse(const struct call *first, enum grpc_status status, const char *why, bool is_wrong_cluster)
+static void call_refuse(const struct call *first, enum grpc_status status, const char *why, const char *cause)
 {
-    const struct grpc_pair pairs[] = {call_not_appended, {grpc_text("lockstep-cause"), grpc_text("cluster")}};
-    const size_t pair_count = is_wrong_cluster ? 2 : 1;
+    const struct grpc_pair pairs[] = {call_not_appended, {grpc_text("lockstep-cause"), grpc_text(cause)}};
+    const size_t pair_count = cause[0] != 0 ? 2 : 1;
 
     if (first->counts != NULL) first->counts->ends[status]++;
     if (first->grpc != NULL)
@@ -129,14 +136,19 @@ static struct call *call_begin_checked(const struct call *first, const struct gr
 {
     struct connection *connection = first->connection;
     if (first->method == NULL) {
-        call_refuse(first, GRPC_UNIMPLEMENTED, call_unserved_text(connection->api, request->path), false);
+        call_refuse(first, GRPC_UNIMPLEMENTED, call_unserved_text(connection->api, request->path), "");
         return NULL;
     }
     if (request_targets_other_cluster(connection->api, request)) {
         call_refuse(first, GRPC_UNAVAILABLE,
                     "this node is starting, or is not a member of the shard that the map names here; after a restore "
                     "or a recovery, run `lockstep shard rejoin`",
-                    true);
+                    "cluster");
+        return NULL;
+    }
+    if (request_names_other_id(request, "lockstep-referrer", node_cluster_id(connection->api->node))) {
+        call_refuse(first, GRPC_UNAVAILABLE, "this node is not a member of the cluster that advertises this address",
+                    "referrer");
         return NULL;
     }
 
@@ -144,12 +156,12 @@ static struct call *call_begin_checked(const struct call *first, const struct gr
     if ((first->unlimited_permissions & first->permission) == 0 &&
         (admission_permissions(connection) & first->permission) == 0) {
         const struct admission_denial denial = admission_deny(connection, first->path, first->permission);
-        call_refuse(first, denial.status, denial.text, false);
+        call_refuse(first, denial.status, denial.text, "");
         return NULL;
     }
 
     struct call *call = call_begin(first, request->timeout_ns);
-    if (call == NULL) call_refuse(first, GRPC_RESOURCE_EXHAUSTED, "out of memory for calls; try again", false);
+    if (call == NULL) call_refuse(first, GRPC_RESOURCE_EXHAUSTED, "out of memory for calls; try again", "");
     return call;
 }
 
