@@ -169,6 +169,11 @@ addFunctions(globalThis, 'BigInt', number);
 
 add('compare', [string, string], compare);
 add('sort', [() => several(5, string)], (strings) => strings.sort());
+add('sort with ties', [() => several(pick([5, 80]), small)], (numbers: number[]) => [
+  [...numbers].sort((a, b) => (a % 3 < b % 3 ? -1 : 1)),
+  [...numbers].sort((a, b) => (a % 3 > b % 3 ? 1 : -1)),
+  Int32Array.from(numbers).sort((a, b) => (a % 3 < b % 3 ? -1 : 1)),
+]);
 add('replace', [string, pattern, () => oneOf('|g|i|gu|s|y')], (text, source, flags) =>
   text.replace(new RegExp(source, flags), '<$&$1>'),
 );
