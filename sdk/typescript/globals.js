@@ -29,6 +29,17 @@ for (const name of ['toLocaleLowerCase', 'toLocaleUpperCase']) {
   });
 }
 
+// QuickJS does not remember the last match, so these would be undefined.
+const LAST_MATCH = ['input', 'lastMatch', 'lastParen', 'leftContext', 'rightContext'];
+for (const name of [...LAST_MATCH, ...Array.from("123456789_&+`'", (sign) => `$${sign}`)]) {
+  Object.defineProperty(RegExp, name, {
+    configurable: true,
+    get() {
+      throw unsupported(`RegExp.${name}`, 'use the result of exec() or match()');
+    },
+  });
+}
+
 // Packages take an exception from these constructors for invalid input: z.url() would reject every URL. In a handler,
 // they end the call. At the top level they only throw, so that a polyfill can detect that it is needed.
 function missing(name, advice) {
@@ -99,10 +110,22 @@ const crypto = {
     ),
 };
 
-const show = (value) =>
-  typeof value !== 'object' || value instanceof Error
-    ? String(value)
-    : JSON.stringify(value, (_, part) => (typeof part === 'bigint' ? `${part}n` : part));
+function showPart(_, part) {
+  if (typeof part === 'bigint') return `${part}n`;
+  return part instanceof Map || part instanceof Set ? [...part] : part;
+}
+
+function show(value) {
+  if (typeof value !== 'object' || value instanceof Error) return String(value);
+
+  // Logging a value that contains itself must not fail the command.
+  try {
+    return JSON.stringify(value, showPart);
+  } catch (error) {
+    return `[${error}]`;
+  }
+}
+
 const log = (...values) => host.log(values.map(show).join(' '));
 
 class TextEncoder {

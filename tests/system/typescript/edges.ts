@@ -53,6 +53,7 @@ export const UNSUPPORTED: Record<string, () => unknown> = {
   lower: () => 'I'.toLocaleLowerCase('tr'),
   upper: () => 'i'.toLocaleUpperCase('tr'),
   intl: () => new Intl.NumberFormat(),
+  lastMatch: () => /(a)/.test('a') && RegExp.$1,
   stream: () => new TextDecoder().decode(Uint8Array.of(0xc3), { stream: true }),
   swallowed: () => v.is(v.pipe(v.string(), v.url()), 'https://example.org/'),
 };
@@ -60,6 +61,11 @@ export const attempt = query(v.string(), (name) => UNSUPPORTED[name]!());
 
 export const variable = command((_, { client }) => [++reads, client, new Date()]);
 export const random = command(() => Math.random());
+export const logCycle = command(() => {
+  const cycle: unknown[] = [];
+  cycle.push(cycle);
+  console.log(cycle);
+});
 export const fail = command(() => {
   rows.put({ id: 'undone' });
   throw new RangeError('too\nfar');

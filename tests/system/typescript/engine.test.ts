@@ -38,6 +38,10 @@ test('an exception keeps its class, its message and its line, and is undone', ()
   assert.deepEqual(app.rows('rows'), []);
 });
 
+test('logging a value that contains itself does not fail the command', () => {
+  new Simulation(edges).command('logCycle');
+});
+
 test('random numbers differ between commands, and repeat in another simulation', () => {
   const app = new Simulation(edges);
   const first = app.command('random');
