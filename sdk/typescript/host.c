@@ -11,6 +11,7 @@
 
 enum {
     STEPS_OF_THE_MAP = 500,
+    STEPS_OF_A_JOB = 4000, /* a job takes several lookups and changes of the map */
     STEPS_OF_A_LOG_LINE = 100000,
     TEXT_BYTES_PER_STEP = 2,
     TEXTS_MAX = 3,
@@ -109,7 +110,9 @@ static JSValue host_call(JSContext *js, JSValueConst self, int count, JSValueCon
         if (texts[i].at == NULL) return JS_EXCEPTION;
     }
 
-    engine_charge(STEPS_OF_THE_MAP + (texts[0].count + texts[1].count) / TEXT_BYTES_PER_STEP);
+    engine_charge(call == HOST_ADD_JOB ? STEPS_OF_A_JOB : STEPS_OF_THE_MAP);
+    engine_charge((texts[0].count + texts[1].count) / TEXT_BYTES_PER_STEP);
+
     JSValue result = host_run(js, (enum host_call)call, texts, number);
     for (int i = 0; i < text_count; i++) JS_FreeCString(js, texts[i].at);
     return result;

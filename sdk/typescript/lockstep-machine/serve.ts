@@ -9,7 +9,6 @@ import { decode, encode } from './json.js';
 import { Upgrade } from './upgrade.js';
 
 const ISSUES_MAX = 10;
-const FIELDS_MAX = 5000;
 
 export type Kind = 'command' | 'query' | 'timer' | 'answer' | 'failure' | 'init' | 'convert' | 'invariant';
 
@@ -36,12 +35,7 @@ function malformed(issues: readonly Issue[]): never {
   );
 }
 
-// QuickJS hashes the names of fields without a secret, so a client could choose names that take quadratic time.
 function parse(text: string): any {
-  // A field takes at least four characters, so short input needs no count.
-  if (text.length > 4 * FIELDS_MAX && (text.match(/"\s*:/g)?.length ?? 0) > FIELDS_MAX)
-    malformed([{ message: `the JSON has more than ${FIELDS_MAX} fields` }]);
-
   try {
     return decode(text);
   } catch (error) {

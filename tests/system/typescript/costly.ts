@@ -1,9 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 // Operations that spend their time inside the engine. An endless loop around each must reach the step limit soon.
-import { command, query, table } from 'lockstep-machine';
+import { command, query, queue, table } from 'lockstep-machine';
 import * as v from 'valibot';
 
 export const rows = table<{ id: number; text: string }>();
+export const jobs = queue<number>();
 
 const range = (length: number) => Array.from({ length }, (_, at) => at);
 const nest = (depth: number, wrap: (inner: any) => unknown, core: unknown = {}): any => range(depth).reduce(wrap, core);
@@ -60,6 +61,7 @@ const operations: Record<string, (times: number) => void> = {
   random: on(nothing, Math.random),
   read: on(nothing, () => rows.get(1) ?? rows.put({ id: 1, text: 'a' })),
   write: on(nothing, () => rows.put({ id: rows.nextId(), text: 'a' })),
+  addJob: on(nothing, () => jobs.add(1)),
   collect: on(objects, () => {
     const cycle: unknown[] = [new ArrayBuffer(1000)];
     cycle.push(cycle);

@@ -161,7 +161,7 @@ test('a wrong argument is refused with its path, and the handler gets the output
   // @ts-expect-error: a guest is a string
   assert.throws(() => app.query('invite', { guests: ['a', 1] }), { code: 1001, message: /"path":\["guests",1\]/ });
   const crowded = { guests: [], ...Object.fromEntries(Array.from({ length: 5000 }, (_, at) => [`field${at}`, 1])) };
-  assert.throws(() => app.query('invite', crowded), { code: 1001, message: /more than 5000 fields/ });
+  assert.equal(app.query('invite', { ...crowded, guests: [JSON.stringify(crowded)] })[0], JSON.stringify(crowded));
   // @ts-expect-error: a query is no command
   assert.throws(() => app.command('invite'), /there is no command 'invite'; commands: run; queries: invite/);
 });
