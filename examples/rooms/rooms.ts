@@ -10,7 +10,7 @@ const WEEK = 7 * 24 * 60 * MINUTE;
 const MINUTES_PER_DAY = 24 * 60;
 
 const Name = z.string().trim().min(1).max(40);
-const Zone = z.string().refine((name) => moment.tz.zone(name)?.offsets, 'Unknown time zone');
+const Zone = z.enum(moment.tz.names(), 'Unknown time zone');
 const Series = z.object({
   room: Name,
   user: Name,
@@ -34,7 +34,8 @@ export const bookings = table<Booking>().index('room', 'from').index('to').watch
 // A 9:00 meeting stays at 9:00 when daylight saving time begins, so a week does not always have 168 hours. The rules
 // of all time zones are part of the plugin, and are therefore the same on every node.
 function addWeeks(time: Date, weeks: number, zone: string | undefined): Date {
-  if (zone === undefined) return new Date(time.getTime() + weeks * WEEK);
+  // Loading a zone's rules takes milliseconds, and a single booking does not need them.
+  if (zone === undefined || weeks === 0) return new Date(time.getTime() + weeks * WEEK);
   return moment.tz(time, zone).add(weeks, 'weeks').toDate();
 }
 
