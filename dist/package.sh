@@ -31,9 +31,9 @@ build_debs() {
         tar -C "$source" -x
     tree_git rev-parse HEAD >"$source/.commit"
 
-    # debhelper forbids downloads during the build.
-    meson subprojects download --sourcedir "$tree"
-    cp -r "$tree/subprojects/packagecache" "$source/subprojects"
+    # debhelper forbids downloads during the build. They go into the copy, because under sudo they would leave files in
+    # the checkout that its owner cannot read.
+    if [ -d "$tree/subprojects/packagecache" ]; then cp -rL "$tree/subprojects/packagecache" "$source/subprojects"; fi
     meson subprojects download --sourcedir "$source"
 
     mv "$source/dist/debian" "$source"

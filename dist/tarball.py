@@ -267,7 +267,7 @@ def copy_licences(root, bundled):
 
     for file in sorted(DEBIAN.glob("usr/share/doc/*/copyright")):
         name = file.parent.name
-        if not name.endswith("-dev"):
+        if name in DEBIAN_PACKAGES and not name.endswith("-dev"):  # an older cache may hold other packages
             (licences / name).mkdir()
             shutil.copy(file, licences / name)
             index.append(f"{name} (Debian {DEBIAN_RELEASE})")
