@@ -13,6 +13,7 @@
 #include "base/formats.h"
 #include "lockstep/entity.h"
 #include "lockstep/service.h"
+#include "lockstep/state.h"
 
 enum { APPLICATION_QUEUES_MAX = 256, APPLICATION_SHARDS_MAX = 64 };
 
@@ -149,6 +150,16 @@ static inline bool runtime_uses_map(const struct lockstep_runtime *runtime)
 static inline const void *runtime_definition(const struct lockstep_machine *table, enum runtime_kind kind)
 {
     return runtime_of(table)->kind == kind ? table->definition : NULL;
+}
+
+/* Whether a query can see the time of the newest command, so that ticks have to keep that time recent (M14). */
+static inline bool runtime_queries_see_time(const struct lockstep_machine *table)
+{
+    const struct lockstep_managed *managed = runtime_definition(table, RUNTIME_MANAGED);
+    bool has_option = managed != NULL && managed->size > offsetof(struct lockstep_managed, queries_ignore_time);
+    if (has_option && managed->queries_ignore_time) return false;
+
+    return table->due_ns != NULL;
 }
 
 #endif

@@ -461,7 +461,7 @@ static void child_main_do_describe(void)
     const struct lockstep_managed *managed = runtime_definition(table, RUNTIME_MANAGED);
     struct machine_info info = {
         .linkage = plugin_linkage(&self.plugin),
-        .takes_ticks = table->due_ns != NULL,
+        .queries_see_time = runtime_queries_see_time(table),
         .has_query = table->query != NULL,
         .has_invariant = table->invariant != NULL,
         .finds_keys = runtime_of(table)->size >= sizeof(struct lockstep_runtime) && runtime_of(table)->find != NULL,

@@ -543,7 +543,7 @@ static bool script_runner_has_idled(const struct script_runner *runner)
 static bool script_runner_query(struct script_runner *runner, const struct line *line)
 {
     const bool sees_time = pb_method_of(line->request) == NULL || line->request == KIND_READ;
-    const bool may_tick = runner->machine->info.takes_ticks && runner->restart == NULL && !runner->has_tick_failed;
+    const bool may_tick = runner->machine->info.queries_see_time && runner->restart == NULL && !runner->has_tick_failed;
 
     if (sees_time && may_tick && script_runner_has_idled(runner)) {
         const size_t at = HISTORY_COUNT(*runner);

@@ -128,6 +128,7 @@ pub struct lockstep_managed {
     pub invariant: Option<unsafe extern "C" fn(*mut lockstep_state) -> c_int>,
     pub report: Option<unsafe extern "C" fn(*mut lockstep_state)>,
     pub handles: Option<unsafe extern "C" fn(u32, lockstep_bytes) -> bool>,
+    pub queries_ignore_time: bool,
 }
 
 #[repr(C)]

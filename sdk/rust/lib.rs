@@ -361,6 +361,8 @@ pub struct Machine {
     /// Whether this version knows a timer or a queue. An upgrade or a rollback to this version is rejected while other
     /// work is pending. Without this function, `on_timer` and `on_answer` are taken to know every name.
     pub handles: Option<fn(Work) -> bool>,
+    /// Set this if no query calls [`View::time_ns`]. Queries then never wait for a tick that refreshes the time.
+    pub queries_ignore_time: Option<bool>,
 }
 
 /// Export a state machine. Write this once, outside any function.

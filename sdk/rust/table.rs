@@ -28,6 +28,7 @@ pub const EMPTY: Machine = Machine {
     invariant: None,
     report: None,
     handles: None,
+    queries_ignore_time: None,
 };
 
 /// The beginning of `struct lockstep_machine`. The runtime fills in the rest.
@@ -84,6 +85,7 @@ unsafe extern "C" fn load<D: Definition>(
         invariant: machine.invariant.and(Some(invariant::<D>)),
         report: machine.report.and(Some(report::<D>)),
         handles: machine.handles.and(Some(handles::<D>)),
+        queries_ignore_time: machine.queries_ignore_time.unwrap_or(false),
     };
 
     lockstep_managed_load(Box::leak(Box::new(managed)), ret, why, why_capacity)

@@ -489,4 +489,4 @@ static int kv_query(struct lockstep_state *state, struct lockstep_bytes query)
     return kv_run(state, query, true);
 }
 
-LOCKSTEP_MANAGED("kv", "1", .apply = kv_apply, .query = kv_query);
+LOCKSTEP_MANAGED("kv", "1", .apply = kv_apply, .query = kv_query, .queries_ignore_time = true);

@@ -364,7 +364,7 @@ void channel_status_read(const struct channel *channel, struct runner_status *re
         .shards = (uint32_t)board->shards,
         .session_due_ns = board->session_due_ns,
         .tick_due_ns = board->tick_due_ns,
-        .takes_ticks = (flags & RUNNER_TAKES_TICKS) != 0,
+        .queries_see_time = (flags & RUNNER_QUERIES_SEE_TIME) != 0,
         .command_time_ns = board->command_time_ns,
         .snapshot_interval = board->snapshot_interval,
     };

@@ -101,18 +101,18 @@ struct hash_board {
 };
 
 enum runner_flag {
-    RUNNER_STARTED = 1,         /* the state machine is open and restored; `version` is set */
-    RUNNER_HAS_HASH = 2,        /* the state machine has a hash(), and the runner calls it (X8) */
-    RUNNER_TAKES_TICKS = 4,     /* the state machine has a due_ns() */
-    RUNNER_PARKED = 8,          /* the next entry has a required type that this build does not know */
-    RUNNER_AT_END = 16,         /* the runner has reached `end_index` and `end_position` */
-    RUNNER_FAILED = 32,         /* the state machine is never called again; `fault` and `why` are set */
-    RUNNER_HAS_ENTITIES = 64,   /* the state machine's runtime is that of entities */
-    RUNNER_HASH_COMPARED = 128, /* N4: the snapshot that the runner started from had a hash to compare with */
-    RUNNER_HAS_RUNTIME = 256,   /* N5: a runtime compares its hash with the bytes that it writes */
-    RUNNER_SPOOLS = 512,        /* N6: the state machine writes its snapshots into memory, between two commands */
-    RUNNER_MAPS_LOG = 1024,     /* J9: the runner can read a RECORD_MAPPED_ENTRY */
-    RUNNER_USES_MAP = 2048,     /* DK1: the state machine keeps its pairs in the runner's map */
+    RUNNER_STARTED = 1,          /* the state machine is open and restored; `version` is set */
+    RUNNER_HAS_HASH = 2,         /* the state machine has a hash(), and the runner calls it (X8) */
+    RUNNER_QUERIES_SEE_TIME = 4, /* see runtime_queries_see_time() */
+    RUNNER_PARKED = 8,           /* the next entry has a required type that this build does not know */
+    RUNNER_AT_END = 16,          /* the runner has reached `end_index` and `end_position` */
+    RUNNER_FAILED = 32,          /* the state machine is never called again; `fault` and `why` are set */
+    RUNNER_HAS_ENTITIES = 64,    /* the state machine's runtime is that of entities */
+    RUNNER_HASH_COMPARED = 128,  /* N4: the snapshot that the runner started from had a hash to compare with */
+    RUNNER_HAS_RUNTIME = 256,    /* N5: a runtime compares its hash with the bytes that it writes */
+    RUNNER_SPOOLS = 512,         /* N6: the state machine writes its snapshots into memory, between two commands */
+    RUNNER_MAPS_LOG = 1024,      /* J9: the runner can read a RECORD_MAPPED_ENTRY */
+    RUNNER_USES_MAP = 2048,      /* DK1: the state machine keeps its pairs in the runner's map */
 };
 
 /* The use of a snapshot, from the least urgent to the most urgent. */
@@ -372,7 +372,7 @@ struct runner_status {
     /* the log time at which the next session expires if nothing touches it; UINT64_MAX = there is none */
     uint64_t session_due_ns;
     uint64_t tick_due_ns; /* M9: the result of the state machine's due_ns(); UINT64_MAX = never */
-    bool takes_ticks;
+    bool queries_see_time;
     uint64_t command_time_ns;   /* M14: of the newest command or tick that this runner gave to apply(); 0 = none */
     uint64_t snapshot_interval; /* N1: bytes of entries between two snapshots */
     uint64_t apply_ns;          /* how long this runner has spent applying entries */

@@ -497,7 +497,7 @@ _Noreturn static void describe_and_exit(const struct version_file *file, const c
         const struct lockstep_managed *managed = runtime_definition(&plugin.machine, RUNTIME_MANAGED);
         ret->about.linkage = plugin_linkage(&plugin);
         ret->about.runtime = runtime->version;
-        ret->about.takes_ticks = plugin.machine.due_ns != NULL;
+        ret->about.queries_see_time = runtime_queries_see_time(&plugin.machine);
         ret->about.is_managed = managed != NULL;
         ret->about.has_convert = managed != NULL && managed->convert != NULL;
         if (runtime->example != NULL)

@@ -25,7 +25,7 @@ struct plugin_file {
     char name[64], version[64];
     struct runtime_version runtime;
     struct linkage linkage;
-    bool is_managed, has_convert, has_service, takes_ticks;
+    bool is_managed, has_convert, has_service, queries_see_time;
     char example[256];  /* of a first command or call; "" = none is known */
     char unserved[256]; /* service_table_list_unserved() */
 };

@@ -1094,7 +1094,7 @@ static void runner_start(struct runner *runner)
     if (runner->runtime->kind == RUNTIME_ENTITIES) flags |= RUNNER_HAS_ENTITIES;
     if (runner->runtime->kind != RUNTIME_NONE) flags |= RUNNER_HAS_RUNTIME;
     if (runner->map != NULL) flags |= RUNNER_USES_MAP;
-    if (runner->table.due_ns != NULL) flags |= RUNNER_TAKES_TICKS;
+    if (runtime_queries_see_time(&runner->table)) flags |= RUNNER_QUERIES_SEE_TIME;
     board_flag(runner, flags);
     runner_wake_node(runner);
 }

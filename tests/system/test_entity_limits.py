@@ -172,7 +172,7 @@ class Operator(LimitCase):
         for words, lacks in (
             (["ask", "pump/1", "set"], "write:pump"),
             (["show", "pump/1"], "read:pump"),
-            (["dead-letters"], "read"),
+            (["dead-letters"], "operate"),
             (["watch", "pump/"], "read:pump"),
             (["work", "mechanics", "--exec", "true"], "work:mechanics"),
             (["tail", "--results"], "tail"),

@@ -36,7 +36,7 @@ struct plugin_file sim_plugin_file(const char *content, const struct lockstep_ma
     struct plugin_file ret = {
         .file = {version_id_of(content, strlen(content)), (uint8_t *)(uintptr_t)content, strlen(content)},
         .runtime = runtime_of(table)->version,
-        .takes_ticks = table->due_ns != NULL};
+        .queries_see_time = runtime_queries_see_time(table)};
     snprintf(ret.name, sizeof ret.name, "%s", table->name);
     snprintf(ret.version, sizeof ret.version, "%s", table->version);
     return ret;

@@ -177,6 +177,9 @@ struct lockstep_managed {
      * while other work is pending. If the operator forces it, that work becomes dead letters. The result must depend
      * only on the arguments. Without this function, on_timer() and on_answer() are taken to know every name. */
     bool (*handles)(enum lockstep_work work, struct lockstep_bytes name) LOCKSTEP_OPTIONAL;
+
+    /* Since 0.4. Set this if no query reads `time_ns`. Queries then never wait for a tick that refreshes the time. */
+    bool queries_ignore_time LOCKSTEP_OPTIONAL;
 };
 
 /* Export the state machine, outside any namespace: LOCKSTEP_MANAGED("bank", "1", .apply = bank_apply, .query =

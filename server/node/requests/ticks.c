@@ -113,7 +113,7 @@ bool node_ticks_give_time(const struct requests *requests)
 {
     /* Queries also arrive while the state machine starts, and after an outage their time is oldest. */
     const struct runner_status *status = node_machine_status(&requests->apply);
-    return status->started ? status->takes_ticks : requests->options.plugin->takes_ticks;
+    return status->started ? status->queries_see_time : requests->options.plugin->queries_see_time;
 }
 
 static bool ticks_refresh_is_committed(const struct requests *requests)

@@ -40,4 +40,4 @@ static const struct lockstep_unserved unserved[] = {
 static const struct lockstep_service service = LOCKSTEP_SERVICE(methods, etcd_descriptors, .unserved = unserved);
 
 LOCKSTEP_MANAGED("etcd-api", "1", .on_timer = etcd_on_timer, .init = etcd_init, .report = etcd_report,
-                 .service = &service);
+                 .service = &service, .queries_ignore_time = true);
