@@ -450,12 +450,12 @@ class ForgedPeers(SharedCase):
                 self.leader.write(b"put k v")
         for sha256 in (active, bytes(32), hashlib.sha256(b"code").digest()):
             for offset, total in CHUNKS:
-                for kind in range(peer.FETCH_KINDS):
+                for kind in range(peer.FETCH_KINDS + 1):  # the last kind is unknown
                     request = peer.FETCH_REQUEST.pack(kind, 0, total, total, offset, sha256)
                     reply = request + peer.FETCH_CHUNK.pack(offset, total) + b"code"
                     connection.sendall(peer.frame(peer.FETCH, body=request) + peer.frame(peer.FETCH_REPLY, body=reply))
                     # An entry without a range is as long as its chunk, and the reply describes a snapshot of no bytes.
-                    whole = {peer.FETCH_ENTRY: len(b"code"), peer.FETCH_FILE: total}.get(kind, 0)
+                    whole = {peer.FETCH_ENTRY: len(b"code"), peer.FETCH_FILE: total, peer.FETCH_PAIRS: total}.get(kind, 0)
                     refused += offset + len(b"code") > whole
                 self.leader.write(b"put k v")
         for kind, size in (

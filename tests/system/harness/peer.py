@@ -49,7 +49,7 @@ FETCH_REQUEST = struct.Struct(
     "<IIQQQ32s"
 )  # kind, crc, index, needed, offset, SHA-256 (server/node/replication/replication.h)
 FETCH_CHUNK = struct.Struct("<QQ48x")  # follows the request in a reply: offset, size of the file, a snapshot
-FETCH_ENTRY, FETCH_FILE, FETCH_KINDS = 0, 2, 4  # enum fetch_kind
+FETCH_ENTRY, FETCH_FILE, FETCH_PAIRS, FETCH_KINDS = 0, 2, 3, 4  # enum fetch_kind
 
 
 def crc32c(data):
