@@ -92,7 +92,13 @@ dep_workers = declare_dependency(
 dep_exerciser = declare_dependency(
   include_directories: inc,
   dependencies: dep_store,
-  link_with: static_library('exerciser', 'exerciser.c', 'exerciser_tables.c', dependencies: dep_store, include_directories: inc),
+  link_with: static_library(
+    'exerciser',
+    'exerciser.c',
+    'exerciser_tables.c',
+    dependencies: dep_store,
+    include_directories: inc,
+  ),
 )
 dep_cluster = declare_dependency(
   include_directories: inc,

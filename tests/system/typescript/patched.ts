@@ -29,7 +29,9 @@ function closuresAfterException() {
         closures.push(() => thrown);
         throw thrown;
       }
-    } catch {}
+    } catch {
+      // The loop continues.
+    }
   }
   return closures.map((read) => read()).join() === '0,10,1,11';
 }

@@ -48,7 +48,18 @@ test(
 node_tests = {'node': 'node/test_node.c'}
 foreach layer, names : {
   'replication': ['catch_up', 'disk', 'fetch', 'leases', 'limits', 'provisional_peers', 'transfer', 'wakeups'],
-  'apply': ['events', 'faults', 'flushes', 'in_place', 'lag', 'progress', 'reports', 'snapshot', 'verification', 'versions'],
+  'apply': [
+    'events',
+    'faults',
+    'flushes',
+    'in_place',
+    'lag',
+    'progress',
+    'reports',
+    'snapshot',
+    'verification',
+    'versions',
+  ],
   'requests': ['backups', 'clocks', 'doubts', 'forwards', 'observers', 'sessions', 'ticks'],
   'membership': ['bootstrap', 'copies', 'members', 'moves', 'repair'],
   'health': ['cluster', 'log_lines', 'measures', 'problems'],
