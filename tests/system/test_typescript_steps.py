@@ -107,6 +107,12 @@ class Steps(Project):
         for name in settings.by_length(one_of_each_kind, one_of_each_kind, names):
             self.assertIn(TOO_MANY_STEPS, self.call(f'repeat ["{name}",1e9]'))
 
+    def test_a_link_of_a_prototype_chain_costs_several_steps(self):
+        self.load("costly")
+        for name in ("inherit", "instanceOf"):
+            self.assertNotIn(TOO_MANY_STEPS, self.call(f'repeat ["{name}",1]'))
+            self.assertIn(TOO_MANY_STEPS, self.call(f'repeat ["{name}",250]'))  # 25 million links
+
     def test_the_limit_is_at_the_same_step_in_every_process_whatever_came_before(self):
         file = self.build("costly")
 

@@ -26,7 +26,7 @@ const numbers = () => range(10_000);
 const objects = () => range(100_000).map((id) => ({ id }));
 const records = () => range(100).map((id) => ({ id, name: `name ${id}`, price: id / 7 }));
 const accents = () => 'a' + '\u0301'.repeat(3000) + '\u0316'.repeat(3000);
-const prototypes = () => nest(10_000, (inner) => Object.create(inner));
+const prototypes = () => nest(100_000, (inner) => Object.create(inner));
 const rope = () => nest(28, (inner) => inner + inner, 'a');
 const longNumber = () => `0.${'3'.repeat(100_000)}`;
 const extremeNumbers = () => JSON.stringify(range(1000).fill(2.2250738585072014e-308));
@@ -57,6 +57,7 @@ const operations: Record<string, (times: number) => void> = {
   set: on(numbers, (numbers) => new Set(numbers)),
   setOfObjects: on(objects, (objects) => new Set(objects)),
   inherit: on(prototypes, (object) => object.absent),
+  instanceOf: on(prototypes, (object) => object instanceof Map),
   error: on(nothing, () => new Error()),
   random: on(nothing, Math.random),
   read: on(nothing, () => rows.get(1) ?? rows.put({ id: 1, text: 'a' })),
