@@ -58,7 +58,10 @@ class FakeLeader(FakeNode):
         commands = next(requests).commands
         self.batched += commands
         self.before_batch(context)
-        yield pb.ProposeStreamResponse(results=map(self._result, commands))
+        for command in commands:
+            if command.command == b"disconnect":
+                context.abort(grpc.StatusCode.UNAVAILABLE, "the remaining results are lost")
+            yield pb.ProposeStreamResponse(results=[self._result(command)])
 
     def _result(self, request):
         response = {"reply": b"batched"}
@@ -111,6 +114,11 @@ class Batches(WithFakeLeaders):
             client.fake.before_batch = lambda context: fail(context, *failure)
             client.fake.script = [DENIED] * 2
             self.assertEqual(together(client, "a", "b"), [outcome] * 2)
+
+    @behaviour
+    def test_a_failed_batch_keeps_the_replies_that_have_arrived(self, client):
+        client.fake.script = [DENIED]
+        self.assertEqual(together(client, "a", "b", "disconnect"), ["batched", "batched", "OutcomeUnknown"])
 
     @behaviour
     def test_a_short_deadline_does_not_end_the_other_commands_of_the_batch(self, client):
@@ -270,7 +278,12 @@ class RealNodes(ClientsCase):
             add = f"incr {client.own} 1"
             self.assertCountEqual(together(client, add, "x" * 140_000, add), ["1", "Invalid", "2"])
             self.assertEqual(client.propose_many(commands=[add, "x" * 140_000, add]), ["3", "Invalid"])
+
+            # These replies exceed one response. None may need a retry, which could find it evicted from the cache.
+            before = client.propose(command=add)["position"]
             self.assertEqual(set(together(client, *["get large"] * 40)), {value})
+            after = client.propose(command=add)["position"]
+            self.assertEqual(after - before, 42)  # including the first command of together(), and the last `add`
 
 
 if __name__ == "__main__":

@@ -5,7 +5,7 @@
 // need no rules of their own for failover, back-pressure, permissions or size limits.
 'use strict';
 
-const { attempt, hadNoEffect } = require('./cluster');
+const { ATTEMPT_MS, attempt, hadNoEffect } = require('./cluster');
 const { Status } = require('./connection');
 const { Invalid, Skipped } = require('./errors');
 const pb = require('./pb');
@@ -13,8 +13,12 @@ const pb = require('./pb');
 const BATCH_COMMANDS_MAX = 256;
 const BATCH_BYTES_MAX = 256 << 10; // well below the request limits of common proxies
 
-// A full node would otherwise hold the commands back, and their outcomes would be unknown at the deadline.
-const METADATA = { 'lockstep-wait': 'no' };
+const METADATA = {
+  // A full node would otherwise hold the commands back, and their outcomes would be unknown at the deadline.
+  'lockstep-wait': 'no',
+  // The node would otherwise omit the replies beyond 4 MiB, and might evict them before a retry fetches them.
+  'lockstep-split': 'yes',
+};
 
 /**
  * What a batch did with a command: its ProposeResponse, its final error, or whether an unanswered command may be in
@@ -61,23 +65,29 @@ function fateOf({ outcome, response, error, status, quarantined }, endpoint) {
  */
 async function sendBatch(cluster, connection, commands, options) {
   const method = 'Lockstep/ProposeStream';
+  const fates = /** @type {Fate[]} */ ([]);
+  const collect = (/** @type {Buffer} */ response) => {
+    for (const result of pb.decodeResponse(method, response).results) fates.push(fateOf(result, connection.endpoint));
+    return fates.length < commands.length;
+  };
+
   try {
     const bytes = pb.encode('ProposeStreamRequest', { commands });
-    const answer = await cluster.within(options, (request) => attempt(connection, method, bytes, request, METADATA));
-    if (Buffer.isBuffer(answer)) {
-      const { results } = pb.decodeResponse(method, answer);
-      return commands.map((_, at) => fateOf(results[at], connection.endpoint));
-    }
+    const answer = await cluster.within(options, (request) =>
+      attempt(connection, method, bytes, request, METADATA, ATTEMPT_MS, collect),
+    );
+    if (Buffer.isBuffer(answer)) return fates.slice(0, commands.length);
 
     // Even if a quota or a proxy only rejects streams, forget the leader, so that batches back off with the search.
     cluster.leader.forget(connection);
     if (answer.status === Status.DEADLINE_EXCEEDED) cluster.leave(connection.endpoint);
-    if (hadNoEffect(answer)) return commands.map(() => 'not applied');
+    if (fates.length === 0 && hadNoEffect(answer)) return commands.map(() => 'not applied');
   } catch {
     // The batch was interrupted, or its response is malformed. Each command reports its own error.
     cluster.leader.suspect(connection);
   }
-  return commands.map(() => 'unknown');
+
+  return commands.map((_, at) => fates[at] ?? 'unknown');
 }
 
 module.exports = { BATCH_COMMANDS_MAX, batchLength, sendBatch };

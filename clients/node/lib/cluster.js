@@ -214,8 +214,9 @@ function hadNoEffect({ status, trailers }) {
  * @param {Request} request
  * @param {Record<string, string>} metadata
  * @param {number} attemptMs
+ * @param {(response: Buffer) => boolean} [collect]  takes each response of a stream, and returns whether more are due
  */
-async function attempt(connection, method, bytes, request, metadata = {}, attemptMs = ATTEMPT_MS) {
+async function attempt(connection, method, bytes, request, metadata = {}, attemptMs = ATTEMPT_MS, collect) {
   if (COMMANDS.includes(method)) request.noteCommand('idempotency-key' in metadata);
 
   const pings = PINGED.test(method);
@@ -230,12 +231,17 @@ async function attempt(connection, method, bytes, request, metadata = {}, attemp
 
   const silenceMs = pings ? attemptMs : timeoutMs + ANSWER_MS;
   const call = connection.begin(method, bytes, headers);
-  let result;
+  let isAnswered = false;
   try {
-    result = await request.wait(call.read(silenceMs, pings));
+    let result;
+    do {
+      result = await request.wait(call.read(silenceMs, pings));
+    } while (Buffer.isBuffer(result) && collect?.(result));
+
+    isAnswered = Buffer.isBuffer(result);
     return result;
   } finally {
-    call.end(Buffer.isBuffer(result));
+    call.end(isAnswered);
   }
 }
 
@@ -485,4 +491,4 @@ class Cluster {
   }
 }
 
-module.exports = { Cluster, ELSEWHERE, Request, Stale, attempt, hadNoEffect, judge };
+module.exports = { ATTEMPT_MS, Cluster, ELSEWHERE, Request, Stale, attempt, hadNoEffect, judge };

@@ -21,8 +21,12 @@ from ._grpc import Connection, Failure, Status
 BATCH_COMMANDS_MAX = 256
 BATCH_BYTES_MAX = 256 << 10  # well below the request limits of common proxies
 
-# A full node would otherwise hold the commands back, and their outcomes would be unknown at the deadline.
-NO_WAITING = ("lockstep-wait", "no")
+METADATA = (
+    # A full node would otherwise hold the commands back, and their outcomes would be unknown at the deadline.
+    ("lockstep-wait", "no"),
+    # The node would otherwise omit the replies beyond 4 MiB, and might evict them before a retry fetches them.
+    ("lockstep-split", "yes"),
+)
 
 APPLIED = pb.Outcome.OUTCOME_APPLIED  # the lookup is too slow to repeat for each command
 
@@ -64,25 +68,30 @@ def _fate_of(result: pb.Message, endpoint: str) -> Fate:
 
 async def send_batch(cluster: Cluster, leader: Connection, proposals: list[pb.Message], timeout: float) -> list[Fate]:
     """Make the first attempt for these ProposeRequests, and return the fate of each."""
+    fates: list[Fate] = []
+
+    def collect(response: pb.Message) -> bool:
+        fates.extend(_fate_of(result, leader.endpoint) for result in response.results)
+        return len(fates) < len(proposals)
+
     request = pb.encode(pb.ProposeStreamRequest, commands=proposals)
     attempts = Attempts(timeout)
     try:
         async with cluster.deadline(attempts):
-            response = await attempt(leader, "Lockstep/ProposeStream", request, attempts, NO_WAITING)
-        if len(response.results) == len(proposals):
-            return [_fate_of(result, leader.endpoint) for result in response.results]
+            await attempt(leader, "Lockstep/ProposeStream", request, attempts, *METADATA, collect=collect)
+        return fates[: len(proposals)]
     except Failure as failure:
         # Even if a quota or a proxy only rejects streams, forget the leader, so that batches back off with the search.
         cluster.leader.forget(leader)
         if failure.status == Status.DEADLINE_EXCEEDED:
             cluster.leave(leader.endpoint, leader)
-        if had_no_effect(failure):
+        if not fates and had_no_effect(failure):
             return [Unanswered.NOT_APPLIED] * len(proposals)
     except (LockstepError, pb.DecodeError):
         # The batch was interrupted, or its response is malformed. Each command reports its own error.
         cluster.leader.suspect(leader)
 
-    return [Unanswered.UNKNOWN] * len(proposals)
+    return fates + [Unanswered.UNKNOWN] * (len(proposals) - len(fates))
 
 
 class _Queued(NamedTuple):

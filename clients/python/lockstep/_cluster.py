@@ -14,7 +14,7 @@ import contextlib
 import itertools
 import math
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 
 from . import _loop
 from . import _pb as pb
@@ -315,9 +315,17 @@ class Cluster:
 
 
 async def attempt(
-    connection: Connection, method: str, request: bytes, attempts: Attempts, *metadata: tuple[str, str]
+    connection: Connection,
+    method: str,
+    request: bytes,
+    attempts: Attempts,
+    *metadata: tuple[str, str],
+    collect: Callable[[pb.Message], bool] | None = None,
 ) -> pb.Message:
-    """Send the request once. Returns the response, or raises Failure."""
+    """Send the request once. Returns the response, or raises Failure.
+
+    collect() takes each response of a stream, and returns whether more are due.
+    """
     if method in ("Lockstep/Propose", "Entities/Ask"):
         attempts.note_command()
 
@@ -334,7 +342,10 @@ async def attempt(
     silence_seconds = attempts.seconds if pings else seconds + ANSWER_SECONDS
     call = connection.begin(method, request, headers)
     try:
-        return pb.decode_response(method, await call.read(silence_seconds, pings))
+        while True:
+            response = pb.decode_response(method, await call.read(silence_seconds, pings))
+            if not collect or not collect(response):
+                return response
     finally:
         connection.end(call)
 

@@ -75,6 +75,7 @@ struct call {
     bool may_forward;          /* a follower may pass the request on to the leader */
     bool may_wait;             /* the call may stay open until a deferred reply or a job arrives */
     bool may_retry;            /* false: the client retries, and wants each error immediately */
+    bool may_split;            /* ProposeStream may answer one message with several responses */
     bool asked;                /* the first message has arrived */
     bool half_closed;          /* the last message has arrived */
     bool may_be_applied;       /* an earlier attempt, or an earlier unanswered command, may be in the log */

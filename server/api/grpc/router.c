@@ -183,6 +183,7 @@ void call_open(struct connection *connection, struct grpc_call *grpc, const stru
                          .may_forward = route.is_unary ? !request_has_metadata(request, "lockstep-forward", "no")
                                                        : request_has_metadata(request, "lockstep-forward", "yes"),
                          .may_retry = !request_has_metadata(request, "lockstep-retry", "no"),
+                         .may_split = !route.is_unary && request_has_metadata(request, "lockstep-split", "yes"),
                          .may_wait = !request_has_metadata(request, "lockstep-wait", "no")};
 
     connection->api->counters.calls++;

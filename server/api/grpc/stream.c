@@ -12,6 +12,7 @@
  * with the client. A stream may use only part of the node's capacity, so a busy stream waits before others have to.
  * With the metadata `lockstep-wait: no`, a full node rejects the remaining commands instead.
  *
+ * With the metadata `lockstep-split: yes`, a message with large replies gets several responses.
  * With the metadata `lockstep-forward: yes`, a follower forwards the commands one at a time. */
 #include <string.h>
 #include <sys/param.h>
@@ -28,6 +29,7 @@ enum {
     MESSAGE_COMMANDS_MAX = 16384,
     ANSWER_BYTES_MAX = 4 << 20,  /* the default receive limit of gRPC clients */
     BARE_RESULT_BYTES_MAX = 192, /* size of a result without a reply */
+    SPLIT_BYTES_MIN = 256 << 10, /* results that are worth a response of their own */
 };
 static_assert(REFUSED_TEXT_BYTES + 64 <= BARE_RESULT_BYTES_MAX, "a text, five numbers, a code and three heads");
 static_assert(MESSAGE_COMMANDS_MAX * BARE_RESULT_BYTES_MAX <= ANSWER_BYTES_MAX, "all outcomes fit");
@@ -110,11 +112,23 @@ static bool batch_add_result(struct batch *batch, struct pb_propose_result *resu
     return true;
 }
 
+/* Send the results so far if they are large, so that the next reply fits. They are buffered like unary responses. If
+ * that buffer is full, they stay in the batch. */
+static void batch_split_response(struct batch *batch)
+{
+    struct call *call = batch->call;
+    if (batch->results_bytes < SPLIT_BYTES_MIN || !call->may_split || batch != call->stream->first) return;
+
+    if (call_reply(call, word_of_bytes(batch->results, batch->results_bytes))) batch->results_bytes = 0;
+}
+
 /* Add the result for a command's outcome. Returns false if out of memory. */
 static bool batch_add_outcome(struct batch *batch, const struct reply *outcome)
 {
     char scratch[API_ERROR_TEXT_BYTES_MAX];
     struct pb_propose_result result = outcome_result(call_api(batch->call), outcome, scratch);
+
+    batch_split_response(batch);
     return batch_add_result(batch, &result);
 }
 
