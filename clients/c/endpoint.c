@@ -126,7 +126,7 @@ static void endpoint_read_referral(struct endpoint *endpoint, const struct grpc_
         else if (grpc_text_equals(pair->name, "lockstep-referrer"))
             snprintf(referrer, sizeof referrer, "%.*s", (int)pair->value.bytes, pair->value.at);
         else if (grpc_text_equals(pair->name, "lockstep-cause"))
-            endpoint->is_stranger = grpc_text_equals(pair->value, "referrer");
+            endpoint->is_foreign = grpc_text_equals(pair->value, "referrer");
     }
 
     if (referrer[0] != 0) (void)endpoint_learn(endpoint->client, leader, strtoull(referrer, NULL, 16));
@@ -189,7 +189,7 @@ static void call_message(void *context, struct grpc_client_call *call, const uin
     struct endpoint *endpoint = context;
     struct call_owner *owner = grpc_client_user(call);
     if (owner != &ping_owner) endpoint->answered_ns = endpoint->heard_ns;
-    endpoint->is_stranger = false;
+    endpoint->is_foreign = false;
     grpc_client_consumed(call, n); /* first: the owner's callback may close other streams and watches */
     if (owner->answer != NULL) owner->answer(owner, endpoint, bytes, n);
 }

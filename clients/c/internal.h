@@ -119,7 +119,7 @@ struct endpoint {
     uint64_t member_id;       /* from the last answer to that call; 0 = not known */
 
     char referrer[17]; /* the id, in hex, of the cluster that has named this learnt address (C15); "" = not known */
-    bool is_stranger;  /* the node at this address is not a member of that cluster */
+    bool is_foreign;   /* the node at this address is not a member of that cluster */
 
     uint8_t *out; /* CLIENT_IO_BYTES; the socket has not yet taken the bytes from out_at to out_end */
     size_t out_at, out_end;

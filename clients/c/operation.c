@@ -507,9 +507,10 @@ void operation_free_all(struct lockstep_client *client)
 bool client_may_be_forwarded(const struct lockstep_client *client)
 {
     const struct endpoint *leader = client->leader_hint;
-    if (leader != NULL && leader->is_stranger) return true;
-    return leader != NULL &&
-           (leader->failures >= CLIENT_FORWARD_FAILURES || leader->late_greetings >= CLIENT_FORWARD_LATE_GREETINGS);
+    if (leader == NULL) return false;
+    if (leader->is_foreign) return true;
+
+    return leader->failures >= CLIENT_FORWARD_FAILURES || leader->late_greetings >= CLIENT_FORWARD_LATE_GREETINGS;
 }
 
 /* Look at the operation again when the connection may have been silent for quiet_ms. */

@@ -121,7 +121,9 @@ static void search_answer(void *owner, struct endpoint *endpoint, const uint8_t 
     if (!status_read(word_of_bytes(bytes, n), &status)) return;
 
     endpoint->member_id = status.member_id;
-    if (endpoint == client->search.named || (endpoint == client->search.presumed && client_may_be_forwarded(client))) {
+
+    const bool is_forwarding = endpoint == client->search.presumed && client_may_be_forwarded(client);
+    if (is_forwarding || endpoint == client->search.named) {
         search_recheck_answered(endpoint, &status, now_ns);
         return;
     }

@@ -223,9 +223,8 @@ class Client {
 
       // A single command makes progress where a batch cannot: it opens a session, is forwarded, or waits for capacity.
       if (answers.length === 0) {
-        const single = this.#cluster.within(options, (request) =>
-          this.#proposeInSession(all[outcomes.length], request),
-        );
+        const next = all[outcomes.length];
+        const single = this.#cluster.within(options, (request) => this.#proposeInSession(next, request));
         answers.push(await single.catch((error) => error));
       }
 

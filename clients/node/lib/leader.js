@@ -9,7 +9,7 @@
 /** @import { Connection } from './connection' */
 /** @import { Message } from './pb' */
 
-const PAUSE_MS = 25; // between searches; doubles until a leader lasts
+const PAUSE_MS = 25; // between searches; doubles until the leader is stable
 const PAUSE_MS_MAX = 30000;
 const CHECK_MS = 1000; // between checks that the node still leads
 

@@ -137,6 +137,7 @@ class Session {
 
   /** @param {Queued[]} batch */
   async #sendQueued(batch) {
+    // propose() sends a command alone if no batch has applied it.
     const connection = this.cluster.leaderConnection();
     if (!connection || batch.length === 1) {
       for (const { resolve } of batch) resolve('not applied');
@@ -150,7 +151,7 @@ class Session {
 
     const proposals = batch.map(({ proposal }) => proposal);
     const fates = await sendBatch(this.cluster, connection, proposals, { timeoutMs });
-    batch.forEach(({ resolve }, at) => resolve(fates[at]));
+    for (const [at, { resolve }] of batch.entries()) resolve(fates[at]);
   }
 
   /**
@@ -170,13 +171,20 @@ class Session {
 
     const proposals = candidates.slice(0, length).map((command) => this.#reserve(command));
     const fates = await sendBatch(this.cluster, connection, proposals, options);
+
+    // The caller sends the rejected commands at the end of the batch again, with new seqs.
     while (fates.at(-1) === 'not applied') fates.pop();
 
     const outcomes = /** @type {(pb.Message | Error)[]} */ ([]);
     let unknown = /** @type {Error | undefined} */ (undefined);
     for (const [at, fate] of fates.entries()) {
+      if (typeof fate === 'object') {
+        outcomes.push(fate);
+        continue;
+      }
+
       // After an unknown outcome, a retry of a later command could overtake that command.
-      const outcome = typeof fate === 'object' ? fate : (unknown ?? (await this.#settle(proposals[at], options)));
+      const outcome = unknown ?? (await this.#settle(proposals[at], options));
       if (outcome instanceof OutcomeUnknown) unknown = outcome;
       outcomes.push(outcome);
     }

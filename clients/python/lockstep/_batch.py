@@ -125,11 +125,13 @@ class Batcher:
         if self._queue:
             _loop.spawn(self._flush())
 
-        for queued, fate in zip(batch, await self._send(batch), strict=True):
+        fates = await self._send(batch)
+        for queued, fate in zip(batch, fates, strict=True):
             if not queued.fate.cancelled():
                 queued.fate.set_result(fate)
 
     async def _send(self, batch: list[_Queued]) -> list[Fate]:
+        # The caller of add() sends a command alone if no batch has applied it.
         leader = self._cluster.leader_connection()
         if not leader or len(batch) < 2:
             return [Unanswered.NOT_APPLIED] * len(batch)

@@ -21,7 +21,7 @@ from ._grpc import Connection, Failure
 if TYPE_CHECKING:
     from ._cluster import Cluster
 
-PAUSE_SECONDS = 0.025  # between searches; doubles until a leader lasts
+PAUSE_SECONDS = 0.025  # between searches; doubles until the leader is stable
 PAUSE_SECONDS_MAX = 30.0
 CHECK_SECONDS = 1.0  # between checks that the node still leads
 LOCATE_SECONDS = 1.0  # for a dial, and again for the answer

@@ -143,7 +143,8 @@ class _RemoteTask(Generic[T]):
 def wait(coroutine: Coroutine[Any, Any, T]) -> T:
     """Run the coroutine on the package's loop, and block until it has ended."""
     loop = get()
-    seconds = SIGNAL_SECONDS if threading.current_thread() is threading.main_thread() else -1
+    handles_signals = threading.current_thread() is threading.main_thread()
+    seconds = SIGNAL_SECONDS if handles_signals else -1  # -1 means no timeout
 
     # A bare lock is much cheaper than a future or an event.
     running = threading.Lock()

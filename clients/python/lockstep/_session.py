@@ -197,14 +197,20 @@ class Proposer:
         proposals = [session.reserve(command, PLAIN) for command in candidates[:length]]
         try:
             fates = await send_batch(self.cluster, leader, proposals, timeout)
+
+            # The caller sends the rejected commands at the end of the batch again, with new seqs.
             while fates and fates[-1] is Unanswered.NOT_APPLIED:
                 fates.pop()
 
             outcomes: list[pb.Message | LockstepError] = []
-            unknown = None
+            unknown: LockstepError | None = None
             for proposal, fate in zip(proposals, fates, strict=False):
+                if not isinstance(fate, Unanswered):
+                    outcomes.append(fate)
+                    continue
+
                 # After an unknown outcome, a retry of a later command could overtake that command.
-                outcome = (unknown or await self._settle(proposal, timeout)) if isinstance(fate, Unanswered) else fate
+                outcome = unknown or await self._settle(proposal, timeout)
                 if isinstance(outcome, OutcomeUnknown):
                     unknown = outcome
                 outcomes.append(outcome)

@@ -28,7 +28,7 @@ export interface Native {
   decodeJson(text: string, revive: Revive): any;
   /** Returns undefined for the values that only keys.ts handles. */
   keyOf(value: unknown): string | undefined;
-  /** The decoded values of a range as for Host.next(), or the rows to which those of an index point. */
+  /** Decode the rows in a range, whose bounds are as for Host.next(). With `isIndex`, the range has index entries. */
   rows(
     from: string,
     to: string,

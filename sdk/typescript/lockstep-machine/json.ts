@@ -6,7 +6,7 @@
 // This file defines the format, and runs in Node.js. The production engine handles the common values in C.
 import { native } from './host.js';
 
-/** Of arrays and objects. */
+/** How deeply arrays and objects may be nested. */
 export const DEPTH_MAX = 1000;
 
 // The engine has toBase64() and fromBase64(), but Node.js only since version 25.
@@ -61,7 +61,7 @@ function encodeInScript(value: any, name: string, depth: number, depthMax: numbe
   return `{${parts.join(',')}}`;
 }
 
-/** The value for an object that has a tag. */
+/** Convert an object with a tag to its bigint, Date or Uint8Array. */
 export function revive(object: object): unknown {
   const fields = Object.entries(object);
   const [tag, text] = fields.find(([name]) => isTag(name))!;

@@ -15,11 +15,14 @@ const FAULTED = 1002;
 const AFTER_ALL_KEYS = '\uffff';
 const ERRORS = [RangeError, ReferenceError, SyntaxError, TypeError, URIError];
 
+// Captures the name and the message of "TypeError: message at handler (file.ts:12) at file.ts:30".
+const FAULT_DESCRIPTION = /^(?:(\w+): )?(.*?)(?:\s+at (?:\S+ \()?\S+:\d+\)?)*$/s;
+
 export interface Call {
   kind: Kind;
   client: string;
   nowMs: number;
-  /** Stands for the position in the log, from which the random numbers derive. */
+  /** The simulated log position, from which the random numbers derive. */
   position: number;
   texts: string[];
 }
@@ -43,7 +46,7 @@ function openBlockingPipe(path: string): { reader: number; writer: number } {
 
 /** Recreate a handler's exception from its description, so that a test can check its class and its message. */
 function errorOf(description: string): Error {
-  const [, name = 'Error', message] = /^(?:(\w+): )?(.*?)(?:\s+at (?:\S+ \()?\S+:\d+\)?)*$/s.exec(description)!;
+  const [, name = 'Error', message] = FAULT_DESCRIPTION.exec(description)!;
   const Class = ERRORS.find((known) => known.name === name) ?? Error;
   const error = new Class(message);
 
@@ -74,6 +77,12 @@ function perform(host: Host, [operation, first = '', second = '', third = '', fo
     default:
       throw new Error(`this copy of lockstep-machine is too old for the operation ${operation}; update it`);
   }
+}
+
+function encodeUint32(value: number): Buffer {
+  const bytes = Buffer.alloc(4);
+  bytes.writeUInt32LE(value);
+  return bytes;
 }
 
 export class Plugin {
@@ -110,16 +119,17 @@ export class Plugin {
     }
   }
 
-  /** As Served.call(). An exceeded step or memory limit throws too. */
+  /** Like Served.call(), but also throws if the call exceeds its step or memory limit. */
   call(host: Host, { kind, client, nowMs, position, texts }: Call): [code: number, reply: string] {
     if (nowMs < 0) throw new RangeError('log time cannot be before 1970');
     this.#send([kind, client, Math.floor(nowMs), position, ...texts]);
 
     const log: string[] = [];
     let message = this.#receive();
-    for (; message[0] !== 'result'; message = this.#receive()) {
+    while (message[0] !== 'result') {
       if (message[0] === 'log') log.push(message[1]!);
       else this.#send(perform(host, message));
+      message = this.#receive();
     }
 
     // The log ends with a copy of the fault, and only that copy always has a stack trace.
@@ -134,17 +144,19 @@ export class Plugin {
   }
 
   #send(fields: unknown[]): void {
-    const parts = [];
+    const parts = [encodeUint32(fields.length)];
     for (const field of fields) {
       const bytes = Buffer.from(String(field));
-      parts.push(Buffer.from(Uint32Array.of(bytes.length).buffer), bytes);
+      parts.push(encodeUint32(bytes.length), bytes);
     }
-    writeFileSync(this.#writer, Buffer.concat([Buffer.from(Uint32Array.of(fields.length).buffer), ...parts]));
+    writeFileSync(this.#writer, Buffer.concat(parts));
   }
 
   #receive(): string[] {
+    const count = this.#read(4).readUInt32LE();
+
     const fields = [];
-    for (let left = this.#read(4).readUInt32LE(); left > 0; left--) {
+    while (fields.length < count) {
       const length = this.#read(4).readUInt32LE();
       fields.push(this.#read(length).toString());
     }

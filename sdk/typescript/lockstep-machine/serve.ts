@@ -146,7 +146,8 @@ export function serve(exports: Record<string, any>, host: Host): Served {
 
     // This state machine wrote the request, but the answer comes from outside, and needs the checks of parse().
     const sent = parse(answer);
-    handlers.onAnswer(decode(request), handlers.answer ? validate(handlers.answer, sent) : sent, { client, id });
+    const validated = handlers.answer ? validate(handlers.answer, sent) : sent;
+    handlers.onAnswer(decode(request), validated, { client, id });
   }
 
   function failJob(client: string, id: string, name: string, request: string, why: string): void {

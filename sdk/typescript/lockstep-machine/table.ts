@@ -40,7 +40,7 @@ export interface Index {
 const ROW_DEPTH_MAX = DEPTH_MAX / 2;
 
 // The share of a command's steps that encoding and decoding a row may take. An update decodes it three times.
-const ROW_STEPS_MAX = 1 / 3;
+const ROW_STEP_SHARE_MAX = 1 / 3;
 
 const RANGE = new Set(['where', 'orderBy', 'from', 'to', 'reverse', 'after', 'limit']);
 const AFTER_ALL_NUMBERS = keyOf(Infinity);
@@ -109,7 +109,7 @@ export class Table<Row extends { id: Id }> extends Part {
     const stepsBefore = native?.stepsLeft() ?? 0;
     const text = encode(row, ROW_DEPTH_MAX);
     const stored: Row | undefined = decode(text);
-    if (native && stepsBefore - native.stepsLeft() > ROW_STEPS_MAX)
+    if (native && stepsBefore - native.stepsLeft() > ROW_STEP_SHARE_MAX)
       throw new RangeError(`this row of ${this.name} would take too many steps to read; split it into several rows`);
 
     const id = stored?.id;
@@ -197,8 +197,9 @@ export class Table<Row extends { id: Id }> extends Part {
   #declare(index: Index): this {
     for (const other of this.indexes) {
       const [shorter, longer] = [index.suffix, other.suffix].sort();
+      const sharesKeys = `${longer} `.startsWith(`${shorter} `);
       const isRepeated = encode(index.fields) === encode(other.fields);
-      if (!isRepeated && `${longer} `.startsWith(`${shorter} `))
+      if (sharesKeys && !isRepeated)
         throw new TypeError(
           `the indexes ${encode(other.fields)} and ${encode(index.fields)} would share their keys; rename a field`,
         );

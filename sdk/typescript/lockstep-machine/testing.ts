@@ -340,8 +340,9 @@ export class Simulation<Machine extends object> {
       const [code, reply] = this.#run(kind, client, texts);
       if (code !== 0) throw new Refused(code, reply);
       if (kind === 'convert') state.checkPendingWork();
+      if (kind === 'query') return reply;
 
-      const [broken, why] = kind === 'query' ? [0] : this.#run('invariant', client, []);
+      const [broken, why] = this.#run('invariant', client, []);
       if (broken !== 0) throw new Error(`the invariant is broken: ${why}`);
       return reply;
     } catch (error) {
