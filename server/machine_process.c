@@ -234,13 +234,17 @@ static bool machine_process_has_memory(void *context)
     struct process_memory used = process_memory_read(getpid());
     uint64_t data_bytes = used.data_bytes;
 
+    /* The pairs in SSTables count as if they were in memory, because a legitimate command may change all of them. */
+    const struct tree_totals stored = lsm_totals_sum(&page_board()->manifest.state);
+    const uint64_t stored_bytes = stored.bytes + stored.count * LOCKSTEP_STATE_OVERHEAD_BYTES;
+
     /* With overcommit, the probe below would succeed even if the host lacks the memory. Zero means that /proc was
      * unreadable. */
-    if (data_bytes == 0 || used.resident_bytes > system_memory_bytes() / 4) return false;
+    if (data_bytes == 0 || used.resident_bytes + stored_bytes > system_memory_bytes() / 4) return false;
 
     /* Probe with mmap(), because the kernel knows every limit that can make malloc() fail. */
     const uint64_t state_bytes = data_bytes > memory->runner_bytes ? data_bytes - memory->runner_bytes : 0;
-    size_t bytes = SPARE_BYTES + 2 * state_bytes;
+    size_t bytes = SPARE_BYTES + 2 * (state_bytes + stored_bytes);
     void *probe = mmap(NULL, bytes, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
     return probe != MAP_FAILED && munmap(probe, bytes) == 0;
 }
