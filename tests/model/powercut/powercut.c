@@ -164,6 +164,17 @@ static void note_tables(struct storage_tables_status *before)
     *before = now.tables;
 }
 
+enum { COMPACTING_WORLD_EVERY = 16 };
+
+/* The usual moods take too few snapshots for a short run to cut many compactions. */
+static void favour_compactions(void)
+{
+    memset(&exerciser.mood, 0, sizeof exerciser.mood);
+    exerciser.mood.append = exerciser.mood.journal = 1;
+    exerciser.mood.commit = exerciser.mood.log = exerciser.mood.snapshot = 4;
+    exerciser.mood.entry_bytes_max = 300;
+}
+
 /* Run a process until the process is killed or the turns are over. A world's first process is killed during the start,
  * at a different call in each world. */
 static void work(const char *root, uint64_t world, uint64_t process, uint64_t seed, struct promised *promised)
@@ -172,11 +183,14 @@ static void work(const char *root, uint64_t world, uint64_t process, uint64_t se
     random_seed(&dice, seed);
     exerciser.dice = &dice;
     uint64_t turns = random_between(&dice, 5, 300);
+    const bool is_compacting = world % COMPACTING_WORLD_EVERY == 0;
     if (process == 0)
         recorder_kill_after(world % FIRST_START_CALLS);
-    else if (random_chance(&dice, 7, 8))
+    else if (!is_compacting && random_chance(&dice, 7, 8))
         recorder_kill_after(random_below(&dice, random_chance(&dice, 1, 2) ? 60 : 400));
     struct identity_directory *held = open_node(root, seed, promised, true);
+    if (is_compacting) favour_compactions();
+
     struct storage_tables_status tables = {0};
     for (uint64_t i = 0; i < turns && exerciser_goes_on(&exerciser); i++) {
         exerciser_turn(&exerciser);
@@ -503,6 +517,17 @@ static void run_worlds(void)
         run_world(world);
 }
 
+/* A short run ends before the first compacting world. Add some, with sparse cuts that spread over many compactions. */
+static void run_compacting_worlds(void)
+{
+    enum { IMAGES = 100, POINTS_PER_IMAGE = 31 };
+    run.images_wanted = run.images + IMAGES;
+    run.every = POINTS_PER_IMAGE;
+
+    for (uint64_t i = run.world_first; run.images < run.images_wanted && run.failures == 0; i++)
+        run_world(i * COMPACTING_WORLD_EVERY);
+}
+
 static int canary(void)
 {
     static const struct {
@@ -612,13 +637,14 @@ int main(int count, char **words)
     } else {
         printf("first seed %" PRIu64 "\n", run.world_first);
         run_worlds();
+        if (run.replay.count == 0 && run.images >= 250) run_compacting_worlds();
         printf("%" PRIu64 " processes: %" PRIu64 " steps acknowledged, %" PRIu64 " installs, the base moved %" PRIu64
                " times\n%" PRIu64 " images, %" PRIu64 " of them in a recovery; %" PRIu64 " failed\n",
                run.processes, run.acknowledged, run.installs, run.bases_moved, run.images, run.images_in_recovery,
                run.failures);
         printf("%" PRIu64 " memtable flushes, %" PRIu64 " compactions\n", run.flushes, run.compactions);
         bool enough = run.images < 5000 || (run.installs > 0 && run.bases_moved > 0);
-        enough &= run.images < 250 || run.compactions > 0;
+        enough &= run.images < 250 || run.compactions >= 10;
         if (!enough) printf("the processes reached too little to say anything\n");
         status = run.failures != 0 || !enough;
     }
