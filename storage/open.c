@@ -1097,6 +1097,28 @@ static struct storage *storage_allocate(const struct storage_options *options)
     return s;
 }
 
+/* Remove the SSTables that interrupted repairs have left, which could fill the disk. Only the state record tells them
+ * from those in force, so all files stay if it cannot be read. */
+static int receiver_recover_tables(struct storage *s, const struct storage_options *options)
+{
+    /* No record names the SSTable of an earlier round of this repair, but it may still be used. */
+    if (options->replacement != NULL) return storage_tables_recover(s, NULL);
+
+    const struct kv *kv = options->kv;
+    struct kv_map *map = NULL;
+    struct kv_txn *txn = NULL;
+    struct table_state table;
+    char why[256];
+
+    int rc = kv->open(kv->context, options->directory, KV_WRITE, options->map_bytes, TABLES, &map, why, sizeof why);
+    if (rc == 0) rc = kv->begin_read(map, &txn);
+    if (rc == 0) rc = table_state_read(kv, txn, &table);
+    if (txn != NULL) kv->abort(txn);
+    if (map != NULL) kv->close(map);
+
+    return storage_tables_recover(s, rc == 0 ? &table.manifest : NULL);
+}
+
 int storage_receiver_open(const struct storage_options *options, struct storage **ret)
 {
     struct storage *s = storage_allocate(options);
@@ -1104,7 +1126,7 @@ int storage_receiver_open(const struct storage_options *options, struct storage 
 
     s->install.bytes = malloc(SNAPSHOT_INSTALL_BYTES_MAX);
     int rc = s->install.bytes != NULL ? storage_incoming_recover(s) : LOCKSTEP_ENOMEM;
-    if (rc == 0) rc = storage_tables_recover(s, NULL);
+    if (rc == 0) rc = receiver_recover_tables(s, options);
     if (rc != 0) {
         storage_close(s);
         return rc;

@@ -292,13 +292,16 @@ int backup_fetch_whole(struct backup_fetch *f, const struct backup_head *head, c
 int backup_fetch_create(struct backup_fetch *f, bool is_stale, const struct backup_target *target,
                         struct backup_summary *ret)
 {
-    struct backup_head head;
+    struct backup_head head = {0};
     int rc = LOCKSTEP_EGONE;
 
     /* A stream cannot be rewound, and so gets only one attempt. */
     int attempts = target->stream != NULL ? 1 : CREATE_ATTEMPTS_MAX;
     for (int attempt = 0; rc == LOCKSTEP_EGONE && attempt < attempts; attempt++) {
-        rc = backup_fetch_newest(f, is_stale);
+        /* With SSTables, a member that lacks space discards its log at every flush. Its next snapshot covers the first
+         * attempt's index, so keep that, and need no log. A stale index holds only for the member that gave it. */
+        const bool keeps_index = head.has_pairs && !is_stale;
+        rc = keeps_index ? 0 : backup_fetch_newest(f, is_stale);
         if (rc == 0) rc = backup_fetch_head(f, 0, &head);
         if (rc != 0) return rc;
 

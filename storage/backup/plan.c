@@ -128,12 +128,28 @@ static int plan_on_entry(void *context, const uint8_t *entry, const struct entry
     return rc;
 }
 
+static bool plan_shows_progress(const struct plan_reading *r)
+{
+    return r->plan->progress != NULL && !r->sink.skips_pairs;
+}
+
+/* Report how far the history has come since `from`, in the unit in which its end is given. */
+static void plan_report_logs(const struct backup_plan *plan, const struct entry_base *from)
+{
+    const struct entry_base *now = &plan->summary.base;
+    if (plan->end.index != UINT64_MAX)
+        plan->progress("log", now->index - from->index, plan->end.index - from->index);
+    else
+        plan->progress("log", now->next_position - from->next_position, plan->end.position + 1 - from->next_position);
+}
+
 /* Continue the history from the log files, up to the planned end. Returns EGONE if the log has a gap before then. */
 static int plan_give_logs(struct plan_reading *r)
 {
     struct backup_plan *plan = r->plan;
     struct archive *a = &plan->archive;
     const struct entry_base *base = &plan->summary.base;
+    const struct entry_base from = *base;
 
     while (!plan_has_ended(plan)) {
         const struct archive_log *log = archive_log_find(a, base->index + 1);
@@ -158,6 +174,8 @@ static int plan_give_logs(struct plan_reading *r)
             rc = plan_on_entry(r, entry, &header);
         }
         if (rc != 0) return rc;
+
+        if (plan_shows_progress(r)) plan_report_logs(plan, &from);
     }
     return 0;
 }
@@ -242,7 +260,7 @@ static int plan_give_all(struct plan_reading *r)
 {
     struct backup_plan *plan = r->plan;
     struct backup_summary *summary = &plan->summary;
-    const bool shows_progress = plan->progress != NULL && !r->sink.skips_pairs;
+    const bool shows_progress = plan_shows_progress(r);
     const struct backup_sink filter = {.context = r,
                                        .head = plan_on_head,
                                        .chunk = plan_on_chunk,

@@ -21,7 +21,7 @@ struct backup_plan {
     struct archive archive;   /* of a file: its one base and its changes */
     struct archive_path base; /* the file with the snapshot */
     bool is_folder;
-    backup_progress_fn *progress;               /* of reading the base; may be NULL */
+    backup_progress_fn *progress;               /* of reading the base and the log; may be NULL */
     char avoided[STORAGE_PATH_BYTES_MAX + 512]; /* why a newer base is not used; "" = there is no such reason */
     char doubts[1024];    /* warnings, as lines of "problem; advice", where the result may differ from the request */
     struct log_point end; /* the last entry and the last command; UINT64_MAX = no limit */

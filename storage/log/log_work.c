@@ -226,7 +226,15 @@ static uint64_t compaction_reserve_bytes(const struct storage *s)
     storage_tables_status_read(s, &tables);
 
     const uint64_t output_bytes = sstable_estimate_bytes(lsm_totals_sum(&s->table.manifest.state));
-    return output_bytes - MIN(tables.disk_bytes - tables.bytes, output_bytes);
+    const uint64_t needed_bytes = output_bytes - MIN(tables.disk_bytes - tables.bytes, output_bytes);
+
+    /* If the compaction cannot fit anyway, its reserve would only make every transfer lose its log. The log then leaves
+     * as much as its own size, for flushes. */
+    const bool has_reader = s->retain_bytes != 0 && s->retain_index < s->table.snapshot.base.index;
+    if (has_reader && storage_free_bytes(s) < needed_bytes && !storage_compacts_fully(s))
+        return MIN(needed_bytes, s->kv->file_bytes(s->map));
+
+    return needed_bytes;
 }
 
 /* The free space that the log leaves to the state (J11). */

@@ -35,6 +35,17 @@ bool storage_compaction_apply(const struct table_compaction *c, struct manifest 
     return true;
 }
 
+bool storage_compacts_fully(const struct storage *s)
+{
+    pthread_mutex_t *lock = (pthread_mutex_t *)(uintptr_t)&s->newest_lock;
+
+    pthread_mutex_lock(lock);
+    const bool limits_flushes = s->tables.flushed_bytes_max != 0;
+    pthread_mutex_unlock(lock);
+
+    return limits_flushes;
+}
+
 /* End the last compaction of the stack. Its output is deleted unless it has come into force. */
 static void compaction_pop(struct storage *s)
 {
@@ -179,8 +190,7 @@ static bool compactions_step(struct storage *s, uint64_t now_ns)
     const struct table_compaction *last = t->compaction_count > 0 ? &t->compactions[t->compaction_count - 1] : NULL;
     if (now_ns >= t->retry_ns) t->output_bytes_max = UINT64_MAX;
 
-    uint64_t free_bytes, size_bytes;
-    if (s->disk->space(s->disk->context, s->directory, &free_bytes, &size_bytes) != 0) free_bytes = UINT64_MAX;
+    const uint64_t free_bytes = storage_free_bytes(s);
 
     pthread_mutex_lock(&s->newest_lock);
     const bool awaits_log = t->finished != NULL;

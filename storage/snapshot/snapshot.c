@@ -853,6 +853,7 @@ int storage_receive(struct storage *s, const struct storage_snapshot *snapshot, 
         return storage_receive_drop(s) != 0 ? LOCKSTEP_EIO : LOCKSTEP_ECORRUPT;
 
     (void)run_command(s);
+    while (storage_tables_delete_step(s)) continue;
     if (storage_failed(s, NULL) != 0) return LOCKSTEP_EIO;
     if (s->incoming_shown.discarded != discarded) return LOCKSTEP_ECORRUPT;
     return atomic_load_explicit(&s->install_full, memory_order_relaxed) ? LOCKSTEP_ENOSPC : 0;

@@ -8,6 +8,7 @@
 
 #include "base/assert.h"
 #include "lockstep/errors.h"
+#include "storage/lsm/batch.h"
 #include "storage/state.h"
 
 int storage_file_error(struct storage *s, int rc)
@@ -19,6 +20,12 @@ int storage_file_error(struct storage *s, int rc)
         "a snapshot file could not be written, flushed, renamed or removed: replace the disk, then start again");
     s->wake(s->wake_context, STORAGE_LOOP);
     return LOCKSTEP_EIO;
+}
+
+uint64_t storage_free_bytes(const struct storage *s)
+{
+    uint64_t free_bytes, size_bytes;
+    return s->disk->space(s->disk->context, s->directory, &free_bytes, &size_bytes) == 0 ? free_bytes : UINT64_MAX;
 }
 
 /* --- files --- */
@@ -95,17 +102,20 @@ bool storage_tables_delete_step(struct storage *s)
 {
     struct storage_tables *t = &s->tables;
     uint64_t id = 0;
+    struct lsm_import *abandoned = NULL;
 
     pthread_mutex_lock(&s->newest_lock);
     for (size_t i = 0; i < t->file_count && id == 0; i++) {
         if (t->files[i].references > 0) continue;
         id = t->files[i].info.id;
+        abandoned = t->files[i].abandoned;
     }
     pthread_mutex_unlock(&s->newest_lock);
 
     /* After a failed transaction, the state record on the disk may name either manifest. */
     if (id == 0 || s->failed != 0) return false;
 
+    lsm_import_close(abandoned);
     (void)storage_file_error(s, sstable_remove(s->disk, t->directory, id));
 
     /* Deleting takes a while, and the disk budget counts the file until then. */
@@ -283,5 +293,6 @@ void storage_tables_close(struct storage *s)
     sstable_writer_close(t->flush.writer);
     sstable_close(t->check.table);
     s->disk->close(t->ahead.file);
+    for (size_t i = 0; i < t->file_count; i++) lsm_import_close(t->files[i].abandoned);
     free(t->files);
 }

@@ -12,6 +12,7 @@ struct table_file {
     struct sstable_info info; /* only the id until the file is part of a manifest */
     uint32_t references;      /* 0 = the file is about to be deleted */
     enum table_health health;
+    struct lsm_import *abandoned; /* an unfinished import, which deletes the file when it is closed; or NULL */
 };
 
 /* A compaction of the tables of `inputs`, which is pinned. Its `state` is that of the manifest that they came from. */
@@ -84,6 +85,9 @@ struct table_file *storage_table_find(const struct storage *storage, uint64_t id
 void storage_table_set_health(struct storage *storage, uint64_t id, enum table_health health);
 void storage_tables_status_read(const struct storage *storage, struct storage_tables_status *ret);
 
+/* The free space of the disk; UINT64_MAX = unknown. */
+uint64_t storage_free_bytes(const struct storage *storage);
+
 /* Delete one file that has no reference. false = there is none. */
 bool storage_tables_delete_step(struct storage *storage);
 
@@ -102,6 +106,9 @@ void storage_flush_end(struct storage *storage);
 
 /* Replace the inputs of a finished compaction by its output. false = the manifest no longer has them. */
 bool storage_compaction_apply(const struct table_compaction *compaction, struct manifest *manifest);
+
+/* Whether a full compaction is under way. Any thread. */
+bool storage_compacts_fully(const struct storage *storage);
 
 /* scans.c: each returns false if it has nothing to do. */
 bool storage_tables_check_step(struct storage *storage);

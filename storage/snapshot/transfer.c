@@ -26,6 +26,7 @@ struct transfer_frame {
 
 struct storage_export {
     struct storage *storage;
+    struct manifest manifest;
     struct lsm_export *batches; /* NULL = the last batch has been made */
     struct buffer cursor;       /* of the next batch */
     struct buffer pending;      /* the stream from `end` on, as far as it is made */
@@ -34,10 +35,34 @@ struct storage_export {
     uint8_t window[]; /* circular; the bytes before `end`, for requests that are repeated */
 };
 
-/* Pass on an error of the SSTables. */
-static int export_failed(struct storage *s, int rc)
+bool storage_needs_pinned_space(struct storage *s)
 {
-    if (rc != LOCKSTEP_ENOMEM) storage_tables_suspect(s, 0);
+    struct storage_tables_status tables;
+    storage_tables_status_read(s, &tables);
+    if (s->snapshot_failed) return true;
+    if (tables.count == 0) return s->log_stalled;
+
+    const uint64_t replaced_bytes = tables.disk_bytes - tables.bytes;
+    if (!tables.compaction_full || replaced_bytes == 0) return false;
+    if (tables.count == MANIFEST_TABLES_MAX) return true; /* flushes wait for any compaction (DK9) */
+
+    pthread_mutex_lock(&s->newest_lock);
+    const uint64_t output_bytes = sstable_estimate_bytes(lsm_totals_sum(&s->tables.newest.state));
+    pthread_mutex_unlock(&s->newest_lock);
+
+    /* A full compaction that could fit must not wait, or flushes would take its space for good (J11). */
+    const uint64_t free_bytes = storage_free_bytes(s);
+    return free_bytes < output_bytes && output_bytes <= free_bytes + replaced_bytes;
+}
+
+int storage_export_failed(struct storage *s, const struct manifest *manifest, int rc)
+{
+    /* With wrong weights, all checksums are right, so the files would pass a check. */
+    if (rc == LOCKSTEP_EMACHINE)
+        for (size_t i = 0; i < manifest->count; i++) storage_table_set_health(s, manifest->tables[i].id, TABLE_CORRUPT);
+    else if (rc != LOCKSTEP_ENOMEM)
+        storage_tables_suspect(s, 0);
+
     return rc;
 }
 
@@ -61,7 +86,7 @@ int storage_export_open(struct storage *s, const struct manifest *manifest, stru
     struct storage_export *export = malloc(sizeof *export + window_bytes);
     if (export == NULL) return LOCKSTEP_ENOMEM;
 
-    *export = (struct storage_export){.storage = s, .window_bytes = window_bytes};
+    *export = (struct storage_export){.storage = s, .manifest = *manifest, .window_bytes = window_bytes};
     buffer_open(&export->cursor, LSM_CURSOR_BYTES_MAX);
     buffer_open(&export->pending, sizeof(struct transfer_frame) + LSM_BATCH_BYTES_MAX);
 
@@ -70,7 +95,7 @@ int storage_export_open(struct storage *s, const struct manifest *manifest, stru
     if (rc == 0) rc = export_frame_add(export, (struct lockstep_bytes){&manifest->state, sizeof manifest->state}, 0);
     if (rc != 0) {
         storage_export_close(export);
-        return export_failed(s, rc);
+        return storage_export_failed(s, manifest, rc);
     }
 
     *ret = export;
@@ -111,7 +136,7 @@ static int export_advance(struct storage_export *export, uint64_t end)
 {
     while (export->end < MIN(end, storage_export_bytes(export))) {
         int rc = buffer_count(&export->pending) == 0 ? export_batch_add(export) : 0;
-        if (rc != 0) return export_failed(export->storage, rc);
+        if (rc != 0) return storage_export_failed(export->storage, &export->manifest, rc);
 
         const size_t at = export->end % export->window_bytes;
         const size_t count = MIN(MIN(end - export->end, export->window_bytes - at), buffer_count(&export->pending));
@@ -161,9 +186,7 @@ static int import_table_begin(struct storage *s, struct lockstep_bytes totals)
     in->progress.total_bytes = lsm_totals_sum(&in->totals).bytes;
 
     /* Do not fill the disk for a transfer that cannot succeed. */
-    uint64_t free_bytes = UINT64_MAX, size_bytes;
-    (void)s->disk->space(s->disk->context, s->directory, &free_bytes, &size_bytes);
-    if (free_bytes < in->progress.total_bytes) return LOCKSTEP_ENOSPC;
+    if (storage_free_bytes(s) < in->progress.total_bytes) return LOCKSTEP_ENOSPC;
 
     struct sstable_target target;
     int rc = storage_table_new(s, &target);
@@ -229,6 +252,14 @@ void storage_import_close(struct storage *s)
 
 void storage_import_reset(struct storage *s)
 {
+    /* Closing an unfinished import deletes its file, which takes too long for the log thread. */
+    if (s->pairs.table_id != 0) {
+        pthread_mutex_lock(&s->newest_lock);
+        storage_table_find(s, s->pairs.table_id)->abandoned = s->pairs.import;
+        pthread_mutex_unlock(&s->newest_lock);
+        s->pairs.import = NULL;
+    }
+
     storage_import_close(s);
     storage_table_release(s, s->pairs.table_id);
     s->pairs = (struct incoming_pairs){0};

@@ -16,6 +16,13 @@
 enum { TRANSFER_WINDOW_CHUNKS = 128 };
 #define TRANSFER_SIZE_UNKNOWN UINT64_MAX
 
+/* Whether the pins of replaced snapshots must end to free disk space. A pin shares most SSTables with the manifest in
+ * force, so a lack of space alone is no reason. Any thread. */
+bool storage_needs_pinned_space(struct storage *storage);
+
+/* Report that the pairs of this manifest could not be read, so that its files are checked or replaced. Returns rc. */
+int storage_export_failed(struct storage *storage, const struct manifest *manifest, int rc);
+
 struct storage_export;
 
 /* Allocates a window, and opens the files of the pinned manifest. ENOMEM; any other error means that an SSTable cannot

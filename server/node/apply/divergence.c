@@ -167,9 +167,14 @@ int node_evidence_open(struct apply *apply, raft_index index, struct disk_file *
     struct node_divergence *d = apply->divergence;
     const struct disk *disk = apply->options.disk;
     struct disk_file *file = NULL;
-    char folder[4096 + 64], line[48];
+    char folder[4096 + 64], line[160];
     snprintf(folder, sizeof folder, "%s/divergence-%" PRIu64, apply->options.data_directory, d->evidence_index);
-    snprintf(line, sizeof line, "state: index=%" PRIu64 "\n", index);
+
+    /* A copy of the SSTables would delay the repair, and take the disk space that it needs. */
+    struct storage_status status;
+    storage_status_read(apply->storage, &status);
+    const char *note = "note: the file 'state' has only the memtable and the totals of the map, not its SSTables\n";
+    snprintf(line, sizeof line, "state: index=%" PRIu64 "\n%s", index, status.tables.count != 0 ? note : "");
 
     evidence_delete_old(disk, apply->options.data_directory);
     const struct iovec parts[] = {{d->hashes, strlen(d->hashes)}, {line, strlen(line)}};

@@ -15,6 +15,7 @@
 #include <sys/param.h>
 
 #include "server/node/replication/replication.h"
+#include "storage/snapshot/transfer.h"
 
 enum {
     PINS_MAX = 4,         /* each pin can keep a replaced snapshot on the disk */
@@ -39,18 +40,14 @@ struct retention_follower {
 
 struct node_retention {
     struct retention_pin pins[PINS_MAX];
-    _Atomic raft_index pinned;  /* the entry of the oldest pinned snapshot; UINT64_MAX = none */
+    _Atomic raft_index pinned;  /* the entry of the oldest pinned snapshot that has its log; UINT64_MAX = none */
+    _Atomic bool has_pins;      /* as of the last pins_review() */
     _Atomic uint32_t installed; /* the readers that have installed their snapshot since the last pins_review() */
 
     struct retention_follower followers[RAFT_MEMBERS_MAX];
     raft_index pinned_seen;
     uint64_t due_ns;
 };
-
-static bool retention_lacks_space(const struct storage_status *status)
-{
-    return status->log_stalled || status->snapshot_failed || status->tables.compaction_full;
-}
 
 /* --- pins: thread control --------------------------------------------------------------------------------------- */
 
@@ -63,19 +60,28 @@ static void pins_review(struct replication *replication)
 
     uint32_t installed = atomic_exchange(&retention->installed, 0);
     raft_index oldest = UINT64_MAX;
+    bool has_pins = false;
     for (struct retention_pin *at = retention->pins; at < retention->pins + PINS_MAX; at++) {
         if (at->pin.file == NULL) continue;
 
         at->readers &= ~installed;
         raft_index index = at->pin.is.base.index;
+
+        /* A transfer is useless without the log after its snapshot. A backup can end at the snapshot, and must do so
+         * if every flush discards the log for lack of space. */
+        bool has_log = index >= status.base;
+        if (!has_log) at->readers &= at->pin.manifest.count != 0 ? 1u << PIN_READER_BACKUP : 0;
+
         bool is_stalled = node_clock_ns(replication) - at->progress_ns >= STALLED_NS;
-        bool costs_space = index != status.snapshot && retention_lacks_space(&status);
+        bool costs_space = index != status.snapshot && storage_needs_pinned_space(replication->storage);
         bool may_be_wrong = at->installs != status.installs; /* D3: another member's state has replaced ours */
-        if (at->readers == 0 || is_stalled || costs_space || may_be_wrong || index < status.base)
+        if (at->readers == 0 || is_stalled || costs_space || may_be_wrong)
             storage_pin_close(&at->pin);
-        else
+        else if (has_log)
             oldest = MIN(oldest, index);
+        has_pins |= at->pin.file != NULL;
     }
+    retention->has_pins = has_pins;
     retention->pinned = oldest;
 }
 
@@ -222,7 +228,7 @@ static raft_index retention_members_applied(struct replication *replication, raf
 static uint64_t retention_budget_bytes(const struct replication *replication, const struct storage_status *status,
                                        uint64_t interval_bytes)
 {
-    if (retention_lacks_space(status)) return 0;
+    if (status->log_stalled || status->snapshot_failed) return 0;
 
     /* A log that is larger than the state takes longer to send than the state (DK11). */
     interval_bytes = MAX(interval_bytes, status->tables.state_bytes / BUDGET_INTERVALS);
@@ -250,7 +256,7 @@ void node_retention_step(struct replication *replication, uint64_t interval_byte
     storage_retain(replication->storage, MIN(pinned, match),
                    retention_budget_bytes(replication, &status, interval_bytes));
 
-    if (pinned != UINT64_MAX) node_wake(replication, NODE_CONTROL); /* for pins_review() */
+    if (pinned != UINT64_MAX || retention->has_pins) node_wake(replication, NODE_CONTROL); /* for pins_review() */
 }
 
 static int retention_open(struct replication *replication)

@@ -14,6 +14,7 @@
 
 #include "base/text.h"
 #include "server/node/requests/requests.h"
+#include "storage/snapshot/transfer.h"
 
 enum {
     BACKUP_JOBS_MAX = 32,
@@ -232,7 +233,7 @@ static int backup_read_pairs(struct requests *requests, struct backup_job *job, 
     lsm_export_close(export);
     if (rc == 0 || rc == LOCKSTEP_EINVAL || rc == LOCKSTEP_ENOMEM) return rc;
 
-    storage_tables_suspect(requests->storage, 0);
+    (void)storage_export_failed(requests->storage, &pin->manifest, rc);
     return LOCKSTEP_EGONE;
 }
 

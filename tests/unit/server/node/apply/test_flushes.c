@@ -228,14 +228,79 @@ static int note_reserve(struct kv_map *map, uint64_t bytes, uint64_t left_bytes)
     return 0;
 }
 
+enum { SMALL_LOG_BYTES = 100 };
+
+static uint64_t small_log_bytes(struct kv_map *map)
+{
+    (void)map;
+    return SMALL_LOG_BYTES;
+}
+
 /* The free space that the log would leave if it grew now. */
 static uint64_t reserve_of(struct storage *storage)
 {
     const struct kv *kv = storage->kv;
-    storage->kv = &(struct kv){.grow = note_reserve};
+    storage->kv = &(struct kv){.grow = note_reserve, .file_bytes = small_log_bytes};
     (void)storage_grow(storage, 1);
     storage->kv = kv;
     return reserved_bytes;
+}
+
+TEST(a_log_with_a_reader_reserves_no_space_for_a_compaction_that_cannot_fit) /* J11 */
+{
+    begin_on_disk(1);
+    struct storage *storage = cluster_node(cluster, 0)->storage;
+    const uint64_t whole_bytes = reserve_of(storage);
+
+    cluster_files_full(cluster, 0, true);
+    ck_assert_uint_eq(reserve_of(storage), whole_bytes);
+
+    storage_retain(storage, storage->table.base.index, 1 << 20);
+    ck_assert_uint_eq(reserve_of(storage), storage->table.snapshot.bytes + SMALL_LOG_BYTES);
+
+    cluster_files_full(cluster, 0, false);
+    ck_assert_uint_eq(reserve_of(storage), whole_bytes);
+}
+
+TEST(a_pin_ends_if_a_compaction_would_fit_into_its_space) /* J11 */
+{
+    begin_on_disk(1);
+    struct replication *replication = &cluster_node(cluster, 0)->replication;
+    struct storage *storage = cluster_node(cluster, 0)->storage;
+    const struct storage_pin *pin;
+    ck_assert_int_eq(node_pin_newest(replication, PIN_READER_BACKUP, &pin), 0);
+    write_some(3 * CLUSTER_PAIRS);
+
+    /* Make a full compaction due, on a full disk on which the pin has a large replaced file. */
+    ck_assert_ptr_nonnull(pin->file);
+    ck_assert_uint_ne(pin->manifest.tables[0].id, manifest_of(0)->tables[0].id);
+    storage_table_find(storage, pin->manifest.tables[0].id)->info.file_bytes = 1 << 20;
+    manifest_of(0)->oldest_ns = 0;
+    storage->keep_ns = 60 * MINUTE;
+    cluster_files_full(cluster, 0, true);
+
+    run_until(pin->file == NULL, 5 * SECOND);
+    ck_assert(!status_of(cluster, 0).storage.snapshot_failed);
+    cluster_files_full(cluster, 0, false);
+}
+
+TEST(the_evidence_of_a_divergence_says_that_it_lacks_the_sstables) /* D2 */
+{
+    static const char note[] = "only the memtable";
+    char name[64];
+    uint64_t bytes;
+    begin_on_disk(3);
+    cluster_run(cluster, 3 * SECOND);
+    snprintf(name, sizeof name, "divergence-%" PRIu64 "/hashes.txt", status_of(cluster, leader).raft.last_index + 1);
+
+    cluster_machine_skew(cluster, follower, 1);
+    propose_to(0);
+    cluster_run(cluster, 4 * SECOND);
+
+    const uint8_t *text = cluster_file(cluster, follower, name, &bytes);
+    ck_assert_ptr_nonnull(text);
+    ck_assert_ptr_nonnull(memmem(text, bytes, note, strlen(note)));
+    expect_healthy(CLUSTER_V1);
 }
 
 TEST(the_log_reserves_no_space_for_what_a_compaction_has_already_written) /* J11 */

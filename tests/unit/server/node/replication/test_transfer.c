@@ -4,6 +4,9 @@
 #include <stdio.h>
 
 #include "server/node/layers.h"
+#include "storage/snapshot/transfer.h"
+#include "storage/state.h"
+#include "tests/support/cluster_internal.h"
 #include "tests/unit/server/node/nodes.h"
 
 enum { ROUND_TRIP_MS = 100, SHORT_ABSENCE = 100, LONG_ABSENCE = 900 /* commands */ };
@@ -73,6 +76,22 @@ static void run_until_status_says(const char *words)
     ck_abort_msg("the status never says '%s'", words);
 }
 
+static void count_table(void *context, const char *name)
+{
+    uint64_t id;
+    *(unsigned *)context += sstable_name_id(name, &id);
+}
+
+static unsigned table_files_of(unsigned i)
+{
+    const struct node_options *options = &cluster_node(cluster, i)->apply.options;
+    char directory[256];
+    unsigned count = 0;
+    snprintf(directory, sizeof directory, "%.200s/" MANIFEST_DIRECTORY, options->data_directory);
+    ck_assert_int_eq(options->disk->list(options->disk->context, directory, count_table, &count), 0);
+    return count;
+}
+
 /* Also checks that the new state survives a power cut, and that no member keeps a file that it does not need. */
 static void expect_caught_up(uint64_t installs)
 {
@@ -113,6 +132,59 @@ TEST(the_donor_flushes_and_compacts_while_a_member_receives_its_pairs) /* DK10 *
 
     expect_caught_up(1);
     ck_assert_uint_eq(node_fetch_progress(&cluster_node(cluster, leader)->replication, far)->index, pinned);
+}
+
+static int report_little_space(void *context, const char *path, uint64_t *ret_free_bytes, uint64_t *ret_size_bytes)
+{
+    (void)context, (void)path;
+    *ret_free_bytes = 1;
+    *ret_size_bytes = UINT64_C(1) << 30;
+    return 0;
+}
+
+TEST(a_donor_without_space_for_a_compaction_keeps_its_pin_and_its_log) /* DK10 */
+{
+    miss_commands(LONG_ABSENCE);
+    return_over_a_link(100000);
+    run_until_midway();
+    const raft_index pinned = status_of(cluster, leader).storage.snapshot;
+
+    static struct disk tight;
+    struct storage *storage = cluster_node(cluster, leader)->storage;
+    tight = *storage->disk;
+    tight.space = report_little_space;
+    storage->disk = &tight;
+
+    cluster_pause(cluster, far, true);
+    for (int i = 0; i < 12; i++) {
+        propose_many(cluster, leader, 5, 5);
+        (void)node_snapshot_want(&cluster_node(cluster, leader)->apply);
+        cluster_run(cluster, 100 * CLUSTER_MS);
+    }
+    ck_assert(status_of(cluster, leader).storage.tables.compaction_full);
+    cluster_pause(cluster, far, false);
+
+    expect_caught_up(1);
+    ck_assert_uint_eq(node_fetch_progress(&cluster_node(cluster, leader)->replication, far)->index, pinned);
+}
+
+TEST(the_log_thread_leaves_an_abandoned_sstable_to_the_background)
+{
+    miss_commands(LONG_ABSENCE);
+    return_over_a_link(100000);
+    run_until_midway();
+    const unsigned files = table_files_of(far);
+
+    sim_host_block(&cluster->members[far].host, NODE_SNAPSHOTS, 20 * SECOND);
+    cluster_crash(cluster, leader);
+    run_until_status_says("its sender was lost");
+    cluster_run(cluster, 5 * SECOND);
+    ck_assert_uint_eq(table_files_of(far), files + 1);
+
+    ck_assert(cluster_start(cluster, leader));
+    cluster_run(cluster, 20 * SECOND);
+    ck_assert_uint_eq(table_files_of(far), status_of(cluster, far).storage.tables.count);
+    expect_caught_up(1);
 }
 
 enum { RECEIVER_CRASHES, DONOR_CRASHES, LINK_BREAKS, LOG_OUTGROWS, PIN_EXPIRES, DISK_FILLS, BYTES_FLIP, SETBACKS };
@@ -194,8 +266,30 @@ TEST(a_donor_with_a_corrupt_sstable_gives_no_state_and_is_repaired_itself)
     expect_caught_up(1);
 }
 
-/* _i: 0 = no other fault; otherwise node _i - 1 is killed during the transfer */
-TEST_LOOP(a_corrupt_snapshot_is_replaced_together_with_its_pairs_at_a_start, 0, 4) /* J7 */
+TEST(a_donor_whose_sstables_have_wrong_weights_is_repaired_itself) /* DK7 */
+{
+    miss_commands(LONG_ABSENCE);
+
+    /* Name the oldest table twice. All checksums are right, but each key is added although it exists. */
+    struct storage *storage = cluster_node(cluster, leader)->storage;
+    struct manifest wrong = storage->tables.newest;
+    wrong.count = 2;
+    wrong.tables[1] = wrong.tables[0];
+
+    struct storage_export *export;
+    uint8_t bytes[4096];
+    size_t count;
+    ck_assert_int_eq(storage_export_open(storage, &wrong, &export), 0);
+    ck_assert_int_eq(storage_export_read(export, 0, bytes, sizeof bytes, &count), LOCKSTEP_EMACHINE);
+    storage_export_close(export);
+
+    ck_assert(cluster_start(cluster, far));
+    cluster_run(cluster, 20 * SECOND);
+    ck_assert_uint_eq(status_of(cluster, leader).storage.installs, 1);
+    expect_caught_up(1);
+}
+
+static void return_with_a_corrupt_snapshot(void)
 {
     char name[SNAPSHOT_NAME_BYTES];
     uint64_t count;
@@ -206,6 +300,31 @@ TEST_LOOP(a_corrupt_snapshot_is_replaced_together_with_its_pairs_at_a_start, 0, 
 
     return_over_a_link(100000);
     ck_assert(!status_of(cluster, far).operational);
+}
+
+TEST(kills_during_a_repair_leave_no_partial_sstables) /* J7 */
+{
+    const unsigned in_force = table_files_of(far);
+    return_with_a_corrupt_snapshot();
+
+    for (int kills = 0; kills < 3; kills++) {
+        run_until_status_says("has sent the state");
+        ck_assert_uint_eq(table_files_of(far), in_force);
+
+        for (unsigned ms = 0; ms < 20000 && table_files_of(far) == in_force; ms++) cluster_run(cluster, CLUSTER_MS);
+        ck_assert_uint_eq(table_files_of(far), in_force + 1);
+        cluster_kill(cluster, far);
+        ck_assert(cluster_start(cluster, far));
+    }
+
+    cluster_run(cluster, 15 * SECOND);
+    expect_caught_up(0);
+}
+
+/* _i: 0 = no other fault; otherwise node _i - 1 is killed during the transfer */
+TEST_LOOP(a_corrupt_snapshot_is_replaced_together_with_its_pairs_at_a_start, 0, 4) /* J7 */
+{
+    return_with_a_corrupt_snapshot();
     if (_i > 0) {
         run_until_status_says("has sent the state");
         const unsigned victim = (unsigned)_i - 1;

@@ -345,6 +345,70 @@ TEST(a_member_flushes_and_compacts_while_a_backup_reads_its_older_pairs)
     expect_restored_on_disk("f/one", last);
 }
 
+/* Each attempt begins with entries after the snapshot, and loses them while it reads the pairs. */
+static void lose_log_during_backup(const struct backup_request *request, bool for_bases)
+{
+    (void)for_bases;
+    events[FOLLOW_BEGINS] += request->part == BACKUP_HEAD;
+    if (request->part != BACKUP_PAIRS) return;
+
+    for (unsigned i = 0; i < node_count; i++) cluster_log_full(cluster, i, true);
+    write_pairs(100);
+    cluster_run(cluster, 3 * SECOND);
+    ck_assert_uint_gt(status_of(cluster, 0).storage.base, request->index);
+
+    for (unsigned i = 0; i < node_count; i++) cluster_log_full(cluster, i, false);
+    write_pairs(5);
+    cluster_run(cluster, 3 * SECOND);
+    ck_assert_int_eq(outcome_of(propose_to(0)).state, PROPOSAL_APPLIED);
+}
+
+TEST(a_backup_completes_under_writes_although_no_member_has_space_for_its_log) /* DK10 */
+{
+    begin_on_disk();
+    const log_position last = last_position();
+
+    before_request = lose_log_during_backup;
+    expect_ok(create("f/one", false));
+    ck_assert_uint_le(events[FOLLOW_BEGINS], 2);
+
+    expect_ok(plan_for("f/one", the_end));
+    ck_assert_uint_gt(plan.summary.base.next_position, last);
+    expect_restored_on_disk("f/one", plan.summary.base.next_position - 1);
+}
+
+static struct {
+    uint64_t reports, done, total;
+} log_progress;
+
+static void note_log_progress(const char *stage, uint64_t done, uint64_t total)
+{
+    if (stage == NULL || strcmp(stage, "log") != 0) return;
+
+    log_progress.reports++;
+    log_progress.done = done;
+    log_progress.total = total;
+}
+
+/* _i: 0 = to the end; 1 = to a position */
+TEST_LOOP(progress_covers_the_log_files_of_a_continuous_backup, 0, 2)
+{
+    begin();
+    for (int round = 0; round < 3; round++) {
+        write_pairs(5);
+        expect_ok(follow_round());
+    }
+    expect_ok(plan_for("b", _i == 0 ? the_end : position(last_position() - 1)));
+
+    log_progress.reports = 0;
+    plan.progress = note_log_progress;
+    expect_ok(backup_plan_read(&plan, &(struct backup_sink){0}, why, sizeof why));
+
+    ck_assert_uint_gt(log_progress.reports, 1);
+    ck_assert_uint_gt(log_progress.total, 0);
+    ck_assert_uint_eq(log_progress.done, log_progress.total);
+}
+
 TEST(a_continuous_backup_spans_many_flushes_and_counts_the_pairs_of_its_base) /* DK12 */
 {
     begin_on_disk();
