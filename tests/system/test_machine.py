@@ -886,7 +886,8 @@ class OtherComputers(BankCase):
             return self.wait(lambda: re.search(pattern, (leader.data / "audit.log").read_text()))
 
         audited(
-            f'"name":"ci".*STORE.*{sha256(self.second)}.*"total_bytes":{self.second.stat().st_size},"dry_run":false,"of_shard":false}}'
+            f'"name":"ci".*STORE.*{sha256(self.second)}.*"total_bytes":{self.second.stat().st_size},'
+            '"dry_run":false,"of_shard":false,"force":false}'
         )
         self.lockstep(
             "machine", "upgrade", self.first, *operator.flags(), prefix=leader.prefix, to=leader.client_endpoint
