@@ -41,6 +41,7 @@ class Writers:
         self.cluster = cluster
         self.key_count = state_bytes // VALUE_BYTES
         self.acknowledged = {}  # the number of the newest write, by key
+        self.unanswered = {}  # likewise, of writes that may or may not have been applied
         self.counts = [0] * self.THREADS
         self.pause_seconds = 0
         self.rejection = None
@@ -52,10 +53,19 @@ class Writers:
             thread.start()
         return self
 
-    def __exit__(self, *_):
+    def __exit__(self, failure, *_):
         self.stops.set()
         for thread in self.threads:
             thread.join()
+
+        if failure is None:
+            self._repeat_unanswered()
+
+    def _repeat_unanswered(self):
+        for key, number in self.unanswered.items():
+            response = self.cluster.leader().write(b"put %s %s" % (key, value_of(key, number)))
+            assert response.code == 0, response.reply
+            self.acknowledged[key] = number
 
     def _write(self, worker):
         keys = [b"key%d" % i for i in range(worker, self.key_count, self.THREADS)]
@@ -73,11 +83,13 @@ class Writers:
             try:
                 response = client.propose(b"put %s %s" % (key, value_of(key, number)))
             except grpc.RpcError:
+                self.unanswered[key] = number
                 return
             if response.code != 0:
                 self.rejection = response.reply
                 return
 
+            self.unanswered.pop(key, None)
             self.acknowledged[key] = number
             self.counts[worker] += 1
 
