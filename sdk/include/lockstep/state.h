@@ -115,8 +115,9 @@ struct lockstep_state {
     uint32_t size, reserved;
     const struct lockstep_state_calls *calls;
     /* Never NULL. The command, with its time_ns, position and client; a timer has the client "", and an answer has its
-     * worker. Every other call has the time_ns of the newest command, or 0 before the first. For a linearizable query, lockstep normally keeps that time under a second old. A query also has `client`,
-     * and in a service `method` and `cluster_id`. */
+     * worker. Every other call has the time_ns of the newest command, or 0 before the first. For a linearizable
+     * query, lockstep normally keeps that time under a second old. A query also has `client`, and in a service
+     * `method` and `cluster_id`. */
     const struct lockstep_command *command;
     const struct lockstep_host *host; /* for log() and metric() */
     struct lockstep_call *call;       /* in a query of a service (lockstep/service.h): its step; otherwise NULL */
@@ -142,7 +143,8 @@ struct lockstep_managed {
 
     /* A worker has done a job, which is removed. Only the first answer counts. If this call rejects, the answer
      * becomes a dead letter. If this function is missing, so does an answer that is not empty, or whose job was added
-     * by a version that had this function. After a crash the job stays, and lockstep's own workers send their answer again as a dead letter. */
+     * by a version that had this function. After a crash the job stays, and lockstep's own workers send their answer
+     * again as a dead letter. */
     int (*on_answer)(struct lockstep_state *state, const struct lockstep_job *job,
                      struct lockstep_bytes answer) LOCKSTEP_OPTIONAL;
 

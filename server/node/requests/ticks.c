@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* ticks.c - the leader appends a "tick" when the state machine's timers are due (M9), or when a query needs a recent time (M14).
+/* ticks.c - the leader appends a "tick" when the state machine's timers are due (M9), or when a query needs a
+ * recent time (M14).
  *
  * Replicas must fire a timer at the same place in the log, so they cannot use their own clocks. Instead, the state
  * machine publishes the log time of its next timer, and the leader proposes a tick at that time. A tick is a command
