@@ -48,7 +48,7 @@
 
 enum { STOP_MS = 8000 };
 /* A node has some 200 files open if all 16 nodes of the cluster and their observers run on the same host. In
- * addition, all SSTables are opened by a transfer to each other member, by a backup, and by the compactions together. */
+ * addition, all SSTables are opened by a transfer to each other member, by a backup, and by compactions. */
 enum { SSTABLE_READERS_MAX = (RAFT_MEMBERS_MAX - 1) + 2 };
 enum { NODE_FILES_MAX = 256 + SSTABLE_READERS_MAX * MANIFEST_TABLES_MAX };
 

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* call_server.c - implements the part of lockstep/state.h that the TypeScript engine uses, by asking the parent process.
+/* call_server.c - implements the part of lockstep/state.h that the TypeScript engine uses, by asking the parent
+ * process.
  * It enforces the same size limits as the managed runtime. Thread: main. */
 #include "cli/kit/call_server.h"
 

@@ -640,8 +640,9 @@ static bool follow_expire_archive(struct backup_follow *f, struct archive *a, ui
         const struct archive_base base = archive_bases(a)[i];
         if (MAX(base.snapshot.time_ns, base.made_ns) > limit_ns || archive_base_is_outdated(a, &base)) continue;
 
-        /* A base that is ahead of the copied log cannot replace the older ones yet, unless the disk is too full to catch up. Nor can a base after the newest
-         * restore point of a sharded application, because restoring that point needs an earlier base (BK8). */
+        /* A base that is ahead of the copied log cannot replace the older ones yet, unless the disk is too full to
+         * catch up. Nor can a base after the newest restore point of a sharded application, because restoring that
+         * point needs an earlier base (BK8). */
         if (a == &f->archive && base.snapshot.index > f->cursor.index && !f->is_full) continue;
         if (has_point && base.snapshot.next_position - 1 > f->point.position) continue;
 

@@ -73,7 +73,8 @@ enum sstable_access {
 struct sstable;
 
 /* Open a file, and read its footer and its list of hash indexes. The file may be removed while it is open.
- * All functions of a reader can return ECORRUPT and ENOMEM, but never EIO. This one also ENOTFOUND, EVERSION and EINVAL. */
+ * All functions of a reader can return ECORRUPT and ENOMEM, but never EIO. This one can also return
+ * ENOTFOUND, EVERSION and EINVAL. */
 int sstable_open(const struct disk *disk, const char *directory, const struct sstable_info *info,
                  enum sstable_access access, struct sstable **ret);
 void sstable_close(struct sstable *table); /* takes NULL */

@@ -3,7 +3,7 @@
  * Owns: the incoming snapshot, and the child that restores it.
  *
  *   FETCH the chunks ──> fetch the PAIRS, if the donor has them in SSTables (DK10)
- *                    ──> RESTORE: a second machine starts from both ──> PLACE the snapshot, and adopt that machine
+ *                    ──> RESTORE: a second machine starts from both ──> PLACE the snapshot, adopt that machine
  *
  * - A follower that lags behind the leader's log fetches from the leader. If the core agrees, one transaction replaces
  *   the log, and ring, core and machine continue after the snapshot. This case has priority.

@@ -242,8 +242,8 @@ static bool fetch_stream_serves(const struct fetch_stream *stream, const struct 
     return fetch_request_same(request, &expected);
 }
 
-/* Returns how many bytes the caller can take now, starting at the buffer offset `at`. A plugin and pairs are delivered as
- * they arrive, entries only all at once, and a snapshot in whole chunks. */
+/* Returns how many bytes the caller can take now, starting at the buffer offset `at`. A plugin and pairs are delivered
+ * as they arrive, entries only all at once, and a snapshot in whole chunks. */
 static uint64_t fetch_ready_bytes(const struct replication *replication, const struct fetch_stream *stream, uint64_t at)
 {
     uint64_t bytes = MIN(stream->received - stream->taken, stream->capacity - at);

@@ -20,7 +20,8 @@
 #define TICKS_PAUSE_NS_MAX (64000 * NODE_MS)
 #define TICKS_FORGET_NS    (600000 * NODE_MS) /* the pause doubles if the previous skip is younger than this */
 
-/* A query asks for a tick at the first age of its time, and waits for one at the second. Frequent queries never wait. */
+/* A query asks for a tick at the first age of its time, and waits for one at the second.
+ * Frequent queries never wait. */
 #define TICKS_REFRESH_NS (500 * NODE_MS)
 #define TICKS_STALE_NS   (900 * NODE_MS)
 #define TICKS_HOLD_NS    (1000 * NODE_MS) /* the longest wait for that tick, beyond the usual duration of a commit */
