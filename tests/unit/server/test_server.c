@@ -272,8 +272,10 @@ TEST(clients_and_other_shards_share_the_files_that_the_node_does_not_need)
     static const struct {
         rlim_t files;
         const char *said;
-    } cases[] = {{2048, "space for 870 clients, and 316 files"}, {200, "space for 63 clients, and 26 files"}};
-    for (unsigned i = 0; i < 2; i++) {
+    } cases[] = {{2048, "space for 870 clients, and 316 files"},
+                 {1024, "space for 352 clients, and 130 files"},
+                 {200, "space for 63 clients, and 26 files"}};
+    for (unsigned i = 0; i < sizeof cases / sizeof *cases; i++) {
         set_up();
         files_max = cases[i].files;
         pid_t child = start("log");
