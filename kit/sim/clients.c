@@ -379,6 +379,14 @@ static void client_handle_answer(struct world *world, struct client *client)
      * does not retry once the load is meant to have stopped. */
     if (world->clients_rest && c->error == LOCKSTEP_EFULL && c->code == SESSIONS_CODE_KEY) late = true;
 
+    /* Abandoned sessions can fill their table until they expire. The slow phase needs a steady load, so a client
+     * continues without a session there. */
+    bool lacks_session = operation->kind == COMMAND_SESSION_OPEN && c->error == LOCKSTEP_EFULL && c->position != 0;
+    if (world->plan.has_large_state && lacks_session) {
+        client->has_sessions = false;
+        late = true;
+    }
+
     if (c->error == 0 && operation->what.is_transfer && operation->is_repeated && !late &&
         random_chance(&world->random, 1, 3)) {
         client_back_off(world, client, true); /* the answer is lost on its way */
