@@ -455,10 +455,9 @@ class ForgedPeers(SharedCase):
                     reply = request + peer.FETCH_CHUNK.pack(offset, total) + b"code"
                     connection.sendall(peer.frame(peer.FETCH, body=request) + peer.frame(peer.FETCH_REPLY, body=reply))
                     # An entry without a range is as long as its chunk, and the reply describes a snapshot of no bytes.
-                    whole = {peer.FETCH_ENTRY: len(b"code"), peer.FETCH_FILE: total, peer.FETCH_PAIRS: total}.get(
-                        kind, 0
-                    )
-                    refused += offset + len(b"code") > whole
+                    sizes = {peer.FETCH_ENTRY: len(b"code"), peer.FETCH_FILE: total, peer.FETCH_PAIRS: total}
+                    refused += offset + len(b"code") > sizes.get(kind, 0)
+                    refused += kind == peer.FETCH_KINDS  # the request, too
                 self.leader.write(b"put k v")
         for kind, size in (
             (peer.REPORT, peer.REPORT_BYTES + peer.HEALTH_BYTES),
