@@ -8,7 +8,6 @@ import base64
 import concurrent.futures
 import contextlib
 import os
-import pathlib
 import random
 import shutil
 import threading
@@ -217,20 +216,6 @@ class SmallDisk(StateCase):
 
 
 class LargerThanMemory(StateCase):
-    def limit_memory(self, name, limit_bytes):
-        """Return a command prefix that enters a new cgroup. Its limit includes the page cache."""
-        parent, setting = pathlib.Path("/sys/fs/cgroup"), "memory.max"
-        for line in pathlib.Path("/proc/self/cgroup").read_text().splitlines():
-            _, controllers, path = line.split(":", 2)
-            if "memory" in controllers.split(","):  # version 1
-                parent, setting = pathlib.Path(f"/sys/fs/cgroup/memory{path}"), "memory.limit_in_bytes"
-
-        group = parent / f"lockstep-{os.getpid()}-{name}"
-        group.mkdir()
-        self.addCleanup(until, lambda: process.run(["rmdir", group])[0] == 0, LONG_SECONDS, f"{group} is empty")
-        (group / setting).write_text(str(limit_bytes))
-        return ["sh", "-c", f'echo $$ >{group}/cgroup.procs && exec "$@"', "sh"]
-
     def timed(self, what, step, *arguments):
         began = time.monotonic()
         step(*arguments)
@@ -255,9 +240,8 @@ class LargerThanMemory(StateCase):
         self.assertEqual(code, 0, out + errors)
 
     def test_a_state_of_four_times_the_memory_survives_kills_a_replacement_and_a_restore(self):
-        privileges.require_root("to limit the nodes' memory")
         limit_bytes = int(os.environ.get("LOCKSTEP_MEMORY_MIB", "768")) * MIB
-        wrappers = [self.limit_memory(i, limit_bytes) for i in range(3)]
+        wrappers = [self.enterContext(privileges.memory_limit(limit_bytes)) for _ in range(3)]
         cluster = self.make(3, min(64 * MIB, limit_bytes // 12), f"{limit_bytes // 3}B")
         for node, wrapper in zip(cluster.nodes, wrappers):
             node.wrapper = wrapper

@@ -2,12 +2,16 @@
 """Mounts and networks for tests. Root makes the namespaces directly; an ordinary user first becomes root of a user
 namespace. If the host allows neither, the test is skipped with a reason that says what to do."""
 
+import contextlib
 import ctypes
 import functools
 import os
 import pathlib
 import subprocess
+import tempfile
 import unittest
+
+from .waiting import until
 
 os.environ["PATH"] = os.environ.get("PATH", "/usr/bin:/bin") + ":/usr/sbin:/sbin"  # for ip, iptables and mkfs
 CLONE_NEWNS, CLONE_NEWUSER, CLONE_NEWNET = 0x00020000, 0x10000000, 0x40000000
@@ -85,3 +89,22 @@ def with_mounts(script):
     """Return a prefix that runs the shell script with private mounts, and then execs a command. Needs no enter()."""
     require_namespaces()
     return (*_unshare(), "sh", "-c", f'{script} && exec "$@"', "sh")
+
+
+@contextlib.contextmanager
+def memory_limit(limit_bytes):
+    """Yield a command prefix that enters a new cgroup. Its limit includes the page cache."""
+    require_root("to limit memory")
+    parent, setting = "/sys/fs/cgroup", "memory.max"
+    for line in pathlib.Path("/proc/self/cgroup").read_text().splitlines():
+        _, controllers, path = line.split(":", 2)
+        if "memory" in controllers.split(","):  # version 1
+            parent, setting = f"/sys/fs/cgroup/memory{path}", "memory.limit_in_bytes"
+
+    group = pathlib.Path(tempfile.mkdtemp(prefix="lockstep-", dir=parent))
+    try:
+        (group / setting).write_text(str(limit_bytes))
+        yield ["sh", "-c", f'echo $$ >{group}/cgroup.procs && exec "$@"', "sh"]
+    finally:
+        until(lambda: not (group / "cgroup.procs").read_text(), 60, f"{group} is empty")
+        group.rmdir()
