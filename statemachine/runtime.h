@@ -15,7 +15,7 @@
 #include "lockstep/service.h"
 #include "lockstep/state.h"
 
-enum { APPLICATION_QUEUES_MAX = 256, APPLICATION_SHARDS_MAX = 64 };
+enum { APPLICATION_QUEUES_MAX = 256, APPLICATION_SHARDS_MAX = 64, APPLICATION_BACKFILLS_MAX = 16 };
 
 struct application_queue {
     char name[LOCKSTEP_WORD_BYTES];
@@ -54,6 +54,13 @@ struct application_map_row {
     char endpoints[248]; /* the first members, as many as fit */
 };
 
+/* A migration that continues in the background (DK18). */
+struct application_backfill {
+    char name[LOCKSTEP_WORD_BYTES]; /* of a table or a type */
+    uint64_t done, total;           /* rows */
+    uint64_t is_stopped;            /* not 0: it has become a dead letter */
+};
+
 /* The statistics shown by `status`, the dashboard and /metrics (O8). They are not replicated state. All times are
  * log time. */
 struct application {
@@ -81,6 +88,18 @@ struct application {
     struct application_queue queues[APPLICATION_QUEUES_MAX];
     struct application_type types[LOCKSTEP_TYPES_MAX];
     struct application_map_row map_rows[APPLICATION_SHARDS_MAX]; /* the lowest numbers, without removed shards */
+    /* Since 0.4. The unfinished backfills. The runner sets the count to 0 before report(). */
+    uint64_t backfill_count;
+    struct application_backfill backfills[APPLICATION_BACKFILLS_MAX];
+};
+
+/* A dry run's pass over all rows (DK17). It is all zero before the first step, and only the runtime changes it. */
+struct runtime_check {
+    uint64_t done, total; /* rows */
+    uint64_t is_complete;
+    char text[384]; /* why the upgrade is rejected; or else a warning for the operator, or "" */
+    uint64_t cursor_bytes;
+    uint8_t cursor[2 * LOCKSTEP_STATE_KEY_BYTES_MAX];
 };
 
 /* The first answer to a message. The reply is valid until the next command. */
@@ -125,6 +144,10 @@ struct lockstep_runtime {
     bool (*find)(void *machine, struct lockstep_bytes key, struct lockstep_bytes *ret_value);
     /* Since 0.4. Not 0: the runtime keeps its pairs in host->map (host_map.h). */
     uint64_t uses_map;
+    /* Since 0.4. Check that this version can read the next rows, about 1,000 of them, and change nothing. The leader's
+     * dry run repeats this after restore() until the check is complete, and applies no command meanwhile. Returns 0,
+     * or a negative error that rejects the upgrade. */
+    int (*check_rows)(void *machine, struct runtime_check *check);
 };
 
 #define RUNTIME_NO_METHOD                                                                                              \
