@@ -339,8 +339,7 @@ static int follow_store_version(struct backup_follow *f, const uint8_t *entry, c
     return rc == 0 ? 0 : follow_disk_fail(rc, f->folder.path.text, f->fetch.why, f->fetch.why_capacity);
 }
 
-/* Estimate the size of the base that will follow this one. */
-static uint64_t follow_next_base_bytes(const struct backup_follow *f, const struct archive_base *base)
+static uint64_t follow_base_file_bytes(const struct backup_follow *f, const struct archive_base *base)
 {
     const struct disk *disk = f->options.disk;
     struct disk_file *file = NULL;
@@ -349,12 +348,43 @@ static uint64_t follow_next_base_bytes(const struct backup_follow *f, const stru
         0)
         (void)disk->size(file, &bytes);
     disk->close(file);
+    return bytes;
+}
+
+/* Estimate the size of the base that will follow this one. */
+static uint64_t follow_next_base_bytes(const struct backup_follow *f, const struct archive_base *base)
+{
+    uint64_t bytes = follow_base_file_bytes(f, base);
 
     /* Until the members have a newer snapshot, only the log tells how much the state may have grown. */
     uint64_t state_bytes = f->fetch.state_bytes;
     bool is_newer = state_bytes != 0 && state_bytes != base->snapshot_bytes;
     bytes += is_newer ? state_bytes - MIN(base->snapshot_bytes, state_bytes) : f->bytes_since_base;
     return bytes + bytes / 4;
+}
+
+/* Check that a second base has a chance to fit beside the only one. A hopeless attempt would fill the disk, and so stop
+ * the log. The only base is never removed to make space (BK3). ENOSPC. */
+static int follow_check_base_space(const struct backup_follow *f, char *why, size_t why_capacity)
+{
+    const struct disk *disk = f->options.disk;
+    uint64_t free_bytes, size_bytes;
+    if (archive_base_count(&f->archive) != 1 || f->options.is_single) return 0;
+    if (disk->space(disk->context, f->options.directory, &free_bytes, &size_bytes) != 0) return 0;
+
+    /* Expect a base of the same size, or a smaller one if the state has shrunk. */
+    const struct archive_base *base = archive_bases(&f->archive);
+    const uint64_t file_bytes = follow_base_file_bytes(f, base);
+    const uint64_t shrunk_bytes = base->snapshot_bytes - MIN(f->fetch.state_bytes, base->snapshot_bytes);
+    if (free_bytes + shrunk_bytes >= file_bytes) return 0;
+
+    return text_fail(
+        LOCKSTEP_ENOSPC, why, why_capacity,
+        "%s: the disk has %s free, and a second base needs about %s, so nothing can expire, and the log is "
+        "copied only until the disk is full; free some space or enlarge the disk, and the backup resumes "
+        "automatically",
+        f->options.directory, text_about_bytes(free_bytes).text,
+        text_about_bytes(follow_next_base_bytes(f, base)).text);
 }
 
 /* Whether a log file of this size would take the space of the next base. Only a later base lets the log expire, so a
@@ -372,6 +402,9 @@ static bool follow_log_must_wait(struct backup_follow *f, uint64_t log_bytes)
         f->base_is_too_large = false;
         return false;
     }
+
+    char ignored[1];
+    if (follow_check_base_space(f, ignored, sizeof ignored) != 0) return false;
 
     /* After a recent base, expiring the earlier ones frees more than another base could. */
     bool is_recent = archive_base_count(&f->archive) > 1 && f->bytes_since_base < size_bytes / DISK_PER_RECENT_LOG;
@@ -798,6 +831,13 @@ int backup_follow_tend(struct backup_follow *f, char *why, size_t why_capacity)
     }
     if (f->folder.cluster_id == 0) return 0;
 
+    /* Report this even if no base is due, so that the operator can act before the log stops. */
+    int rc = follow_check_base_space(f, why, why_capacity);
+    if (rc != 0) {
+        f->is_full = true;
+        return rc;
+    }
+
     uint64_t now_ns = o->for_bases->now_ns();
     /* A new base is due by age, or when the log since the last base has become long. If the clock was set back, the
      * unsigned age wraps around, and the base deliberately counts as old. */
@@ -809,7 +849,7 @@ int backup_follow_tend(struct backup_follow *f, char *why, size_t why_capacity)
     size_t count = archive_base_count(&f->archive);
     raft_index newer = count > 0 ? archive_bases(&f->archive)[count - 1].snapshot.index + 1 : 0;
     bool has_base = base != NULL;
-    int rc = follow_fetch_base(f, MAX(newer, f->unbroken), why, why_capacity);
+    rc = follow_fetch_base(f, MAX(newer, f->unbroken), why, why_capacity);
     uint64_t ended_ns = o->for_bases->now_ns();
     if (rc == LOCKSTEP_ENOSPC) f->is_full = f->base_is_too_large = true;
 

@@ -941,6 +941,39 @@ TEST(a_backup_with_a_single_base_gets_over_a_full_disk) /* BK3 */
     expect_restored("b", the_end, last_position());
 }
 
+TEST(a_backup_without_space_for_a_second_base_warns_follows_and_resumes) /* BK3 */
+{
+    const struct disk *d = sim_disk(disk);
+    uint64_t free_bytes, size_bytes;
+    options.base_every_ns = options.keep_ns = SECOND;
+    begin_with((struct cluster_options){.nodes = 1});
+    for (int i = 0; i < 4; i++) fill_log();
+    write_and_follow();
+
+    sim_disk_capacity(disk, 1 << 30);
+    expect_ok(d->space(d->context, "b", &free_bytes, &size_bytes));
+    sim_disk_capacity(disk, size_bytes - free_bytes + archive_bases(archive_now())->snapshot_bytes);
+    (void)outcome_of(propose_to(0));
+    expect_ok(backup_follow_log(follow, why, sizeof why));
+    ck_assert_int_eq(backup_follow_tend(follow, why, sizeof why), LOCKSTEP_ENOSPC);
+    ck_assert_msg(strstr(why, "a second base needs about") != NULL, "%s", why);
+
+    /* The disk fills up, and the members compact the log that the backup lacks. */
+    const log_position copied = last_position();
+    sim_disk_capacity(disk, 1);
+    for (int i = 0; i < 4; i++) {
+        let_hold_end();
+        fill_log();
+        ck_assert_int_eq(follow_round(), LOCKSTEP_ENOSPC);
+        ck_assert_int_eq(backup_follow_tend(follow, why, sizeof why), LOCKSTEP_ENOSPC);
+    }
+    expect_restored("b", the_end, copied);
+
+    sim_disk_capacity(disk, UINT64_MAX);
+    expect_ok(follow_round());
+    expect_restored("b", the_end, last_position());
+}
+
 TEST(no_base_expires_for_a_corrupt_one)
 {
     options.base_every_ns = SECOND;
