@@ -15,6 +15,7 @@
 #include "base/text.h"
 #include "lockstep/errors.h"
 #include "storage/directory/builder.h"
+#include "storage/snapshot/file.h"
 #include "storage/snapshot/tables.h"
 
 /* Complete the caller's storage options with the values that a running node would take from its identity. */
@@ -164,6 +165,31 @@ static int journal_directory_make(const struct storage_options *storage, char *w
     return rc;
 }
 
+/* Returns whether the file is gone. */
+static bool restore_remove(const struct disk *disk, const char *directory, const char *name)
+{
+    char path[STORAGE_PATH_BYTES_MAX];
+    int rc = storage_path(path, directory, name);
+    if (rc == 0) rc = disk->unlink(disk->context, path);
+    return rc == 0 || rc == LOCKSTEP_ENOTFOUND;
+}
+
+/* Remove the log and the state that a failed restore has written, so that their space is free and the command can be
+ * repeated. identity_claim() has checked that the directory had no log. Returns false if files remain. */
+static bool restore_undo(const struct restoring *r)
+{
+    const struct storage_options *o = &r->options->storage;
+    const char *journal_directory = o->journal_directory != NULL ? o->journal_directory : o->directory;
+    char snapshot[SNAPSHOT_NAME_BYTES], table[sizeof MANIFEST_DIRECTORY + SSTABLE_NAME_BYTES] = MANIFEST_DIRECTORY "/";
+    snapshot_file_name(snapshot, r->snapshot.base.index);
+    sstable_name(table + strlen(table), r->manifest.tables[0].id);
+
+    const char *const names[] = {"identity", table, snapshot, SNAPSHOT_NAME_INCOMING, "data.mdb", "boot"};
+    for (size_t i = 0; i < sizeof names / sizeof names[0]; i++)
+        if (!restore_remove(o->disk, o->directory, names[i])) return false;
+    return restore_remove(o->disk, journal_directory, "journal");
+}
+
 int restore_from_backup(const struct restore_options *options, struct backup_plan *backup, struct restore_result *ret,
                         char *why, size_t why_capacity)
 {
@@ -205,7 +231,13 @@ int restore_from_backup(const struct restore_options *options, struct backup_pla
                      options->storage.directory, lockstep_error_text(rc));
     }
 
-    if (rc != 0)
+    /* Whichever file found no space, the remedy is the same. */
+    if (rc == LOCKSTEP_ENOSPC)
+        snprintf(why, why_capacity,
+                 "data directory %s: the disk is full, so nothing was restored; free some space for the journal of %s, "
+                 "the state and the log, and repeat the command",
+                 options->storage.directory, text_about_bytes(options->storage.journal_bytes).text);
+    if (rc != 0 && !restore_undo(&r))
         text_append(why, why_capacity, ". Delete the unfinished %s before you try again", options->storage.directory);
     identity_close(directory);
     return rc;

@@ -29,7 +29,7 @@ struct restore_result {
 };
 
 /* Make a data directory from a backup. The directory must be new, or hold no files of a node. Its identity is written
- * in the last step, so every start rejects a half-built directory.
+ * in the last step, so every start rejects a half-built directory. After an error, the call can be repeated.
  * EEXIST, EIO, ENOSPC, EINVAL, ENOMEM; ECORRUPT: the backup has changed since the plan was made. */
 int restore_from_backup(const struct restore_options *options, struct backup_plan *backup, struct restore_result *ret,
                         char *why, size_t why_capacity);

@@ -120,6 +120,8 @@ static int builder_work(struct builder *b)
 
     struct storage_status status;
     storage_status_read(b->storage, &status);
+    if (status.journal_full)
+        return builder_refuse(b, LOCKSTEP_ENOSPC, "no space for the journal; free some disk space");
     if (status.log_stalled)
         return builder_refuse(b, LOCKSTEP_ENOSPC, "no space for data.mdb to grow; free some disk space");
     return 0;

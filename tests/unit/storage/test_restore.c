@@ -263,6 +263,45 @@ TEST(a_restored_directory_holds_all_that_was_committed_and_is_another_cluster)
     }
 }
 
+static unsigned writes_left; /* until the disk is full */
+
+static int filling_pwritev(struct disk_file *file, const struct iovec *parts, int count, uint64_t offset)
+{
+    if (writes_left == 0) return LOCKSTEP_ENOSPC;
+    writes_left--;
+    return disk_posix()->pwritev(file, parts, count, offset);
+}
+
+TEST(a_restore_that_fills_the_disk_at_any_write_can_be_repeated)
+{
+    char old[128], file[128], again[128];
+    struct backup_summary summary;
+    struct restore_result result;
+    snprintf(old, sizeof old, "%s/old", folder);
+    snprintf(file, sizeof file, "%s/file", folder);
+    snprintf(again, sizeof again, "%s/again", folder);
+    old_directory(old, true, &bootstrap.configuration);
+    backup_make(old, file);
+
+    struct disk disk = *disk_posix();
+    struct restore_options options = epoch_of(again);
+    disk.pwritev = filling_pwritev;
+    options.storage.disk = &disk;
+    for (unsigned writes = 0;; writes++) {
+        writes_left = writes;
+        int rc = restore_file(&options, file, &summary, &result);
+        if (rc == 0) break;
+
+        ck_assert_msg(rc == LOCKSTEP_ENOSPC && strstr(why, "the disk is full") != NULL, "write %u: %s", writes, why);
+        ck_assert_int_ne(access(path_of("again/snapshot-5"), F_OK), 0);
+    }
+
+    struct inspection *before = look(old), *after = look(again);
+    for (raft_index i = SNAPSHOT_AT + 1; i <= ENTRIES; i++) check_same(before, after, i);
+    inspect_close(before);
+    inspect_close(after);
+}
+
 TEST(a_restore_makes_the_folder_of_the_journal_on_its_disk)
 {
     char old[128], file[128], again[128], disk[128], journals[160];
