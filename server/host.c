@@ -19,6 +19,7 @@
 #include "base/park.h"
 #include "server/system.h"
 #include "storage/backup/backup.h"
+#include "storage/ballast.h"
 
 /* The average number of descriptors listed per sample, which takes about a millisecond. */
 enum { LISTED_PER_SAMPLE = 1000 };
@@ -44,7 +45,7 @@ static void host_sample_disk(struct host_disk *disk)
 {
     struct statvfs about;
     if (disk->path[0] == 0 || statvfs(disk->path, &about) != 0) return;
-    disk->free_bytes = (uint64_t)about.f_bavail * about.f_frsize;
+    disk->free_bytes = (uint64_t)about.f_bavail * about.f_frsize + ballast_bytes(disk->path);
     disk->size_bytes = (uint64_t)about.f_blocks * about.f_frsize;
 }
 

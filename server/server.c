@@ -40,6 +40,7 @@
 #include "server/relay_process.h"
 #include "server/system.h"
 #include "storage/advice.h"
+#include "storage/ballast.h"
 #include "transport/shm/local.h"
 #include "transport/shm/local_unix.h"
 #include "transport/tcp/tcp.h"
@@ -584,6 +585,7 @@ int server_run(const struct server_options *options)
         return server_close(server, SERVER_EXIT_FAILED, why);
     if (rc != 0) return server_close(server, SERVER_EXIT_USAGE, why); /* invalid configuration or plugin */
 
+    ballast_open(o->data_directory);
     rc = diagnostics_open(o->members[o->self].name, STDERR_FILENO, debug != NULL && *debug != 0, &server->log);
     if (rc == 0) rc = host_open(o, &server->host);
     if (rc != 0) return server_close(server, server_exit_code(rc), why);

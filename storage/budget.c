@@ -12,6 +12,12 @@ enum {
     LOG_BYTES_MIN = 4 * MIB, /* a single transaction can add this much */
 };
 
+uint64_t budget_space_bytes(uint64_t free_bytes, uint64_t log_file_bytes, uint64_t state_bytes)
+{
+    uint64_t for_state_bytes = free_bytes + state_bytes;
+    return for_state_bytes + MIN(log_file_bytes, for_state_bytes / STATE_SHARES * (BUDGET_SHARES - STATE_SHARES));
+}
+
 uint64_t budget_quota_bytes(uint64_t space_bytes)
 {
     return MAX(space_bytes / BUDGET_SHARES / MIB, 1) * MIB;
@@ -32,4 +38,10 @@ uint64_t budget_reserve_bytes(uint64_t space_bytes, uint64_t log_bytes, uint64_t
      * needs to reach its quota. */
     uint64_t shares_bytes = space_bytes / BUDGET_SHARES * STATE_SHARES;
     return MAX(copy_bytes, shares_bytes - MIN(state_bytes, shares_bytes));
+}
+
+uint64_t budget_ballast_bytes(uint64_t log_bytes, uint64_t copy_bytes)
+{
+    /* The state may have grown by all that is in the log. Its files occupy one of its shares already. */
+    return (STATE_SHARES - 1) * (copy_bytes + log_bytes);
 }

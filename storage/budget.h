@@ -14,6 +14,9 @@
 
 enum { BUDGET_SHARES = 5 };
 
+/* The space of a node. data.mdb shrinks only at a restart, so what it has beyond the log's shares does not count. */
+uint64_t budget_space_bytes(uint64_t free_bytes, uint64_t log_file_bytes, uint64_t state_bytes);
+
 /* The largest state that this space sustains under any load, in whole MiB. At least 1 MiB. */
 uint64_t budget_quota_bytes(uint64_t space_bytes);
 
@@ -25,5 +28,8 @@ uint64_t budget_log_bytes(uint64_t space_bytes);
  * state_bytes  of the state's files
  * copy_bytes   what the next snapshot or full compaction writes if the state does not grow */
 uint64_t budget_reserve_bytes(uint64_t space_bytes, uint64_t log_bytes, uint64_t state_bytes, uint64_t copy_bytes);
+
+/* The free space to keep from other programs (J12). The arguments are as above. */
+uint64_t budget_ballast_bytes(uint64_t log_bytes, uint64_t copy_bytes);
 
 #endif

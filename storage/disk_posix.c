@@ -23,6 +23,7 @@
 #include <unistd.h>
 
 #include "lockstep/errors.h"
+#include "storage/ballast.h"
 
 enum { DIRECT_BYTES = 1 << 20, DIRECT_ALIGNMENT = 4096 };
 
@@ -72,7 +73,9 @@ static int posix_disk_open(void *context, const char *path, int flags, struct di
 
     struct disk_file *file = calloc(1, sizeof *file);
     if (file == NULL) return LOCKSTEP_ENOMEM;
-    file->fd = open(path, mode, 0600);
+    do {
+        file->fd = open(path, mode, 0600);
+    } while (file->fd < 0 && ballast_yields());
 
     /* A flock belongs to the open file, so another open in the same process is rejected, too. */
     if (file->fd < 0 || ((flags & DISK_LOCK) != 0 && flock(file->fd, LOCK_EX | LOCK_NB) != 0)) {
@@ -142,7 +145,7 @@ static int write_all(struct disk_file *file, const struct iovec *parts, int coun
 
         ssize_t n = pwritev(file->fd, window, window_count, (off_t)offset);
 
-        if (n < 0 && errno == EINTR) continue;
+        if (n < 0 && (errno == EINTR || ballast_yields())) continue;
         if (n < 0) return from_errno(errno);
         if (n == 0) return LOCKSTEP_EIO;
 
@@ -206,6 +209,7 @@ static int posix_disk_pwritev(struct disk_file *file, const struct iovec *parts,
 static int posix_disk_flush(struct disk_file *file, bool metadata)
 {
     int rc = metadata ? fsync(file->fd) : fdatasync(file->fd);
+    if (rc != 0) (void)ballast_yields(); /* for the caller's next attempt */
     return rc == 0 ? 0 : from_errno(errno);
 }
 
@@ -271,7 +275,9 @@ static void posix_disk_read_ahead(const void *mapped, uint64_t bytes)
 static int posix_disk_rename(void *context, const char *from, const char *to)
 {
     (void)context;
-    return rename(from, to) == 0 ? 0 : from_errno(errno);
+    while (rename(from, to) != 0)
+        if (!ballast_yields()) return from_errno(errno);
+    return 0;
 }
 
 static int posix_disk_unlink(void *context, const char *path)
@@ -338,7 +344,7 @@ static int posix_disk_space(void *context, const char *path, uint64_t *ret_free_
     if (statfs(path, &status) != 0) return from_errno(errno);
     if (status.f_blocks == 0) return LOCKSTEP_EINVAL; /* ramfs and some FUSE file systems report no size */
 
-    *ret_free_bytes = status.f_bavail * (uint64_t)status.f_frsize;
+    *ret_free_bytes = status.f_bavail * (uint64_t)status.f_frsize + ballast_bytes(path);
     *ret_size_bytes = status.f_blocks * (uint64_t)status.f_frsize;
     return 0;
 }

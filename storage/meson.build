@@ -7,6 +7,7 @@ lib_storage = static_library(
   'backup/follow.c',
   'backup/plan.c',
   'backup/points.c',
+  'ballast.c',
   'budget.c',
   'directory/boot.c',
   'directory/builder.c',

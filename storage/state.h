@@ -216,10 +216,12 @@ struct storage {
     uint64_t frames_seen;          /* seq of the newest summary that this thread has read */
     struct storage_hard_state hard_state_durable;
     uint64_t pending_since_ns;
-    bool pending;              /* entries are waiting for a transaction since pending_since_ns */
-    uint64_t stalled_until_ns; /* after ENOSPC: when to try again */
-    bool transactions_small;   /* no space for large transactions; until no entries wait */
-    uint64_t measure_ns;       /* when to measure space_bytes again */
+    bool pending;                  /* entries are waiting for a transaction since pending_since_ns */
+    uint64_t stalled_until_ns;     /* after ENOSPC: when to try again */
+    bool transactions_small;       /* no space for large transactions; until no entries wait */
+    uint64_t start_free_bytes;     /* on the disk when the storage was opened */
+    uint64_t ballast_transactions; /* `transactions` when the ballast was last resized */
+    uint64_t measure_ns;           /* when to measure space_bytes again */
     struct incoming incoming;
     struct incoming_pairs pairs;
     uint64_t install_seq; /* of the newest install's frame, 0 = not flushed yet */

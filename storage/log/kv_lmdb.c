@@ -37,6 +37,7 @@
 #include "base/text.h"
 #include "lockstep/errors.h"
 #include "storage/advice.h"
+#include "storage/ballast.h"
 #include "storage/disk.h"
 #include "storage/log/kv_lmdb_check.h"
 #include "storage/directory/record_file.h"
@@ -683,7 +684,7 @@ static int lmdb_disk_space_check(const struct kv_map *map, uint64_t bytes, uint6
     struct statvfs disk;
     if (fstatvfs(map->fd, &disk) != 0) return LOCKSTEP_EIO;
 
-    uint64_t available_bytes = disk.f_bavail * disk.f_frsize;
+    uint64_t available_bytes = disk.f_bavail * disk.f_frsize + ballast_bytes_beside(map->fd);
     return available_bytes < bytes + left_bytes + LEFT_FREE_BYTES ? LOCKSTEP_ENOSPC : 0;
 }
 
@@ -705,7 +706,7 @@ static int lmdb_grow(struct kv_map *map, uint64_t bytes, uint64_t left_bytes)
         if (rc != 0) break;
 
         ssize_t n = pwrite(map->fd, zeros, step, (off_t)size);
-        if (n < 0 && errno == EINTR) continue;
+        if (n < 0 && (errno == EINTR || ballast_yields())) continue;
         if (n < 0) {
             rc = from_mdb(errno);
             break;

@@ -23,10 +23,13 @@
 #include "base/assert.h"
 #include "lockstep/errors.h"
 #include "storage/advice.h"
+#include "storage/ballast.h"
+#include "storage/snapshot/snapshot.h"
 #include "storage/state.h"
 
 static const uint64_t LINGER_NS = 100 * 1000000ull;   /* how long a small amount waits for more entries */
 static const uint64_t MEASURE_NS = 1000 * 1000000ull; /* other programs may use the disk, or it may be enlarged */
+enum { FREE_PER_GRANT = 4 };                          /* see state_reserve_bytes() */
 enum { KEPT_DISKS_MAX = 4 };                          /* see storage_space_measure() */
 
 static struct frame_summary *frame_summary_of(struct storage *s, uint64_t seq)
@@ -213,7 +216,7 @@ void storage_space_measure(struct storage *s)
     s->keeps_whole_log = is_known && s->keep_bytes / KEPT_DISKS_MAX > size_bytes;
 
     if (is_known && !s->keeps_whole_log)
-        s->space_bytes = free_bytes + s->kv->file_bytes(s->map) + state_files_bytes(s);
+        s->space_bytes = budget_space_bytes(free_bytes, s->kv->file_bytes(s->map), state_files_bytes(s));
     else
         s->space_bytes = UINT64_MAX;
 }
@@ -237,14 +240,25 @@ static uint64_t compaction_reserve_bytes(const struct storage *s)
     return needed_bytes;
 }
 
+/* What the next snapshot or full compaction writes if the state does not grow. */
+static uint64_t state_copy_bytes(const struct storage *s)
+{
+    return s->table.snapshot.bytes + (s->table.manifest.count != 0 ? compaction_reserve_bytes(s) : 0);
+}
+
 /* The free space that the log leaves to the state (J11). */
 static uint64_t state_reserve_bytes(const struct storage *s)
 {
     if (s->keep_bytes == UINT64_MAX) return 0; /* no snapshot will shorten this log */
 
-    uint64_t copy_bytes = s->table.snapshot.bytes;
-    if (s->table.manifest.count != 0) copy_bytes += compaction_reserve_bytes(s);
-    return budget_reserve_bytes(s->space_bytes, s->table.entries_bytes, state_files_bytes(s), copy_bytes);
+    uint64_t bytes =
+        budget_reserve_bytes(s->space_bytes, s->table.entries_bytes, state_files_bytes(s), state_copy_bytes(s));
+
+    /* If the snapshot does not fit anyway, only deletions help, and they need log. Other commands would take that space
+     * just as well, so it is granted when the operator asks for it with a restart (J13). */
+    if (s->snapshot_failed && s->snapshots == 0)
+        bytes = MIN(bytes, s->start_free_bytes - s->start_free_bytes / FREE_PER_GRANT);
+    return bytes;
 }
 
 int storage_grow(struct storage *s, uint64_t bytes)
@@ -426,13 +440,21 @@ uint64_t storage_log_work(struct storage *s, uint64_t now_ns)
 {
     if (atomic_load_explicit(&s->failed, memory_order_acquire) != 0) return UINT64_MAX;
 
-    if (now_ns >= s->measure_ns) {
+    /* An unfinished snapshot would count as the file of another program. */
+    if (now_ns >= s->measure_ns && !storage_snapshot_busy(s)) {
         storage_space_measure(s);
         s->measure_ns = now_ns + MEASURE_NS;
     }
 
     uint64_t wait_ns = entries_work(s, now_ns);
     if (atomic_load_explicit(&s->failed, memory_order_acquire) != 0) return UINT64_MAX;
+
+    /* Without a budget, no snapshot will make use of the space. */
+    bool has_budget = s->space_bytes != UINT64_MAX && s->keep_bytes != UINT64_MAX;
+    if (has_budget && s->transactions != s->ballast_transactions) {
+        ballast_resize(budget_ballast_bytes(s->table.entries_bytes, state_copy_bytes(s)));
+        s->ballast_transactions = s->transactions;
+    }
 
     /* Alternate between entries and snapshot work, one bounded step of each, so that neither starves the other. */
     s->snapshot_stalled = false;

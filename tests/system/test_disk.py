@@ -220,17 +220,19 @@ class SmallDisks(DiskCase):
     def test_the_quota_rejects_writes_before_the_disk_is_full_even_if_it_was_raised(self):
         cluster = self.make(1, {"n1": "size=112m"}, snapshot_after="256MiB")
         node = cluster.start().leader()
-        keys = []
+        keys, indexes = [], []
 
         def snapshots_keep_up():
-            return node.metric("stored_index") - node.metric("base_index") < 50  # the budget is 45 of these entries
+            base_index = node.metric("base_index")
+            return sum(index > base_index for index in indexes) < 48  # the budget is 45 of these entries
 
         def grow_to_the_quota():
             while True:
                 key = b"key%d" % len(keys)
-                code = node.write(b"put %s %s" % (key, base64.b85encode(self.random.randbytes(200_000)))).code
-                if code != 0:
-                    return self.assertEqual(code, OVER_QUOTA)
+                result = node.write(b"put %s %s" % (key, base64.b85encode(self.random.randbytes(200_000))))
+                indexes.append(result.index)
+                if result.code != 0:
+                    return self.assertEqual(result.code, OVER_QUOTA)
                 keys.append(key)
                 until(snapshots_keep_up, settings.timeout(60), node.tail)
 
@@ -246,6 +248,27 @@ class SmallDisks(DiskCase):
             self.assertEqual(node.write(b"del " + key).code, 0)
         self.assertEqual(node.write(b"put a 1").code, 0)
         self.assertNotIn("the disk is full", node.tail(1000))
+
+    def test_deletions_continue_and_the_quota_returns_if_another_program_fills_the_disk(self):  # J11, J12
+        cluster = self.make(1, {"n1": "size=200m"}, snapshot_after="8MiB")
+        node = cluster.start().leader()
+        values = [base64.b85encode(self.random.randbytes(160_000)) for _ in range(50)]
+
+        def overwrite():
+            for n, value in enumerate(values):
+                self.assertEqual(node.write(b"put key%d %s" % (n, value)).code, 0)
+
+        overwrite()
+        until(lambda: node.metric("base_index") > 0, settings.timeout(60), node.tail)
+        quota_bytes = node.metric("state_quota_bytes")
+        for n in range(4):  # more than the ring and the free pages of the log hold
+            fill(node.data / f"somebody-elses-{n}")
+            overwrite()
+        until(lambda: node.metric("state_quota_bytes") < quota_bytes, settings.timeout(60), node.tail)
+        self.assertEqual(node.write(b"del key0").code, 0)
+
+        (node.data / "somebody-elses-0").unlink()
+        until(lambda: node.metric("state_quota_bytes") == quota_bytes, settings.timeout(60), node.tail)
 
 
 class FullDisks(DiskCase):

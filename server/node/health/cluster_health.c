@@ -82,6 +82,10 @@ bool report_body_read(const uint8_t *bytes, size_t count, struct report_body *re
     const size_t parts_offset = c.bytes + c.problem_count * sizeof *ret->problems;
     const bool has_parts = count - parts_offset >= c.problem_count * sizeof *ret->parts;
 
+    const size_t quota_offset = parts_offset + c.problem_count * sizeof *ret->parts;
+    ret->quota = (struct quota_lowering){0};
+    if (quota_offset + sizeof ret->quota <= count) memcpy(&ret->quota, bytes + quota_offset, sizeof ret->quota);
+
     /* The report is untrusted: enums index tables, and texts reach terminals and the dashboard. */
     if (c.problem_count > NODE_WARNINGS_MAX) c.problem_count = NODE_WARNINGS_MAX;
     if (c.state.role >= HEALTH_ROLES) c.state.role = ROLE_UNKNOWN;
@@ -143,6 +147,7 @@ static void cluster_health_take(struct health *health, const struct transport_me
     node_backups_hear(&health->requests, body->health.figures.backups);
     memcpy(&view->latest, body, report_body_bytes(body));
     memcpy(view->latest.parts, body->parts, sizeof body->parts);
+    view->latest.quota = body->quota;
     view->has_reported = view->is_heard = true;
     view->is_silent = false;
     view->heard_ns = health->now_ns;
@@ -154,10 +159,14 @@ static void cluster_health_send(struct health *health, unsigned peer, const stru
     struct report_body *own = &health->cluster_health->of[health->options.self].latest;
     own->report = *report;
 
-    bool sends_parts = node_format_level(&health->replication) >= REPORT_PARTS_LEVEL;
-    size_t parts_bytes = sends_parts ? own->health.problem_count * sizeof *own->parts : 0;
-    (void)node_send(&health->replication, peer, MESSAGE_REPORT, own, report_body_bytes(own),
-                    (const uint8_t *)own->parts, parts_bytes);
+    uint8_t tail[sizeof own->parts + sizeof own->quota];
+    const size_t parts_bytes = own->health.problem_count * sizeof *own->parts;
+    memcpy(tail, own->parts, parts_bytes);
+    memcpy(tail + parts_bytes, &own->quota, sizeof own->quota);
+
+    size_t tail_bytes = parts_bytes + (own->quota.to_bytes != 0 ? sizeof own->quota : 0);
+    if (node_format_level(&health->replication) < REPORT_PARTS_LEVEL) tail_bytes = 0;
+    (void)node_send(&health->replication, peer, MESSAGE_REPORT, own, report_body_bytes(own), tail, tail_bytes);
 }
 
 void node_reports_send(struct health *health)

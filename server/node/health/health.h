@@ -39,6 +39,11 @@ enum health_role { ROLE_UNKNOWN, ROLE_STARTING, ROLE_FOLLOWER, ROLE_CANDIDATE, R
 enum health_phase { PHASE_RUNS, PHASE_CATCHES_UP, PHASE_STOPS, HEALTH_PHASES };
 enum health_path { PATH_NONE, PATH_TCP, PATH_MEMORY, HEALTH_PATHS };
 
+/* A quota that a leader has lowered for lack of disk space (J11). All zero = there is none. */
+struct quota_lowering {
+    uint64_t from_bytes, to_bytes;
+};
+
 /* A member's health, in the wire format of a report (O1). A newer build may add fields at the end. */
 struct member_health {
     uint32_t bytes; /* of this struct in the sender's build; the problems follow */
@@ -75,6 +80,7 @@ struct report_body {
     struct member_health health;
     struct reported_problem problems[NODE_WARNINGS_MAX];
     struct problem_parts parts[NODE_WARNINGS_MAX]; /* of each problem's line; all zero = not sent */
+    struct quota_lowering quota;                   /* follows the parts, unless it is zero */
 };
 
 /* This node's view of a member. All enums are in range, and all texts are printable. */
@@ -150,9 +156,11 @@ const struct overview *node_overview_read(struct health *health, const struct no
 
 /* --- quota.c --- */
 
-/* As the leader, lower the quota if the newest snapshot shows that the state would outgrow the disks (J11). */
+/* As the leader, lower the quota for as long as the state would outgrow the disks (J11). */
 void node_quota_check(struct health *health, const struct node_status *status, const struct application_totals *totals);
-/* Add a warning if this node's disk is too small for the quota. */
+/* For this node's report. */
+struct quota_lowering node_quota_lowering(const struct health *health);
+/* Add a warning if this node's disk is too small for the quota or the state. */
 void node_quota_warn(const struct health *health, const struct application_totals *totals, struct node_status *ret);
 
 #endif

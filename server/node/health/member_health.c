@@ -394,6 +394,7 @@ void node_health_describe(struct health *health, const struct node_status *statu
     struct member_state *state = &own->health.state;
     own->health = (struct member_health){.bytes = sizeof own->health, .figures = health_figures(health, status)};
     own->health.settings = health->host.settings;
+    own->quota = node_quota_lowering(health);
     own->health.figures.backups = node_backups_own(&health->requests);
 
     state->role = (uint8_t)health_role_of(status);

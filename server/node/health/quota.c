@@ -4,7 +4,8 @@
  * A state that leaves no space for its own snapshot stops the log, and with it the commands that would delete data. The
  * first quota prevents that. But an operator can raise it, a backup can be restored to smaller disks, and other files
  * can take the space. So each member warns if the quota is too high for its disk, and the leader lowers the quota once
- * the stored state comes near what the disks of a majority sustain. */
+ * the stored state comes near what the disks of a majority sustain. It restores the quota when they have space
+ * again. */
 #include <sys/param.h>
 
 #include "base/text.h"
@@ -12,10 +13,16 @@
 #include "server/node/health/health.h"
 #include "storage/budget.h"
 
+#define QUOTA_RETRY_NS (1000 * NODE_MS) /* time for a proposed quota to be applied */
+
 enum { QUOTA_PER_STEP_MIN = 16 }; /* the estimates are too noisy for smaller changes */
 
 struct node_quota {
-    raft_index checked; /* the snapshot that was last compared with the disks */
+    uint64_t due_ns;
+    raft_index snapshot;            /* the newest, */
+    uint64_t snapshot_usage_bytes;  /* and the usage when it came into force */
+    struct quota_lowering lowering; /* that has set the present quota */
+    struct quota_lowering proposed; /* by this node, and not applied yet */
 };
 
 /* The most space that a disk of this size can give to a node with this node's journal. */
@@ -59,17 +66,39 @@ static uint64_t quota_outgrown_bytes(const struct health *health, const struct n
     return outgrown > voters / 2 ? best_bytes : 0;
 }
 
-/* The usage at which the stored state will reach sustained_bytes, if it compresses as well as now. Never less than the
- * present usage, so that the state only stops growing. */
+static bool quota_is_overdrawn(const struct application_totals *totals)
+{
+    return totals->bytes - totals->bytes / QUOTA_PER_STEP_MIN > totals->quota_bytes;
+}
+
+/* Estimates the size of the state on disk. */
+static uint64_t quota_stored_bytes(const struct node_quota *q, const struct node_status *status,
+                                   const struct application_totals *totals)
+{
+    uint64_t bytes = status->storage.snapshot_bytes + status->storage.tables.bytes;
+
+    /* Timers add data without lengthening the log, so the next snapshot may be far off. */
+    if (quota_is_overdrawn(totals)) bytes += totals->bytes - MIN(q->snapshot_usage_bytes, totals->bytes);
+
+    /* The files need at most a little more than the quota counts. Any more is data that has been deleted since. */
+    return MIN(bytes, totals->bytes);
+}
+
+/* The quota at which the stored state stops at sustained_bytes, if it compresses as well as now. A larger state only
+ * stops growing. */
 static uint64_t quota_usage_bytes(const struct application_totals *totals, uint64_t stored_bytes,
                                   uint64_t sustained_bytes)
 {
+    /* Timers and workers' answers stop only at twice the quota. If they have taken the state beyond what the disks
+     * sustain, make that the present usage. */
+    if (quota_is_overdrawn(totals) && stored_bytes > sustained_bytes) return totals->bytes / 2;
+
     double growth = MAX((double)sustained_bytes / (double)stored_bytes, 1.0); /* below 2 */
     double usage_bytes = (double)MIN(totals->bytes, UINT64_MAX / 4);
     return MAX(sustained_bytes, (uint64_t)(usage_bytes * growth));
 }
 
-/* Proposes the command of `lockstep state quota`. If it is lost, the next snapshot repeats it. */
+/* Proposes the command of `lockstep state quota`. If it is lost, a later check repeats it. */
 static int quota_propose(struct health *health, uint64_t bytes)
 {
     const struct pb_limits limits = {.quota = bytes};
@@ -82,28 +111,86 @@ static int quota_propose(struct health *health, uint64_t bytes)
     return node_propose_from(&health->requests, &command, NODE_ORIGIN_NOBODY, 0);
 }
 
-void node_quota_check(struct health *health, const struct node_status *status, const struct application_totals *totals)
+struct quota_lowering node_quota_lowering(const struct health *health)
 {
-    if (status->raft.role != RAFT_LEADER || totals->quota_bytes == 0) return;
-    if (status->storage.snapshot == health->quota->checked) return;
+    return health->quota->lowering;
+}
 
-    /* An SSTable needs at most a little more for a pair than the quota counts. */
-    uint64_t stored_bytes = status->storage.snapshot_bytes + MIN(status->storage.tables.bytes, totals->bytes);
+/* Finds the lowering that has set this quota. All members report it, so that it outlives the leader that made it. */
+static struct quota_lowering quota_find_lowering(const struct health *health, uint64_t quota_bytes)
+{
+    const struct node_quota *q = health->quota;
+    if (q->proposed.to_bytes == quota_bytes) return q->proposed;
+    if (q->lowering.to_bytes == quota_bytes) return q->lowering;
+
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
+        const struct member_view *view = node_view_of(health, peer);
+        if (view->is_heard && view->latest.quota.to_bytes == quota_bytes) return view->latest.quota;
+    }
+    return (struct quota_lowering){0};
+}
+
+/* The quota that should be in force. wanted_bytes: the quota before any lowering. */
+static uint64_t quota_choose_bytes(const struct health *health, const struct node_status *status,
+                                   const struct application_totals *totals, uint64_t wanted_bytes)
+{
+    uint64_t stored_bytes = quota_stored_bytes(health->quota, status, totals);
 
     /* Act at half of the limit, because the state can grow a lot before the next snapshot is complete. */
     uint64_t sustained_bytes = quota_outgrown_bytes(health, status, 2 * stored_bytes);
-    uint64_t bytes = sustained_bytes != 0 ? quota_usage_bytes(totals, stored_bytes, sustained_bytes) : UINT64_MAX;
-    if (bytes < totals->quota_bytes - totals->quota_bytes / QUOTA_PER_STEP_MIN) {
-        if (quota_propose(health, bytes) != 0) return;
+    if (sustained_bytes == 0 || sustained_bytes >= MAX(wanted_bytes, stored_bytes)) return wanted_bytes;
 
-        node_wake(health, NODE_LOOP);
+    uint64_t step_bytes = totals->quota_bytes / QUOTA_PER_STEP_MIN;
+    uint64_t bytes = quota_usage_bytes(totals, stored_bytes, sustained_bytes);
+    if (bytes < totals->quota_bytes - step_bytes) return bytes;
+
+    /* The files lag behind the usage, so raise the quota only to what fits without compression. */
+    bool has_space = sustained_bytes > MAX(totals->quota_bytes + step_bytes, stored_bytes);
+    return has_space ? sustained_bytes : totals->quota_bytes;
+}
+
+void node_quota_check(struct health *health, const struct node_status *status, const struct application_totals *totals)
+{
+    struct node_quota *q = health->quota;
+    if (totals->quota_bytes == 0) return;
+
+    if (q->snapshot != status->storage.snapshot) q->snapshot_usage_bytes = totals->bytes;
+    q->snapshot = status->storage.snapshot;
+
+    q->lowering = quota_find_lowering(health, totals->quota_bytes);
+    if (q->proposed.to_bytes == totals->quota_bytes) q->proposed = (struct quota_lowering){0};
+
+    /* A replica that replays the log shows quotas of the past. */
+    if (status->raft.role != RAFT_LEADER || node_machine_is_starting(&health->apply)) return;
+    if (health->now_ns < q->due_ns) return;
+
+    uint64_t wanted_bytes = MAX(q->lowering.from_bytes, totals->quota_bytes);
+    uint64_t bytes = quota_choose_bytes(health, status, totals, wanted_bytes);
+    if (bytes == totals->quota_bytes || quota_propose(health, bytes) != 0) return;
+
+    if (bytes < wanted_bytes) q->proposed = (struct quota_lowering){.from_bytes = wanted_bytes, .to_bytes = bytes};
+    q->due_ns = health->now_ns + QUOTA_RETRY_NS;
+    node_wake(health, NODE_LOOP);
+
+    if (bytes < totals->quota_bytes)
         node_log(health, NODE_LOG_WARN,
-                 "the state would outgrow the disks of most voters, so its quota is lowered from %s to %s; enlarge the "
-                 "disks, and then run `lockstep state quota SIZE`",
+                 "the state would outgrow the disks of most voters, so its quota is lowered from %s to %s; free some "
+                 "space or delete data, and the quota returns automatically",
                  text_about_bytes(totals->quota_bytes).text, text_about_bytes(bytes).text);
-    }
+    else
+        node_log(health, NODE_LOG_INFO, "the disks have more space, so the state's quota is raised to %s",
+                 text_about_bytes(bytes).text);
+}
 
-    health->quota->checked = status->storage.snapshot;
+/* Only a plain state machine itself knows which commands add data, so a node can do no more than warn in time. */
+static void quota_warn_without_quota(struct node_status *ret)
+{
+    uint64_t sustained_bytes = budget_quota_bytes(ret->storage.space_bytes);
+    if (ret->storage.snapshot_bytes <= sustained_bytes) return;
+
+    node_warn_advising(ret, PROBLEM_DISK_LOW, "delete data or enlarge the disk, before snapshots no longer fit",
+                       "this node has disk space for a state of %s, and the state has %s and no quota",
+                       text_about_bytes(sustained_bytes).text, text_about_bytes(ret->storage.snapshot_bytes).text);
 }
 
 void node_quota_warn(const struct health *health, const struct application_totals *totals, struct node_status *ret)
@@ -111,7 +198,14 @@ void node_quota_warn(const struct health *health, const struct application_total
     if (health->host.data.size_bytes == 0) return; /* not measured */
 
     uint64_t sustained_bytes = budget_quota_bytes(quota_disk_bytes(health, health->host.data.size_bytes));
-    if (totals->quota_bytes > sustained_bytes)
+    const struct quota_lowering *lowering = &health->quota->lowering;
+    if (lowering->to_bytes != 0 && ret->raft.role == RAFT_LEADER)
+        node_warn_advising(ret, PROBLEM_DISK_LOW, "free some space or delete data, and the quota returns automatically",
+                           "most voters lack disk space, so the quota is lowered from %s to %s",
+                           text_about_bytes(lowering->from_bytes).text, text_about_bytes(lowering->to_bytes).text);
+    else if (totals->quota_bytes == 0)
+        quota_warn_without_quota(ret);
+    else if (totals->quota_bytes > sustained_bytes)
         node_warn_advising(ret, PROBLEM_DISK_LOW, "enlarge the disk, or lower the quota",
                            "this node has disk space for a state of %s, and the quota is %s",
                            text_about_bytes(sustained_bytes).text, text_about_bytes(totals->quota_bytes).text);

@@ -176,7 +176,8 @@ static void disk_trouble_describe(struct replication *replication, enum trouble 
         why = problem_fact("the disk is full: the log in %.512s cannot grow, so this node stores commands only while "
                            "its ring and journal have space (any free space is reserved for snapshots)",
                            o->data_directory);
-        problem_advise(&why, "free some space, and this node resumes automatically");
+        problem_advise(&why, "free some space, and this node resumes automatically. Or stop the writers, restart this "
+                             "node, and delete data");
         break;
     case TROUBLE_JOURNAL_FULL:
         why = problem_fact("the disk is full: the journal in %.512s cannot be written, so this node rejects commands "

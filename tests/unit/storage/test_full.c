@@ -286,7 +286,7 @@ static int small_disk_grow(struct kv_map *map, uint64_t bytes, uint64_t left_byt
     return rc;
 }
 
-TEST(the_log_stays_within_its_share_of_the_disk_whatever_readers_need) /* J11 */
+static void small_disk_open(void)
 {
     static struct disk disk;
     static struct kv kv;
@@ -300,6 +300,11 @@ TEST(the_log_stays_within_its_share_of_the_disk_whatever_readers_need) /* J11 */
     store.options.kv = &kv;
     store.options.keep_bytes = 64 << 20;
     ck_assert_int_eq(store_open(&store), 0);
+}
+
+TEST(the_log_stays_within_its_share_of_the_disk_whatever_readers_need) /* J11 */
+{
+    small_disk_open();
     storage_retain(store.storage, 0, 1 << 30);
 
     struct storage_status status = {0};
@@ -314,4 +319,30 @@ TEST(the_log_stays_within_its_share_of_the_disk_whatever_readers_need) /* J11 */
 
     while (!log_stalled()) ck_assert(append(150000));
     ck_assert_uint_le(log_file_bytes(), SMALL_DISK_BYTES / 5 * 2 + 4096);
+}
+
+static void snapshot_without_space(void)
+{
+    struct entry_base base = ring_last(store.ring);
+    ck_assert_int_eq(storage_snapshot_begin(store.storage, &base), 0);
+    disk_limit(1);
+    int rc = storage_snapshot_end(store.storage, true);
+    disk_limit(RLIM_INFINITY);
+    ck_assert_int_eq(rc, LOCKSTEP_ENOSPC);
+    run();
+}
+
+TEST(a_restart_makes_space_for_deletions_if_no_snapshot_fits) /* J13 */
+{
+    small_disk_open();
+    while (append(150000)) continue;
+    snapshot_without_space();
+    ck_assert(!append(150000));
+
+    small_disk_open();
+    snapshot_without_space();
+    ck_assert(append(150000) && !log_stalled());
+
+    while (append(150000)) continue;
+    ck_assert_uint_le(log_file_bytes(), SMALL_DISK_BYTES / 5 * 3);
 }

@@ -808,3 +808,32 @@ TEST_LOOP(overwritten_figures_show_no_wrong_name_and_no_impossible_count, 0, 2) 
     ck_assert_str_eq(shown_figures->types[0].name, "_");
     ck_assert_uint_eq(shown_figures->types[0].phase_count, 0);
 }
+
+TEST(timers_are_stopped_at_what_the_disks_hold_and_the_next_leader_knows_the_quota) /* J11 */
+{
+    begin();
+    for (unsigned i = 0; i < 3; i++)
+        set_host(i, (struct node_host){.data = {.free_bytes = 500 << 20, .size_bytes = 550 << 20}});
+    cluster_run(cluster, 2 * SECOND);
+
+    state_of_mib(120);
+    figures.totals.quota_bytes = 60 << 20; /* as if it had applied the leader's command */
+    figures_publish();
+    cluster_run(cluster, 2 * SECOND);
+    cluster_kill(cluster, leader);
+    cluster_run(cluster, 5 * SECOND);
+
+    expect_words(warnings_of(leader_of(cluster)), "the quota is lowered from 100 MiB to 60 MiB");
+    start_node(leader);
+}
+
+TEST_LOOP(a_state_without_a_quota_is_reported_when_it_exceeds_its_share, 0, 2) /* J11 */
+{
+    static struct node_status status;
+    begin();
+    set_host(leader, (struct node_host){.data = {.free_bytes = 400 << 20, .size_bytes = 550 << 20}});
+    status = (struct node_status){.storage = {.space_bytes = 500 << 20, .snapshot_bytes = (100u << 20) + (unsigned)_i}};
+
+    node_quota_warn(&cluster_node(cluster, leader)->health, &(struct application_totals){0}, &status);
+    ck_assert_int_eq(status.warning_count, _i);
+}
