@@ -13,6 +13,8 @@
 #include <poll.h>
 #include <stdio.h>
 #include <string.h>
+#include <sys/param.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 #include "base/text.h"
@@ -138,15 +140,43 @@ struct lines {
     uint64_t sent, answered, applied, refused; /* numbers of lines */
     uint64_t unnamed;                          /* the first of the failed lines since the last applied line; 0 = none */
     uint64_t heard_ns;                         /* time of the last answer or send */
+    bool shows_progress;
+    uint64_t shown_ns;                /* for show_progress() */
+    uint64_t sent_bytes, input_bytes; /* input_bytes is 0 unless standard input is a file */
     int lost_error;
     char lost_text[1024];
     struct lockstep_proposal proposals[LINES_COMMANDS_MAX];
 };
 
+/* Show progress only if the replies go to a file or to /dev/null. From a pipe, they may still reach the terminal. */
+static void lines_prepare_progress(struct lines *lines)
+{
+    struct stat input, output;
+    if (fstat(STDIN_FILENO, &input) != 0 || fstat(STDOUT_FILENO, &output) != 0) return;
+
+    const bool is_interactive = isatty(STDIN_FILENO) || isatty(STDOUT_FILENO) || S_ISFIFO(output.st_mode);
+    lines->shows_progress = isatty(STDERR_FILENO) && !is_interactive;
+    lines->input_bytes = S_ISREG(input.st_mode) ? (uint64_t)input.st_size : 0;
+}
+
+static void lines_show_progress(struct lines *lines)
+{
+    char amount[96];
+    snprintf(amount, sizeof amount, "%s lines", show_count(lines->answered));
+    if (lines->refused > 0) text_append(amount, sizeof amount, ", %s rejected", show_count(lines->refused));
+
+    /* Assume that the unanswered lines have the average length. */
+    const double answered_share = (double)lines->answered / (double)lines->sent;
+    const uint64_t answered_bytes = (uint64_t)(answered_share * (double)lines->sent_bytes);
+    const uint64_t total_bytes = lines->input_bytes > 0 ? MAX(lines->input_bytes, lines->sent_bytes) : 0;
+    show_progress(&lines->shown_ns, "propose", answered_bytes, total_bytes, amount);
+}
+
 /* Report the result of the next line. Results arrive in input order. */
 static void line_ended(struct lines *lines, const struct lockstep_result *result)
 {
     uint64_t line = ++lines->answered;
+    if (result->error != 0) show_progress_end(&lines->shown_ns);
     if (lines->cli->json) propose_print_json(result, line);
 
     /* A line that crashes the state machine fails on its own, and the following lines are still sent. */
@@ -216,6 +246,8 @@ static void lines_answered(void *context, uint64_t tag, const struct lockstep_re
     /* A program that writes the input may wait for this answer; write errors are reported at the end. */
     (void)fflush(stdout);
     lines->heard_ns = cli_now_ns();
+
+    if (lines->shows_progress && !lines->stopped) lines_show_progress(lines);
 }
 
 /* Remember why the stream has lost its call. The library reconnects on its own, so the cause is printed only if
@@ -288,6 +320,7 @@ static void propose_send_lines(struct lines *lines, struct lockstep_stream *stre
 
         buffer_consume(&lines->input, bytes);
         lines->sent += count;
+        lines->sent_bytes += bytes;
         lines->heard_ns = cli_now_ns();
     }
 }
@@ -305,6 +338,7 @@ static bool lines_give_up(struct lines *lines, const struct lockstep_stream *str
                                      .fate = LOCKSTEP_NOT_APPENDED,
                                      .text = is_shut_out ? lines->lost_text : lockstep_client_trouble(lines->client)};
     if (result.text[0] == 0) result.text = "no leader was found in time";
+    show_progress_end(&lines->shown_ns);
     lines->exit_code = cli_fail_result(lines->cli, "propose", &result);
     return true;
 }
@@ -332,6 +366,7 @@ static int lines_loop(struct lines *lines, struct lockstep_stream *stream)
         if (lockstep_client_poll(lines->client, 0) != 0)
             return cli_fail(lines->cli, EXIT_FAILED, "poll", "", "epoll is not available");
         if (fds[1].revents != 0 && !read_some(lines)) {
+            show_progress_end(&lines->shown_ns);
             lines->exit_code = cli_fail(lines->cli, EXIT_REFUSED, "propose", "write one command per line",
                                         "line %" PRIu64 " is longer than %s", lines->sent + 1, show_bytes(LINES_BYTES));
             lines->stopped = true; /* still wait for the sent lines: one of them may have a more serious error */
@@ -346,6 +381,7 @@ static int propose_lines(const struct cli *cli, struct lockstep_client *client)
     buffer_open(&lines.requests, 2 * LINES_BYTES);
     (void)buffer_claim(&lines.requests, 2 * LINES_BYTES); /* proposals point here, so it must not move */
     buffer_open(&lines.input, 2 * LINES_BYTES);
+    lines_prepare_progress(&lines);
 
     struct lockstep_stream_options options = {
         .size = sizeof options,
@@ -365,6 +401,7 @@ static int propose_lines(const struct cli *cli, struct lockstep_client *client)
     else
         rc = lines_loop(&lines, stream);
     lockstep_stream_close(stream);
+    show_progress_end(&lines.shown_ns);
 
     if (!cli->json || rc != EXIT_OK) {
         fprintf(stderr, "%s of %s lines applied", show_count(lines.applied), show_count(lines.sent));
@@ -416,7 +453,8 @@ const struct command command_propose = {
                "  lockstep propose - <commands.txt\n"
                "The lines are applied in order; with shards, in order per partition key. Sending stops at the first "
                "line that could not be applied, and the error reports its number. A line that the state machine "
-               "rejects, or that crashes the state machine and is skipped, does not stop the following lines.\n"
+               "rejects, or that crashes the state machine and is skipped, does not stop the following lines. "
+               "If you redirect the replies to a file, the terminal shows the progress.\n"
                "For entities, use 'lockstep ask', or pass the command as a single argument. A single command waits "
                "for a deferred reply. A line from standard input does not wait: it prints 'pending:' and a query "
                "that fetches the reply.\n"

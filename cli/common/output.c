@@ -381,7 +381,10 @@ void show_progress(uint64_t *shown_ns, const char *what, uint64_t done, uint64_t
 
     double ratio = total > 0 ? (double)done / (double)total : 0;
     for (int i = 0; i < BAR_COLUMNS; i++) bar[i] = i < ratio * BAR_COLUMNS ? '#' : '.';
-    fprintf(stderr, "\r\033[K%-8s [%s] %3.0f%% %s", what, bar, 100 * ratio, amount);
+    if (total == 0 && done > 0) /* the total is unknown */
+        fprintf(stderr, "\r\033[K%-8s %s", what, amount);
+    else
+        fprintf(stderr, "\r\033[K%-8s [%s] %3.0f%% %s", what, bar, 100 * ratio, amount);
     *shown_ns = cli_now_ns();
 }
 
