@@ -53,6 +53,7 @@ lib_cli = static_library(
   'entities/list.c',
   'entities/schema.c',
   'entities/state.c',
+  'entities/tables.c',
   'entities/work.c',
   'entities/work_program.c',
   'cluster/init.c',

@@ -139,8 +139,8 @@ struct lockstep_runtime {
     /* For an author's tests: deliver messages in any order that Y7 allows, by this seed and the command's position;
      * 0 = the default order. delays: in a shard, each message between buckets goes through the outbox from now on. */
     void (*shuffle)(void *machine, uint64_t seed, bool delays);
-    /* For a debugger, between two commands: the whole value of a key in the map, until the next command. false = the
-     * key is absent. */
+    /* For a debugger, between two commands: the JSON of the row TABLE/ID, or else the whole value of a key in the map.
+     * Valid until the next call. false = neither exists. */
     bool (*find)(void *machine, struct lockstep_bytes key, struct lockstep_bytes *ret_value);
     /* Since 0.4. Not 0: the runtime keeps its pairs in host->map (host_map.h). */
     uint64_t uses_map;

@@ -156,6 +156,12 @@ void pair_print(FILE *to, const struct pb_stored_pair *pair, uint64_t now_ns)
     timer_print(to, pair->due_ns, now_ns);
 }
 
+void row_print(FILE *to, const struct pb_table_row *row)
+{
+    address_print(to, "", row->id);
+    word_print(to, "  ", row->row.bytes > 0 ? row->row : row->error);
+}
+
 void job_print(FILE *to, const struct pb_job *job)
 {
     word_print(to, "job ", job->id);

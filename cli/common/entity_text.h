@@ -45,6 +45,7 @@ void entity_text_print_fields(FILE *to, struct word fields);
  * now_ns  the time since 1970 from which the timer is counted */
 void entity_print(FILE *to, const struct pb_entity *entity, uint64_t now_ns);
 /* job 3-1766740000000-354 of order/42: charge cents=1999 */
+void row_print(FILE *to, const struct pb_table_row *row);
 void job_print(FILE *to, const struct pb_job *job);
 /* dead letter 6, 3 times: charged payment=5150 from order/42 to customer/7: there is no type customer */
 void dead_letter_print(FILE *to, const struct pb_dead_letter *dead_letter);

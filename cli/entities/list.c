@@ -1,13 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* list.c - `lockstep show` and `lockstep list`: print entities, a line each. */
+/* list.c - `lockstep show` and `lockstep list`: print entities, a line each. If the state machine has no entities,
+ * tables.c prints rows instead. */
 #include <inttypes.h>
 #include <string.h>
 
 #include "base/text.h"
 #include "cli/entities/entity_client.h"
+#include "cli/entities/tables.h"
 #include "cli/common/prose.h"
 
-enum { PHASE, STOPPED, BY, EQUAL, FROM, BELOW, REVERSE, COUNT, TYPES };
+enum { PHASE, STOPPED, BY, EQUAL, FROM, BELOW, REVERSE, COUNT, EXPORT, TYPES };
 static const struct cli_flag flags[] = {
     [PHASE] = {"phase", "NAME", "only entities in this phase"},
     [STOPPED] = {"stopped", NULL, "only entities that were stopped after a fault"},
@@ -16,7 +18,8 @@ static const struct cli_flag flags[] = {
     [FROM] = {"from", "VALUE", "only entities where the --by field is at least VALUE"},
     [BELOW] = {"below", "VALUE", "only entities where the --by field is less than VALUE"},
     [REVERSE] = {"reverse", NULL, "sort in descending order"},
-    [COUNT] = {"count", "N", "list at most N entities"},
+    [COUNT] = {"count", "N", "list at most N rows or entities"},
+    [EXPORT] = {"export", NULL, "print only the JSON of a table's rows, as JSON Lines"},
     [TYPES] = {"types", NULL, "list the types instead, with their phases and entity counts"},
     {NULL, NULL, NULL},
 };
@@ -33,18 +36,26 @@ static void list_print_entity(const struct cli *cli, const struct pb_entity *ent
 
 /* --- show --- */
 
+static int show_entity_or_row(struct entity_client *entities, const char *address)
+{
+    const int rc = ENTITY_CALL(entities, KIND_SHOW, NULL, &(struct pb_show_request){.address = word_of(address)});
+    if (entities->result.code == LOCKSTEP_NO_METHOD) return tables_show_row(entities, address);
+    if (rc != EXIT_OK) return entity_fail_call(entities, "show");
+
+    list_print_entity(entities->cli, &entities->response.show_response.entity);
+    return EXIT_OK;
+}
+
 static int show_run(struct cli *cli)
 {
     if (cli->word_count > 1) return entity_ask(cli, NOTATION_QUERY, NULL);
     if (strchr(cli->words[0], '/') == NULL || cli->words[0][0] == '.')
-        return cli_fail(cli, EXIT_USAGE, "show", "'lockstep list' prints many entities", "'%.60s' is not TYPE/KEY",
-                        cli->words[0]);
+        return cli_fail(cli, EXIT_USAGE, "show", "'lockstep list' prints many entities or rows",
+                        "'%.60s' is not TYPE/KEY or TABLE/ID", cli->words[0]);
 
     struct entity_client entities = {.cli = cli};
     int rc = cli_connect(cli, &entities.client);
-    if (rc == EXIT_OK)
-        rc = ENTITY_CALL(&entities, KIND_SHOW, "show", &(struct pb_show_request){.address = word_of(cli->words[0])});
-    if (rc == EXIT_OK) list_print_entity(cli, &entities.response.show_response.entity);
+    if (rc == EXIT_OK) rc = show_entity_or_row(&entities, cli->words[0]);
     lockstep_client_close(entities.client);
     return rc;
 }
@@ -52,14 +63,14 @@ static int show_run(struct cli *cli)
 const struct command command_show = {
     .name = "show",
     .words = "ADDRESS [QUERY...]",
-    .text = "show an entity's phase, record and timer",
-    .details = "Prints the entity at ADDRESS. The read is linearizable: it reflects every message that has been "
-               "acknowledged.\n"
+    .text = "show a table's row, or an entity's phase, record and timer",
+    .details = "Prints the row TABLE/ID, or the entity TYPE/KEY. The read is linearizable: it reflects every command "
+               "that has been acknowledged. A row needs the \"operate\" permission.\n"
                "  lockstep show order/42\n"
                "To run one of the entity's query rules, add its name and fields. The command then prints the phase "
                "and the reply.\n"
                "  lockstep show cart/ada total currency=eur\n"
-               "Exit status: 5 if the entity does not exist or rejects the query.\n",
+               "Exit status: 5 if the row or entity does not exist, or the entity rejects the query.\n",
     .talks = true,
     .run = show_run,
 };
@@ -151,6 +162,46 @@ static int list_entities(struct entity_client *entities)
     return EXIT_OK;
 }
 
+static int list_tables_or_rows(struct entity_client *entities)
+{
+    const struct cli *cli = entities->cli;
+    for (int flag = PHASE; flag <= BELOW; flag++)
+        if (cli->values[flag] != NULL)
+            return cli_fail(cli, EXIT_USAGE, "list", "to select rows, write a query, or filter the output of --export",
+                            "--%s is only for entities", flags[flag].name);
+
+    if (cli->word_count == 0) {
+        for (int flag = REVERSE; flag <= EXPORT; flag++)
+            if (cli->values[flag] != NULL)
+                return cli_fail(cli, EXIT_USAGE, "list", "'lockstep list' prints the tables", "--%s needs a table",
+                                flags[flag].name);
+        return tables_list(entities);
+    }
+
+    struct word id = word_of(cli->words[0]);
+    const struct row_listing listing = {.table = word_split(&id, '/'),
+                                        .count_max = *(const uint64_t *)entities->context,
+                                        .reverse = cli->values[REVERSE] != NULL,
+                                        .exports = cli->values[EXPORT] != NULL};
+    if (id.bytes > 0)
+        return cli_fail(cli, EXIT_USAGE, "list", "use 'lockstep show TABLE/ID', or 'lockstep state list PREFIX'",
+                        "a prefix is only for entities");
+    return tables_list_rows(entities, &listing);
+}
+
+static int list_connected(struct entity_client *entities)
+{
+    const struct cli *cli = entities->cli;
+
+    /* The last call has asked for the shard map, which only entities have. */
+    if (entities->result.code == LOCKSTEP_NO_METHOD) return list_tables_or_rows(entities);
+
+    if (cli->values[EXPORT] != NULL)
+        return cli_fail(cli, EXIT_USAGE, "--export", "-o json prints entities as JSON Lines",
+                        "this is only for tables");
+    return cli->values[TYPES] != NULL ? list_types(entities) : list_entities(entities);
+}
+
 static int list_command_run(struct cli *cli)
 {
     const char *const *values = cli->values;
@@ -163,24 +214,27 @@ static int list_command_run(struct cli *cli)
 
     bool selects = cli->word_count > 0;
     for (int flag = PHASE; flag < TYPES; flag++) selects |= values[flag] != NULL;
-    if (values[TYPES] == NULL) return entity_client_run(cli, list_entities, &count_max);
-    if (selects)
+    if (values[TYPES] != NULL && selects)
         return cli_fail(cli, EXIT_USAGE, "--types", "omit the other arguments", "it always counts all entities");
-    return entity_client_run(cli, list_types, NULL);
+    return entity_client_run(cli, list_connected, &count_max);
 }
 
 const struct command command_list = {
     .name = "list",
-    .words = "[TYPE[/PREFIX]]",
-    .text = "list entities by type, phase, key or the value of a field",
-    .details = "Prints one line per matching entity.\n"
+    .words = "[TABLE|TYPE[/PREFIX]]",
+    .text = "list a table's rows, or entities by type, phase or field",
+    .details = "For a managed state machine, prints its tables, or the rows of TABLE in id order. This needs the "
+               "\"operate\" permission. The exit status is 1 if a row cannot be shown.\n"
+               "  lockstep list orders --reverse --count 10\n"
+               "  lockstep list orders --export >orders.jsonl\n"
+               "For entities, prints one line per matching entity.\n"
                "  lockstep list order --phase paid\n"
                "  lockstep list line/42/\n"
                "  lockstep list order --by customer --equal 7\n"
                "  lockstep list order --by cents --from 1000 --below 5000 --reverse --count 10\n"
                "Sorting and ranges require an index, which you declare in .indexes of the type's behaviour. Without "
                "a suitable index, the command scans all entities in arbitrary order.\n"
-               "The list is not a snapshot. However, an entity appears exactly once if it matches for the whole "
+               "The list is not a snapshot. However, a row or entity appears exactly once if it matches for the whole "
                "listing and its --by field does not change.\n",
     .talks = true,
     .flags = flags,

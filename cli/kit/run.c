@@ -43,6 +43,7 @@ static void prompt_print_item(FILE *to, const struct pb_type *type, const union 
     if (type == &pb_job) job_print(to, &item->job);
     if (type == &pb_dead_letter) dead_letter_print(to, &item->dead_letter);
     if (type == &pb_stored_pair) pair_print(to, &item->stored_pair, now_ns);
+    if (type == &pb_table_row) row_print(to, &item->table_row);
     if (type == &pb_waiting_message) prompt_print_waiting(to, &item->waiting_message.message);
     if (type == &pb_listed_job) {
         job_print(to, &item->listed_job.job);
@@ -69,6 +70,7 @@ static void prompt_print_list(FILE *to, enum pb_kind kind, union pb_any *respons
 
     if (kind == KIND_LIST_KEYS && response->list_keys_response.left > 0)
         fprintf(to, "... and %s more\n", show_count(response->list_keys_response.left));
+    if (kind == KIND_LIST_ROWS && response->list_rows_response.more) fputs("... and more\n", to);
     if (kind == KIND_LIST && response->list_response.next.bytes > 0)
         fprintf(to, "... and more with page=%.*s\n", WORD_WHOLE(response->list_response.next));
 }

@@ -289,7 +289,7 @@ static int replay_run(struct cli *cli)
 static const struct cli_flag replay_flags[] = {
     [FLAG_SINCE] = {"since", "POSITION|TIME", "start a search at that command"},
     [FLAG_UNTIL] = {"until", "POSITION|TIME", "stop just before that command (or at 'end'), and open a prompt"},
-    [FLAG_KEY] = {"key", "KEY", "print each command that changed this key, or the entity with this address"},
+    [FLAG_KEY] = {"key", "KEY", "print each command that changed this key, row (TABLE/ID) or entity (TYPE/KEY)"},
     [FLAG_QUERY] = {"query", "QUERY", "print each command that changed the answer to this query"},
     [FLAG_EXPECT] = {"expect", "ANSWER",
                      "with --query: find the first command that makes this right answer wrong; ... is any text"},

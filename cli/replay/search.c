@@ -242,8 +242,14 @@ static void watch_print_value(const struct watch *watch, const char *label, stru
     } else if (watch->query.kind == INTERACTION_QUERY) {
         search_print_value(label, text);
     } else {
+        /* Quoting would make the JSON of a row unreadable. */
+        const bool is_row = text.bytes > 0 && text.text[0] == '{' && memchr(text.text, '\n', text.bytes) == NULL;
+
         printf("  %-7s ", label);
-        show_word(stdout, (const uint8_t *)text.text, text.bytes);
+        if (is_row)
+            show_reply(stdout, true, (const uint8_t *)text.text, text.bytes);
+        else
+            show_word(stdout, (const uint8_t *)text.text, text.bytes);
         putchar('\n');
     }
 }
@@ -412,7 +418,7 @@ int search_key(struct past *past, const char *key)
     if (!shown_word_read(key, bytes, sizeof bytes, &watched) || watched.bytes == 0)
         return cli_fail(cli, EXIT_USAGE, "--key", KEY_ADVICE, "'%.60s' is not a key", key);
 
-    /* A key of the managed map is read directly. An entity is watched through a Show query. */
+    /* A key or a row of a managed state is read directly. An entity is watched through a Show query. */
     struct watch watch = {.past = past};
     if (machine->info.type_count == 0) return watch_run(&watch, watched);
     watch.query = (struct interaction){.kind = INTERACTION_QUERY, .request = KIND_SHOW};

@@ -273,13 +273,13 @@ static void child_main_note_handlers(void)
         for (const struct lockstep_rule *rule = entities->behaviours[i]->rules; rule->kind != 0; rule++)
             child_main_note_handler((uintptr_t)rule->handler);
 
-    /* Treat every member from `apply` on as a handler, so that a new kind of handler needs no change here. */
+    /* The handlers lie between `apply` and `handles`. No command calls the later members. */
     for (size_t at = offsetof(struct lockstep_managed, apply); managed != NULL && at < managed->size;
          at += sizeof(uintptr_t)) {
         uintptr_t member;
         memcpy(&member, (const char *)managed + at, sizeof member);
         if (at != offsetof(struct lockstep_managed, service) && at != offsetof(struct lockstep_managed, invariant) &&
-            at != offsetof(struct lockstep_managed, handles))
+            at < offsetof(struct lockstep_managed, handles))
             child_main_note_handler(member);
     }
 
@@ -459,17 +459,17 @@ static void child_main_do_describe(void)
     char why[CHANNEL_TEXT_BYTES_MAX];
     const struct lockstep_entities *entities = runtime_definition(table, RUNTIME_ENTITIES);
     const struct lockstep_managed *managed = runtime_definition(table, RUNTIME_MANAGED);
-    struct machine_info info = {
-        .linkage = plugin_linkage(&self.plugin),
-        .queries_see_time = runtime_queries_see_time(table),
-        .has_query = table->query != NULL,
-        .has_invariant = table->invariant != NULL,
-        .finds_keys = runtime_of(table)->size >= sizeof(struct lockstep_runtime) && runtime_of(table)->find != NULL,
-        .is_managed = managed != NULL,
-        .has_convert = managed != NULL && managed->convert != NULL,
-        .has_on_timer = managed != NULL && managed->on_timer != NULL,
-        .has_on_answer = managed != NULL && managed->on_answer != NULL,
-        .has_only_service = managed != NULL && managed->apply == NULL && managed->query == NULL};
+    struct machine_info info = {.linkage = plugin_linkage(&self.plugin),
+                                .queries_see_time = runtime_queries_see_time(table),
+                                .has_query = table->query != NULL,
+                                .has_invariant = table->invariant != NULL,
+                                .finds_keys = LOCKSTEP_HAS(runtime_of(table), find),
+                                .is_managed = managed != NULL,
+                                .has_convert = managed != NULL && managed->convert != NULL,
+                                .has_on_timer = managed != NULL && managed->on_timer != NULL,
+                                .has_on_answer = managed != NULL && managed->on_answer != NULL,
+                                .has_only_service =
+                                    managed != NULL && managed->apply == NULL && managed->query == NULL};
     struct buffer rules = {0}, layouts = {0};
     struct mailbox state = channel_at(self.board, &self.board->setup).state;
 

@@ -380,6 +380,7 @@ const struct lockstep_managed *guard_open(const struct lockstep_managed *definit
         .service = definition->service != NULL ? guard_wrap_service(definition->service) : NULL,
         .invariant = definition->invariant != NULL ? guard_invariant : NULL,
         .handles = LOCKSTEP_HAS(definition, handles) ? definition->handles : NULL,
+        .tables = LOCKSTEP_HAS(definition, tables) ? definition->tables : NULL,
     };
     return &guard.table;
 }

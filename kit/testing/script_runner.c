@@ -77,10 +77,19 @@ static bool line_parse_hex(const char *text, struct buffer *payload, char *why)
     return true;
 }
 
-/* Parse `.list` or `.timers`, which the managed runtime answers (MS8). Returns false for any other text. */
+/* Parse `.list`, `.rows` or `.timers`, which the managed runtime answers (MS8). Returns false for any other text. */
 static bool line_parse_listing(const char *text, struct line *ret)
 {
     struct word prefix = word_of(text), verb = word_split(&prefix, ' ');
+    if (word_is(verb, ".rows")) {
+        struct pb_list_rows_request request = {.id = prefix};
+        request.table = word_split(&request.id, '/');
+
+        ret->request = KIND_LIST_ROWS;
+        KIT_ENCODE(&ret->payload, &request);
+        return true;
+    }
+
     if (!word_is(verb, ".list") && !word_is(verb, ".timers")) return false;
 
     ret->request = KIND_LIST_KEYS;

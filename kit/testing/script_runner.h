@@ -20,6 +20,7 @@
     "  # a comment\n"
 #define LINES_HELP_MANAGED                                                                                             \
     "For a managed state machine:\n"                                                                                   \
+    "  ? .rows TABLE[/ID] show the rows of a table\n"                                                                  \
     "  ? .list [PREFIX]   show the keys and values in the map\n"                                                       \
     "  ? .timers [PREFIX] show the timers; also .jobs QUEUE, .dead-letters and .usage\n"                               \
     "  .work QUEUE BYTES  answer the oldest job, as a worker\n"                                                        \

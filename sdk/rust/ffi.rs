@@ -49,6 +49,18 @@ pub struct lockstep_job {
 }
 
 #[repr(C)]
+pub struct lockstep_page {
+    pub size: u32,
+    pub reverse: bool,
+    pub has_more: bool,
+    pub table: *const c_char,
+    pub id: lockstep_bytes,
+    pub after: lockstep_bytes,
+    pub add_table: unsafe extern "C" fn(*mut lockstep_page, *const c_char, u64) -> bool,
+    pub add_row: unsafe extern "C" fn(*mut lockstep_page, lockstep_bytes, lockstep_bytes) -> bool,
+}
+
+#[repr(C)]
 pub struct lockstep_state_calls {
     pub size: u32,
     pub reserved: u32,
@@ -129,6 +141,7 @@ pub struct lockstep_managed {
     pub report: Option<unsafe extern "C" fn(*mut lockstep_state)>,
     pub handles: Option<unsafe extern "C" fn(u32, lockstep_bytes) -> bool>,
     pub queries_ignore_time: bool,
+    pub tables: Option<unsafe extern "C" fn(*mut lockstep_state, *mut lockstep_page) -> c_int>,
 }
 
 #[repr(C)]

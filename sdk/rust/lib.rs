@@ -330,6 +330,69 @@ impl DoubleEndedIterator for Pairs<'_, '_> {
     }
 }
 
+/// An operator's request, for [`Machine::tables`]. Call [`prefix_table`](Self::prefix_table) or [`table`](Self::table)
+/// once for each table.
+pub struct Page {
+    raw: *mut ffi::lockstep_page, // valid while the page exists, as in a View
+}
+
+impl Page {
+    /// Describe the keys that begin with `prefix` as a table. A row's id is the rest of its key. `to_json` turns an id
+    /// and a value into a JSON object.
+    pub fn prefix_table(&self, view: &View, name: &str, prefix: &str, to_json: impl Fn(&[u8], &[u8]) -> String) {
+        let key_of = |id: &[u8]| [prefix.as_bytes(), id].concat();
+        let pairs = view.pairs().prefix(prefix).after(prefix);
+        if !self.table(name, Some(pairs.clone().count() as u64)) {
+            return;
+        }
+
+        if let Some(id) = self.id() {
+            if let Some(value) = view.get(key_of(id)) {
+                self.row(id, to_json(id, value));
+            }
+            return;
+        }
+
+        let add = |(key, value): (&[u8], &[u8])| {
+            let id = &key[prefix.len()..];
+            self.row(id, to_json(id, value))
+        };
+        if self.is_reverse() {
+            pairs
+                .before(&self.after().map(key_of).unwrap_or_default())
+                .rev()
+                .all(add);
+        } else {
+            pairs.after(&key_of(self.after().unwrap_or_default())).all(add);
+        }
+    }
+
+    /// Declare a table, and return whether its rows are wanted. If so, pass the selected rows to [`row`](Self::row).
+    pub fn table(&self, name: &str, row_count: Option<u64>) -> bool {
+        unsafe { ((*self.raw).add_table)(self.raw, c_text(name).as_ptr(), row_count.unwrap_or(u64::MAX)) }
+    }
+
+    /// Offer the next row, as a unique id and a JSON object. Returns false if the page is full.
+    pub fn row(&self, id: impl AsRef<[u8]>, json: impl AsRef<[u8]>) -> bool {
+        unsafe { ((*self.raw).add_row)(self.raw, lend(id.as_ref()), lend(json.as_ref())) }
+    }
+
+    /// The id of the row, if only one is wanted.
+    pub fn id(&self) -> Option<&[u8]> {
+        Some(unsafe { borrow((*self.raw).id) }).filter(|id| !id.is_empty())
+    }
+
+    /// The id after which the page starts. Its row may have been deleted.
+    pub fn after(&self) -> Option<&[u8]> {
+        Some(unsafe { borrow((*self.raw).after) }).filter(|id| !id.is_empty())
+    }
+
+    /// Whether the rows are wanted in descending order.
+    pub fn is_reverse(&self) -> bool {
+        unsafe { (*self.raw).reverse }
+    }
+}
+
 /// The members of [`machine!`]. A state machine needs `apply` or a `service`.
 // The functions must accept any lifetime, so they cannot keep their arguments.
 pub struct Machine {
@@ -363,6 +426,8 @@ pub struct Machine {
     pub handles: Option<fn(Work) -> bool>,
     /// Set this if no query calls [`View::time_ns`]. Queries then never wait for a tick that refreshes the time.
     pub queries_ignore_time: Option<bool>,
+    /// Describe the data as tables of JSON rows, for `lockstep list`, `show`, `machine replay --key` and the dashboard.
+    pub tables: Option<fn(&View, &Page) -> Result>,
 }
 
 /// Export a state machine. Write this once, outside any function.

@@ -3,7 +3,9 @@
 //! The public items are only for the macro `machine!`.
 
 use crate::ffi::{self, lockstep_bytes, lockstep_job, lockstep_state};
-use crate::{borrow, borrow_text, c_text, lend, Job, Machine, Method, Refusal, Result, Service, State, View, Work};
+use crate::{
+    borrow, borrow_text, c_text, lend, Job, Machine, Method, Page, Refusal, Result, Service, State, View, Work,
+};
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::mem::size_of;
 use std::os::raw::{c_char, c_int, c_void};
@@ -29,6 +31,7 @@ pub const EMPTY: Machine = Machine {
     report: None,
     handles: None,
     queries_ignore_time: None,
+    tables: None,
 };
 
 /// The beginning of `struct lockstep_machine`. The runtime fills in the rest.
@@ -86,6 +89,7 @@ unsafe extern "C" fn load<D: Definition>(
         report: machine.report.and(Some(report::<D>)),
         handles: machine.handles.and(Some(handles::<D>)),
         queries_ignore_time: machine.queries_ignore_time.unwrap_or(false),
+        tables: machine.tables.and(Some(tables::<D>)),
     };
 
     lockstep_managed_load(Box::leak(Box::new(managed)), ret, why, why_capacity)
@@ -164,6 +168,10 @@ unsafe extern "C" fn invariant<D: Definition>(raw: *mut lockstep_state) -> c_int
 
 unsafe extern "C" fn report<D: Definition>(raw: *mut lockstep_state) {
     call(raw, |state| Ok(D::MACHINE.report.unwrap()(state)));
+}
+
+unsafe extern "C" fn tables<D: Definition>(raw: *mut lockstep_state, page: *mut ffi::lockstep_page) -> c_int {
+    call(raw, |state| D::MACHINE.tables.unwrap()(state, &Page { raw: page }))
 }
 
 /// After a panic the work counts as unknown, and so is kept as a dead letter.

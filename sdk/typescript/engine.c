@@ -30,6 +30,7 @@ enum {
 };
 
 struct lockstep_state *engine_state;
+struct lockstep_page *engine_page;
 
 static struct {
     const struct script *script;
@@ -263,6 +264,17 @@ static int engine_invariant(struct lockstep_state *state)
     return engine_call(state, &(struct call){"invariant", .visits_map = true});
 }
 
+static int engine_tables(struct lockstep_state *state, struct lockstep_page *page)
+{
+    const struct lockstep_bytes table = lockstep_text(page->table != NULL ? page->table : "");
+    const struct lockstep_bytes direction = lockstep_text(page->reverse ? "reverse" : "");
+
+    engine_page = page;
+    const int code = engine_call(state, &(struct call){"tables", .texts = {table, page->id, page->after, direction}});
+    engine_page = NULL;
+    return code;
+}
+
 /* A timer's name is that of its export, a slash and its key. */
 static bool engine_handles(enum lockstep_work work, struct lockstep_bytes name)
 {
@@ -364,6 +376,7 @@ static void engine_run_top_level(const uint8_t *bytecode, size_t bytes)
         .convert = engine_convert,
         .invariant = JS_ToBool(js, JS_GetPropertyStr(js, served, "hasInvariant")) ? engine_invariant : NULL,
         .handles = engine_handles,
+        .tables = engine_tables,
     };
 
     /* Collect garbage before saving, so that calls do not start with any. */

@@ -36,6 +36,9 @@ JSValue date_parse(JSContext *js, JSValueConst text);
 /* The current call; NULL while the modules' top level runs. */
 extern struct lockstep_state *engine_state;
 
+/* The page that the current call fills; NULL unless the call describes the tables. */
+extern struct lockstep_page *engine_page;
+
 /* End the call with a fault, from any depth of QuickJS. No script can catch that. */
 _Noreturn void engine_stop(const char *why);
 

@@ -13,6 +13,7 @@ enum {
     STEPS_OF_THE_MAP = 500,
     STEPS_OF_A_JOB = 4000, /* a job takes several lookups and changes of the map */
     STEPS_OF_A_LOG_LINE = 100000,
+    STEPS_OF_A_PAGE = STEPS_OF_A_CALL / 20,
     TEXT_BYTES_PER_STEP = 2,
     TEXTS_MAX = 3,
     NS_PER_MS = 1000000
@@ -198,6 +199,37 @@ static JSValue host_steps_left(JSContext *js, JSValueConst self, int count, JSVa
     return JS_NewFloat64(js, (double)engine_steps / (double)STEPS_OF_A_CALL);
 }
 
+static JSValue host_add_table(JSContext *js, JSValueConst self, int count, JSValueConst *arguments)
+{
+    const char *name = JS_ToCString(js, arguments[0]);
+    uint64_t row_count;
+    (void)self, (void)count;
+    if (name == NULL || JS_ToIndex(js, &row_count, arguments[1]) != 0) return JS_EXCEPTION;
+
+    const bool is_wanted = engine_page != NULL && lockstep_table(engine_page, name, row_count);
+    JS_FreeCString(js, name);
+    return JS_NewBool(js, is_wanted);
+}
+
+static JSValue host_add_row(JSContext *js, JSValueConst self, int count, JSValueConst *arguments)
+{
+    struct lockstep_bytes id, json;
+    (void)self, (void)count;
+
+    id.at = JS_ToCStringLen(js, &id.count, arguments[0]);
+    json.at = JS_ToCStringLen(js, &json.count, arguments[1]);
+    if (id.at == NULL || json.at == NULL) return JS_EXCEPTION;
+
+    const bool is_added = engine_page != NULL && lockstep_row(engine_page, id, json);
+    JS_FreeCString(js, id.at);
+    JS_FreeCString(js, json.at);
+    if (!is_added) return JS_FALSE;
+
+    /* Even small rows can be expensive to read. End the page while the next row would still have enough steps. */
+    engine_page->has_more = STEPS_OF_A_CALL - engine_steps > STEPS_OF_A_PAGE;
+    return JS_NewBool(js, !engine_page->has_more);
+}
+
 /* --- for globals.js --- */
 
 /* End the call with a fault that no script can catch. Does nothing while the modules' top level runs. */
@@ -304,6 +336,8 @@ JSValue host_new_object(JSContext *js)
         {"keyOf", host_key_of, 1},
         {"rows", host_rows, 7},
         {"stepsLeft", host_steps_left, 0},
+        {"addTable", host_add_table, 2},
+        {"addRow", host_add_row, 2},
         {"stop", host_stop, 1},
         {"log", host_log, 1},
         {"random", host_random, 0},

@@ -3,6 +3,7 @@
 typescript_package = []
 foreach name : [
   'package.json',
+  'browse.ts',
   'host.ts',
   'index.ts',
   'json.ts',

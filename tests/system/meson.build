@@ -147,7 +147,7 @@ system_tests = {
   'toolchain': ['toolchain', 'BuildSystems', 'Libraries', 'Sanitizers'],
   'typescript_cluster': ['typescript', 'InACluster'],
   'typescript_engine': ['typescript', 'Engine'],
-  'typescript_guide': ['guide', 'TypeScript'],
+  'typescript_guide': ['guide', 'TypeScript', 'Data'],
   'typescript_library': ['typescript', 'Library', 'Builds'],
   'typescript_steps': ['typescript_steps'],
   'verifier': ['verifier'],

@@ -300,6 +300,32 @@ class Managed(GuideCase):
             self.assertIn(quoted, pathlib.Path(self.directory, "billing.c").read_text())
 
 
+class Data(GuideCase):
+    document = "docs/data.md"
+
+    def exit_code(self, shown, out):
+        return 5 if "rejected by the state machine" in shown else 0
+
+    def test_the_guide_lists_exports_and_loads_a_table(self):
+        self.follow([("lockstep machine new shop --typescript", "...")])
+        node.npm_install(self.directory)
+        pathlib.Path(self.directory, "shop.ts").write_text(code_blocks(self.document, "ts")[0])
+
+        # The subshell keeps standard error out of the file.
+        self.follow((f"( {command} )" if ">" in command else command, shown) for command, shown in steps(self.document))
+        self.stop_local()
+
+    def test_the_table_in_c_extends_the_template(self):
+        self.follow([("lockstep machine new seats", "...")])
+        file = pathlib.Path(self.directory, "seats.c")
+        export = 'LOCKSTEP_MANAGED("seats", "1",'
+        (tables,) = code_blocks(self.document, "c")
+        file.write_text(file.read_text().replace(export, f"{tables}{export} .tables = seats_tables,"))
+
+        conversation = '> hold 7 for "ada\n...\n> ? .rows seats\n7  {"id":"7","buyer":"\\"ada"}\n'
+        self.follow([("lockstep machine build seats.c", "..."), ("lockstep machine run seats.so", conversation)])
+
+
 class TypeScript(GuideCase):
     document, varying = "docs/typescript.md", VARYING_WITH_UPGRADES
 

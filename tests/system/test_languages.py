@@ -400,6 +400,21 @@ class Crate(LanguageCase):
         self.lockstep("machine", "upgrade", self.folder / "careless.so")
         self.assertEqual(node.read(b"all").reply, b"from=1;")
 
+    def test_a_prefix_is_described_as_a_table(self):
+        node = self.start("exercise.so")
+        for key in ("s/", "s/a", "s/b", "s/c", "t"):
+            node.write(f"put {key} xy".encode())
+
+        for query, ids in {
+            "": "abc",
+            "after=a": "bc",
+            "reverse=1": "cba",
+            "after=c&reverse=1": "ba",
+            "id=b": "b",
+        }.items():
+            page = json.loads(node.get(f"/v1/state/rows?table=sizes&{query}")[1])
+            self.assertEqual(page["rows"], [{"id": letter, "row": {"size": 2}} for letter in ids])
+
     def test_an_upgrade_asks_the_new_version_about_pending_work(self):  # MS15
         for command, work in (
             (b"someday retired", "the pending timer retired"),

@@ -3,9 +3,11 @@
 careless.c."""
 
 import base64
+import contextlib
 import http.client
 import json
 import os
+import pathlib
 import subprocess
 
 from harness import process, settings
@@ -39,6 +41,52 @@ class ManagedCase(MachineCase):
         self.wait(
             lambda: all(metric(node, name) == value for node in self.nodes.nodes for name, value in values.items())
         )
+
+
+class Tables(ManagedCase):
+    def at_terminal(self, *words, source, target):
+        """Run a command between two files. Returns its exit code, and what the terminal shows."""
+        ours, theirs = os.openpty()
+        self.addCleanup(os.close, ours)
+        with open(source) as stdin, open(target, "w") as stdout:
+            child = subprocess.Popen(
+                self.command(*words), stdin=stdin, stdout=stdout, stderr=theirs, env=process.clean_environment()
+            )
+        os.close(theirs)
+
+        shown = b""
+        with contextlib.suppress(OSError):  # the child has closed the terminal
+            while chunk := os.read(ours, 4096):
+                shown += chunk
+        return child.wait(), shown.decode()
+
+    def test_a_load_and_an_export_show_progress_and_a_missing_row_fails_the_export(self):
+        self.start(machine=build(settings.SOURCE / "tests/system/documents.c", f"{self.directory}/documents.so"))
+        commands, output = pathlib.Path(self.directory, "commands"), pathlib.Path(self.directory, "output")
+        rows = [f'{{"n":{2**63 + number}}}\n' for number in range(2500)]
+        commands.write_text("".join(f"{number:04}|{row}" for number, row in enumerate(rows)) + "0|broken\nwrong\n")
+
+        code, shown = self.at_terminal("propose", "-", source=commands, target=output)
+        self.assertEqual(code, 5)
+        self.assertIn("100% 2,502 lines, 1 rejected", shown)
+
+        code, shown = self.at_terminal("list", "documents", "--export", source=os.devnull, target=output)
+        self.assertEqual((code, output.read_text()), (1, "".join(rows)))
+        self.assertRegex(
+            shown, r"(?s)documents/0  cannot be shown as a JSON object: broken.* 40% 1,000.*lacks 1 of 2,501 rows"
+        )
+
+        self.assertEqual(len(self.lockstep("list", "documents", "--reverse", "--count", 1001).splitlines()), 1001)
+        self.assertEqual(self.json("list"), {"table": "documents", "rows": 2501, "uncounted": False})
+        for words, code, reason in (
+            ("list document", 5, "there is no table 'document'"),
+            ("list documents --by n", 2, "only for entities"),
+            ("list documents/1", 2, "only for entities"),
+            ("list --export", 2, "needs a table"),
+            ("show documents/", 2, "is not TABLE/ID"),
+            ("show documents/x", 5, "documents/x does not exist"),
+        ):
+            self.assertIn(reason, self.lockstep(*words.split(), code=code))
 
 
 class Quota(ManagedCase):

@@ -240,6 +240,29 @@ class InACluster(Project):
         self.assertIn("paid/ada", events)
         self.assertNotIn("hash", events)
 
+    def test_tables_are_paged_by_every_kind_of_id_and_by_their_cost(self):  # MS20
+        source = r"""export const mixed = table<any>(), costly = table<any>();
+            const ids = ['', "'7'", '7', '7n', '8', 'a b/\0', '\ud800', 7n, 9n, -1.5, 7, 1e21];
+            export const fill = command(() => {
+              for (const id of ids) mixed.put({ id, wholePage: 'x'.repeat(140_000) });
+            });
+            export const add = command(() => {
+              costly.put({ id: costly.nextId(), parts: Array(4000).fill({}) });
+            });"""
+        leader = self.start(self.build("ids", HEAD + source), nodes=1).ready()
+        self.lockstep("propose", "-", stdin="fill\n" + "add\n" * 20)
+
+        strings = ["''", "''7''", "'7'", "'7n'", "'8'", r'"a b/\x00"', r'"\xed\xa0\x80"']
+        ids = [*strings, "7n", "9n", "-1.5", "7", "1e+21"]
+        self.assertEqual(re.findall(r"mixed/(.*)  ", self.lockstep("list", "mixed")), ids)
+        self.assertEqual(re.findall(r"mixed/(.*)  ", self.lockstep("list", "mixed", "--reverse")), ids[::-1])
+        for typed, found in (("7", 7), ("'7'", "7"), ("8", "8"), ("9", {"$bigint": "9"}), (r"a b/\x00", "a b/\0")):
+            self.assertEqual(json.loads(self.lockstep("show", f"mixed/{typed}", "-o", "json"))["row"]["id"], found)
+
+        # All 20 rows would fit into the bytes of a page, but not into its steps.
+        self.assertTrue(json.loads(leader.get("/v1/state/rows?table=costly")[1])["more"])
+        self.assertIn("20 rows exported", self.lockstep("list", "costly", "--export"))
+
     def test_a_query_sees_time_pass_without_commands_in_the_kit_and_on_a_follower(self):
         query = "import { query } from 'lockstep-machine'; export const now = query(() => Date.now());"
         file = self.build("clock", HEAD + COMMAND + query)

@@ -42,6 +42,9 @@ extern "C" {
 /* The time of a timer that never fires. */
 #define LOCKSTEP_NEVER UINT64_MAX
 
+/* For lockstep_table(): the number of rows is unknown, because counting them would take a scan. */
+#define LOCKSTEP_UNCOUNTED UINT64_MAX
+
 enum {
     LOCKSTEP_STATE_KEY_BYTES_MAX = 4096, /* a key has at least 1 byte */
     LOCKSTEP_STATE_VALUE_BYTES_MAX = 2 << 20,
@@ -84,6 +87,19 @@ enum lockstep_work {
     LOCKSTEP_WORK_TIMER = 1,  /* a timer with this name */
     LOCKSTEP_WORK_JOB = 2,    /* a job in the queue with this name */
     LOCKSTEP_WORK_ANSWER = 3, /* the answer to such a job; false for a queue whose answers do not matter */
+};
+
+/* An operator's request, for `tables` in struct lockstep_managed. Valid until the call returns. */
+struct lockstep_page {
+    uint32_t size;
+    bool reverse;                /* list the rows in descending order */
+    bool has_more;               /* you may set this after adding a row, to end an expensive page early */
+    const char *table;           /* whose rows are wanted; NULL = only the names and sizes of the tables are */
+    struct lockstep_bytes id;    /* if not empty, only the row with this id is wanted */
+    struct lockstep_bytes after; /* if not empty, continue after this id, whose row may have been deleted */
+    /* For lockstep_table() and lockstep_row(). */
+    bool (*add_table)(struct lockstep_page *page, const char *name, uint64_t row_count);
+    bool (*add_row)(struct lockstep_page *page, struct lockstep_bytes id, struct lockstep_bytes json);
 };
 
 struct lockstep_state;
@@ -182,6 +198,11 @@ struct lockstep_managed {
 
     /* Since 0.4. Set this if no query reads `time_ns`. Queries then never wait for a tick that refreshes the time. */
     bool queries_ignore_time LOCKSTEP_OPTIONAL;
+
+    /* Since 0.4. Describe the data as tables of JSON rows, for `lockstep list`, `show`, `machine replay --key` and the
+     * dashboard. Call lockstep_prefix_table() or lockstep_table() once for each table. The call may only read, and
+     * commands wait meanwhile. */
+    int (*tables)(struct lockstep_state *state, struct lockstep_page *page) LOCKSTEP_OPTIONAL;
 };
 
 /* Export the state machine, outside any namespace: LOCKSTEP_MANAGED("bank", "1", .apply = bank_apply, .query =
@@ -347,6 +368,85 @@ static inline void lockstep_emit_parts(struct lockstep_state *state, struct lock
                                        const struct lockstep_bytes *parts, size_t count)
 {
     state->calls->emit(state, name, parts, count);
+}
+
+/* --- describing tables; docs/data.md is the guide --- */
+
+/* Declare a table, and return whether its rows are wanted. If so, pass those that `page` selects to lockstep_row().
+ * name       1 to 255 bytes of UTF-8. The command line can address only names without a slash
+ * row_count  may be LOCKSTEP_UNCOUNTED; used only if page->table is NULL */
+static inline bool lockstep_table(struct lockstep_page *page, const char *name, uint64_t row_count)
+{
+    return page->add_table(page, name, row_count);
+}
+
+/* Offer the next row. Returns false if the page is full, and you should stop. Any fixed order of the ids will do.
+ * id    1 to 8,192 bytes, unique in the table; preferably text that people can type
+ * json  an object. Any other text is shown as this row's error message */
+static inline bool lockstep_row(struct lockstep_page *page, struct lockstep_bytes id, struct lockstep_bytes json)
+{
+    return page->add_row(page, id, json);
+}
+
+/* Describe the keys that begin with `prefix` as a table. A row's id is the rest of its key, so the prefix itself is no
+ * row. to_json() returns a row's JSON object, for example from lockstep_format(). */
+static inline void
+lockstep_prefix_table(struct lockstep_state *state, struct lockstep_page *page, const char *name, const char *prefix,
+                      struct lockstep_bytes (*to_json)(struct lockstep_state *state, struct lockstep_bytes id,
+                                                       struct lockstep_bytes value))
+{
+    /* The lowest key with an id is the prefix followed by a zero byte. */
+    const size_t prefix_bytes = strlen(prefix);
+    const struct lockstep_bytes none = {prefix, 0}, lowest = {prefix, prefix_bytes + 1};
+    struct lockstep_range range = {lockstep_text(prefix), lowest, none, page->reverse, none, none};
+    if (!lockstep_table(page, name, page->table == NULL ? lockstep_count(state, &range) : 0)) return;
+
+    const struct lockstep_bytes start = page->id.count > 0 ? page->id : page->after;
+    if (start.count > 0) {
+        char *key = (char *)lockstep_scratch(state, prefix_bytes + start.count);
+        if (key == NULL) return;
+
+        memcpy(key, range.prefix.at, prefix_bytes);
+        memcpy(key + prefix_bytes, start.at, start.count);
+        range.key.at = key;
+        range.key.count = prefix_bytes + start.count;
+    }
+
+    if (page->id.count > 0) {
+        if (lockstep_get(state, range.key, &range.value))
+            (void)lockstep_row(page, page->id, to_json(state, page->id, range.value));
+        return;
+    }
+
+    while (lockstep_next(state, &range)) {
+        const struct lockstep_bytes id = {(const char *)range.key.at + prefix_bytes, range.key.count - prefix_bytes};
+        if (!lockstep_row(page, id, to_json(state, id, range.value))) return;
+    }
+}
+
+/* Return the bytes as a JSON string, with its quotes and escapes. Valid until the call returns; "" if memory has run
+ * out. Bytes that are not UTF-8 are left for lockstep_row(), which writes them as \udc80 to \udcff. */
+static inline const char *lockstep_json_string(struct lockstep_state *state, struct lockstep_bytes bytes)
+{
+    char *text = (char *)lockstep_scratch(state, bytes.count * strlen("\\u0000") + sizeof "\"\"");
+    if (text == NULL) return "";
+
+    char *end = text;
+    *end++ = '"';
+    for (size_t i = 0; i < bytes.count; i++) {
+        const unsigned char byte = ((const unsigned char *)bytes.at)[i];
+        if (byte < ' ') {
+            const char escape[] = {'\\', 'u', '0', '0', "01"[byte / 16], "0123456789abcdef"[byte % 16]};
+            memcpy(end, escape, sizeof escape);
+            end += sizeof escape;
+        } else {
+            if (byte == '"' || byte == '\\') *end++ = '\\';
+            *end++ = (char)byte;
+        }
+    }
+
+    memcpy(end, "\"", sizeof "\"");
+    return text;
 }
 
 #ifdef __cplusplus

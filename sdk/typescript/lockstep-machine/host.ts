@@ -40,6 +40,9 @@ export interface Native {
   ): any[];
   /** The steps that remain for this call, as a multiple of a command's limit. */
   stepsLeft(): number;
+  /** lockstep_table() and lockstep_row() of lockstep/state.h. Only for a call of the kind 'tables'. */
+  addTable(name: string, rowCount: number): boolean;
+  addRow(id: string, json: string): boolean;
 }
 
 const engine = (globalThis as any).lockstep;

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // Turns the calls of a managed state machine into calls of a module's exports. The host undoes a call that is rejected
 // or throws.
+import { browse } from './browse.js';
 import { MALFORMED, Part, Refused, present } from './host.js';
 import type { Host } from './host.js';
 import { checked } from './index.js';
@@ -10,7 +11,7 @@ import { Upgrade } from './upgrade.js';
 
 const ISSUES_MAX = 10;
 
-export type Kind = 'command' | 'query' | 'timer' | 'answer' | 'failure' | 'init' | 'convert' | 'invariant';
+export type Kind = 'command' | 'query' | 'timer' | 'answer' | 'failure' | 'init' | 'convert' | 'invariant' | 'tables';
 
 export interface Served {
   version: string;
@@ -113,7 +114,8 @@ export function serve(exports: Record<string, any>, host: Host): Served {
   nameParts(exports);
   for (const { schema } of [...methods.command.values(), ...methods.query.values()]) prepare(schema);
   for (const { handlers } of queues.values()) prepare(handlers.answer);
-  const upgrade = new Upgrade([...all<Table<any>>('table').values()], migrations);
+  const tables = [...all<Table<any>>('table').values()];
+  const upgrade = new Upgrade(tables, migrations);
 
   function unknownMethod(kind: string, name: string): never {
     const commands = [...methods.command.keys()].join(', ');
@@ -173,6 +175,8 @@ export function serve(exports: Record<string, any>, host: Host): Served {
         return;
       case 'convert':
         return upgrade.convert(host);
+      case 'tables':
+        return browse(tables, first, second, third, fourth === 'reverse');
       case 'invariant':
         invariant?.();
         return;
@@ -184,7 +188,7 @@ export function serve(exports: Record<string, any>, host: Host): Served {
     hasInvariant: invariant !== undefined,
     call(kind, client, first, second, third, fourth) {
       present.host = host;
-      present.isReadOnly = kind === 'query' || kind === 'invariant';
+      present.isReadOnly = kind === 'query' || kind === 'invariant' || kind === 'tables';
       try {
         return [0, dispatch(kind, client, first, second, third, fourth) ?? ''];
       } catch (error) {

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* http_entities.c - HTTP calls for /v1/entities, /v1/events, /v1/jobs and /v1/openapi.json. resource.c translates
- * the messages. Thread: loop. Owns: http_call.entities.
+/* http_entities.c - HTTP calls for /v1/entities, /v1/events, /v1/jobs, /v1/state and /v1/openapi.json. resource.c
+ * translates the messages. Thread: loop. Owns: http_call.entities.
  *
  * These become the same calls as over gRPC, so permissions, quotas, idempotency keys, deferred replies and shards
  * need no code here. Rules in ../README.md: HE2 outcome-is-told; HE3 resumed-stream-stays. */
@@ -37,7 +37,7 @@ int entity_call_read(struct http_call *http_call, const struct http1_request *re
 bool entity_call_is_served(const struct api *api, const struct http1_request *request)
 {
     const enum node_machine_kind kind = node_machine_kind_of(api->node);
-    if (kind == NODE_MACHINE_MANAGED) return resource_is_for_jobs(request);
+    if (kind == NODE_MACHINE_MANAGED) return resource_is_for_managed(request);
     return kind == NODE_MACHINE_ENTITIES && resource_has_path(request);
 }
 

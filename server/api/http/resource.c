@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* resource.c - translates between the REST paths for entities and jobs, and the protobuf API.
  *
- * A resource is the thing that a URL names. The start of the path, called the root, selects entities, events, jobs
- * or the schema. The remaining segments and the HTTP method select one gRPC method; for example, POST
+ * A resource is the thing that a URL names. The start of the path, called the root, selects entities, events, jobs,
+ * a managed state or the schema. The remaining segments and the HTTP method select one gRPC method; for example, POST
  * /v1/entities/TYPE/KEY/MESSAGE becomes Ask. Segments, query parameters and the body then become fields of that
  * method's request. The second half of the file turns responses into JSON.
  *
@@ -18,9 +18,9 @@
 
 #define REFUSE_REQUEST(status, why, ...) (why_say(why, __VA_ARGS__), status)
 
-/* Undo the percent-encoding, and add a final 0. false = an escape is wrong, or the text has a 0 or is too long.
+/* Undo the percent-encoding, and add a final 0. false = an escape is wrong, or the text is too long.
  * is_parameter  a '+' means a space, as in HTML's forms */
-static bool resource_decode(struct word word, bool is_parameter, char *to, size_t capacity)
+static bool resource_decode_bytes(struct word word, bool is_parameter, char *to, size_t capacity, size_t *ret_bytes)
 {
     size_t used = 0;
     for (size_t i = 0; i < word.bytes; i++) {
@@ -29,12 +29,20 @@ static bool resource_decode(struct word word, bool is_parameter, char *to, size_
             if (word.bytes - i < 3 || !text_parse_hex(word.text + i + 1, 2, &byte)) return false;
             i += 2;
         }
-        if (byte == 0 || used + 1 == capacity) return false;
+        if (used + 1 == capacity) return false;
         to[used++] = (char)byte;
     }
 
     to[used] = 0;
+    *ret_bytes = used;
     return true;
+}
+
+/* The same for a text, which cannot contain a 0. */
+static bool resource_decode(struct word word, bool is_parameter, char *to, size_t capacity)
+{
+    size_t bytes;
+    return resource_decode_bytes(word, is_parameter, to, capacity, &bytes) && strlen(to) == bytes;
 }
 
 /* --- requests --- */
@@ -74,6 +82,23 @@ static bool resource_put_parameters(struct pb_builder *builder, struct word para
         if (!pb_builder_put(builder, word_of(only != NULL ? field : name), word_of(value))) return false;
     }
     return rc == 0;
+}
+
+/* Turn all query parameters into request fields. Their values are keys and ids, which may have any bytes. */
+static bool resource_put_binary_parameters(struct pb_builder *builder, struct word parameters)
+{
+    while (parameters.bytes > 0) {
+        struct word encoded = word_split(&parameters, '&');
+        if (encoded.bytes == 0) continue;
+
+        const struct word name = word_split(&encoded, '=');
+        char value[HTTP1_HEAD_BYTES_MAX];
+        size_t bytes;
+        if (!resource_decode_bytes(encoded, true, value, sizeof value, &bytes))
+            return why_say(builder->why, "`%.*s` has a wrong escape; write a %% as %%25", WORD_SHOWN(name));
+        if (!pb_builder_put(builder, name, (struct word){value, bytes})) return false;
+    }
+    return true;
 }
 
 /* Pass a query's parameters as a JSON object of strings. The state machine converts the values, and rejects unknown
@@ -122,13 +147,14 @@ static int resource_split_path(struct word path, const char *noun, struct resour
                           LOCKSTEP_KEY_BYTES_MAX);
 }
 
-enum root { ROOT_ENTITIES, ROOT_EVENTS, ROOT_JOBS, ROOT_SCHEMA, ROOT_NONE };
+enum root { ROOT_ENTITIES, ROOT_EVENTS, ROOT_JOBS, ROOT_STATE, ROOT_SCHEMA, ROOT_NONE };
 
 static enum root resource_take_root(struct word *path)
 {
     if (word_take(path, "/v1/entities/")) return ROOT_ENTITIES;
     if (word_take(path, "/v1/events/")) return ROOT_EVENTS;
     if (word_take(path, "/v1/jobs/")) return ROOT_JOBS;
+    if (word_take(path, "/v1/state/")) return ROOT_STATE;
     if (word_is(*path, "/v1/openapi.json")) return ROOT_SCHEMA;
     return ROOT_NONE;
 }
@@ -138,9 +164,21 @@ bool resource_has_path(const struct http1_request *request)
     return resource_take_root(&(struct word){request->path, request->path_bytes}) != ROOT_NONE;
 }
 
-bool resource_is_for_jobs(const struct http1_request *request)
+bool resource_is_for_managed(const struct http1_request *request)
 {
-    return resource_take_root(&(struct word){request->path, request->path_bytes}) == ROOT_JOBS;
+    const enum root root = resource_take_root(&(struct word){request->path, request->path_bytes});
+    return root == ROOT_JOBS || root == ROOT_STATE;
+}
+
+/* Choose the method for the rest of a path below /v1/state/. Returns 0, or an HTTP error status. */
+static int resource_choose_listing(struct word rest, struct resource *ret, char *why)
+{
+    if (word_is(rest, "tables")) ret->kind = KIND_LIST_TABLES;
+    if (word_is(rest, "rows")) ret->kind = KIND_LIST_ROWS;
+    if (word_is(rest, "keys")) ret->kind = KIND_LIST_KEYS;
+
+    if (ret->kind != KIND_PLAIN) return 0;
+    return REFUSE_REQUEST(404, why, "write /v1/state/tables, /v1/state/rows?table=NAME or /v1/state/keys");
 }
 
 /* Choose the method for a path. Returns 0, or an HTTP error status. */
@@ -172,6 +210,8 @@ static bool resource_build(const struct http1_request *request, const struct res
     const struct word id = word_of_bytes(request->last_event_id.at, request->last_event_id.bytes);
     const enum pb_kind kind = resource->kind;
     if (kind == KIND_GET_SCHEMA) return resource_put_parameters(builder, parameters, "type", "type");
+    if (kind == KIND_LIST_TABLES || kind == KIND_LIST_ROWS || kind == KIND_LIST_KEYS)
+        return resource_put_binary_parameters(builder, parameters);
 
     /* The first field of every other request is the queue or the address. */
     const bool is_job = kind >= KIND_TAKE;
@@ -218,7 +258,10 @@ int resource_read(const struct http1_request *request, struct resource *ret, str
     *ret = (struct resource){0};
 
     int status = 0;
-    if (root != ROOT_SCHEMA) status = resource_split_path(rest, root == ROOT_JOBS ? "queue" : "type", &path, why);
+    if (root == ROOT_STATE)
+        status = resource_choose_listing(rest, ret, why);
+    else if (root != ROOT_SCHEMA)
+        status = resource_split_path(rest, root == ROOT_JOBS ? "queue" : "type", &path, why);
     if (status == 0) status = resource_choose_kind(root, &path, request->method == HTTP1_POST, ret, why);
     if (status != 0) return status;
 
@@ -343,6 +386,25 @@ static void resource_write_job(struct json *json, const struct pb_job *job)
     json_end(json);
 }
 
+static void resource_write_rows(struct json *json, struct pb_list_rows_response *page)
+{
+    json_object(json, NULL);
+    json_array(json, "rows");
+    for (struct pb_table_row row; pb_next(&page->rows, &row);) {
+        json_object(json, NULL);
+        resource_write_word(json, "id", row.id);
+        if (row.row.bytes > 0)
+            resource_write_record(json, "row", row.row);
+        else
+            resource_write_word(json, "error", row.error);
+        json_end(json);
+    }
+    json_end(json);
+
+    json_bool(json, "more", page->more);
+    json_end(json);
+}
+
 /* Write the members of the JSON object for a response to Ask, Read, List or Take. */
 static void resource_write_members(enum pb_kind kind, union pb_any *response, struct json *json)
 {
@@ -386,6 +448,8 @@ bool resource_write(const struct resource *resource, struct word bytes, struct b
         buffer_print(to, "%.*s\n", WORD_WHOLE(response.schema.openapi));
     } else if (kind == KIND_SHOW) {
         resource_write_entity(&json, &response.show_response.entity);
+    } else if (kind == KIND_LIST_ROWS) {
+        resource_write_rows(&json, &response.list_rows_response);
     } else if (kind > KIND_TAKE) {
         pb_json_write(&json, NULL, type, &response);
     } else {

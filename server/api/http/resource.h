@@ -18,9 +18,11 @@ struct resource {
     const char *methods;    /* with the status 405: the value of the header Allow */
 };
 
-/* Whether the path is below /v1/entities, /v1/events or /v1/jobs, or is /v1/openapi.json. */
+/* Whether the path is below /v1/entities, /v1/events, /v1/jobs or /v1/state, or is /v1/openapi.json. */
 bool resource_has_path(const struct http1_request *request);
-bool resource_is_for_jobs(const struct http1_request *request);
+
+/* Whether a managed state machine serves the path, too. */
+bool resource_is_for_managed(const struct http1_request *request);
 
 /* Read a request with such a path, and add the method's request to `to`.
  * Returns 0, or an HTTP error status, with the reason in `why`, of WHY_BYTES. */

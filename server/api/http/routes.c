@@ -124,6 +124,7 @@ static void http_serve(struct connection *connection, struct http1_request *requ
         buffer_print(
             &ret->body,
             "for entities, it has /v1/entities/TYPE, /v1/events/TYPE, /v1/jobs/QUEUE/take and /v1/openapi.json\n");
+        buffer_print(&ret->body, "for a managed state, it has /v1/state/tables, /v1/state/rows and /v1/state/keys\n");
     } else if (request->method != HTTP1_GET && request->method != HTTP1_HEAD) {
         http_refuse(ret, 405, "use GET or HEAD");
     } else if (request->body_bytes > 0 || (request->query_bytes > 0 && !route->has_parameters)) {

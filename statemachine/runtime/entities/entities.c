@@ -138,6 +138,8 @@ static int32_t entities_dispatch(struct entities *e, const struct request *reque
     case KIND_LEARN: return shards_learn(e, &m->shard_map, false);
     case KIND_FENCE: return shards_fence(e, m->fence_request);
     case KIND_PUBLISH: return shards_publish(e, m->endpoints.endpoints);
+    case KIND_LIST_TABLES:
+    case KIND_LIST_ROWS:
     case KIND_LIST_KEYS:
         return REFUSE(e, LOCKSTEP_NO_METHOD, "this machine has entities, and no keys; use `lockstep list`");
     default: return background_serve(&e->background, request->kind, m);

@@ -245,7 +245,11 @@ static int managed_open(const struct lockstep_host *host, void **ret_machine)
 
 static bool managed_find(void *machine, struct lockstep_bytes key, struct lockstep_bytes *ret_value)
 {
-    struct managed_call *call = &((struct managed *)machine)->call;
+    struct managed *managed = machine;
+    managed_request_begin(managed, "");
+    if (managed_find_row(managed, word_of_bytes(key.at, key.count), ret_value)) return true;
+
+    struct managed_call *call = &managed->call;
     const bool exists = lockstep_get(managed_call_begin(call, NULL, false), key, ret_value);
 
     /* Within an open call, the runtime's own changes would stay uncommitted. */

@@ -178,6 +178,19 @@ int32_t managed_check_pending_work(struct managed *managed);
 int32_t managed_operate(struct managed *managed, uint32_t kind, bool is_query, struct word request);
 void managed_report(void *machine, struct application *ret);
 
+/* --- tables.c and row_json.c: the tables that the author describes (MS20) --- */
+
+/* Add the response to the empty reply, and return 0; or return a code with the reason in `why`. */
+int32_t managed_list_tables(struct managed *managed);
+int32_t managed_list_rows(struct managed *managed, const struct pb_list_rows_request *request);
+
+/* Get the JSON of the row TABLE/ID, or the reason why it cannot be shown. This uses the reply, which must be empty.
+ * Returns false if there is no such table or row. */
+bool managed_find_row(struct managed *managed, struct word address, struct lockstep_bytes *ret_text);
+
+/* Append a JSON object without its whitespace. Returns false if the text is anything else. */
+bool managed_row_json_rewrite(struct word text, struct buffer *to);
+
 /* --- snapshot.c: a checksum, and members of struct lockstep_machine --- */
 
 /* What the last 8 bytes of a snapshot's head must be. */

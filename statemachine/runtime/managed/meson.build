@@ -1,2 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-managed_sources = files('call.c', 'delivery.c', 'managed.c', 'operator.c', 'quota.c', 'rows.c', 'snapshot.c')
+managed_sources = files(
+  'call.c',
+  'delivery.c',
+  'managed.c',
+  'operator.c',
+  'quota.c',
+  'row_json.c',
+  'rows.c',
+  'snapshot.c',
+  'tables.c',
+)

@@ -96,6 +96,8 @@ static int32_t managed_dispatch(struct managed *managed, enum pb_kind kind, cons
     case KIND_GET_USAGE: return managed_describe_usage(managed);
     case KIND_SET_LIMITS: return managed_set_limits(managed, &request->limits);
     case KIND_LIST_KEYS: return managed_list_keys(managed, &request->list_keys_request);
+    case KIND_LIST_TABLES: return managed_list_tables(managed);
+    case KIND_LIST_ROWS: return managed_list_rows(managed, &request->list_rows_request);
     case KIND_FINISH: return managed_finish_job(managed, &request->finish_request);
     case KIND_RESEND_DEAD_LETTER: return managed_resend_dead_letter(managed, request->dead_letter_id.id);
     case KIND_DROP_DEAD_LETTER: return managed_drop_dead_letter(managed, request->drop_dead_letter_request.id);

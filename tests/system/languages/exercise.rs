@@ -17,6 +17,7 @@ lockstep_state::machine! {
     on_failure: |state, job, why| job_ends(state, job, format!("failed: {why}").as_bytes()),
     convert: convert,
     handles: handles,
+    tables: |view, page| Ok(page.prefix_table(view, "sizes", "s/", |_, value| format!("{{\"size\":{}}}", value.len()))),
     invariant: |view| view.get("broken").map_or(Ok(()), |_| Err(Refusal::new(1, "a key is broken"))),
 }
 

@@ -580,7 +580,8 @@ TEST(a_narrowed_permission_reaches_a_call_that_waits_for_its_reply) /* F5, SV17 
 
 TEST(read_alone_lists_no_raw_state_jobs_or_dead_letters) /* F13 */
 {
-    static const enum pb_kind kinds[] = {KIND_LIST_KEYS, KIND_LIST_JOBS, KIND_LIST_WAITING, KIND_LIST_DEAD_LETTERS};
+    static const enum pb_kind kinds[] = {KIND_LIST_KEYS, KIND_LIST_TABLES,  KIND_LIST_ROWS,
+                                         KIND_LIST_JOBS, KIND_LIST_WAITING, KIND_LIST_DEAD_LETTERS};
     struct client *client = client_open(&rig, 0);
 
     for (size_t i = 0; i < sizeof kinds / sizeof *kinds; i++) {
