@@ -341,6 +341,83 @@ class Views(PageCase):
         self.assertEqual((view.images, view.links), (0, []))
 
 
+class Data(PageCase):
+    def documents(self):
+        file = build(settings.SOURCE / "tests/system/documents.c", f"{self.directory}/documents.so")
+        return self.cluster(name="archive", nodes=1, machine=file)
+
+    def turn(self, button, first):
+        self.browser.do("click", button)
+        return self.see(lambda view: view.listed[:1] == [first])
+
+    def filter_by(self, text):
+        self.browser.do("fill", "#filter", text)
+        self.browser.do("press", "Enter")
+
+    def test_rows_and_keys_are_paged_and_hostile_contents_stay_text(self):  # O5
+        node = self.documents().start().leader()
+        for number in range(24):
+            row = {"customer": "Zoë", "cents": 250 * number, "placed": {"$date": "2030-01-07T09:00:00.000Z"}}
+            node.write(f"a{number:02}|{json.dumps(row)}".encode())
+        node.write(b"b\0\xff&+%|{}")  # the next page starts after this id
+        hostile = {HOSTILE: [HOSTILE], "__proto__": None, "toString": 2**64 - 1, "id": {"$date": {}}, "x": "W" * 9000}
+        node.write(f"c{HOSTILE}|{json.dumps(hostile)}".encode())
+        node.write(f"d|{HOSTILE}".encode())
+
+        self.open(node)
+        self.assertEqual(self.see_health().listed, [])
+        self.browser.do("click", "#browse button")
+        view = self.see(lambda view: len(view.listed) == 25, "data-table")
+        self.assertEqual((view.listed[-1], view.disabled), (r"b\x00\xff&+%", ["Previous"]))
+        self.assertIn("a01 Zoë 250 2030-01-07T09:00:00.000Z a02", view.listing)
+
+        self.turn("#next", f"c{HOSTILE}")
+        view = self.see(lambda view: view.disabled == ["Next"], "data-hostile")
+        self.assertIn(f'{json.dumps([HOSTILE])} null {2**64 - 1} {{"$date":{{}}}} WWW', view.listing)
+        self.assertIn(f"W… d cannot be shown as a JSON object: {HOSTILE}", view.listing)
+        self.assertEqual((view.images, view.links), (0, []))
+        self.turn("#previous", "a00")
+
+        self.filter_by("a")
+        self.see(lambda view: view.listing == "documents/a does not exist")
+
+        self.browser.do("fill", "#source", "keys")
+        self.see(lambda view: view.listing.startswith("Key Value Size a00"))
+        self.turn("#next", f"c{HOSTILE}")
+        self.filter_by(r"b\x00")
+        self.see(lambda view: view.listed == [r"b\x00\xff&+%"])
+
+    def test_entities_are_paged(self):
+        node = self.cluster(name="post", nodes=1, machine=shipments(self.directory)).start().leader()
+        keys = [HOSTILE, *map(str, range(29))]
+        for key in keys:
+            node.ask(f"shipment/{key}", "shipment")
+
+        self.browser.do("open", page_of(node) + "#source=type/shipment")
+        first = self.see(lambda view: view.listed and view.phases, "data-entities")
+        self.browser.do("click", "#next")
+        second = self.see(lambda view: view.disabled == ["Next"])
+        self.assertCountEqual(first.listed + second.listed, keys)
+
+    def test_rows_and_keys_are_only_for_operators(self):  # F13, O6
+        cluster = self.documents()
+        cluster.identity = cluster.secure()
+        reader, port = cluster.grant("reader", ["monitor", "read", "write"]), free_port()
+        cluster["n1"].environment["LOCKSTEP_LISTEN_MONITOR"] = f"127.0.0.1:{port}"
+        node = cluster.start().leader()
+
+        for path in ("keys", "rows?table=documents", "tables"):
+            self.assertEqual(node.get(f"/v1/state/{path}", cluster.identity)[0], 200)
+            status, denial = node.get(f"/v1/state/{path}", reader)
+            self.assertEqual(status, 403)
+
+        link = f"http://127.0.0.1:{port}/#source=keys"
+        self.browser.do("open", link)
+        self.see(lambda view: "This port shows only figures" in view.listing)
+        self.browser.do("open", link, None, denial)  # the browser has no certificate
+        self.see(lambda view: 'client reader lacks the permission "operate"' in view.listing, "data-denied")
+
+
 class OfShards(PageCase):
     def test_the_page_shows_all_shards_and_links_to_their_pages(self):
         shards, one, two = two_shards(self)

@@ -60,6 +60,9 @@ function view() {
     problems: texts('#health li'),
     nodes: Object.fromEntries(all('#nodes tbody tr').map((row) => [texts('b', row)[0], texts('td', row)])),
     application: Object.fromEntries(all('#application tbody tr').map((row) => [texts('b', row)[0], texts('td', row)])),
+    listing: texts('#listing')[0],
+    listed: texts('#listing tbody th'),
+    disabled: texts('#data button:disabled'),
     entity: texts('#entity')[0],
     phases: Object.fromEntries(
       all('.phase')
