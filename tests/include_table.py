@@ -87,7 +87,6 @@ FOLDERS = {
         "lockstep/",
         "proto/api/",
         "statemachine/runtime.h",
-        "statemachine/runtime/tree.h",
         "statemachine/records/",
     ],
     **{
@@ -95,7 +94,7 @@ FOLDERS = {
             "base/",
             "lockstep/",
             "proto/api/",
-            "statemachine/runtime/tree.h",
+            "statemachine/host_map.h",
             "statemachine/runtime/background/",
             "statemachine/runtime/entities/entities.h",
             "statemachine/records/",

@@ -139,9 +139,9 @@ static int state_call(struct entity_client *entities, const struct pb_limits *ch
                show_bytes(fullest.bytes), show_bytes(fullest.quota));
     if (fullest.bytes > fullest.quota) puts("The state is above its quota: commands that make it grow are rejected.");
     if (change->quota > before.quota)
-        printf("Each member's state machine may now need %s%s: check the hosts and runner.memory.\n",
-               show_bytes((sum.managed ? MANAGED_MEMORY_PER_QUOTA : ENTITIES_MEMORY_PER_QUOTA) * change->quota),
-               sum.managed ? " if it keeps its state in memory" : "");
+        printf("Each member's state machine may now need %s if it keeps its state in memory: check the hosts and "
+               "runner.memory.\n",
+               show_bytes((sum.managed ? MANAGED_MEMORY_PER_QUOTA : ENTITIES_MEMORY_PER_QUOTA) * change->quota));
     if (change->quota > before.quota) state_disks_check(entities, change->quota);
     return EXIT_OK;
 }

@@ -462,6 +462,7 @@ static void child_main_do_describe(void)
     struct machine_info info = {.linkage = plugin_linkage(&self.plugin),
                                 .queries_see_time = runtime_queries_see_time(table),
                                 .has_query = table->query != NULL,
+                                .uses_map = runtime_uses_map(runtime_of(table)),
                                 .has_invariant = table->invariant != NULL,
                                 .finds_keys = LOCKSTEP_HAS(runtime_of(table), find),
                                 .is_managed = managed != NULL,

@@ -209,6 +209,18 @@ struct pb_usage audit_read_usage(const struct audit *audit)
     return usage;
 }
 
+bool audit_has_backfill(const struct audit *audit, const char *type)
+{
+    static struct application report;
+    report.size = sizeof report;
+    report.backfill_count = 0;
+    audit->table->runtime->report(audit->machine, &report);
+
+    for (uint64_t i = 0; i < report.backfill_count; i++)
+        if (type == NULL || strcmp(report.backfills[i].name, type) == 0) return true;
+    return false;
+}
+
 void audit_state(const struct audit *audit, log_position position, int64_t dropped_cents, bool is_converted)
 {
     const struct member *m = audit->m;
@@ -285,7 +297,8 @@ int64_t audit_begin(struct audit *audit, const struct lockstep_command *command,
                                 .position = command->position,
                                 .time_ns = command->time_ns,
                                 .usage = audit_read_usage(audit),
-                                .hash = audit->table->hash(audit->machine)};
+                                .hash = audit->table->hash(audit->machine),
+                                .has_backfill = audit_is_of(audit, AUDIT_ACCOUNTS) && audit_has_backfill(audit, NULL)};
     if (c->kind == AUDIT_MESSAGE) snprintf(c->text, sizeof c->text, "%.*s", WORD_WHOLE(request.ask_request.fields));
 
     /* Count the money now, because the command is about to delete the evidence. */
@@ -349,6 +362,13 @@ static int64_t audit_kept_growth(const struct pb_usage *before, const struct pb_
     return ((int64_t)after->kept_replies - (int64_t)before->kept_replies) * KEPT_BYTES_MAX;
 }
 
+/* During a backfill, an entity that changes also gets its new layout and index entries, whatever the quota (Y26). */
+static int64_t audit_migrated_growth(const struct audit_command *command)
+{
+    enum { MIGRATED_BYTES_MAX = 256 };
+    return command->has_backfill ? (int64_t)command->events * MIGRATED_BYTES_MAX : 0;
+}
+
 bool audit_has_effect(const struct audit *audit)
 {
     const struct lockstep_hash hash = audit->table->hash(audit->machine);
@@ -362,11 +382,13 @@ static void audit_check_quota(const struct audit *audit, const struct pb_usage *
     bool is_limited = c->usage.bytes > c->usage.quota &&
                       (c->kind == AUDIT_MESSAGE || c->kind == AUDIT_CONFIGURE || c->kind == AUDIT_AGAIN);
 
+    const int64_t allowed_bytes = audit_kept_growth(&c->usage, after) + audit_migrated_growth(c);
+
     const char *wrong = NULL;
     if (c->code == LOCKSTEP_OVER_QUOTA && audit_has_effect(audit))
         wrong = "is rejected for the quota, and has had an effect";
     if (c->code == LOCKSTEP_OVER_QUOTA && !is_limited) wrong = "is rejected for the quota, and had to pass";
-    if (is_limited && (int64_t)after->bytes > (int64_t)c->usage.bytes + audit_kept_growth(&c->usage, after) &&
+    if (is_limited && (int64_t)after->bytes > (int64_t)c->usage.bytes + allowed_bytes &&
         after->entities >= c->usage.entities)
         wrong = "grows the state above its quota";
     if (c->kind == AUDIT_ANSWER && c->code != 0 && c->code != LOCKSTEP_ABSENT)
@@ -384,6 +406,7 @@ static void audit_count(const struct audit *audit, const struct pb_usage *after)
     if (after->waiting_messages > c->usage.waiting_messages) counts[COUNT_WAITED]++;
     if (c->kind == AUDIT_ANSWER && c->code == 0 && c->usage.bytes > c->usage.quota) counts[COUNT_PASSED_QUOTA]++;
     if (c->kind == AUDIT_TICK && after->bytes / 2 > after->quota) counts[COUNT_HELD_TICKS]++;
+    if (c->kind == AUDIT_MESSAGE && c->has_backfill) counts[COUNT_DURING_BACKFILL]++;
     if (after->failed_jobs > c->usage.failed_jobs) counts[COUNT_FAILED_JOBS]++;
     if (c->kind == AUDIT_AGAIN && c->code == 0) counts[COUNT_SENT_AGAIN]++;
 

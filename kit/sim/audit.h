@@ -36,9 +36,13 @@ struct audit {
         unsigned replies, late_replies; /* that tellers have given; that have become dead letters */
         struct pb_usage usage;          /* before the command */
         struct lockstep_hash hash;
+        bool has_backfill; /* before the command */
     } command;
     struct lockstep_command marked;
 };
+
+/* Whether a backfill of this type, or with NULL of any, is unfinished (DK18). */
+bool audit_has_backfill(const struct audit *audit, const char *type);
 
 /* The state machine gets this command next. Returns the money that the command deletes at an operator's request. A
  * timer or a job of the locks counts as a cent.

@@ -90,6 +90,12 @@ static void comparison_run(struct comparison *c, const char *type, const char *p
     comparison_sort(c, type, phase, by);
     comparison_bound(c);
 
+    /* A new index may be rejected until the backfill ends, but may never give a partial answer (DK19). */
+    int32_t code = 0;
+    snprintf(query, sizeof query, ".list %s {%s}", type, c->arguments);
+    if (audit_has_backfill(c->audit, type)) (void)audit_query(c->audit, query, &code);
+    if (code != 0) return;
+
     do {
         snprintf(query, sizeof query, ".list %s {%s,\"count\":%" PRIu64 ",\"page\":\"%s\"}", type, c->arguments,
                  random_between(&c->random, 1, PAGE_ROWS_MAX), page);

@@ -401,6 +401,7 @@ static void summary_print(uint64_t real_us)
         [COUNT_SENT_AGAIN] = "sent again",
         [COUNT_DROPPED] = "dropped",
         [COUNT_INDEXED_ROWS] = "entities listed by an index",
+        [COUNT_DURING_BACKFILL] = "messages during a backfill",
         [COUNT_REPLIES_AT_ONCE] = "results within their command",
         [COUNT_REPLIES_LATER] = "in a later command or tick",
         [COUNT_REPLIES_BY_JOBS] = "after a job",
@@ -450,7 +451,7 @@ static bool edge_cases_are_untested(void)
         return false;
 
     for (unsigned i = COUNT_OVER_QUOTA; i < COUNTS; i++) {
-        const bool is_rare = i == COUNT_CONVERTED_WAITING || i >= COUNT_REPLIES_AT_ONCE;
+        const bool is_rare = i == COUNT_CONVERTED_WAITING || i == COUNT_DURING_BACKFILL || i >= COUNT_REPLIES_AT_ONCE;
         unsigned seeds_min = is_rare ? RARE_SEEDS_MIN : SEEDS_MIN;
         if (i >= COUNT_FIRED) seeds_min = LOCKS_SEEDS_MIN;
         is_untested |= machine_has_count(i) && shared->counts[i] == 0 && shared->done >= seeds_min;

@@ -120,6 +120,14 @@ static void teller_event(struct audit *audit, unsigned teller, const char *line)
     const int64_t step = audit_number_after(line, "\"step\":");
     struct transfer *t = transfer_find(all, (uint64_t)audit_number_after(line, "\"reply\":"));
 
+    /* A backfill repeats the record of the teller's last turn. */
+    lk_assert(teller < sizeof all->teller_turns / sizeof *all->teller_turns);
+    const int64_t turns = strstr(line, " ended ") != NULL ? -1 : audit_number_after(line, "\"turns\":");
+    if (audit->command.kind == AUDIT_TICK && audit->command.has_backfill && turns > 0 &&
+        turns == all->teller_turns[teller])
+        return;
+    all->teller_turns[teller] = turns;
+
     if (step == TELLER_DEFERRED) {
         transfer_begin(audit, teller, line);
     } else if (step != TELLER_RESTARTED) {

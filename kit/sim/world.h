@@ -308,6 +308,7 @@ enum count {
     COUNT_SENT_AGAIN,
     COUNT_DROPPED,
     COUNT_INDEXED_ROWS,
+    COUNT_DURING_BACKFILL,
     /* Only in the seeds with transfers. */
     COUNT_REPLIES_AT_ONCE,
     COUNT_REPLIES_LATER,
@@ -367,6 +368,7 @@ struct world {
         struct transfer *list; /* by rising numbers of their replies */
         struct awaited *awaited;
         size_t count, awaited_count;
+        int64_t teller_turns[16]; /* in the last event of each teller; -1 = it has ended */
     } transfers;
 
     struct keeper keeper;

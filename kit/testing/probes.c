@@ -161,6 +161,18 @@ static bool versions_share_records(const struct machine_info *old, const struct 
     return true;
 }
 
+/* Timers with equal due times fire in the order of their types. Before entities were kept in the map, that order
+ * depended on the sizes of the records. */
+static bool versions_share_timer_order(const struct machine_info *old, const struct machine_info *new)
+{
+    if (old->uses_map != new->uses_map) return false;
+    if (!old->uses_map) return versions_share_records(old, new);
+
+    for (uint32_t i = 0; i < old->type_count; i++)
+        if (strcmp(old->types[i].name, new->types[i].name) != 0) return false;
+    return true;
+}
+
 /* Remove the differences that merely adding a field or a rule causes: records as text, and the runtime's own
  * rejections, which list the rules. */
 static void result_mask(const struct rerun *r, size_t at, struct kit_message *result, struct buffer *scratch)
@@ -224,10 +236,9 @@ static bool rerun_compare_result(struct rerun *r, size_t at, struct kit_message 
     if (!rerun_compare_responses(r, at, expected, found)) return false;
 
     if (r->child.machine != r->recorded && r->recorded->info.type_count > 0) {
-        /* Timers with equal due times fire in an order that depends on the record sizes (Y12). Once that order has
-         * changed, the two versions may legitimately differ. */
+        /* Once timers with equal due times have fired in another order, the two versions may legitimately differ. */
         r->has_other_timer_order |= r->interactions[at].kind == LOCKSTEP_TICK &&
-                                    !versions_share_records(&r->recorded->info, &r->machine->info) &&
+                                    !versions_share_timer_order(&r->recorded->info, &r->machine->info) &&
                                     events_are_reordered(expected.body, found.body);
         if (r->has_other_timer_order) return true;
         result_mask(r, at, &expected, &buffers[0]);

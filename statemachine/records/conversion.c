@@ -126,6 +126,40 @@ bool conversion_plan(const struct lockstep_layout *from, const struct lockstep_l
     return planner_add(&(struct planner){ret, renamed, dropped, why}, from, to, NULL);
 }
 
+bool conversion_forgets(const struct conversion *conversion)
+{
+    for (uint8_t i = 0; i < conversion->count; i++)
+        if (conversion->structs[i].forgotten != 0) return true;
+    return false;
+}
+
+void conversion_drop_forgotten(struct conversion *conversion)
+{
+    for (uint8_t i = 0; i < conversion->count; i++) conversion->structs[i].forgotten = 0;
+}
+
+static uint32_t struct_source_offset(const struct conversion *conversion, const struct struct_conversion *plan,
+                                     uint32_t offset)
+{
+    for (uint32_t i = 0; i < plan->to->field_count; i++) {
+        const struct lockstep_field *field = &plan->to->fields[i];
+        if (offset < field->offset || offset >= field->offset + field->bytes || plan->sources[i] == 0) continue;
+
+        const uint32_t source = plan->from->fields[plan->sources[i] - 1].offset;
+        if (field->layout == NULL) return source;
+
+        const struct struct_conversion *nested = &conversion->structs[plan->nested[i]];
+        const uint32_t within = struct_source_offset(conversion, nested, offset - field->offset);
+        return within != UINT32_MAX ? source + within : UINT32_MAX;
+    }
+    return UINT32_MAX;
+}
+
+uint32_t conversion_source_offset(const struct conversion *conversion, uint32_t offset)
+{
+    return struct_source_offset(conversion, &conversion->structs[0], offset);
+}
+
 /* --- converting --- */
 
 static bool field_is_zero(const struct lockstep_field *field, const char *record)

@@ -27,6 +27,16 @@ struct conversion {
 bool conversion_plan(const struct lockstep_layout *from, const struct lockstep_layout *to, const char *renamed,
                      const char *dropped, struct conversion *ret, char *why);
 
+/* Whether an old field is neither a source nor listed as dropped. Only then can conversion_run() fail. */
+bool conversion_forgets(const struct conversion *conversion);
+
+/* Treat all such fields as dropped. */
+void conversion_drop_forgotten(struct conversion *conversion);
+
+/* The offset in the old record of the value that ends up at this offset of the new record, outside any list.
+ * UINT32_MAX = the field is new. */
+uint32_t conversion_source_offset(const struct conversion *conversion, uint32_t offset);
+
 /* Convert a clean record. Returns false if a field with data would be forgotten, and then sets ret_lost. */
 bool conversion_run(const struct conversion *conversion, const void *from, void *to, struct path_text *ret_lost);
 

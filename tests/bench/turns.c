@@ -14,12 +14,14 @@
 #include "base/assert.h"
 #include "base/random.h"
 #include "proto/api/pb.h"
+#include "statemachine/map/map.h"
 #include "statemachine/runner/plugin.h"
 
 enum { BATCH = 1000, MEASURED = 1000000, LOOKUPS = 10000, SUMS = 1000000000, COMMAND_BYTES_MAX = 96 };
 enum load { CREATE, CHANGE, PASS, ARM, GAUGE, GET, APPEND, DELETE };
 
 static struct plugin plugin;
+static struct map *map; /* never flushed */
 static void *machine;
 static const char *type;
 static uint64_t count;
@@ -58,14 +60,6 @@ static const struct lockstep_command *next(struct lockstep_batch *batch)
     command.position++;
     command.time_ns++;
     return &command;
-}
-
-static size_t peek(struct lockstep_batch *batch, struct lockstep_payload *ret, size_t capacity)
-{
-    size_t shown = BATCH - taken < capacity ? BATCH - taken : capacity;
-    (void)batch;
-    memcpy(ret, payloads + taken, shown * sizeof *ret);
-    return shown;
 }
 
 static void answer(struct lockstep_replies *replies, enum lockstep_outcome outcome, int32_t code, const void *bytes,
@@ -194,7 +188,7 @@ static void measure_jobs(void)
 
 /* --- lists --- */
 
-static char cursor[64];
+static char cursor[128];
 static uint64_t listed;
 
 static void answer_page(struct lockstep_replies *to, enum lockstep_outcome outcome, int32_t code, const void *bytes,
@@ -259,7 +253,8 @@ static void measure_lists(void)
 /* --- a snapshot, into memory --- */
 
 static uint8_t *state;
-static size_t state_bytes, read_bytes;
+static size_t state_bytes, map_bytes, read_bytes; /* the map's records come first */
+static struct lsm_totals state_totals;
 static atomic_bool is_written;
 
 static int state_write(struct lockstep_writer *writer, const void *bytes, size_t size)
@@ -284,6 +279,8 @@ static void *write_snapshot(void *snapshot)
     struct lockstep_writer writer = {.size = sizeof writer, .write = state_write};
     double start = seconds();
     state_bytes = 0;
+    lk_assert(map_write(map, MAP_AS_RECORDS, &writer) == 0);
+    map_bytes = state_bytes;
     lk_assert(plugin.machine.snapshot_write(machine, snapshot, &writer) == 0);
     printf("write_s %f\nsnapshot_mb %f\n", seconds() - start, (double)state_bytes / 1e6);
     is_written = true;
@@ -296,11 +293,14 @@ static void measure_snapshot(const char *name, double turn_us)
     pthread_t writer;
     double start = seconds(), sum_us = 0, batches = 0;
     lk_assert(plugin.machine.snapshot_begin(machine, &snapshot) == 0);
+    lk_assert(map_freeze(map, false) == 0);
+    state_totals = map_all_totals(map);
     printf("freeze_us %f\n", (seconds() - start) * 1e6);
     is_written = false;
     lk_assert(pthread_create(&writer, NULL, write_snapshot, snapshot) == 0);
     for (; !is_written || batches * BATCH < (double)count / 10; batches++) sum_us += run_us(CHANGE, BATCH, count);
     pthread_join(writer, NULL);
+    map_thaw(map);
     plugin.machine.snapshot_end(machine, snapshot);
     printf("%s %f\n", name, sum_us / batches / turn_us);
 }
@@ -326,6 +326,9 @@ static void open_machine(void)
                                         .cluster_id = host_cluster_id};
     host.progress = note_progress;
     host.definition = plugin.machine.definition;
+    map_close(map);
+    lk_assert(map_open(&(struct map_env){.host = &host}, &map) == 0);
+    host.map = map_face(map);
     lk_assert(plugin.machine.open(&host, &machine) == 0);
 }
 
@@ -334,6 +337,11 @@ static void measure_restore(void)
     struct lockstep_reader reader = {.size = sizeof reader, .read = state_read, .version = plugin.machine.version};
     open_machine();
     double start = seconds();
+    const size_t all_bytes = state_bytes;
+    state_bytes = map_bytes;
+    lk_assert(map_read(map, &reader, &state_totals) == 0);
+
+    state_bytes = all_bytes;
     lk_assert(plugin.machine.restore(machine, &reader) == 0);
     printf("restore_s %f\n", seconds() - start);
 }
@@ -360,17 +368,15 @@ int main(int argc, char **argv)
     printf("turn_us %f\ncached_us %f\n", turn_us, run_us(CHANGE, MEASURED, 100));
     if (type_measures_an_index()) {
         measure_lists();
-    } else if (plugin.machine.due_ns != NULL) {
+    } else if (runtime_of(&plugin.machine)->kind == RUNTIME_ENTITIES) {
         printf("message_us %f\n", run_us(PASS, MEASURED, count) - turn_us);
-        batch.peek = peek;
-        printf("ahead_us %f\n", run_us(CHANGE, MEASURED, count));
-        batch.peek = NULL;
         measure_jobs();
         measure_timers();
     }
-    state = malloc(100 * count);
+    const size_t capacity = map_memtable_bytes(map) + (1 << 20);
+    state = malloc(capacity);
     lk_assert(state != NULL);
-    memset(state, 1, 100 * count); /* the page faults of this buffer are not the machine's */
+    memset(state, 1, capacity); /* the page faults of this buffer are not the machine's */
     measure_snapshot("beside_first", turn_us);
     measure_snapshot("beside", turn_us);
     measure_restore();

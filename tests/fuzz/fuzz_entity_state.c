@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* fuzz_entity_state.c - the input changes bytes of a snapshot that has every kind of row. If a version restores the result,
- * then that machine must survive commands, ticks and queries. */
+ * then that machine must survive commands, ticks and queries. The snapshot has the format of release 0.3, in which
+ * the runtime reads the rows itself. */
 #include <stdlib.h>
 #include <string.h>
 
@@ -39,7 +40,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
     if (sound == NULL) {
         direct_open(&machine, &table);
         run_commands();
-        sound = direct_snapshot(&machine, &size);
+        sound = format8_snapshot(&machine, &size);
         direct_close(&machine);
     }
     /* A change is a distance from the end and a byte. Half of the changes fall among the rows. */

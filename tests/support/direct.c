@@ -281,6 +281,26 @@ static int sink_write(struct lockstep_writer *writer, const void *bytes, size_t 
     return 0;
 }
 
+/* Precedes the records of a map that the host restores. The machine's bytes follow those. */
+struct direct_map_head {
+    char magic[8];
+    uint64_t records_bytes;
+    struct lsm_totals totals;
+};
+#define DIRECT_MAP_MAGIC "the map"
+
+static int direct_write_map(struct direct *direct, struct lockstep_writer *writer)
+{
+    struct sink records = {.face = {.size = sizeof records.face, .write = sink_write}};
+    int rc = map_write(direct->map, MAP_AS_RECORDS, &records.face);
+
+    const struct direct_map_head head = {DIRECT_MAP_MAGIC, records.count, map_frozen_sums(direct->map)->totals};
+    if (rc == 0) rc = writer->write(writer, &head, sizeof head);
+    if (rc == 0 && records.count > 0) rc = writer->write(writer, records.bytes, records.count);
+    free(records.bytes);
+    return rc;
+}
+
 void *direct_freeze(struct direct *direct)
 {
     void *frozen = NULL;
@@ -292,8 +312,10 @@ void *direct_freeze(struct direct *direct)
 
 int direct_write(struct direct *direct, void *frozen, struct lockstep_writer *writer)
 {
-    const int rc = direct->table->snapshot_write(direct->machine, frozen, writer);
-    return rc == 0 && direct->map != NULL ? map_write(direct->map, MAP_AS_PAIRS, writer) : rc;
+    const bool has_entities = runtime_of(direct->table)->kind == RUNTIME_ENTITIES;
+    int rc = direct->map != NULL && has_entities ? direct_write_map(direct, writer) : 0;
+    if (rc == 0) rc = direct->table->snapshot_write(direct->machine, frozen, writer);
+    return rc == 0 && direct->map != NULL && !has_entities ? map_write(direct->map, MAP_AS_PAIRS, writer) : rc;
 }
 
 void direct_thaw(struct direct *direct, void *frozen)
@@ -341,6 +363,24 @@ static void source_explain(struct lockstep_reader *reader, const char *why)
     strcpy((char *)((struct source *)(void *)reader)->direct->reply, why);
 }
 
+static int direct_read_map(struct direct *direct, struct source *source)
+{
+    struct direct_map_head head;
+    const int rc = map_clear(direct->map);
+    if (rc != 0 || source->left < sizeof head || memcmp(source->at, DIRECT_MAP_MAGIC, sizeof head.magic) != 0)
+        return rc;
+
+    memcpy(&head, source->at, sizeof head);
+    if (head.records_bytes > source->left - sizeof head) return LOCKSTEP_ECORRUPT;
+
+    struct source records = *source;
+    records.at += sizeof head;
+    records.left = head.records_bytes;
+    source->at += sizeof head + head.records_bytes;
+    source->left -= sizeof head + head.records_bytes;
+    return map_read(direct->map, &records.face, &head.totals);
+}
+
 int direct_restore(struct direct *direct, const uint8_t *bytes, size_t count, size_t chunk)
 {
     struct source source = {
@@ -353,6 +393,6 @@ int direct_restore(struct direct *direct, const uint8_t *bytes, size_t count, si
         .at = bytes,
         .left = count,
         .chunk = chunk};
-    const int rc = direct->map != NULL ? map_clear(direct->map) : 0;
+    const int rc = direct->map != NULL ? direct_read_map(direct, &source) : 0;
     return rc != 0 ? rc : direct->table->restore(direct->machine, &source.face);
 }

@@ -411,6 +411,17 @@ class Shop(Upgrade):
         ):
             self.addCleanup(process.end, process.start(command, shop / "workers.log", directory=shop))
 
+    def to_rebuilt_plugin(self, source):
+        """The new runtime takes over timers, jobs and messages under load, one shard after the other."""
+        plugin = self.new.machine(shutil.copy(source, source.with_name("rebuilt.c")))
+        for number, cluster in self.shards.clusters.items():
+            cluster.ready()
+            self.shards.lockstep("machine", "upgrade", plugin, "--shard", number, "--confirm", cluster.name)
+            self.goes_on()
+
+        self.shards.move("order/1", 3 - self.shards.owner("order/1")[0])
+        self.goes_on()
+
     def test_every_order_is_paid_once_or_cancelled_by_its_timer(self):
         shop = shutil.copytree(self.old.source / "examples/shop", self.folder / "shop")
         (shop / "order.c").write_text((shop / "order.c").read_text().replace(PLACING, PLACING + CHANGES))
@@ -422,6 +433,7 @@ class Shop(Upgrade):
         self.start_workers(shop)
         self.orders = Load(self, [*self.old.python, "-c", SHOP_CLIENT, self.reach()[1]], "", counts_on)
         self.forward_back_forward_and_finalize()
+        self.to_rebuilt_plugin(shop / "order.c")
         count = self.orders.finish()
 
         def shipped_cents(orders):

@@ -17,8 +17,6 @@
 #include "lockstep/errors.h"
 #include "statemachine/runtime/entities/internal.h"
 
-enum { LOOK_AHEAD = 16 };
-
 /* Handle a client's message (Y9). A rejection goes straight to the client, so there is no return and no dead letter. */
 static int32_t request_run(struct entities *e, const struct envelope *envelope, const void *record)
 {
@@ -210,31 +208,10 @@ static void entities_serve(struct entities *e, uint32_t kind, bool is_query, str
         replies->answer(replies, code == 0 ? LOCKSTEP_OK : LOCKSTEP_REJECT, code, reply.text, reply.bytes);
 }
 
-/* Prefetch the entities of the next commands, and return the number of those commands. This assumes that the address
- * is the first field, as encoders write it; a wrong guess only wastes a prefetch. */
-static size_t entities_look_ahead(const struct entities *e, struct lockstep_batch *batch)
-{
-    struct lockstep_payload payloads[LOOK_AHEAD];
-    uint64_t hashes[LOOK_AHEAD];
-    size_t count = batch->peek != NULL ? batch->peek(batch, payloads, LOOK_AHEAD) : 0;
-
-    for (size_t i = 0; i < count; i++) {
-        struct lockstep_wire wire = lockstep_wire_of(payloads[i].bytes, payloads[i].count);
-        struct lockstep_wire_field first = {0};
-        (void)lockstep_wire_next(&wire, &first);
-
-        struct word key = word_of_bytes(first.bytes, first.count);
-        struct word type = word_split(&key, '/');
-        hashes[i] = rows_address_hash(e->rows, types_find(e, type), key.text, key.bytes);
-    }
-
-    if (count > 0) rows_prefetch(e->rows, hashes, count);
-    return count;
-}
-
 static void entities_tick(struct entities *e, bool follows_skip)
 {
     if (e->shards != NULL && e->shards->busy_count > 0) moves_step(e);
+    if (backfill_is_due(e)) backfill_step(e);
     kept_forget(e);
     background_tick(&e->background, follows_skip);
 }
@@ -243,11 +220,9 @@ static int entities_apply(void *machine, struct lockstep_batch *batch, struct lo
 {
     static const char no_memory[] = "out of memory";
     struct entities *e = machine;
-    size_t fetched = 0; /* commands after the current command */
     e->events = replies->event != NULL ? replies : NULL;
 
     for (const struct lockstep_command *command; (command = batch->next(batch)) != NULL;) {
-        fetched = fetched > 1 ? fetched - 1 : entities_look_ahead(e, batch);
         if (e->shards != NULL && command->cluster_id != e->metadata.shard.cluster_id) shards_note_fence(e);
 
         e->command = command;
@@ -294,19 +269,20 @@ static int entities_query(void *machine, const uint8_t *query, size_t bytes, str
 static struct lockstep_hash entities_hash(void *machine)
 {
     const struct entities *e = machine;
-    struct lockstep_hash rows = rows_hash(e->rows);
-    struct lockstep_hash system_rows = rows_hash(e->system_rows);
-    struct lockstep_hash kept = rows_hash(e->kept_rows);
-    XXH128_hash_t metadata = XXH3_128bits(&e->metadata, sizeof e->metadata);
+    uint64_t sum = usage_bytes(e);
 
-    return (struct lockstep_hash){rows.low + system_rows.low + kept.low + metadata.low64,
-                                  rows.high + system_rows.high + kept.high + metadata.high64};
+    for (uint32_t keyspace = 0; keyspace < KEYSPACES; keyspace++) sum += e->map->totals(e->map, keyspace)->hash;
+    for (uint8_t i = 0; i < e->type_count; i++) sum += XXH3_64bits(&e->types[i].state, sizeof e->types[i].state);
+    sum += XXH3_64bits(&e->catalog, sizeof e->catalog);
+
+    const XXH128_hash_t metadata = XXH3_128bits(&e->metadata, sizeof e->metadata);
+    return (struct lockstep_hash){sum + metadata.low64, sum + metadata.high64};
 }
 
 static uint64_t entities_due_ns(void *machine)
 {
     const struct entities *e = machine;
-    return background_due_ns(&e->background, tick_due_ns(e));
+    return background_due_ns(&e->background, backfill_is_due(e) ? e->time_ns : tick_due_ns(e));
 }
 
 static void entities_close(void *machine)
@@ -317,10 +293,10 @@ static void entities_close(void *machine)
         buffer_close(&e->run_queue->records);
     }
 
-    indexes_close(e);
-    rows_close(e->rows);
-    rows_close(e->system_rows);
-    rows_close(e->kept_rows);
+    for (uint8_t i = 0; i < e->type_count; i++) layouts_clear(&e->types[i].old_layouts);
+    free(e->rows);
+    free(e->system_rows);
+    free(e->kept_rows);
     free(e->turn);
     free(e->replies);
     free(e->run_queue);
@@ -352,6 +328,8 @@ static int entities_open(const struct lockstep_host *host, void **ret_machine)
      * until they are used. */
     memset(e, 0, offsetof(struct entities, reply));
     e->host = host;
+    e->map = host->map;
+    e->index_totals = e->map->totals(e->map, KEYSPACE_INDEXES);
     e->hooks = &entities_hooks;
     e->state = &e->metadata.background;
 
@@ -360,22 +338,23 @@ static int entities_open(const struct lockstep_host *host, void **ret_machine)
     e->run_queue = calloc(1, sizeof *e->run_queue);
     e->cause = calloc(1, sizeof *e->cause);
 
-    /* Other shards get the secret that orders the entities, so derive one instead of using the cluster's own (Y18). */
-    for (size_t at = 0; at < sizeof e->order_secret; at += sizeof(uint64_t)) {
+    /* Other shards get this secret, so derive one instead of using the cluster's own. */
+    for (size_t at = 0; at < sizeof e->group_secret; at += sizeof(uint64_t)) {
         const uint64_t word = XXH3_64bits_withSeed(host->secret, LOCKSTEP_SECRET_BYTES, ~at);
-        memcpy(e->order_secret + at, &word, sizeof word);
+        memcpy(e->group_secret + at, &word, sizeof word);
     }
 
-    e->rows = rows_open(e->order_secret, NULL);
-    e->system_rows = rows_open(host->secret, system_row_bucket);
-    e->kept_rows = rows_open(host->secret, system_row_bucket);
+    e->rows = rows_open(e->map, KEYSPACE_ENTITIES, NULL);
+    e->system_rows = rows_open(e->map, KEYSPACE_SYSTEM, system_row_bucket);
+    e->kept_rows = rows_open(e->map, KEYSPACE_KEPT, system_row_bucket);
     e->metadata.limits = (struct limits){.turns = TURNS_MAX, .messages = CAUSE_MESSAGES_DEFAULT};
     if (e->turn == NULL || e->replies == NULL || e->run_queue == NULL || e->cause == NULL || e->rows == NULL ||
-        e->system_rows == NULL || e->kept_rows == NULL || !types_prepare(e, host->definition)) {
+        e->system_rows == NULL || e->kept_rows == NULL) {
         entities_close(e);
         return LOCKSTEP_ENOMEM;
     }
 
+    types_prepare(e, host->definition);
     buffer_open(&e->run_queue->envelopes, INT32_MAX); /* Y5 sets the limits */
     buffer_open(&e->run_queue->records, INT32_MAX);
     *ret_machine = e;
@@ -430,13 +409,15 @@ static void entities_shuffle(void *machine, uint64_t seed, bool delays)
 const struct lockstep_runtime entities_runtime = {
     .size = sizeof entities_runtime,
     .kind = RUNTIME_ENTITIES,
-    .version = {"entities " LOCKSTEP_VERSION, .format = 8, .format_min = 8},
+    .version = {"entities " LOCKSTEP_VERSION, .format = 9, .format_min = 8},
     .answer = entities_answer,
     .report = entities_report,
     .recall_key = entities_recall_key,
     .publish_shards = entities_publish_shards,
     .example = entities_example,
     .shuffle = entities_shuffle,
+    .uses_map = true,
+    .check_rows = backfill_check_rows,
 };
 
 struct lockstep_machine entities_machine(const struct lockstep_entities *definition)

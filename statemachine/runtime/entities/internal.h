@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* internal.h - the top layer of the runtime: queries, snapshots and statistics. */
+/* internal.h - the top layer of the runtime: queries, snapshots, migrations and statistics. */
 #ifndef LOCKSTEP_STATEMACHINE_RUNTIME_ENTITIES_INTERNAL_H
 #define LOCKSTEP_STATEMACHINE_RUNTIME_ENTITIES_INTERNAL_H
 
@@ -19,5 +19,28 @@ int entities_snapshot_begin(void *machine, void **ret_snapshot);
 int entities_snapshot_write(void *machine, void *snapshot, struct lockstep_writer *writer);
 void entities_snapshot_end(void *machine, void *snapshot);
 int entities_restore(void *machine, struct lockstep_reader *reader);
+
+/* --- migration.c --- */
+
+/* A type as a snapshot has it. */
+struct restored_type {
+    struct stored_type stored;
+    struct lockstep_layout nested[LOCKSTEP_NESTED_MAX];
+    uint32_t phase_count;
+    struct type_state state;
+    struct old_layouts layouts; /* planned up to stored.record */
+};
+
+/* Give this version's types their states, and take the old layouts that they need. Returns false, with the reason in
+ * e->why, if data would be lost.
+ * rows_max  the new indexes of a type with more entities are left to the backfill */
+bool migration_run(struct entities *e, struct restored_type *types, uint32_t count, uint64_t rows_max);
+
+/* --- backfill.c --- */
+
+bool backfill_is_due(const struct entities *e);
+void backfill_step(struct entities *e); /* only if it is due */
+void backfill_report(const struct entities *e, struct application *ret);
+int backfill_check_rows(void *machine, struct runtime_check *check);
 
 #endif

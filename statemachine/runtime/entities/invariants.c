@@ -11,6 +11,13 @@ struct inspection {
     struct lockstep_view face; /* must be first: the invariant gets a pointer to this member */
     struct entities *e;
     char mistake[WHY_BYTES]; /* the first wrong argument; "" = there was none */
+
+    /* The entity that inspection_next() has returned last. */
+    struct inspected {
+        uint8_t type;
+        uint32_t rank; /* among the type's entities in its bucket, from 1 */
+        struct row_cursor cursor;
+    } last;
 };
 
 static struct inspection *inspection_of(struct lockstep_view *view)
@@ -62,17 +69,41 @@ static bool inspection_find(struct lockstep_view *view, const struct lockstep_ad
         address->text != NULL ? word_of(address->text) : word_between(digits, format_number(digits, address->number));
     if (type == TYPE_UNKNOWN || key_flaw(key) != NULL) return false;
 
-    const struct row *row = rows_find(inspection->e->rows, type, key.text, key.bytes).row;
+    const struct row *row = entity_find_key(inspection->e, type, key).row;
     return inspection_copy(row, ret, ret_record, record_bytes);
 }
 
+static const struct row *inspection_advance(struct inspection *inspection)
+{
+    struct inspected *last = &inspection->last;
+    const uint32_t bucket = last->cursor.bucket;
+    struct slot slot;
+    if (!entity_next(inspection->e, last->type, &last->cursor, BUCKETS, &slot)) return NULL;
+
+    last->rank = slot.bucket == bucket ? last->rank + 1 : 1;
+    return slot.row;
+}
+
+/* The invariant's cursor has no space for a key, so it holds a bucket and a rank. */
 static bool inspection_next(struct lockstep_view *view, const char *name, struct lockstep_entity *entity,
                             void *ret_record, size_t record_bytes)
 {
     struct inspection *inspection = inspection_of(view);
     const uint8_t type = inspection_type(inspection, name, ret_record, record_bytes);
-    return type != TYPE_UNKNOWN &&
-           inspection_copy(rows_next(inspection->e->rows, type, &entity->cursor), entity, ret_record, record_bytes);
+    if (type == TYPE_UNKNOWN) return false;
+
+    /* After a nested loop, find the place again from the start of its bucket. */
+    struct inspected *last = &inspection->last;
+    const uint32_t bucket = (uint32_t)(entity->cursor >> 32), rank = (uint32_t)entity->cursor;
+    if (last->type != type || last->cursor.bucket != bucket || last->rank != rank) {
+        *last = (struct inspected){.type = type, .cursor.bucket = bucket};
+        for (uint32_t i = 0; i < rank; i++)
+            if (inspection_advance(inspection) == NULL) return false;
+    }
+
+    const struct row *row = inspection_advance(inspection);
+    entity->cursor = (uint64_t)last->cursor.bucket << 32 | last->rank;
+    return inspection_copy(row, entity, ret_record, record_bytes);
 }
 
 int entities_invariant(void *machine, char *why, size_t why_capacity)
@@ -93,7 +124,7 @@ int entities_invariant(void *machine, char *why, size_t why_capacity)
         const struct lockstep_behaviour *behaviour = e->types[type].behaviour;
         char reason[LOCKSTEP_REASON_BYTES] = "";
         struct inspection inspection = {
-            {sizeof inspection.face, is_quiet, is_partial, &calls, behaviour, reason, e->time_ns}, e, ""};
+            .face = {sizeof inspection.face, is_quiet, is_partial, &calls, behaviour, reason, e->time_ns}, .e = e};
 
         const int result = behaviour->invariant != NULL ? behaviour->invariant(&inspection.face) : 0;
         if (inspection.mistake[0] != 0)

@@ -2,21 +2,21 @@
 /* listing.c - the List method, which returns entities one page at a time.
  *
  * A list uses an index if the type has a suitable one, and is then sorted. Otherwise it is a "scan", which visits
- * the rows in hash order and filters them. A page examines a bounded number of rows, so it can be empty although
- * more pages follow.
+ * the rows by bucket, type name and key, and filters them. A page examines a bounded number of rows, so it can be
+ * empty although more pages follow.
  *
  * The server keeps nothing between pages. The client gets a "cursor", which any member can resume from: in hex, an
- * enum cursor_kind, the place at which the page stopped, and a checksum. A "place" is an encrypted hash in a scan.
- * In an index it is an entry without its phase, because an upgrade can renumber phases.
+ * enum cursor_kind, the place at which the page stopped, and a checksum. A "place" is a bucket and an address in a
+ * scan, and an entry without its phase in an index. It has no ids, because those differ between shards.
  *
  * The checksum also covers the request's arguments, to catch a cursor that is used with a different list. It need
  * not resist forgery, because a forged place only moves the client within its own list (Y18 and Y38 in README.md). */
+#include <sys/param.h>
 #include <xxhash.h>
 
 #include "base/text.h"
 #include "statemachine/runtime/entities/internal.h"
 #include "statemachine/runtime/entities/store/index_entry.h"
-#include "statemachine/runtime/tree.h"
 
 enum {
     LIST_ROWS_MAX = 4096,
@@ -25,7 +25,7 @@ enum {
     CURSOR_BYTES_MAX = INDEX_ENTRY_BYTES_MAX + CURSOR_CHECK_BYTES, /* the kind takes the place of the phase */
 };
 
-enum cursor_kind { CURSOR_NONE, CURSOR_OF_SCAN, CURSOR_OF_INDEX };
+enum cursor_kind { CURSOR_NONE, CURSOR_OF_HASH /* a scan of release 0.3 */, CURSOR_OF_INDEX, CURSOR_OF_SCAN };
 
 enum bound { EQUAL, FROM, TO, BOUNDS };
 static const char *const bound_names[BOUNDS] = {"equal", "from", "to"};
@@ -39,6 +39,7 @@ struct listing {
     bool has_equal;
     char phase[LOCKSTEP_WORD_BYTES + 1]; /* a longer name is no phase */
     const struct index *index;           /* NULL = a scan */
+    size_t head_bytes;                   /* of each entry of that index, before its place */
     struct cursor {
         enum cursor_kind kind;
         size_t bytes;
@@ -83,16 +84,25 @@ static bool listing_choose_index(struct listing *listing)
         return !listing_needs_order(listing) || why_say(why, "only the list of one type has an order; name a type");
 
     const struct type *type = &listing->e->types[listing->type];
-    bool has_phase = listing->phase[0] != 0, lacks_phase = false;
+    bool has_phase = listing->phase[0] != 0, lacks_phase = false, is_building = false;
     for (const struct index *index = type->indexes; index < type->indexes + type->index_count; index++) {
         if (!word_is(by, index->by)) continue;
         lacks_phase |= index->has_phase && !has_phase;
+
+        /* An incomplete index would omit entities (DK19). */
+        if (!type->state.indexes[index - type->indexes].is_complete) {
+            is_building |= has_phase || !index->has_phase;
+            continue;
+        }
 
         /* With a phase, prefer the index that includes the phase. A plain index also works, by filtering. */
         if (index->has_phase ? has_phase : listing->index == NULL) listing->index = index;
     }
     if (listing->index != NULL || !listing_needs_order(listing)) return true;
 
+    if (is_building)
+        return why_say(why, "the index of %s by %.*s is still being built; `lockstep status` shows the progress",
+                       type->behaviour->type, WORD_WHOLE(by));
     if (lacks_phase)
         return why_say(why, "%s has an index by %.*s only within a phase; give a phase, or add %.*s to its .indexes",
                        type->behaviour->type, WORD_WHOLE(by), WORD_WHOLE(by));
@@ -112,7 +122,8 @@ static uint32_t cursor_checksum(const struct listing *listing, const uint8_t *cu
                              (uint8_t)(kind == LOCKSTEP_SIGNED ? LOCKSTEP_UNSIGNED : kind)};
     const char *type = listing->type != TYPE_UNKNOWN ? listing->e->types[listing->type].behaviour->type : "";
 
-    uint64_t sum = XXH3_64bits(cursor, bytes);
+    /* The seed makes a shard of release 0.3 reject a scan's cursor, which it would take for that of an index. */
+    uint64_t sum = XXH3_64bits_withSeed(cursor, bytes, cursor[0] == CURSOR_OF_SCAN);
     sum = XXH3_64bits_withSeed(flags, sizeof flags, sum);
     sum = XXH3_64bits_withSeed(type, strlen(type), sum);
     const struct word arguments[] = {listing->prefix,        listing->request->by,  listing->request->phase,
@@ -151,12 +162,15 @@ static bool cursor_read(struct listing *listing)
     if (!is_valid)
         return why_say(listing->e->why, "`page` is no cursor of this list; pass the `next` of the page before, and "
                                         "change no argument but `count`");
+    if (bytes[0] == CURSOR_OF_HASH)
+        return why_say(listing->e->why, "this cursor is from a version that was built with lockstep 0.3; upgrade all "
+                                        "shards, and begin the list again");
 
     listing->cursor.kind = bytes[0] == CURSOR_OF_SCAN ? CURSOR_OF_SCAN : CURSOR_OF_INDEX;
     listing->cursor.bytes = summed - 1;
     memcpy(listing->cursor.place, bytes + 1, summed - 1);
 
-    /* A list that began as a scan stays a scan, even if an upgrade has added an index since. A place in hash order
+    /* A list that began as a scan stays a scan, even if an upgrade has added an index since. A place in a scan
      * means nothing in an index. */
     if (listing->cursor.kind == CURSOR_OF_SCAN && !listing_needs_order(listing)) listing->index = NULL;
     return (listing->cursor.kind == CURSOR_OF_INDEX) == (listing->index != NULL) ||
@@ -168,7 +182,6 @@ static bool cursor_read(struct listing *listing)
 static bool listing_wants(const struct listing *listing, const struct row *row)
 {
     const char *phase = listing->phase;
-    if (listing->type != TYPE_UNKNOWN && row->type != listing->type) return false;
     if (row->key_bytes < listing->prefix.bytes ||
         memcmp(row_key(row), listing->prefix.text, listing->prefix.bytes) != 0)
         return false;
@@ -176,12 +189,11 @@ static bool listing_wants(const struct listing *listing, const struct row *row)
     return phase[0] == 0 || strcmp(phase, listing->e->types[row->type].behaviour->phases[row->phase]) == 0;
 }
 
-/* Add the row if it matches, and return whether the page can take more. A page ends when the reply is half full; the
- * other half is for entities with the same hash as the last entity of a scan. */
+/* Add the row if it matches, and return whether the page can take more. A page ends when the reply is half full. */
 static bool listing_add(struct listing *listing, const struct row *row, struct word place)
 {
     struct entities *e = listing->e;
-    if (listing_wants(listing, row) && !background_reply_is_full(&e->background)) {
+    if (listing_wants(listing, row)) {
         struct address address;
         const struct pb_placed_entity item = {place, queries_describe(e, row, &address)};
         if (listing->gather != NULL)
@@ -198,11 +210,6 @@ static bool listing_add(struct listing *listing, const struct row *row, struct w
     return e->reply_end - e->reply < REPLY_BYTES_FULL / 2;
 }
 
-static bool listing_visit(void *listing, const struct row *row)
-{
-    return listing_add(listing, row, word_of(""));
-}
-
 /* The bucket of all keys with the list's prefix; BUCKET_NONE = the prefix has no whole partition key. */
 static uint32_t listing_bucket(const struct listing *listing)
 {
@@ -210,28 +217,85 @@ static uint32_t listing_bucket(const struct listing *listing)
     return word_before(prefix, '/').bytes < prefix.bytes ? bucket_of_key(prefix.text, prefix.bytes) : BUCKET_NONE;
 }
 
+/* Set the cursor to the start of a bucket, or to the place after `row` in that bucket. */
+static void listing_set_scan_place(struct listing *listing, uint32_t bucket, const struct row *row)
+{
+    struct cursor *cursor = &listing->cursor;
+    uint8_t *end = mempcpy(cursor->place, &(uint16_t){(uint16_t)bucket}, sizeof(uint16_t));
+
+    if (row != NULL) {
+        struct address address;
+        address_of_row(listing->e, row, &address);
+        end = mempcpy(end, address.text, address.bytes);
+    }
+
+    cursor->kind = CURSOR_OF_SCAN;
+    cursor->bytes = (size_t)(end - cursor->place);
+}
+
+struct scan_place {
+    char type[LOCKSTEP_WORD_BYTES];
+    struct row_cursor after;
+};
+
+/* A forged place is truncated, and is then a place like any other. */
+static struct scan_place cursor_scan_place(const struct cursor *cursor)
+{
+    uint16_t bucket;
+    memcpy(&bucket, cursor->place, sizeof bucket);
+    struct word key = word_of_bytes(cursor->place + sizeof bucket, cursor->bytes - MIN(cursor->bytes, sizeof bucket));
+    const struct word type = word_split(&key, '/');
+
+    struct scan_place place = {.after = {.bucket = bucket, .key_bytes = (uint8_t)key.bytes}};
+    memcpy(place.type, type.text, MIN(type.bytes, sizeof place.type - 1));
+    memcpy(place.after.key, key.text, place.after.key_bytes);
+    return place;
+}
+
+/* Visit the entities of a bucket that come after `start`. Returns false if the page is full, and a further entity
+ * waits. */
+static bool listing_scan_bucket(struct listing *listing, uint32_t bucket, const struct scan_place *start,
+                                bool *has_space)
+{
+    const struct entities *e = listing->e;
+
+    for (uint8_t i = 0; i < e->type_count; i++) {
+        const uint8_t type = e->types_by_name[i];
+        const int order = bucket == start->after.bucket ? strcmp(e->types[type].behaviour->type, start->type) : 1;
+        if (order < 0 || (listing->type != TYPE_UNKNOWN && type != listing->type)) continue;
+
+        struct row_cursor cursor = order == 0 ? start->after : (struct row_cursor){.bucket = bucket};
+        for (struct slot slot; entity_next(e, type, &cursor, bucket + 1, &slot);) {
+            if (!*has_space) return false;
+
+            *has_space = listing_add(listing, slot.row, word_of(""));
+            if (!*has_space) listing_set_scan_place(listing, bucket, slot.row);
+        }
+    }
+    return true;
+}
+
 /* Write one page of a scan. The page ends before the first bucket that this shard does not serve, and the request
  * for the next page is redirected to that bucket's owner (SH11). */
 static int32_t listing_scan(struct listing *listing)
 {
     struct entities *e = listing->e;
-    const struct rows *rows = e->rows;
     uint32_t only = listing_bucket(listing);
     uint32_t end = only != BUCKET_NONE ? only + 1 : BUCKETS;
 
-    /* For BUCKET_NONE this is cursor 0, the beginning of all rows. */
-    uint64_t place = rows_cursor_of(rows, only);
-    if (listing->cursor.kind != CURSOR_NONE) memcpy(&place, listing->cursor.place, sizeof place);
+    if (listing->cursor.kind == CURSOR_NONE) listing_set_scan_place(listing, only != BUCKET_NONE ? only : 0, NULL);
+    const struct scan_place start = cursor_scan_place(&listing->cursor);
 
-    uint32_t first = rows_cursor_bucket(rows, place), served = first;
+    uint32_t first = start.after.bucket, served = first;
     while (served < end && bucket_is_served(e, served)) served++;
     if (served == first && first < end) return shards_refuse_bucket(e, first);
 
-    place = rows_walk(rows, place, served < end ? served : end, listing_visit, listing);
-    if (only != BUCKET_NONE && rows_cursor_bucket(rows, place) != only) place = 0;
+    bool has_space = true;
+    for (uint32_t bucket = first; bucket < served; bucket = rows_next_bucket(e->rows, bucket + 1))
+        if (!listing_scan_bucket(listing, bucket, &start, &has_space)) return 0;
 
-    listing->cursor = (struct cursor){place != 0 ? CURSOR_OF_SCAN : CURSOR_NONE, sizeof place, {0}};
-    memcpy(listing->cursor.place, &place, sizeof place);
+    listing->cursor.kind = CURSOR_NONE;
+    if (served < end) listing_set_scan_place(listing, served, NULL);
     return 0;
 }
 
@@ -259,14 +323,14 @@ static uint8_t *bound_write_value(uint8_t *to, uint32_t kind, struct word word)
     return index_entry_write_number(to, decimal.is_negative ? -whole : whole, decimal.is_negative && whole != 0);
 }
 
-/* The entries of a list have the prefix `equal`, and lie in from <= entry < to. Each begins with the phase if the
- * index has one. */
+/* The entries of a list have the prefix `equal`, and lie in from <= entry < to. Each begins with the bytes of
+ * index_write_head(). */
 struct bounds {
-    uint8_t bytes[BOUNDS][INDEX_ENTRY_BYTES_MAX];
+    uint8_t bytes[BOUNDS][INDEX_ID_BYTES + INDEX_ENTRY_BYTES_MAX];
     size_t counts[BOUNDS];
 };
 
-static bool listing_write_bounds(const struct listing *listing, uint8_t phase, struct bounds *ret)
+static bool listing_write_bounds(const struct listing *listing, const uint8_t *head, struct bounds *ret)
 {
     static const char *const forms[] = {[0] = "a key",
                                         [LOCKSTEP_UNSIGNED] = "a whole number",
@@ -278,8 +342,7 @@ static bool listing_write_bounds(const struct listing *listing, uint8_t phase, s
 
     for (enum bound i = EQUAL; i <= TO; i++) {
         bool is_given = i == EQUAL ? listing->has_equal : listing->bounds[i].bytes > 0;
-        uint8_t *end = ret->bytes[i] + index->has_phase;
-        ret->bytes[i][0] = phase;
+        uint8_t *end = mempcpy(ret->bytes[i], head, listing->head_bytes);
         if (is_given) end = bound_write_value(end, index->field.kind, listing->bounds[i]);
         if (end == NULL)
             return why_say(listing->e->why, "in a list by %s, `%s` takes %s", index->by, bound_names[i],
@@ -297,38 +360,40 @@ static bool listing_write_bounds(const struct listing *listing, uint8_t phase, s
     return true;
 }
 
-static const struct row *listing_find_row(const struct listing *listing, const struct pair *entry)
+static const struct row *listing_find_row(const struct listing *listing, struct word place)
 {
     const struct index *index = listing->index;
-    const uint8_t *at = entry->bytes + index->has_phase;
+    const uint8_t *at = (const uint8_t *)place.text, *end = at + place.bytes;
     if (index->field.kind != 0) at += index_entry_value_bytes(at, index->field.kind == LOCKSTEP_TEXT);
 
     char text[LOCKSTEP_KEY_BYTES_MAX];
-    struct word key = index_entry_read_key(at, entry->bytes + entry->key_bytes, text);
-    const struct row *row = rows_find(listing->e->rows, listing->type, key.text, key.bytes).row;
+    struct word key = index_entry_read_key(at, end, text);
+    const struct row *row = entity_find_key(listing->e, listing->type, key).row;
     lk_assert(row != NULL);
     return row;
 }
 
-static bool listing_visit_entry(struct listing *listing, const struct pair *entry)
+static bool listing_visit_entry(struct listing *listing, struct lockstep_bytes entry)
 {
-    const struct row *row = listing_find_row(listing, entry);
-    const bool has_phase = listing->index->has_phase;
+    const struct word place = {(const char *)entry.at + listing->head_bytes, entry.count - listing->head_bytes};
+    const struct row *row = listing_find_row(listing, place);
 
     /* While a page is gathered across shards, skip the buckets that this shard does not contribute. Otherwise a
      * bucket that has just moved here would be listed twice. */
     if (listing->gather != NULL && !listing->gather->own[bucket_of_key(row_key(row), row->key_bytes)])
         return ++listing->visited < LIST_ROWS_MAX;
-    return listing_add(listing, row, word_of_bytes(entry->bytes + has_phase, entry->key_bytes - has_phase));
+    return listing_add(listing, row, place);
 }
 
 /* Visit the entries after range->key. Returns false if the page is full, and a further entry waits. */
 static bool listing_walk_range(struct listing *listing, struct lockstep_range *range, bool *has_space)
 {
-    for (const struct pair *entry; (entry = tree_next(listing->index->tree, range)) != NULL;) {
+    struct lockstep_map *map = listing->e->map;
+
+    for (struct lockstep_range ahead = *range; map->next(map, KEYSPACE_INDEXES, &ahead);) {
         if (!*has_space) return false;
-        *has_space = listing_visit_entry(listing, entry);
-        range->key = pair_key(entry);
+        *has_space = listing_visit_entry(listing, ahead.key);
+        range->key = ahead.key;
     }
     return true;
 }
@@ -338,15 +403,19 @@ static bool listing_walk_index(struct listing *listing)
 {
     const struct index *index = listing->index;
     struct cursor *cursor = &listing->cursor;
-    struct bounds bounds;
-    uint8_t last[INDEX_ENTRY_BYTES_MAX] = {(uint8_t)type_phase(&listing->e->types[listing->type], listing->phase)};
-    if (!listing_write_bounds(listing, last[0], &bounds)) return false;
+    const struct type *type = &listing->e->types[listing->type];
+    uint8_t last[INDEX_ID_BYTES + INDEX_ENTRY_BYTES_MAX];
+    const size_t head_bytes = (size_t)(index_write_head(last, type, index, type_phase(type, listing->phase)) - last);
+    listing->head_bytes = head_bytes;
 
-    memcpy(last + index->has_phase, cursor->place, cursor->bytes);
+    struct bounds bounds;
+    if (!listing_write_bounds(listing, last, &bounds)) return false;
+
+    memcpy(last + head_bytes, cursor->place, cursor->bytes);
     struct lockstep_range range = {.from = {bounds.bytes[FROM], bounds.counts[FROM]},
                                    .to = {bounds.bytes[TO], bounds.counts[TO]},
                                    .reverse = listing->request->reverse,
-                                   .key = {last, cursor->kind != CURSOR_NONE ? index->has_phase + cursor->bytes : 0}};
+                                   .key = {last, cursor->kind != CURSOR_NONE ? head_bytes + cursor->bytes : 0}};
 
     /* The prefix of keys narrows the range if the key comes next in the entries. Otherwise it only filters. */
     const bool key_comes_next = index->field.kind == 0 ? !listing->has_equal : listing->has_equal;
@@ -363,8 +432,8 @@ static bool listing_walk_index(struct listing *listing)
     *cursor = (struct cursor){CURSOR_NONE, 0, {0}};
     if (has_ended) return true;
     cursor->kind = CURSOR_OF_INDEX;
-    cursor->bytes = range.key.count - index->has_phase;
-    memcpy(cursor->place, (const uint8_t *)range.key.at + index->has_phase, cursor->bytes);
+    cursor->bytes = range.key.count - head_bytes;
+    memcpy(cursor->place, (const uint8_t *)range.key.at + head_bytes, cursor->bytes);
     return true;
 }
 

@@ -57,7 +57,7 @@ int32_t queries_types(struct entities *e, struct word name)
 
         for (uint32_t phase = 0; phase < e->types[i].phase_count; phase++)
             phases[phase] = word_of(behaviour->phases[phase]);
-        const struct pb_type_summary type = {word_of(behaviour->type), rows_count(e->rows, i),
+        const struct pb_type_summary type = {word_of(behaviour->type), entity_count(e, i),
                                              PB_ITEMS(phases, e->types[i].phase_count)};
         (void)REPLY(e, &(struct pb_list_types_response){PB_ITEMS(&type, 1)});
     }

@@ -6,14 +6,14 @@ static void report_type(const struct entities *e, uint8_t number, struct applica
 {
     const struct type *type = &e->types[number];
     strcpy(ret->name, type->behaviour->type);
-    ret->entities = rows_count(e->rows, number);
-    ret->stopped = rows_count_stopped(e->rows, number);
+    ret->entities = entity_count(e, number);
+    ret->stopped = type->state.counts.stopped;
     ret->faults = type->faults;
 
     ret->phase_count = type->phase_count;
     for (uint8_t phase = 0; phase < type->phase_count; phase++) {
         strcpy(ret->phases[phase].name, type->behaviour->phases[phase]);
-        ret->phases[phase].entities = rows_count_in_phase(e->rows, number, phase);
+        ret->phases[phase].entities = type->state.counts.in_phase[type->state.phase_ids[phase]];
     }
 }
 
@@ -58,5 +58,6 @@ void entities_report(void *machine, struct application *ret)
 
     for (uint8_t i = 0; i < e->type_count; i++) report_type(e, i, &ret->types[i]);
     queues_report(&e->background, ret);
+    backfill_report(e, ret);
     if (e->shards != NULL) report_map(&e->shards->map, ret);
 }

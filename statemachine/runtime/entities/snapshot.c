@@ -1,25 +1,20 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* snapshot.c - writes snapshots of the entities, and restores them into the same or another version.
+/* snapshot.c - writes and restores the state that is not in the host's map.
+ * Thread: the state machine thread; entities_snapshot_write() runs on the writer thread, and reads only its argument.
  *
- * A snapshot describes its own types. A restore compares each with the plugin's type of the same name, plans a
- * "migration", and applies that plan to every row. If a row would lose data, the restore fails with advice for the
- * author, which is how the dry run of an upgrade rejects an incompatible plugin.
+ *   every format   struct state_head · for each type, a struct stored_type and its nested layouts
+ *   then format 9  struct store_head · for each type, its struct type_state, the number of old layouts, and for each
+ *                  of those a struct stored_layout, its nested layouts and its list `renamed`
+ *   or format 8    the entities, the system rows and the kept replies, each of row_bytes()
  *
- * Thread: the state machine thread, except entities_snapshot_write().
- *
- *   a snapshot   struct state_head · for each type, a struct stored_type and its nested layouts · the entities, the
- *                system rows and the kept replies, each of row_bytes()
- *
- * Every upgrade passes through a restore (U3), so records are converted here, and a running state machine knows a
- * single version.
- * Rules, defined in README.md: Y23 equal-snapshots; Y24 by-field-names. */
+ * A snapshot describes its own types, which migration.c matches with those of the plugin. Release 0.3 wrote format 8,
+ * whose rows a restore puts into the map. */
 #include <stdlib.h>
 
 #include "lockstep/errors.h"
-#include "statemachine/records/conversion.h"
 #include "statemachine/runtime/entities/internal.h"
 
-enum { STATE_MAGIC = 0x4e45534c /* "LSEN" */ };
+enum { STATE_MAGIC = 0x4e45534c /* "LSEN" */, STATE_FORMAT_WITH_ROWS = 8 };
 #define STATE_CORRUPT "the state is corrupt"
 
 struct state_head {
@@ -29,72 +24,109 @@ struct state_head {
     struct metadata metadata;
 };
 
+struct store_head {
+    struct catalog catalog;
+    struct row_counts entities, system_rows, kept_rows;
+};
+
+struct stored_layout {
+    struct timer_changes timers;
+    uint32_t nested_count, renamed_bytes;
+    struct lockstep_layout record; /* from layout_detach() */
+};
+
 static_assert(sizeof(struct state_head) == 440 && sizeof(struct stored_type) == 3672, "no padding is written");
+static_assert(sizeof(struct store_head) == 1584 && sizeof(struct type_state) == 1000, "no padding is written");
 
 /* --- writing --- */
 
+/* The bytes of a snapshot. They are few, so they are copied when the snapshot begins. */
+struct frozen_state {
+    struct lockstep_writer writer; /* must be first */
+    struct buffer bytes;
+};
+
+static int frozen_state_write(struct lockstep_writer *writer, const void *bytes, size_t count)
+{
+    struct frozen_state *frozen = (struct frozen_state *)(void *)writer;
+    return buffer_append(&frozen->bytes, bytes, count) ? 0 : LOCKSTEP_ENOMEM;
+}
+
+static void frozen_state_add_type(struct buffer *bytes, const struct type *type)
+{
+    buffer_append(bytes, &type->state, sizeof type->state);
+    buffer_append(bytes, &type->old_layouts.count, sizeof type->old_layouts.count);
+
+    for (uint32_t i = 0; i < type->old_layouts.count; i++) {
+        const struct old_layout *old = type->old_layouts.items[i];
+        struct stored_layout stored = {.timers = old->timers, .record = old->record};
+        struct lockstep_layout nested[LOCKSTEP_NESTED_MAX];
+        stored.nested_count = (uint32_t)(layout_detach(&stored.record, nested) - nested);
+        stored.renamed_bytes = (uint32_t)strlen(old->renamed);
+
+        buffer_append(bytes, &stored, sizeof stored);
+        buffer_append(bytes, nested, stored.nested_count * sizeof nested[0]);
+        buffer_append(bytes, old->renamed, stored.renamed_bytes);
+    }
+}
+
 int entities_snapshot_begin(void *machine, void **ret_snapshot)
 {
-    struct entities *e = machine;
-    struct state_head *head = malloc(sizeof *head);
-    if (head == NULL) return LOCKSTEP_ENOMEM;
+    const struct entities *e = machine;
+    struct frozen_state *frozen = calloc(1, sizeof *frozen);
+    if (frozen == NULL) return LOCKSTEP_ENOMEM;
 
-    uint64_t row_count = rows_freeze(e->rows) + rows_freeze(e->system_rows) + rows_freeze(e->kept_rows);
-    *head = (struct state_head){
+    const struct state_head head = {
         .magic = STATE_MAGIC,
         .version = (uint16_t)entities_runtime.version.format,
         .type_count = e->type_count,
-        .row_count = row_count,
         .position = e->position,
         .time_ns = e->time_ns,
         .resumed_ns = e->resumed_ns,
         .kept_lag_ns = e->kept_lag_ns,
         .metadata = e->metadata,
     };
-    *ret_snapshot = head;
+    const struct store_head store = {e->catalog, e->rows->counts, e->system_rows->counts, e->kept_rows->counts};
+
+    frozen->writer.write = frozen_state_write;
+    buffer_open(&frozen->bytes, INT32_MAX);
+    buffer_append(&frozen->bytes, &head, sizeof head);
+    (void)types_write(e, &frozen->writer);
+    buffer_append(&frozen->bytes, &store, sizeof store);
+    for (uint8_t i = 0; i < e->type_count; i++) frozen_state_add_type(&frozen->bytes, &e->types[i]);
+
+    if (frozen->bytes.incomplete) {
+        entities_snapshot_end(machine, frozen);
+        return LOCKSTEP_ENOMEM;
+    }
+
+    *ret_snapshot = frozen;
     return 0;
 }
 
 int entities_snapshot_write(void *machine, void *snapshot, struct lockstep_writer *writer)
 {
-    struct entities *e = machine;
-    int rc = writer->write(writer, snapshot, sizeof(struct state_head));
-    if (rc == 0) rc = types_write(e, writer);
-    if (rc == 0) rc = rows_write(e->rows, writer);
-    if (rc == 0) rc = rows_write(e->system_rows, writer);
-    if (rc == 0) rc = rows_write(e->kept_rows, writer);
-
-    /* Corrupt memory must never replace the log. Abort, so that the node restarts from the previous snapshot (N5). */
-    lk_assert(rc != LOCKSTEP_ECORRUPT);
-    return rc;
+    const struct frozen_state *frozen = snapshot;
+    (void)machine;
+    return writer->write(writer, buffer_bytes(&frozen->bytes), buffer_count(&frozen->bytes));
 }
 
 void entities_snapshot_end(void *machine, void *snapshot)
 {
-    struct entities *e = machine;
-    rows_thaw(e->rows);
-    rows_thaw(e->system_rows);
-    rows_thaw(e->kept_rows);
-    free(snapshot);
+    struct frozen_state *frozen = snapshot;
+    (void)machine;
+    buffer_close(&frozen->bytes);
+    free(frozen);
 }
 
 /* --- restoring: the functions return false with the reason in e->why --- */
 
-/* How the entities of a type in the snapshot become entities of this version. */
-struct migration {
-    struct stored_type old;
-    struct lockstep_layout nested[LOCKSTEP_NESTED_MAX];
-    char obstacle[WHY_BYTES]; /* "" = none. An obstacle counts only if the type has entities. */
-    uint8_t type, phases[LOCKSTEP_PHASES_MAX];
-    bool keeps_fields;
-    struct conversion conversion;
-};
-
 struct restoring {
     struct lockstep_reader *reader;
     struct state_head head;
-    struct migration migrations[LOCKSTEP_TYPES_MAX];
-    struct record_capacity stored, converted;
+    uint32_t type_count; /* of the initialized types */
+    struct restored_type types[LOCKSTEP_TYPES_MAX];
+    struct record_capacity record;
     struct row row[ROW_BYTES_MAX / sizeof(struct row)]; /* a head, and space for the rest */
 };
 
@@ -106,106 +138,135 @@ static bool restore_bytes(struct entities *e, struct restoring *r, void *to, siz
     return true;
 }
 
-static bool restore_type(struct entities *e, struct restoring *r, struct migration *m)
+/* Read the nested layouts of a record, and check the whole. */
+static bool restore_nested(struct entities *e, struct restoring *r, struct lockstep_layout *record,
+                           struct lockstep_layout nested[LOCKSTEP_NESTED_MAX], uint64_t count)
 {
-    if (!restore_bytes(e, r, &m->old, sizeof m->old)) return false;
-    if (m->old.nested_count > LOCKSTEP_NESTED_MAX) return why_say(e->why, STATE_CORRUPT);
-    if (!restore_bytes(e, r, m->nested, m->old.nested_count * sizeof m->nested[0])) return false;
+    if (count > LOCKSTEP_NESTED_MAX) return why_say(e->why, STATE_CORRUPT);
+    if (!restore_bytes(e, r, nested, count * sizeof nested[0])) return false;
 
-    (void)layout_attach(&m->old.record, m->nested, m->nested + m->old.nested_count);
-    return (name_is_valid(m->old.type) && layout_check(&m->old.record, e->why)) || why_say(e->why, STATE_CORRUPT);
+    (void)layout_attach(record, nested, nested + count);
+    return layout_check(record, e->why) || why_say(e->why, STATE_CORRUPT);
 }
 
-/* Work out how a stored type maps to this version. A problem is only noted in m->obstacle, and is reported at the
- * type's first entity. So a type without entities may be removed or changed freely. */
-static void migration_plan(struct entities *e, struct migration *m)
+/* Read the description of the next type. Its ids are its numbers, unless a struct type_state follows. */
+static bool restore_type(struct entities *e, struct restoring *r)
 {
-    m->obstacle[0] = 0;
-    m->type = types_find(e, word_of(m->old.type));
-    if (m->type == TYPE_UNKNOWN) {
-        why_say(m->obstacle, "the type %s is missing, but has entities; keep the type until they have ended",
-                m->old.type);
-        return;
+    struct restored_type *type = &r->types[r->type_count];
+    struct stored_type *stored = &type->stored;
+    type->state = (struct type_state){.id = (uint8_t)r->type_count};
+    type->layouts.count = 0;
+    r->type_count++;
+
+    if (!restore_bytes(e, r, stored, sizeof *stored)) return false;
+    if (!name_is_valid(stored->type)) return why_say(e->why, STATE_CORRUPT);
+    for (const struct restored_type *other = r->types; other < type; other++)
+        if (strcmp(other->stored.type, stored->type) == 0) return why_say(e->why, STATE_CORRUPT);
+
+    uint8_t count = 0;
+    for (; count < LOCKSTEP_PHASES_MAX && name_is_valid(stored->phases[count]); count++) {
+        type->state.phase_ids[count] = count;
+        for (uint8_t other = 0; other < count; other++)
+            if (strcmp(stored->phases[other], stored->phases[count]) == 0) return why_say(e->why, STATE_CORRUPT);
     }
+    type->phase_count = count;
 
-    /* Match phases by name. A missing phase maps to phase_count, which is only an error if an entity is in that
-     * phase (Y24). */
-    const struct type *type = &e->types[m->type];
-    for (unsigned i = 0; i < LOCKSTEP_PHASES_MAX; i++)
-        m->phases[i] =
-            (uint8_t)(name_is_valid(m->old.phases[i]) ? type_phase(type, m->old.phases[i]) : type->phase_count);
-
-    m->keeps_fields = layout_equal(&m->old.record, type->behaviour->record);
-    (void)conversion_plan(&m->old.record, type->behaviour->record, type->behaviour->renamed, type->behaviour->dropped,
-                          &m->conversion, m->obstacle);
+    return restore_nested(e, r, &stored->record, type->nested, stored->nested_count);
 }
 
-static bool migration_convert(struct entities *e, const struct migration *m, const void *record, void *ret)
-{
-    struct path_text lost;
-    if (conversion_run(&m->conversion, record, ret, &lost)) return true;
+/* --- format 9 --- */
 
-    const char *dot = strrchr(lost.text, '.');
-    return why_say(e->why,
-                   "the field %s.%s is missing, but holds data; add .renamed = \"%s->%.*sNEW\" or .dropped = \"%s\" to "
-                   "the behaviour",
-                   m->old.type, lost.text, lost.text, dot != NULL ? (int)(dot + 1 - lost.text) : 0, lost.text,
-                   lost.text);
+static bool restore_old_layout(struct entities *e, struct restoring *r, struct old_layouts *layouts)
+{
+    struct stored_layout stored;
+    if (!restore_bytes(e, r, &stored, sizeof stored)) return false;
+
+    struct old_layout *old = malloc(sizeof *old + stored.renamed_bytes + 1);
+    if (old == NULL) return why_say(e->why, "out of memory");
+
+    layouts->items[layouts->count++] = old;
+    old->timers = stored.timers;
+    old->record = stored.record;
+    old->renamed[stored.renamed_bytes] = 0;
+    return restore_nested(e, r, &old->record, old->nested, stored.nested_count) &&
+           restore_bytes(e, r, old->renamed, stored.renamed_bytes);
 }
 
-/* Convert an entity's phase and timer. A running timer keeps its time, unless this version has no timer in that
- * phase. A timer that this version has added starts at the last command before the upgrade. */
-static struct row migration_head(const struct entities *e, const struct migration *m, const struct row *old)
+static bool restored_type_is_sound(const struct entities *e, const struct restored_type *type)
 {
-    struct row head = {.due_ns = old->due_ns, .phase = m->phases[old->phase], .condition = old->condition};
-    if (e->types[m->type].timers[head.phase] == NULL) {
-        head.due_ns = NEVER;
-        if (head.condition == CONDITION_OVERDUE) head.condition = CONDITION_STOPPED;
-    } else if (head.due_ns == NEVER && (m->old.timed_phases >> old->phase & 1) == 0) {
-        head.due_ns = entity_timer_ns(e, m->type, head.phase);
+    const struct type_state *state = &type->state;
+    if (state->id >= LOCKSTEP_TYPES_MAX || state->index_count > INDEXES_MAX) return false;
+
+    uint64_t count = 0;
+    for (uint32_t i = 0; i < type->phase_count; i++) {
+        if (state->phase_ids[i] >= LOCKSTEP_PHASES_MAX) return false;
+        count += state->counts.in_phase[state->phase_ids[i]];
     }
-    return head;
+    return count == rows_count(e->rows, state->id);
 }
 
-static bool restore_refuse_rows(struct entities *e, const struct rows *rows)
+static bool restore_type_state(struct entities *e, struct restoring *r, struct restored_type *type)
 {
-    return why_say(e->why, rows_have_failed(rows) ? "out of memory" : STATE_CORRUPT);
+    uint32_t layout_count;
+    if (!restore_bytes(e, r, &type->state, sizeof type->state)) return false;
+    if (!restore_bytes(e, r, &layout_count, sizeof layout_count)) return false;
+    if (layout_count > OLD_LAYOUTS_MAX || !restored_type_is_sound(e, type)) return why_say(e->why, STATE_CORRUPT);
+
+    while (type->layouts.count < layout_count)
+        if (!restore_old_layout(e, r, &type->layouts)) return false;
+    return layouts_plan(&type->layouts, &type->stored.record, e->why);
 }
 
-static bool restore_put(struct entities *e, const struct row *old, uint8_t type, struct row head, const void *record)
+static bool restore_store(struct entities *e, const struct store_head *store)
 {
-    struct rows *rows = entities_store_of(e, type);
-    head.type = type;
-    head.key_bytes = old->key_bytes;
-    return rows_restore(rows, head, row_key(old), record) || restore_refuse_rows(e, rows);
+    e->catalog = store->catalog;
+
+    const bool matches = rows_restore(e->rows, &store->entities) && rows_restore(e->system_rows, &store->system_rows) &&
+                         rows_restore(e->kept_rows, &store->kept_rows);
+    return matches || why_say(e->why, STATE_CORRUPT);
 }
 
-/* Validate an entity from the snapshot, convert it to this version's layout, and store it. */
-static bool restore_entity(struct entities *e, struct restoring *r, const struct migration *m, const struct row *old)
+static bool restore_on_map(struct entities *e, struct restoring *r)
 {
-    if (m->obstacle[0] != 0) return why_say(e->why, "%s", m->obstacle);
+    struct store_head store;
+    if (!restore_bytes(e, r, &store, sizeof store) || !restore_store(e, &store)) return false;
 
-    const struct word key = {row_key(old), old->key_bytes};
-    if (key_flaw(key) != NULL || old->phase >= LOCKSTEP_PHASES_MAX || old->condition > CONDITION_OVERDUE ||
-        old->record_bytes > m->old.record.bytes)
+    for (uint32_t i = 0; i < r->type_count; i++)
+        if (!restore_type_state(e, r, &r->types[i])) return false;
+
+    /* An upgrade may index as many entities of a type as a command may visit (Y5). */
+    return migration_run(e, r->types, r->type_count, e->metadata.limits.turns);
+}
+
+/* --- format 8 --- */
+
+static bool restore_put(struct entities *e, const struct row *row, const void *record)
+{
+    struct rows *rows = entities_store_of(e, row->type);
+    const struct slot slot = rows_find(rows, row->type, row_key(row), row->key_bytes);
+    if (slot.row != NULL) return why_say(e->why, STATE_CORRUPT);
+
+    rows_put(rows, &slot, *row, 0, record);
+    return !rows_have_failed(rows) || why_say(e->why, "out of memory");
+}
+
+/* Validate an entity, and store it in the snapshot's layout. */
+static bool restore_entity(struct entities *e, struct restoring *r, struct restored_type *type, struct row *row)
+{
+    const struct lockstep_layout *layout = &type->stored.record;
+    if (key_flaw((struct word){row_key(row), row->key_bytes}) != NULL || row->phase >= type->phase_count ||
+        row->condition > CONDITION_OVERDUE || row->record_bytes > layout->bytes)
         return why_say(e->why, STATE_CORRUPT);
 
-    const struct type *type = &e->types[m->type];
-    if (m->phases[old->phase] == type->phase_count)
-        return why_say(
-            e->why, "the phase %.32s is missing, but %s/%.*s is in it; keep the phase until all entities have left it",
-            m->old.phases[old->phase], m->old.type, WORD_SHOWN(key));
+    memset(&r->record, 0, layout->bytes);
+    memcpy(&r->record, row_record(row), row->record_bytes);
+    if (!record_clean(layout, &r->record, e->why)) return false;
+    row->record_bytes = record_stored_bytes(layout, &r->record);
 
-    /* With an unchanged layout, load the record directly into the result buffer. */
-    struct record_capacity *stored = m->keeps_fields ? &r->converted : &r->stored;
-    memset(stored, 0, m->old.record.bytes);
-    memcpy(stored, row_record(old), old->record_bytes);
-    if (!record_clean(&m->old.record, stored, e->why)) return false;
-    if (!m->keeps_fields && !migration_convert(e, m, stored, &r->converted)) return false;
-
-    struct row head = migration_head(e, m, old);
-    head.record_bytes = record_stored_bytes(type->behaviour->record, &r->converted);
-    return restore_put(e, old, m->type, head, &r->converted);
+    entity_account(&type->state.counts, row->phase, row->condition, 1);
+    if (row->due_ns != NEVER || row->condition == CONDITION_OVERDUE)
+        type->state.phases_with_timer |= UINT64_C(1) << row->phase;
+    return restore_put(e, row, &r->record);
 }
 
 static bool restore_row(struct entities *e, struct restoring *r)
@@ -216,10 +277,22 @@ static bool restore_row(struct entities *e, struct restoring *r)
         return why_say(e->why, STATE_CORRUPT);
     if (!restore_bytes(e, r, row + 1, row_bytes(row) - sizeof *row)) return false;
 
-    if (row->type < r->head.type_count) return restore_entity(e, r, &r->migrations[row->type], row);
-    return system_row_is_sound(row) ? restore_put(e, row, row->type, *row, row_record(row))
-                                    : why_say(e->why, STATE_CORRUPT);
+    if (row->type < r->head.type_count) return restore_entity(e, r, &r->types[row->type], row);
+    return system_row_is_sound(row) ? restore_put(e, row, row_record(row)) : why_say(e->why, STATE_CORRUPT);
 }
+
+static bool restore_with_rows(struct entities *e, struct restoring *r)
+{
+    if (!restore_store(e, &(struct store_head){0})) return false;
+
+    for (uint64_t i = 0; i < r->head.row_count; i++)
+        if (!restore_row(e, r)) return false;
+
+    /* This format does not say which indexes the application already relies on, so all are built now. */
+    return migration_run(e, r->types, r->type_count, UINT64_MAX);
+}
+
+/* --- every format --- */
 
 /* Rebuild the shard's caches, and reject a change of layouts while this shard may still have to unpack a bucket.
  * Entities that are packed into chunks are not converted, so they would be misread. A bucket that is still being
@@ -253,23 +326,11 @@ static bool restore_all(struct entities *e, struct restoring *r)
     e->resumed_ns = r->head.resumed_ns;
     e->kept_lag_ns = r->head.kept_lag_ns;
 
-    /* The secret must be in place before the first row is hashed. */
-    shards_share_order(e);
+    while (r->type_count < r->head.type_count)
+        if (!restore_type(e, r)) return false;
 
-    for (struct migration *m = r->migrations; m < r->migrations + r->head.type_count; m++) {
-        if (!restore_type(e, r, m)) return false;
-        migration_plan(e, m);
-    }
-
-    for (uint64_t i = 0; i < r->head.row_count; i++)
-        if (!restore_row(e, r)) return false;
-
-    struct rows *const stores[] = {e->rows, e->system_rows, e->kept_rows};
-    for (size_t i = 0; i < sizeof stores / sizeof *stores; i++)
-        if (!rows_link_restored(stores[i])) return restore_refuse_rows(e, stores[i]);
-
-    if (!restore_shard(e)) return false;
-    return indexes_build(e) || why_say(e->why, "out of memory");
+    const bool is_restored = r->head.version == STATE_FORMAT_WITH_ROWS ? restore_with_rows(e, r) : restore_on_map(e, r);
+    return is_restored && restore_shard(e);
 }
 
 int entities_restore(void *machine, struct lockstep_reader *reader)
@@ -278,9 +339,12 @@ int entities_restore(void *machine, struct lockstep_reader *reader)
     struct restoring *r = malloc(sizeof *r);
     if (r == NULL) return LOCKSTEP_ENOMEM;
 
-    lk_assert(rows_total(e->rows) == 0 && e->shards == NULL); /* the state machine is new */
+    lk_assert(e->shards == NULL); /* the state machine is new */
     r->reader = reader;
+    r->type_count = 0;
     bool is_restored = restore_all(e, r);
+
+    for (uint32_t i = 0; i < r->type_count; i++) layouts_clear(&r->types[i].layouts);
     free(r);
 
     if (!is_restored) reader->explain(reader, e->why);

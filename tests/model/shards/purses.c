@@ -13,6 +13,7 @@ struct credit { uint32_t cents, way, id, seq; uint64_t reply; };
 struct thanks { uint64_t reply; uint32_t id; };
 struct booked { uint32_t cents; };
 struct pad    { uint32_t count, n; };
+struct big_pad { uint32_t added, n; uint64_t more; };
 struct fill   { uint32_t count; };
 LOCKSTEP_LAYOUT(purse, cents, pays, mistakes, poisons, seen_ns, LIST(sent), LIST(received));
 LOCKSTEP_LAYOUT(pay, to, cents, way, id);
@@ -20,6 +21,7 @@ LOCKSTEP_LAYOUT(credit, cents, way, id, seq, reply);
 LOCKSTEP_LAYOUT(thanks, reply, id);
 LOCKSTEP_LAYOUT(booked, cents);
 LOCKSTEP_LAYOUT(pad, count, n);
+LOCKSTEP_LAYOUT(big_pad, added, n, more);
 LOCKSTEP_LAYOUT(fill, count);
 LOCKSTEP_LAYOUT_EMPTY(poison);
 LOCKSTEP_LAYOUT_EMPTY(unknown);
@@ -173,6 +175,7 @@ static const struct lockstep_behaviour
     escrow = TYPE("escrow", booked_layout,
                   RULES(LOCKSTEP_ON(0, booked, escrow_hold, 0), LOCKSTEP_AFTER(LOCKSTEP_MILLISECONDS(40), 0, escrow_release, 0))),
     pad = TYPE("pad", pad_layout, .indexes = "key, n", RULES(LOCKSTEP_ON(0, pad, pad_set, 0))),
+    big_pad = TYPE("pad", big_pad_layout, .indexes = "phase+n, key, n", .dropped = "count", RULES(LOCKSTEP_ON(0, pad, pad_set, 0))),
     bare_pad = TYPE("pad", pad_layout, RULES(LOCKSTEP_ON(0, pad, pad_set, 0)));
 
 #define VERSION(text, ...) {sizeof(struct lockstep_entities), "purses", text, \
@@ -181,5 +184,6 @@ const struct lockstep_entities purses_versions[PURSES_VERSIONS] = {
     VERSION("0", &purse, &escrow, &pad),
     VERSION("1", &purse, &escrow, &pad),
     VERSION("2", &bare_pad, &escrow, &purse),
+    VERSION("3", &big_pad, &purse, &escrow),
 };
 /* clang-format on */

@@ -19,7 +19,10 @@ static struct lockstep_machine tables[PURSES_VERSIONS];
 static void rig_event(struct lockstep_replies *replies, const void *name, size_t name_bytes, const void *bytes,
                       size_t count)
 {
-    (void)bytes, (void)count;
+    for (uint32_t i = 0; i < RIG_CLUSTERS && rig.on_event != NULL; i++)
+        if (replies == &rig.clusters[i].machine.replies)
+            rig.on_event(word_of_bytes(name, name_bytes), word_of_bytes(bytes, count));
+
     if (name_bytes != strlen(EVENT_RELAY) || memcmp(name, EVENT_RELAY, name_bytes) != 0) return;
     for (struct rig_cluster *cluster = rig.clusters; cluster < rig.clusters + RIG_CLUSTERS; cluster++)
         for (int i = 0; replies == &cluster->machine.replies && i < RIG_RELAYS; i++) relay_wake(cluster->relays[i]);
@@ -249,7 +252,7 @@ static unsigned rig_version(uint32_t cluster)
     return (unsigned)(rig.clusters[cluster].machine.table - tables);
 }
 
-/* Y23: both replicas have put their rows into the same places. */
+/* Y23: both replicas write the same snapshot. */
 void rig_restore_twin(uint32_t cluster)
 {
     size_t bytes, twin_bytes;

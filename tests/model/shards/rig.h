@@ -45,10 +45,11 @@ extern struct rig {
     bool has_faults; /* the network misbehaves, and relays restart */
     bool has_poison; /* a batch with the message `poison` is skipped */
     bool holds_relays;
-    bool steps_at_each_call;            /* much happens between the requests of the group */
-    void (*on_step)(void);              /* may be NULL */
-    unsigned waits_left;                /* for the group's pauses */
-    char differences[4096], plan[4096]; /* that the operator was shown */
+    bool steps_at_each_call;                                 /* much happens between the requests of the group */
+    void (*on_step)(void);                                   /* may be NULL */
+    void (*on_event)(struct word name, struct word content); /* may be NULL */
+    unsigned waits_left;                                     /* for the group's pauses */
+    char differences[4096], plan[4096];                      /* that the operator was shown */
     bool accepts_differences;
     struct rig_cluster clusters[RIG_CLUSTERS];
     struct rig_packet packets[RIG_PACKETS], old_packets[RIG_OLD_PACKETS];

@@ -417,7 +417,7 @@ TEST(a_list_works_while_only_some_shards_have_an_index) /* SH11 */
 {
     ck_assert(rig_upgrade(1, 2));
     OK(rig_route(0, 0, "? .list pad"));
-    HAS(rig_reply(), "{\"next\":\"01"); /* the cursor of a scan */
+    HAS(rig_reply(), "{\"next\":\"03"); /* the cursor of a scan */
 }
 
 TEST(an_upgrade_to_other_records_waits_for_the_end_of_a_move) /* SH7 */

@@ -307,3 +307,56 @@ TEST(the_sum_never_changes)
         simulate(seed);
     }
 }
+
+/* --- a backfill --- */
+
+enum { BACKFILLED_PADS = 60 };
+static unsigned pad_events[PURSES][BACKFILLED_PADS];
+
+/* The first shard announces every pad, in the epoch in which it has served that pad (SH12). */
+static void count_pad_event(struct word name, struct word content)
+{
+    struct pb_entity entity;
+    if (!word_is(word_split(&name, '/'), "pad")) return;
+    lk_assert(pb_read(content, &entity) && entity.epoch == 0);
+
+    const uint64_t purse = word_to_number(word_split(&name, '/'));
+    pad_events[purse][word_to_number(name)]++;
+}
+
+TEST(each_entity_is_converted_once_while_buckets_move_and_shards_are_restored)
+{
+    rig_open(unit_seed(1));
+    memset(pad_events, 0, sizeof pad_events);
+    memset(&known, 0, sizeof known);
+    pad_count = PURSES * BACKFILLED_PADS;
+    for (uint32_t purse = 0; purse < PURSES; purse++)
+        lk_assert(rig_send(0, "> purse/%u fill {\"count\":%u}", purse, BACKFILLED_PADS) == 0);
+
+    shard_count = 2;
+    rig_add(1);
+    lk_assert(rig_send(0, "! .limits {\"turns\":1}") == 0);
+    lk_assert(rig_upgrade(0, 3) && rig_upgrade(1, 3));
+
+    rig.has_faults = true;
+    rig.on_event = count_pad_event;
+    rig.on_step = busy_step;
+    for (unsigned i = 0; i < 30; i++) rig_step();
+
+    rig.on_step = NULL;
+    for (uint32_t i = 0; i < shard_count; i++) {
+        size_t bytes;
+        uint8_t *snapshot = direct_snapshot(&rig.clusters[i].machine, &bytes);
+        rig_restore(i, snapshot, bytes);
+        free(snapshot);
+    }
+    lk_assert(rig_send(0, "? .list pad") == LOCKSTEP_FENCED);
+    lk_assert(rig_rejoin() == 0);
+
+    lk_assert(check_list("\"by\":\"n\",\"reverse\":true,", "n") == pad_count);
+    for (unsigned i = 0; i < 4 * pad_count; i++) rig_step();
+    lk_assert(check_list("\"by\":\"n\",\"phase\":\"open\",\"reverse\":true,", "n") == pad_count);
+
+    for (unsigned i = 0; i < pad_count; i++) ck_assert_uint_eq(pad_events[i % PURSES][i / PURSES], 1);
+    rig_close();
+}

@@ -4,19 +4,20 @@ dep_zoo = declare_dependency(
   link_with: static_library(
     'zoo',
     'zoo.c',
+    'format8.c',
     'play.c',
     'transcript.c',
     dependencies: [dep_statemachine, dep_direct, dep_check.partial_dependency(compile_args: true)],
   ),
 )
-foreach name : ['rows', 'indexes', 'report', 'requests', 'schema', 'transcripts', 'types']
+foreach name : ['rows', 'indexes', 'migrations', 'report', 'requests', 'schema', 'transcripts', 'types']
   test(
     'entities_' + name,
     executable(
       'test_entities_' + name,
       'test_' + name + '.c',
       c_args: '-DTRANSCRIPTS="' + meson.current_source_dir() + '"',
-      dependencies: [dep_zoo, name == 'rows' ? dep_unit_threads : dep_unit],
+      dependencies: [dep_zoo, dep_unit],
     ),
     suite: 'unit',
     env: test_env + cpu_limit['120s'],

@@ -45,7 +45,7 @@ static const char *const phase_names[2][4] = {{"red", "green", "blue"}, {"blue",
 enum { PHASES = 3, KEYS = COUNT_OF(key_parts) * (1 + COUNT_OF(key_parts)), TEXT_BYTES = 48 };
 
 static struct random source;
-static bool is_wide;
+static bool is_wide, has_backfills;
 
 static int item_obey(struct lockstep_turn *turn, void *record, const void *message)
 {
@@ -243,6 +243,13 @@ static int question_ask(struct question *q, uint64_t count, struct item *ret)
         ck_assert_int_eq(direct_ask(&version->machine, text), LOCKSTEP_MALFORMED);
         return -1;
     }
+    if (has_backfills && direct_ask(&version->machine, text) != 0) {
+        static struct application report;
+        entities_runtime.report(version->machine.machine, &report);
+        ck_assert_uint_gt(report.backfill_count, 0);
+        ck_assert_ptr_nonnull(strstr((char *)version->machine.reply, "still being built"));
+        return -1;
+    }
     char *rest = ask(text);
     while (*rest != '{') item_read(strsep(&rest, "\n"), &ret[listed++]);
     ck_assert_int_le(listed, (int)count);
@@ -385,6 +392,9 @@ TEST(indexes_equal_a_scan_after_any_mix_of_turns_restores_and_upgrades)
         if (step % 50 == 0 || step % 50 == 40)
             (void)direct_say(&version->machine,
                              step % 50 == 0 ? ".limits {\"quota\":1000000000}" : ".limits {\"quota\":1}");
+        /* From here on, a new index takes several ticks. */
+        if (step == steps / 3) has_backfills = direct_say(&version->machine, ".limits {\"turns\":20}") == 0;
+        if (has_backfills) direct_tick(&version->machine, LOCKSTEP_TICK);
         if (draw < 5 || step == steps / 2)
             step_restore(draw < 2, step == steps / 2);
         else if (draw < 10)
@@ -463,7 +473,7 @@ TEST(the_longest_text_and_key_fit_into_a_cursor)
 TEST(building_an_index_counts_as_progress) /* X9 */
 {
     size_t bytes;
-    open_with("key");
+    open_with("");
     ck_assert_int_eq(direct_say(&version->machine, "item/1 order"), 0);
     uint8_t *snapshot = direct_snapshot(&version->machine, &bytes);
     direct_close(&version->machine);

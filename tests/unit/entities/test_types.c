@@ -122,7 +122,7 @@ TEST_LOOP(snapshot_with_an_unsound_nested_layout_is_refused, 0, 4)
     const struct lockstep_machine table = entities_machine(&zoo_versions[0]);
     size_t bytes;
     direct_open(&machine, &table);
-    uint8_t *snapshot = direct_snapshot(&machine, &bytes);
+    uint8_t *snapshot = format8_snapshot(&machine, &bytes);
     struct lockstep_layout *egg = (struct lockstep_layout *)(void *)(snapshot + bytes) - 1;
     ck_assert_str_eq(egg->name, "egg");
     uint32_t *const numbers[] = {&egg->bytes, &egg->field_count, &egg->fields[0].kind, &egg->fields[2].items_max};

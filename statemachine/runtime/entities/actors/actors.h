@@ -218,11 +218,11 @@ uint64_t tick_due_ns(const struct entities *e);
 /* The same for timers alone. */
 uint64_t tick_timer_ns(const struct entities *e);
 
-/* Log time has fallen from `old_ns` to e->time_ns (Y28). O(rows). */
+/* Log time has fallen from `old_ns` to e->time_ns (Y28). O(timers, jobs and waiting messages). */
 void tick_rewind(struct entities *e, uint64_t old_ns);
 
 /* The same for one row, whose record may change. Returns the row's timer. */
-uint64_t tick_rewind_row(const struct entities *e, uint64_t old_ns, const struct row *head, char *record);
+uint64_t tick_rewind_row(const struct entities *e, uint64_t old_ns, const struct row *row, char *record);
 bool tick_on_has_budget(struct background *b);
 bool tick_on_find_work(struct background *b, uint64_t *ret_mark);
 void tick_on_do_work(struct background *b, bool is_blamed);

@@ -24,21 +24,6 @@ const struct lockstep_layout layout_of_resume = {.name = ".resume"};
 const struct lockstep_layout layout_of_restart = {.name = ".restart"};
 const struct lockstep_layout layout_of_end = {.name = ".end"};
 
-static void address_join(uint8_t number, struct word type, struct word key, struct address *ret)
-{
-    lk_assert(type.bytes + 1 + key.bytes < sizeof ret->text);
-
-    char *to = ret->text;
-    for (size_t i = 0; i < type.bytes; i++) *to++ = type.text[i];
-    *to++ = '/';
-    for (size_t i = 0; i < key.bytes; i++) *to++ = key.text[i];
-    *to = 0;
-
-    ret->type = number;
-    ret->key_at = (uint8_t)(type.bytes + 1);
-    ret->bytes = (uint8_t)(to - ret->text);
-}
-
 /* Check the syntax of a type and a key. An unknown type passes if it fits into an address, so that a later check can
  * reject it with a list of the types that exist. */
 static int32_t address_check_parts(struct entities *e, uint8_t number, struct word type, struct word key)

@@ -108,14 +108,13 @@ void outbox_account(struct entities *e, const struct row *head, const char *key,
     }
 }
 
-static void outbox_restore_pair(void *e, const struct row *row)
-{
-    outbox_account(e, row, row_key(row), row_record(row), 1);
-}
-
 void outbox_restore(struct entities *e)
 {
-    rows_each(e->system_rows, SYSTEM_ROW_SENT, outbox_restore_pair, e);
+    struct row_cursor cursor = {0};
+    for (struct slot slot; rows_next(e->system_rows, SYSTEM_ROW_SENT, &cursor, BUCKETS, &slot);) {
+        outbox_account(e, slot.row, slot.key, row_record(slot.row), 1);
+        e->host->progress(e->host->context);
+    }
 }
 
 /* --- sending --- */
@@ -280,8 +279,9 @@ int32_t outbox_list_counts(struct entities *e, struct pb_bucket_range range)
 {
     const uint32_t own = range.first;
     if (own >= BUCKETS || range.count > 1) return REFUSE(e, LOCKSTEP_MALFORMED, "name a single bucket, from 0 to 1023");
+    if (rows_count_in_bucket(e->system_rows, own) == 0) return 0;
 
-    for (uint32_t other = 0; other < BUCKETS && rows_count_in_bucket(e->system_rows, own) > 0; other++) {
+    for (uint32_t other = 0; other < BUCKETS; other++) {
         const struct sent sent = sent_read(e, (struct bucket_pair){own, other});
         const struct pb_pair_count out = {own, other, sent.sent, sent.confirmed, 0};
         const struct pb_pair_count in = {other, own, 0, 0, handled_read(e, (struct bucket_pair){other, own})};

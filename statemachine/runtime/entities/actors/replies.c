@@ -86,7 +86,7 @@ static void pending_store(struct entities *e, const struct address *address)
     head.record_bytes = (uint32_t)((char *)end - (char *)e->replies->pending);
     struct slot slot = system_row_find(e, SYSTEM_ROW_PENDING, address_text(address));
     if (head.record_bytes != 0)
-        rows_put(e->system_rows, &slot, head, e->replies->pending);
+        rows_put(e->system_rows, &slot, head, 0, e->replies->pending);
     else
         rows_remove(e->system_rows, &slot);
 }

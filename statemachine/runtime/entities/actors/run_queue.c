@@ -141,7 +141,7 @@ void run_queue_commit(struct entities *e, size_t count, bool sender_ends)
             envelope->incarnation = INCARNATION_ENDED;
             references++;
         } else if (envelope->kind == ENVELOPE_CONTROL) {
-            bool exists = entity_find(e, &envelope->to).row != NULL;
+            bool exists = entity_exists(e, &envelope->to);
             envelope->incarnation = exists ? sender_hold(e, &envelope->to, 1) : INCARNATION_ENDED;
         }
     }
@@ -200,12 +200,11 @@ bool run_queue_take(struct entities *e, struct envelope *ret, struct record_capa
 bool run_queue_would_grow(struct entities *e, void (*work)(struct entities *e, const void *context),
                           const void *context)
 {
-    /* The undo logs cover only the rows, so save the metadata and the budget here. e->cause needs no saving:
+    /* The undo covers only the rows, so save the metadata and the budget here. e->cause needs no saving:
      * the work ends with dispatcher_drain(), which clears it. */
     struct metadata metadata = e->metadata;
     struct lockstep_replies *events = e->events;
     uint64_t bytes = usage_bytes(e);
-    uint64_t index_bytes = e->index_bytes;
     uint64_t entities = rows_total(e->rows);
     uint64_t kept_bytes = rows_used_bytes(e->kept_rows);
     bool may_keep = !usage_keeps_too_much(e);
@@ -217,10 +216,7 @@ bool run_queue_would_grow(struct entities *e, void (*work)(struct entities *e, c
     lk_assert(!e->is_dry_run);
     lk_assert(e->has_failed || buffer_count(&e->run_queue->envelopes) == 0);
     e->events = NULL;
-    e->is_dry_run = true;
-    rows_begin_undo(e->rows);
-    rows_begin_undo(e->system_rows);
-    rows_begin_undo(e->kept_rows);
+    entities_begin_undo(e);
 
     work(e, context);
 
@@ -228,17 +224,15 @@ bool run_queue_would_grow(struct entities *e, void (*work)(struct entities *e, c
      * idempotency key would count as growth. */
     uint64_t allowed_bytes = bytes + (may_keep ? rows_used_bytes(e->kept_rows) - kept_bytes : 0);
 
+    /* An upgrade's larger record or new index entry is not the fault of the command that happens to store it. */
+    allowed_bytes += e->migrated_bytes;
+
     /* Work that reduces the number of entities is always accepted, so that a full state can be emptied (Y26). */
     bool grows = usage_bytes(e) > allowed_bytes && rows_total(e->rows) >= entities;
 
-    rows_undo(e->rows);
-    rows_undo(e->system_rows);
-    rows_undo(e->kept_rows);
-
-    e->is_dry_run = false;
+    entities_undo(e);
     e->events = events;
     e->metadata = metadata;
-    e->index_bytes = index_bytes;
     e->run_queue->turns = turns;
     e->run_queue->steps = steps;
     e->run_queue->count = queued_count;

@@ -17,7 +17,7 @@
 
 /* The oldest work. */
 struct work {
-    const struct rows *timers; /* the store with this timer; NULL = the work is the first waiting message */
+    struct rows *timers; /* the store with this timer; NULL = the work is the first waiting message */
     uint64_t due_ns;
 };
 
@@ -25,7 +25,7 @@ struct work {
 static struct work tick_next_timer(const struct entities *e)
 {
     bool is_entity = rows_due_ns(e->rows) < rows_due_ns(e->system_rows) && !usage_is_above_twice(e);
-    const struct rows *timers = is_entity ? e->rows : e->system_rows;
+    struct rows *timers = is_entity ? e->rows : e->system_rows;
     return (struct work){timers, rows_due_ns(timers)};
 }
 
@@ -91,8 +91,19 @@ static void tick_keep_timer(struct entities *e, struct envelope *envelope, const
 }
 
 /* Fire an entity's timer. Every path moves or clears the timer; otherwise the tick would find the same timer again. */
-static void tick_entity(struct entities *e, const struct row *row, bool is_blamed)
+static void tick_entity(struct entities *e, const struct row *timer, bool is_blamed)
 {
+    const struct word key = {row_key(timer), timer->key_bytes};
+    const struct slot slot = entity_find_key(e, e->type_numbers[timer->type], key);
+    const struct row *row = slot.row;
+    lk_assert(row != NULL);
+
+    /* An upgrade has cancelled this timer, and the backfill has not reached the entity yet. */
+    if (row->due_ns != slot.stored.due_ns) {
+        entity_rewrite(e, &slot);
+        return;
+    }
+
     struct envelope envelope;
     envelope_begin(&envelope, LOCKSTEP_TIMER, &layout_of_timer);
     address_of_row(e, row, &envelope.to);
@@ -118,7 +129,7 @@ static void tick_entity(struct entities *e, const struct row *row, bool is_blame
         tick_keep_timer(e, &envelope, phase, code);
 
         /* A failed turn does not advance the timer, which would fire again immediately. Look the row up again,
-         * because supervision may have moved it. */
+         * because supervision may have changed it. */
         row = entity_find(e, &envelope.to).row;
         if (row != NULL && row->due_ns <= e->time_ns)
             tick_set_timer(e, &envelope.to, entity_repeat_ns(e, row), row->condition);
@@ -188,7 +199,7 @@ static uint64_t tick_fingerprint(const struct entities *e, struct work work)
     if (work.timers == NULL) return e->metadata.waiting.first;
 
     const struct row *row = rows_earliest(work.timers);
-    const char *type = work.timers == e->rows ? e->types[row->type].behaviour->type : "";
+    const char *type = work.timers == e->rows ? e->types[e->type_numbers[row->type]].behaviour->type : "";
     return XXH3_64bits_withSeed(row_key(row), row->key_bytes, XXH3_64bits(type, strlen(type))) ^ row->due_ns;
 }
 
@@ -209,36 +220,33 @@ bool tick_on_has_budget(struct background *b)
 
 /* --- a rewind of log time --- */
 
-struct rewind {
-    const struct entities *e;
-    uint64_t old_ns;
-};
-
-/* Adjust the timestamps inside a row after a rewind, and return the row's new timer. */
-static uint64_t rewind_row(void *context, const struct row *row, char *record)
+uint64_t tick_rewind_row(const struct entities *e, uint64_t old_ns, const struct row *row, char *record)
 {
-    const struct rewind *rewind = context;
-    const struct entities *e = rewind->e;
     const struct lockstep_rule *rule = row->type < SYSTEM_ROW_FIRST ? e->types[row->type].timers[row->phase] : NULL;
 
-    if (row->type == SYSTEM_ROW_PENDING) return replies_rewind(e, rewind->old_ns, record, row->record_bytes);
+    if (row->type == SYSTEM_ROW_PENDING) return replies_rewind(e, old_ns, record, row->record_bytes);
     if (row->type == SYSTEM_ROW_JOB) jobs_rewind(&e->background, record, row->record_bytes);
     if (row->type == SYSTEM_ROW_WAITING) waiting_rewind(e, record, row->record_bytes);
-    return background_rewind_ns(&e->background, rewind->old_ns, row->due_ns, rule != NULL ? rule->after_ns : 0);
+    return background_rewind_ns(&e->background, old_ns, row->due_ns, rule != NULL ? rule->after_ns : 0);
 }
 
-uint64_t tick_rewind_row(const struct entities *e, uint64_t old_ns, const struct row *head, char *record)
+static void tick_rewind_system_rows(struct entities *e, uint64_t old_ns, uint8_t type)
 {
-    return rewind_row(&(struct rewind){e, old_ns}, head, record);
+    struct row_cursor cursor = {0};
+    for (struct slot slot; rows_next(e->system_rows, type, &cursor, BUCKET_NONE + 1, &slot);) {
+        slot.row->due_ns = tick_rewind_row(e, old_ns, slot.row, slot_record(&slot));
+        rows_put(e->system_rows, &slot, *slot.row, 0, slot_record(&slot));
+    }
 }
 
 void tick_rewind(struct entities *e, uint64_t old_ns)
 {
     lk_assert(e->time_ns < old_ns);
 
-    struct rewind rewind = {e, old_ns};
-    rows_change_all(e->rows, rewind_row, &rewind);
-    rows_change_all(e->system_rows, rewind_row, &rewind);
+    entities_rewind_timers(e, old_ns);
+    tick_rewind_system_rows(e, old_ns, SYSTEM_ROW_JOB);
+    tick_rewind_system_rows(e, old_ns, SYSTEM_ROW_PENDING);
+    tick_rewind_system_rows(e, old_ns, SYSTEM_ROW_WAITING);
 
     e->metadata.waiting_due_ns = e->tick_ns = 0;
     for (struct type *type = e->types; type < e->types + e->type_count; type++) type->quiet_until_ns = 0;

@@ -405,7 +405,7 @@ static int32_t turn_call(struct entities *e, const struct envelope *envelope, co
                                              .code = envelope->code,
                                              .steps = e->run_queue->steps,
                                              .client = e->client,
-                                             .resumed_ns = bucket_resumed_ns(e, slot_bucket(slot))};
+                                             .resumed_ns = bucket_resumed_ns(e, slot->bucket)};
 
     e->turn->envelope = envelope;
     e->turn->queued_count = e->run_queue->count;

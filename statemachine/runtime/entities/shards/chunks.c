@@ -8,9 +8,8 @@
  * A chunk is a system row that holds whole *items*: a struct row, a key and a record, without alignment. Most items
  * are copies of rows. A row that is linked into a list of the shard is packed and unpacked by its own module. Chunks
  * have no timers and are in no list, so a bucket that is packed cannot act. Chunks are untrusted: an item is checked
- * before it is unpacked.
+ * before it is unpacked. An entity is packed as it is read: with the layout and the numbers of this version.
  * Rules, defined in ../README.md: SH1 bucket-is-the-unit; SH7 move. */
-#include <stdlib.h>
 #include <xxhash.h>
 
 #include "statemachine/runtime/entities/shards/shards.h"
@@ -63,12 +62,6 @@ struct packing {
     struct bucket *bucket;
     size_t bytes; /* in e->scratch.chunks.chunk */
     uint32_t rows_left, chunk_limit;
-    struct buffer chosen; /* a struct chosen_row for each row of this step */
-};
-
-struct chosen_row {
-    uint8_t type, key_bytes;
-    char key[UINT8_MAX];
 };
 
 static bool packing_has_budget(const struct packing *packing)
@@ -128,66 +121,54 @@ static void item_account(struct entities *e, const struct row *head, const char 
     outbox_account(e, head, key, record, sign);
 }
 
-/* Remove one row from the store and pack it. No event is emitted, because the entity has not ended. */
-static void packing_take(struct packing *packing, struct rows *rows, const struct chosen_row *chosen)
+/* Remove one row from the store and pack it. An entity has not ended, so its removal emits no event. */
+static void packing_take(struct packing *packing, const struct slot *slot)
 {
     struct entities *e = packing->e;
+    struct rows *rows = entities_store_of(e, slot->type);
     char *item = e->scratch.chunks.item;
-    struct slot slot = rows_find(rows, chosen->type, chosen->key, chosen->key_bytes);
-    if (slot.row == NULL) return; /* already packed together with its job */
 
-    struct row head = *slot.row;
+    struct row head = *slot->row;
     if (head.type == SYSTEM_ROW_JOB || head.type == SYSTEM_ROW_WORKER) {
-        if (jobs_pack(e, chosen->key, &head, item)) packing_add(packing, head, chosen->key);
+        if (jobs_pack(e, slot->key, &head, item)) packing_add(packing, head, slot->key);
         return;
     }
 
-    memcpy(item, row_record(slot.row), head.record_bytes);
-    if (rows == e->rows) indexes_update(e, &slot, NULL, NULL);
+    memcpy(item, row_record(slot->row), head.record_bytes);
     /* Each shard has its own clock for replies. */
     if (rows == e->kept_rows) head.due_ns = kept_time_left_ns(e, head.due_ns);
 
-    rows_remove(rows, &slot);
-    item_account(e, &head, chosen->key, item, -1);
-    packing_add(packing, head, chosen->key);
+    if (rows == e->rows) {
+        entity_announce_conversion(e, slot); /* no backfill will see the old layout any more */
+        entity_write(e, slot, NULL, NULL);
+    } else {
+        rows_remove(rows, slot);
+    }
+
+    item_account(e, &head, slot->key, item, -1);
+    packing_add(packing, head, slot->key);
 }
 
-/* Remember a row's key for packing. The row cannot be removed yet, because that would disturb the hash table that is
- * being visited. */
-static void packing_choose(void *context, const struct row *row)
+static bool packing_next(const struct packing *packing, uint8_t type, struct row_cursor *cursor, struct slot *ret)
 {
-    struct packing *packing = context;
-    struct chosen_row chosen = {.type = row->type, .key_bytes = row->key_bytes};
-    memcpy(chosen.key, row_key(row), row->key_bytes);
-    packing->e->has_failed |= !buffer_append(&packing->chosen, &chosen, sizeof chosen);
+    const uint32_t end = packing->number + 1;
+    if (type < SYSTEM_ROW_FIRST) return entity_next(packing->e, type, cursor, end, ret);
+
+    return rows_next(entities_store_of(packing->e, type), type, cursor, end, ret);
 }
 
-/* Order rows by type and key. Keys are compared from their last byte, which sorts little-endian numbers by value, so
- * the jobs of one step keep their order. */
-static int chosen_row_compare(const void *left, const void *right)
+/* Pack as many of the bucket's rows as the budget allows, of the types first <= type < end. Returns true if none is
+ * left. */
+static bool packing_drain_types(struct packing *packing, uint8_t first, uint8_t end)
 {
-    const struct chosen_row *a = left, *b = right;
-    if (a->type != b->type) return a->type - b->type;
-    if (a->key_bytes != b->key_bytes) return a->key_bytes - b->key_bytes;
-    for (size_t i = a->key_bytes; i-- > 0;)
-        if (a->key[i] != b->key[i]) return (uint8_t)a->key[i] - (uint8_t)b->key[i];
-    return 0;
-}
-
-/* Pack as many of the bucket's rows in this store as the budget allows. Returns true if none is left.
- *
- * The rows are sorted first. Replicas visit rows with equal hashes in different orders, and would otherwise build
- * different chunks and diverge (Y23). */
-static bool packing_drain_store(struct packing *packing, struct rows *rows)
-{
-    buffer_clear(&packing->chosen);
-    rows_sample(rows, packing->number, STEP_ROWS, packing_choose, packing);
-
-    size_t count = buffer_count(&packing->chosen) / sizeof(struct chosen_row);
-    struct chosen_row *chosen = (void *)packing->chosen.memory;
-    if (count > 0) qsort(chosen, count, sizeof *chosen, chosen_row_compare);
-    for (size_t i = 0; i < count && packing_has_budget(packing); i++) packing_take(packing, rows, &chosen[i]);
-    return rows_count_in_bucket(rows, packing->number) == 0;
+    for (uint8_t type = first; type < end; type++) {
+        struct row_cursor cursor = {.bucket = packing->number};
+        for (struct slot slot; packing_next(packing, type, &cursor, &slot);) {
+            if (!packing_has_budget(packing)) return false;
+            packing_take(packing, &slot);
+        }
+    }
+    return true;
 }
 
 static bool packing_do_stage(struct packing *packing)
@@ -197,9 +178,9 @@ static bool packing_do_stage(struct packing *packing)
     case STAGE_WAITING: return packing_walk(packing, &e->metadata.waiting, SYSTEM_ROW_WAITING, waiting_pack);
     case STAGE_DEAD_LETTERS:
         return packing_walk(packing, &e->metadata.background.dead_letters, SYSTEM_ROW_DEAD_LETTER, dead_letters_pack);
-    case STAGE_ENTITIES: return packing_drain_store(packing, e->rows);
-    case STAGE_SYSTEM_ROWS: return packing_drain_store(packing, e->system_rows);
-    default: return packing_drain_store(packing, e->kept_rows);
+    case STAGE_ENTITIES: return packing_drain_types(packing, 0, e->type_count);
+    case STAGE_SYSTEM_ROWS: return packing_drain_types(packing, SYSTEM_ROW_FIRST, KEPT_ROW_RESULT);
+    default: return packing_drain_types(packing, KEPT_ROW_RESULT, TYPE_UNKNOWN);
     }
 }
 
@@ -207,11 +188,9 @@ bool chunks_pack(struct entities *e, uint32_t number, struct bucket *bucket)
 {
     lk_assert(!bucket_is_served(e, number)); /* SH7: no turn changes what is packed */
 
-    struct packing packing = {e, number, bucket, 0, STEP_ROWS, bucket->chunk_end + STEP_CHUNKS, {0}};
-    buffer_open(&packing.chosen, INT32_MAX);
+    struct packing packing = {e, number, bucket, 0, STEP_ROWS, bucket->chunk_end + STEP_CHUNKS};
     while (bucket->stage < STAGES && packing_has_budget(&packing) && packing_do_stage(&packing)) bucket->stage++;
     packing_flush(&packing);
-    buffer_close(&packing.chosen);
     return bucket->stage >= STAGES;
 }
 
@@ -272,12 +251,16 @@ bool chunks_are_sound(struct entities *e, uint32_t bucket, struct word chunk)
 
 static void item_put(struct entities *e, struct item *item)
 {
-    struct rows *rows = entities_store_of(e, item->head.type);
-    struct slot slot = rows_find(rows, item->head.type, item->key, item->head.key_bytes);
+    const uint8_t type = item->head.type;
+    const struct word key = {item->key, item->head.key_bytes};
+    const bool is_entity = type < SYSTEM_ROW_FIRST;
+    const struct slot slot = is_entity ? entity_find_key(e, type, key) : system_row_find(e, type, key);
     if (slot.row != NULL) return;
 
-    if (rows == e->rows) indexes_update(e, &slot, &item->head, &item->entity);
-    rows_put(rows, &slot, item->head, rows == e->rows ? (const void *)&item->entity : item->record.text);
+    if (is_entity)
+        entity_write(e, &slot, &item->head, &item->entity);
+    else
+        rows_put(entities_store_of(e, type), &slot, item->head, 0, item->record.text);
     item_account(e, &item->head, item->key, item->record.text, 1);
 }
 

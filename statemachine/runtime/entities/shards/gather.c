@@ -8,8 +8,9 @@
  * redirects the query with that page added, until all buckets are covered. So a bucket counts once, even if it moves
  * meanwhile.
  * Rule, defined in ../README.md: SH11 lists-across-shards. */
+#include <sys/param.h>
+
 #include "statemachine/runtime/entities/shards/shards.h"
-#include "statemachine/runtime/tree.h"
 
 bool gather_begin(struct entities *e, struct gather *gather, const struct pb_list_request *request)
 {
@@ -38,7 +39,9 @@ bool gather_begin(struct entities *e, struct gather *gather, const struct pb_lis
 static bool gather_is_before(const struct gather *gather, struct word a, struct word b)
 {
     if (a.bytes == 0 || b.bytes == 0) return a.bytes != 0;
-    int order = tree_compare_keys((struct lockstep_bytes){a.text, a.bytes}, (struct lockstep_bytes){b.text, b.bytes});
+
+    int order = memcmp(a.text, b.text, MIN(a.bytes, b.bytes));
+    if (order == 0) order = (a.bytes > b.bytes) - (a.bytes < b.bytes);
     return gather->request->reverse ? order > 0 : order < 0;
 }
 

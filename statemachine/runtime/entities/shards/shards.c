@@ -52,15 +52,10 @@ static bool shards_open(struct entities *e)
     return true;
 }
 
-/* All shards hash addresses with the secret of shard 1, so a scan can continue at another shard (Y18). */
+/* All shards have the secret of shard 1, by which they recognize that cluster even after it was restored (SH17). */
 static const uint8_t *shards_secret(const struct entities *e)
 {
-    return e->metadata.shard.number > 1 ? e->metadata.shard.secret : e->order_secret;
-}
-
-void shards_share_order(struct entities *e)
-{
-    if (e->metadata.shard.number > 1) rows_change_secret(e->rows, e->metadata.shard.secret);
+    return e->metadata.shard.number > 1 ? e->metadata.shard.secret : e->group_secret;
 }
 
 bool shards_restore(struct entities *e)
@@ -346,7 +341,6 @@ static int32_t shards_join_map(struct entities *e, struct shard_map *map, struct
 
     e->metadata.shard = joined;
     if (!shards_open(e)) return 0;
-    shards_share_order(e);
 
     /* Give this shard its own range of dead letter ids, so that an id tells which shard has the dead letter. */
     e->metadata.background.last_dead_letter += (map->self - 1) * DEAD_LETTERS_OF_A_SHARD;

@@ -7,8 +7,7 @@
 
 /* --- shards.c --- */
 
-/* In a restore: after the metadata, and after the rows. false = the rows are corrupt, or memory has run out. */
-void shards_share_order(struct entities *e);
+/* Rebuild the caches after a restore. false = the rows are corrupt, or memory has run out. */
 bool shards_restore(struct entities *e);
 void entities_publish_shards(void *machine, _Atomic uint64_t *last, _Atomic uint32_t *served_epochs);
 struct application_shard shards_report(const struct entities *e);
@@ -47,7 +46,7 @@ bool chunks_pack(struct entities *e, uint32_t number, struct bucket *bucket);
 bool chunks_unpack(struct entities *e, uint32_t number, struct bucket *bucket);
 bool chunks_drop(struct entities *e, uint32_t number, struct bucket *bucket);
 
-/* Empty = there is no such chunk. Valid until the next change of any row. */
+/* Empty = there is no such chunk. Valid until the next search for a system row. */
 struct word chunks_find(const struct entities *e, uint32_t bucket, uint32_t index);
 
 /* Whether another shard's chunk can be unpacked into this bucket. */

@@ -3,18 +3,50 @@
  *
  * An entity is one row. The row's head holds the phase, the timer and whether the entity is stopped; the "record" is
  * the struct that the plugin's author has defined. A turn loads the record into a buffer, and stores it back through
- * this file, which keeps the indexes up to date and emits the change event. */
+ * this file, which keeps the indexes up to date and emits the change event.
+ *
+ * The map has ids and old layouts (state.h). This file translates, so the layers above know a single version. */
 #include <inttypes.h>
 
 #include "statemachine/runtime/entities/store/buckets.h"
 
 enum { ENTITIES_MAX_DEFAULT = 100000000 };
 
-struct slot entity_find(const struct entities *e, const struct address *address)
+/* --- reading --- */
+
+static inline void entity_translate(const struct entities *e, uint8_t number, struct slot *slot)
+{
+    const struct type *type = &e->types[number];
+    slot->type = number;
+    if (slot->row == NULL) return;
+
+    lk_assert(slot->stored.phase < LOCKSTEP_PHASES_MAX);
+    slot->row->type = number;
+    slot->row->phase = type->phase_numbers[slot->stored.phase];
+    if (slot->layout != type->state.layout) layouts_convert(type, slot);
+}
+
+struct slot entity_find_key(const struct entities *e, uint8_t type, struct word key)
+{
+    lk_assert(type < e->type_count);
+    struct slot slot = rows_find(e->rows, e->types[type].state.id, key.text, key.bytes);
+
+    entity_translate(e, type, &slot);
+    return slot;
+}
+
+bool entity_next(const struct entities *e, uint8_t type, struct row_cursor *cursor, uint32_t end, struct slot *ret)
+{
+    if (!rows_next(e->rows, e->types[type].state.id, cursor, end, ret)) return false;
+
+    entity_translate(e, type, ret);
+    return true;
+}
+
+bool entity_exists(const struct entities *e, const struct address *address)
 {
     lk_assert(address->type < e->type_count);
-    struct word key = address_key(address);
-    return rows_find(e->rows, address->type, key.text, key.bytes);
+    return rows_peek(e->rows, e->types[address->type].state.id, address_key(address), &(struct system_row){0});
 }
 
 void entity_load(const struct entities *e, uint8_t type, const struct row *row, struct record_capacity *ret)
@@ -38,6 +70,8 @@ struct pb_entity entity_describe(struct entities *e, const struct row *head, con
                               .record = word_between(text, format_record(text, behaviour->record, record))};
 }
 
+/* --- writing --- */
+
 /* Emit the event for a change (Y19). The bucket's epoch lets a watcher order events that come from different shards
  * (SH12). */
 static void entity_emit_event(struct entities *e, const struct address *address, const struct slot *slot,
@@ -47,10 +81,33 @@ static void entity_emit_event(struct entities *e, const struct address *address,
 
     struct pb_entity entity = entity_describe(e, head, record);
     entity.ended = has_ended;
-    entity.epoch = e->shards != NULL ? e->shards->buckets[slot_bucket(slot)].epoch : 0;
+
+    /* A bucket that is being packed already has its receiver's epoch, whose events must count as the later ones. */
+    const struct bucket *bucket = e->shards != NULL ? &e->shards->buckets[slot->bucket] : NULL;
+    if (bucket != NULL) entity.epoch = bucket->state == BUCKET_STATE_PACKING ? bucket->epoch - 1 : bucket->epoch;
 
     char *event = e->scratch.entity.event;
     e->events->event(e->events, address->text, address->bytes, event, (size_t)(pb_write(event, &entity) - event));
+}
+
+void entity_write(struct entities *e, const struct slot *slot, const struct row *head, const void *record)
+{
+    struct type_state *state = &e->types[slot->type].state;
+    if (state->index_count > 0) indexes_update(e, slot, head, record);
+
+    if (slot->row != NULL) {
+        entity_account(&state->counts, slot->stored.phase, slot->stored.condition, -1);
+        if (e->is_dry_run) e->migrated_bytes += (uint64_t)row_bytes(slot->row) - row_bytes(&slot->stored);
+    }
+    if (head == NULL) {
+        rows_remove(e->rows, slot);
+        return;
+    }
+
+    struct row stored = *head;
+    stored.phase = state->phase_ids[head->phase];
+    entity_account(&state->counts, stored.phase, stored.condition, 1);
+    rows_put(e->rows, slot, stored, state->layout, record);
 }
 
 void entity_store(struct entities *e, const struct address *address, const struct slot *slot, struct row head,
@@ -68,9 +125,7 @@ void entity_store(struct entities *e, const struct address *address, const struc
         memcmp(row_record(slot->row), record, head.record_bytes) == 0 && memcmp(slot->row, &head, sizeof head) == 0)
         return;
 
-    /* Update the indexes first. They need the old row to find their old entries, and rows_put() overwrites it. */
-    if (e->types[slot->type].index_count > 0) indexes_update(e, slot, &head, record);
-    rows_put(e->rows, slot, head, record);
+    entity_write(e, slot, &head, record);
     entity_emit_event(e, address, slot, &head, false, record);
 }
 
@@ -78,10 +133,69 @@ void entity_remove(struct entities *e, const struct address *address, const stru
                    const void *record)
 {
     struct row head = {.due_ns = NEVER, .type = slot->type, .phase = phase};
-    indexes_update(e, slot, NULL, NULL);
-    rows_remove(e->rows, slot);
+    entity_write(e, slot, NULL, NULL);
     entity_emit_event(e, address, slot, &head, true, record);
 }
+
+void entity_announce_conversion(struct entities *e, const struct slot *slot)
+{
+    const struct type *type = &e->types[slot->type];
+    if (!layouts_have_changed(type, slot)) return;
+
+    /* A copy that a rejoin deletes may be out of date (SH9). */
+    const struct bucket *bucket = e->shards != NULL ? &e->shards->buckets[slot->bucket] : NULL;
+    if (bucket != NULL && bucket->state == BUCKET_STATE_PACKING && bucket->peer == 0) return;
+
+    struct address address;
+    struct record_capacity record;
+    address_join(slot->type, word_of(type->behaviour->type), (struct word){slot->key, slot->key_bytes}, &address);
+    entity_load(e, slot->type, slot->row, &record);
+    entity_emit_event(e, &address, slot, slot->row, false, &record);
+}
+
+void entity_rewrite(struct entities *e, const struct slot *slot)
+{
+    if (slot->layout == e->types[slot->type].state.layout) return;
+
+    entity_write(e, slot, slot->row, row_record(slot->row));
+    entity_announce_conversion(e, slot);
+}
+
+int32_t entity_check_space(struct entities *e, const struct slot *slot)
+{
+    const struct lockstep_behaviour *behaviour = e->types[slot->type].behaviour;
+    uint64_t limit = behaviour->count_max != 0 ? behaviour->count_max : ENTITIES_MAX_DEFAULT;
+    if (slot->row != NULL || entity_count(e, slot->type) < limit) return 0;
+
+    return REFUSE(e, LOCKSTEP_TOO_MANY,
+                  "type %s has reached its limit of %" PRIu64 " entities; end some, or upgrade to a higher count_max",
+                  behaviour->type, limit);
+}
+
+/* --- dry runs --- */
+
+void entities_begin_undo(struct entities *e)
+{
+    e->is_dry_run = true;
+    e->migrated_bytes = 0;
+    for (uint8_t i = 0; i < e->type_count; i++) e->types[i].counts_before_undo = e->types[i].state.counts;
+
+    rows_begin_undo(e->rows);
+    rows_begin_undo(e->system_rows);
+    rows_begin_undo(e->kept_rows);
+}
+
+void entities_undo(struct entities *e)
+{
+    rows_undo(e->rows);
+    rows_undo(e->system_rows);
+    rows_undo(e->kept_rows);
+
+    for (uint8_t i = 0; i < e->type_count; i++) e->types[i].state.counts = e->types[i].counts_before_undo;
+    e->is_dry_run = false;
+}
+
+/* --- timers --- */
 
 uint64_t entity_timer_ns(const struct entities *e, uint8_t type, uint32_t phase)
 {
@@ -104,13 +218,35 @@ uint64_t entity_repeat_ns(const struct entities *e, const struct row *row)
     return next_ns - late_ns % period_ns;
 }
 
-int32_t entity_check_space(struct entities *e, const struct slot *slot)
+static uint64_t entity_rewind_ns(const struct entities *e, const struct type *type, uint8_t phase_id, uint64_t old_ns,
+                                 uint64_t due_ns)
 {
-    const struct lockstep_behaviour *behaviour = e->types[slot->type].behaviour;
-    uint64_t limit = behaviour->count_max != 0 ? behaviour->count_max : ENTITIES_MAX_DEFAULT;
-    if (slot->row != NULL || rows_count(e->rows, slot->type) < limit) return 0;
+    const struct lockstep_rule *rule = type->timers[type->phase_numbers[phase_id]];
+    return background_rewind_ns(&e->background, old_ns, due_ns, rule != NULL ? rule->after_ns : 0);
+}
 
-    return REFUSE(e, LOCKSTEP_TOO_MANY,
-                  "type %s has reached its limit of %" PRIu64 " entities; end some, or upgrade to a higher count_max",
-                  behaviour->type, limit);
+void entities_rewind_timers(struct entities *e, uint64_t old_ns)
+{
+    /* A timer only moves to an earlier time, so this pass does not meet it again. */
+    for (struct row_timer timer = {0}; !entities_have_failed(e) && rows_next_timer(e->rows, &timer);) {
+        const struct type *type = &e->types[e->type_numbers[timer.head.type]];
+        const struct slot slot = rows_find(e->rows, timer.head.type, timer.key, timer.head.key_bytes);
+        lk_assert(slot.row != NULL);
+
+        struct row head = slot.stored;
+        head.due_ns = entity_rewind_ns(e, type, head.phase, old_ns, head.due_ns);
+        if (head.due_ns != slot.stored.due_ns) rows_put(e->rows, &slot, head, slot.layout, row_record(slot.row));
+        e->host->progress(e->host->context);
+    }
+
+    /* The timers that an upgrade has started are not in the map until the backfill stores them. */
+    for (const struct type *type = e->types; type < e->types + e->type_count; type++) {
+        for (uint32_t i = 0; i < type->old_layouts.count; i++) {
+            uint64_t *started_ns = type->old_layouts.items[i]->timers.started_ns;
+            for (uint32_t phase = 0; phase < type->phase_count; phase++) {
+                const uint8_t id = type->state.phase_ids[phase];
+                started_ns[id] = entity_rewind_ns(e, type, id, old_ns, started_ns[id]);
+            }
+        }
+    }
 }

@@ -1,25 +1,16 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* indexes.c - secondary indexes, which let clients list entities in the order of a key, a phase or a field.
  *
- * A type declares its indexes as a text such as "key, phase+total". Each index is a tree with one entry per entity
- * of that type, encoded by index_entry.c. indexes_update() replaces the entries whenever an entity changes.
+ * A type declares its indexes as a text such as "key, phase+total". An index has one entry per entity of that type:
+ * a pair without a value, whose key is the index's id followed by the bytes of index_entry.h. indexes_update() replaces
+ * the entries whenever an entity changes (Y37).
  *
- * Indexes are neither hashed nor written to snapshots. A restore rebuilds them from the rows, so an upgrade may add
- * or drop any (Y37). They do count against the quota. Their size is computed from the entries and not from the
- * tree's actual memory, because the tree's shape differs between replicas.
- *
- * A dry run, which tests whether a command would grow the state, never lists anything. It therefore updates only the
- * size, and the trees need no undo. */
+ * After an upgrade, the backfill fills new indexes, and deletes the entries of those that were dropped. */
 #include <endian.h>
-#include <stdlib.h>
-#include <sys/param.h>
 
 #include "base/text.h"
 #include "statemachine/runtime/entities/store/store.h"
 #include "statemachine/runtime/entities/store/index_entry.h"
-#include "statemachine/runtime/tree.h"
-
-enum { ENTRY_OVERHEAD_BYTES = 48 }; /* an entry's share of the tree and of malloc, roughly */
 
 /* --- declarations --- */
 
@@ -99,32 +90,16 @@ bool indexes_read(const struct lockstep_behaviour *behaviour, struct index ret[I
     return true;
 }
 
-bool indexes_open(struct entities *e)
+struct stored_index index_describe(const struct index *index, uint32_t id, bool is_complete)
 {
-    for (struct type *type = e->types; type < e->types + e->type_count; type++) {
-        /* entities_check() has accepted the list when the plugin was loaded. */
-        const bool is_read = indexes_read(type->behaviour, type->indexes, &type->index_count, e->why);
-        lk_assert(is_read);
-
-        for (uint32_t i = 0; i < type->index_count; i++) {
-            type->indexes[i].tree = tree_open();
-            if (type->indexes[i].tree == NULL) return false;
-        }
-    }
-    return true;
-}
-
-void indexes_close(struct entities *e)
-{
-    for (struct type *type = e->types; type < e->types + e->type_count; type++)
-        for (uint32_t i = 0; i < type->index_count; i++) tree_close(type->indexes[i].tree);
+    return (struct stored_index){id, index->field.kind, index->field.offset, index->has_phase, is_complete};
 }
 
 /* --- entries --- */
 
 struct index_entry {
-    size_t bytes; /* 0 = there is no entry */
-    uint8_t at[INDEX_ENTRY_BYTES_MAX];
+    size_t bytes;
+    uint8_t at[INDEX_ID_BYTES + INDEX_ENTRY_BYTES_MAX];
 };
 
 /* Write the indexed field. `bytes` is the stored size of the record, in which a final text lacks its terminator
@@ -142,12 +117,21 @@ static uint8_t *index_write_value(uint8_t *to, const struct lockstep_field *fiel
     return index_entry_write_number(to, number, field->kind == LOCKSTEP_SIGNED && number > INT64_MAX);
 }
 
+uint8_t *index_write_head(uint8_t *to, const struct type *type, const struct index *index, uint32_t phase)
+{
+    const uint32_t id = htobe32(type->state.indexes[index - type->indexes].id);
+
+    to = mempcpy(to, &id, sizeof id);
+    if (index->has_phase) *to++ = type->state.phase_ids[phase];
+    return to;
+}
+
 /* Write an entry up to its key. head: NULL = there is no entity. */
-static void index_begin_entry(const struct index *index, const struct row *head, const void *record,
-                              struct index_entry *ret)
+static void index_begin_entry(const struct type *type, const struct index *index, const struct row *head,
+                              const void *record, struct index_entry *ret)
 {
     uint8_t *to = ret->at;
-    if (head != NULL && index->has_phase) *to++ = head->phase;
+    if (head != NULL) to = index_write_head(to, type, index, head->phase);
     if (head != NULL && index->field.kind != 0) to = index_write_value(to, &index->field, record, head->record_bytes);
     ret->bytes = (size_t)(to - ret->at);
 }
@@ -157,42 +141,27 @@ static void index_end_entry(struct index_entry *entry, struct word key)
     entry->bytes = (size_t)(index_entry_write_key(entry->at + entry->bytes, key) - entry->at);
 }
 
-/* Copy an entry into a new pair for the tree. If memory runs out, this marks the runtime as failed and returns NULL. */
-static struct pair *index_allocate_entry(struct entities *e, const struct index_entry *entry)
+static void index_end_change(struct entities *e, int rc)
 {
-    struct pair *pair = pair_allocate(entry->bytes, 0);
-    if (pair != NULL) memcpy(pair->bytes, entry->at, entry->bytes);
-    e->has_failed |= pair == NULL;
-    return pair;
+    e->has_failed |= rc == LOCKSTEP_ENOMEM;
+    if (!e->is_dry_run) e->has_failed |= e->map->commit(e->map) != 0;
 }
 
-/* Insert a pair and take ownership of it. NULL stands for a failed allocation, and is ignored. */
-static void index_insert(struct entities *e, const struct index *index, struct pair *pair)
+static void index_add(struct entities *e, const struct index_entry *entry)
 {
-    struct pair *old = NULL;
-    if (pair != NULL && !tree_put(index->tree, pair, &old)) {
-        e->has_failed = true;
-        free(pair);
-    }
-    lk_assert(old == NULL);
+    const struct lockstep_bytes key = {entry->at, entry->bytes};
+    index_end_change(e, e->map->put(e->map, KEYSPACE_INDEXES, key, lockstep_text("")));
 }
 
-static void index_add(struct entities *e, const struct index *index, const struct index_entry *entry)
+static void index_remove(struct entities *e, const struct stored_index *index, const struct index_entry *entry)
 {
-    e->index_bytes += entry->bytes + ENTRY_OVERHEAD_BYTES;
-    if (!e->is_dry_run) index_insert(e, index, index_allocate_entry(e, entry));
-}
+    const int rc = e->map->remove(e->map, KEYSPACE_INDEXES, (struct lockstep_bytes){entry->at, entry->bytes});
+    index_end_change(e, rc);
+    if (rc != LOCKSTEP_ENOTFOUND) return;
 
-static void index_remove(struct entities *e, const struct index *index, const struct index_entry *entry)
-{
-    struct pair *old = NULL;
-    lk_assert(e->index_bytes >= entry->bytes + ENTRY_OVERHEAD_BYTES);
-    e->index_bytes -= entry->bytes + ENTRY_OVERHEAD_BYTES;
-    if (e->is_dry_run) return;
-
-    (void)tree_remove(index->tree, (struct lockstep_bytes){entry->at, entry->bytes}, &old);
-    lk_assert(old != NULL);
-    free(old);
+    /* The backfill has not reached this entity yet. */
+    lk_assert(!index->is_complete);
+    e->migrated_bytes += entry->bytes - INDEX_ID_BYTES + INDEX_ENTRY_OVERHEAD_BYTES;
 }
 
 void indexes_update(struct entities *e, const struct slot *slot, const struct row *head, const void *record)
@@ -202,8 +171,8 @@ void indexes_update(struct entities *e, const struct slot *slot, const struct ro
     for (uint32_t i = 0; i < type->index_count && !entities_have_failed(e); i++) {
         const struct index *index = &type->indexes[i];
         struct index_entry before, after;
-        index_begin_entry(index, slot->row, slot->row != NULL ? row_record(slot->row) : NULL, &before);
-        index_begin_entry(index, head, record, &after);
+        index_begin_entry(type, index, slot->row, slot->row != NULL ? row_record(slot->row) : NULL, &before);
+        index_begin_entry(type, index, head, record, &after);
 
         /* The key never changes, so an unchanged phase and value mean an unchanged entry. */
         if (slot->row != NULL && head != NULL && before.bytes == after.bytes &&
@@ -212,99 +181,77 @@ void indexes_update(struct entities *e, const struct slot *slot, const struct ro
 
         index_end_entry(&before, key);
         index_end_entry(&after, key);
-        if (slot->row != NULL) index_remove(e, index, &before);
-        if (head != NULL) index_add(e, index, &after);
+        if (slot->row != NULL) index_remove(e, &type->state.indexes[i], &before);
+        if (head != NULL) index_add(e, &after);
     }
 }
 
-/* --- building after a restore ---
- * Rows are in no useful order, and a random insert into a large tree misses the CPU cache at every level. The entries
- * are therefore sorted first, and then added at the end of the tree, which also leaves the nodes fuller. */
+/* --- after an upgrade --- */
 
-struct sorted_entry {
-    uint64_t head; /* 8 bytes of the entry as a big-endian number, so that the sort need not read the entry */
-    struct pair *pair;
-};
-
-struct index_build {
-    struct entities *e;
-    const struct index *index;
-    struct sorted_entry *entries;
-    size_t count;
-};
-
-/* Report progress. The snapshot has been read by now, and the node would otherwise mistake a long build for a hang
- * (X9). */
-static void index_build_report_progress(const struct index_build *build)
+void indexes_fill(struct entities *e, const struct slot *slot)
 {
-    build->e->host->progress(build->e->host->context);
-}
+    const struct type *type = &e->types[slot->type];
 
-static int sorted_entry_compare(const void *left, const void *right, void *build)
-{
-    const struct sorted_entry *a = left, *b = right;
-    index_build_report_progress(build);
-    return (a->head > b->head) - (a->head < b->head);
-}
+    for (uint32_t i = 0; i < type->index_count; i++) {
+        if (type->state.indexes[i].is_complete) continue;
 
-/* Sort entries that are equal in their first `depth` bytes, 8 bytes at a time. Short entries are padded with zeros.
- * No entry ends with a zero byte, so padding never makes two entries equal, and the recursion terminates. */
-static void index_build_sort(struct index_build *build, struct sorted_entry *entries, size_t count, size_t depth)
-{
-    for (struct sorted_entry *entry = entries; entry < entries + count; entry++) {
-        uint64_t head = 0;
-        size_t bytes = entry->pair->key_bytes;
-        if (bytes > depth) memcpy(&head, entry->pair->bytes + depth, MIN(bytes - depth, sizeof head));
-        entry->head = be64toh(head);
-    }
-
-    qsort_r(entries, count, sizeof *entries, sorted_entry_compare, build);
-
-    /* Entries that tie in these 8 bytes are sorted by the next 8. */
-    for (size_t first = 0, end; first < count; first = end) {
-        end = first + 1;
-        while (end < count && entries[end].head == entries[first].head) end++;
-        if (end - first > 1) index_build_sort(build, entries + first, end - first, depth + sizeof entries->head);
+        struct index_entry entry;
+        index_begin_entry(type, &type->indexes[i], slot->row, row_record(slot->row), &entry);
+        index_end_entry(&entry, (struct word){slot->key, slot->key_bytes});
+        index_add(e, &entry);
     }
 }
 
-static void index_build_visit(void *context, const struct row *row)
+void indexes_complete(struct type *type)
 {
-    struct index_build *build = context;
-    struct index_entry entry;
-    index_begin_entry(build->index, row, row_record(row), &entry);
-    index_end_entry(&entry, (struct word){row_key(row), row->key_bytes});
-    build->e->index_bytes += entry.bytes + ENTRY_OVERHEAD_BYTES;
-
-    struct pair *pair = index_allocate_entry(build->e, &entry);
-    if (pair != NULL) build->entries[build->count++].pair = pair;
-    index_build_report_progress(build);
+    for (uint32_t i = 0; i < type->index_count; i++) type->state.indexes[i].is_complete = true;
 }
 
-/* Fill an empty index from the rows of its type. Returns false if memory runs out. */
-static bool index_build(struct entities *e, uint8_t type, const struct index *index)
+void indexes_drop(struct entities *e, uint32_t id)
 {
-    enum { PREFETCHED = 16 };
-    struct index_build build = {e, index, malloc(rows_count(e->rows, type) * sizeof *build.entries), 0};
-    if (build.entries == NULL) return false;
+    const uint32_t prefix = htobe32(id);
+    const struct lockstep_range entries = {.prefix = {&prefix, sizeof prefix}};
+    const uint64_t count = e->map->count(e->map, KEYSPACE_INDEXES, &entries);
 
-    rows_each(e->rows, type, index_build_visit, &build);
-    index_build_sort(&build, build.entries, build.count, 0);
+    e->catalog.dropped_entries += count;
+    e->catalog.dropped_total += count;
+}
 
-    for (size_t i = 0; i < build.count; i++) {
-        if (i + PREFETCHED < build.count) __builtin_prefetch(build.entries[i + PREFETCHED].pair);
-        index_insert(e, index, build.entries[i].pair);
-        index_build_report_progress(&build);
+static bool indexes_include(const struct entities *e, uint32_t id)
+{
+    for (const struct type *type = e->types; type < e->types + e->type_count; type++)
+        for (uint32_t i = 0; i < type->index_count; i++)
+            if (type->state.indexes[i].id == id) return true;
+    return false;
+}
+
+void indexes_delete_dropped(struct entities *e, uint64_t count)
+{
+    struct index_entry last = {0};
+
+    while (count > 0 && e->catalog.dropped_entries > 0 && !entities_have_failed(e)) {
+        struct lockstep_range rest = {.key = {last.at, last.bytes}};
+        const bool is_found = e->map->next(e->map, KEYSPACE_INDEXES, &rest);
+        lk_assert(is_found);
+        lk_assert(rest.key.count <= sizeof last.at);
+
+        uint32_t prefix;
+        last.bytes = rest.key.count;
+        memcpy(last.at, rest.key.at, last.bytes);
+        memcpy(&prefix, last.at, sizeof prefix);
+
+        /* Jump over an index that is in use. */
+        if (indexes_include(e, be32toh(prefix))) {
+            prefix = htobe32(be32toh(prefix) + 1);
+            last.bytes = sizeof prefix;
+            memcpy(last.at, &prefix, sizeof prefix);
+            continue;
+        }
+
+        index_end_change(e, e->map->remove(e->map, KEYSPACE_INDEXES, (struct lockstep_bytes){last.at, last.bytes}));
+        e->catalog.dropped_entries--;
+        count--;
     }
 
-    free(build.entries);
-    return !e->has_failed;
-}
-
-bool indexes_build(struct entities *e)
-{
-    for (uint8_t type = 0; type < e->type_count; type++)
-        for (uint32_t i = 0; i < e->types[type].index_count && rows_count(e->rows, type) > 0; i++)
-            if (!index_build(e, type, &e->types[type].indexes[i])) return false;
-    return true;
+    if (e->catalog.dropped_entries == 0) e->catalog.dropped_total = 0;
 }

@@ -8,11 +8,13 @@
 #include "statemachine/runtime/background/background.h"
 #include "statemachine/runtime/entities/entities.h"
 #include "statemachine/records/address.h"
+#include "statemachine/records/conversion.h"
 #include "statemachine/records/json.h"
 #include "statemachine/runtime/entities/store/rows.h"
 
 enum {
     INDEXES_MAX = 8,                  /* of a type */
+    OLD_LAYOUTS_MAX = 64,             /* of a type */
     TURNS_MAX = 10000,                /* of a command or a tick */
     CAUSE_MESSAGES_DEFAULT = 1000000, /* that a command or a timer may cause in all */
 };
@@ -45,7 +47,57 @@ struct index {
     char by[4 * LOCKSTEP_WORD_BYTES]; /* "key", or the path of a field */
     bool has_phase;                   /* each phase has an order of its own */
     struct lockstep_field field;      /* with its offset in the whole record; all 0 in an index by key */
-    struct tree *tree;
+};
+
+/* The facts by which a later version recognizes an index. */
+struct stored_index {
+    uint32_t id;           /* begins the key of each entry; never reused */
+    uint32_t kind, offset; /* of the field */
+    uint16_t has_phase;
+    uint16_t is_complete; /* 0 = entities after the backfill's cursor may lack their entry (DK19) */
+};
+
+/* The state of a type besides its pairs. Snapshots and the hash take these bytes as they are.
+ *
+ * A type or a phase has a "number", which is its position in this version's lists, and an "id", which pairs contain
+ * and upgrades preserve. Ids depend on a shard's history, so they never leave the shard. */
+struct type_state {
+    struct entity_counts {
+        uint64_t stopped;
+        uint64_t in_phase[LOCKSTEP_PHASES_MAX]; /* by id */
+    } counts;
+    struct backfill {
+        uint64_t done;
+        uint32_t is_running;
+        struct row_cursor cursor;
+    } backfill;
+    struct stored_index indexes[INDEXES_MAX];
+    uint64_t phases_with_timer;             /* a bit for the id of each phase in which an entity can have a timer */
+    uint8_t phase_ids[LOCKSTEP_PHASES_MAX]; /* by number */
+    uint32_t index_count;
+    uint8_t id;
+    uint8_t layout; /* the number of the current layout, modulo 256 */
+    uint16_t reserved;
+};
+
+/* What an upgrade does to the timers of existing entities, by the id of their phase. */
+struct timer_changes {
+    uint64_t cancelled;                       /* a bit for each phase */
+    uint64_t started_ns[LOCKSTEP_PHASES_MAX]; /* for an entity without a timer; may be NEVER */
+};
+
+/* The form in which an earlier version has stored entities, and the way to the next form. */
+struct old_layout {
+    struct lockstep_layout record, nested[LOCKSTEP_NESTED_MAX];
+    struct timer_changes timers;
+    struct conversion conversion;
+    bool keeps_fields;
+    char renamed[]; /* that list of the next version */
+};
+
+struct old_layouts {
+    uint32_t count;
+    struct old_layout *items[OLD_LAYOUTS_MAX]; /* from malloc; the oldest first */
 };
 
 /* A behaviour, prepared for turns. */
@@ -56,6 +108,10 @@ struct type {
     uint64_t faults;                                         /* since the state machine was opened; not state */
     uint64_t quiet_until_ns;                                 /* no fault is logged before this log time; not state */
     struct index indexes[INDEXES_MAX];
+    uint8_t phase_numbers[LOCKSTEP_PHASES_MAX]; /* by id */
+    struct type_state state;
+    struct entity_counts counts_before_undo;
+    struct old_layouts old_layouts;
 };
 
 /* Memory for any record, aligned for a handler. */
@@ -94,22 +150,33 @@ struct metadata {
     } shard;
 };
 
+/* The state of the indexes that belongs to no type. Snapshots and the hash take these bytes as they are. */
+struct catalog {
+    uint64_t dropped_entries; /* that are still in the map */
+    uint64_t dropped_total;   /* since there were none, for the progress report */
+    uint32_t last_index, reserved;
+};
+
 struct entities {
     const struct lockstep_host *host;
     struct type types[LOCKSTEP_TYPES_MAX];
     uint8_t type_count;
+    uint8_t type_numbers[LOCKSTEP_TYPES_MAX];  /* by id */
+    uint8_t types_by_name[LOCKSTEP_TYPES_MAX]; /* the numbers, sorted by name */
+    struct lockstep_map *map;
+    const struct map_totals *index_totals;
 
     /* The state: the entities, the state machine's own data, the kept replies, and the newest command's place in the
      * log. */
     struct rows *rows, *system_rows, *kept_rows;
     struct metadata metadata;
+    struct catalog catalog;
     uint64_t position, resumed_ns;
     /* Log time minus the clock of the kept replies, modulo 2^64 (Y33). Like log time, this is not hashed. */
     uint64_t kept_lag_ns;
 
-    uint64_t index_bytes;                        /* usage of the indexes, which are derived from the rows (Y37) */
     uint64_t cluster_id;                         /* of the current command or query */
-    uint8_t order_secret[LOCKSTEP_SECRET_BYTES]; /* derived from the cluster's secret, which is never shared (Y18) */
+    uint8_t group_secret[LOCKSTEP_SECRET_BYTES]; /* derived from the cluster's secret, which is never shared */
     bool has_failed;                             /* out of memory, outside the rows */
 
     /* The private data of the modules with these names. The last two are NULL in an unsharded cluster. */
@@ -127,6 +194,8 @@ struct entities {
     bool defers_answer;                  /* Y40: a worker's answer becomes a waiting message */
     bool is_dry_run;                     /* all changes will be undone */
     bool has_error;                      /* `reply` is the Error of a rejection, in place of `why` */
+    /* The change in usage, modulo 2^64, that a backfill would have caused if the dry run had not come first. */
+    uint64_t migrated_bytes;
 
     /* The members of struct background are members of this struct, too. The memory from `reply` on is not zeroed. */
     union {

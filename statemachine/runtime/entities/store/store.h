@@ -8,9 +8,15 @@
 
 /* --- types.c --- */
 
-bool types_prepare(struct entities *e, const struct lockstep_entities *definition); /* false = out of memory */
-uint8_t types_find(const struct entities *e, struct word name);                     /* may return TYPE_UNKNOWN */
+void types_prepare(struct entities *e, const struct lockstep_entities *definition);
+uint8_t types_find(const struct entities *e, struct word name); /* may return TYPE_UNKNOWN */
 int32_t types_refuse_unknown(struct entities *e, struct word name);
+
+/* Give a type the state of a new type with this id. */
+void type_begin(struct entities *e, uint8_t number, uint8_t id);
+
+/* Fill in all that follows from a type's behaviour and ids. */
+void type_link(struct entities *e, uint8_t number);
 
 /* The number of a phase; phase_count = there is none. */
 uint32_t type_phase(const struct type *type, const char *name);
@@ -33,9 +39,57 @@ struct stored_type {
     struct lockstep_layout record; /* from layout_detach() */
 };
 
+/* --- layouts.c --- */
+
+/* Plan the conversion from each old layout to the next, and from the last to `current`. */
+bool layouts_plan(struct old_layouts *layouts, const struct lockstep_layout *current, char *why);
+void layouts_clear(struct old_layouts *layouts);
+
+/* Convert the record and the timer of slot->row; and tell whether a client can see a difference. */
+void layouts_convert(const struct type *type, const struct slot *slot);
+bool layouts_have_changed(const struct type *type, const struct slot *slot);
+
 /* --- entity.c --- */
 
-struct slot entity_find(const struct entities *e, const struct address *address);
+/* Make the address of an entity from the number and the name of its type, and its key. */
+static inline void address_join(uint8_t number, struct word type, struct word key, struct address *ret)
+{
+    lk_assert(type.bytes + 1 + key.bytes < sizeof ret->text);
+
+    char *to = ret->text;
+    for (size_t i = 0; i < type.bytes; i++) *to++ = type.text[i];
+    *to++ = '/';
+    for (size_t i = 0; i < key.bytes; i++) *to++ = key.text[i];
+    *to = 0;
+
+    ret->type = number;
+    ret->key_at = (uint8_t)(type.bytes + 1);
+    ret->bytes = (uint8_t)(to - ret->text);
+}
+
+/* As rows_find() and rows_next(). The row has this version's layout, and its numbers for the type and the phase. */
+struct slot entity_find_key(const struct entities *e, uint8_t type, struct word key);
+bool entity_next(const struct entities *e, uint8_t type, struct row_cursor *cursor, uint32_t end, struct slot *ret);
+
+static inline struct slot entity_find(const struct entities *e, const struct address *address)
+{
+    return entity_find_key(e, address->type, address_key(address));
+}
+
+/* Leaves earlier slots valid, so it can be called during a turn. */
+bool entity_exists(const struct entities *e, const struct address *address);
+
+static inline uint64_t entity_count(const struct entities *e, uint8_t type)
+{
+    return rows_count(e->rows, e->types[type].state.id);
+}
+
+/* Count an entity that is added (sign 1) or removed (sign -1). */
+static inline void entity_account(struct entity_counts *counts, uint8_t phase_id, uint8_t condition, int sign)
+{
+    counts->in_phase[phase_id] += (uint64_t)sign;
+    if (condition != CONDITION_RUNNING) counts->stopped += (uint64_t)sign;
+}
 
 /* Copy the record of a row. row: NULL = an empty record. */
 void entity_load(const struct entities *e, uint8_t type, const struct row *row, struct record_capacity *ret);
@@ -46,6 +100,20 @@ void entity_store(struct entities *e, const struct address *address, const struc
                   const void *record);
 void entity_remove(struct entities *e, const struct address *address, const struct slot *slot, uint8_t phase,
                    const void *record);
+
+/* Replace an entity's row and index entries, without an event. head: complete; NULL = remove the entity. */
+void entity_write(struct entities *e, const struct slot *slot, const struct row *head, const void *record);
+
+/* If the entity is stored in an old layout, tell watchers what it has become. entity_rewrite() also stores that. */
+void entity_announce_conversion(struct entities *e, const struct slot *slot);
+void entity_rewrite(struct entities *e, const struct slot *slot);
+
+/* Adjust the timers of all entities after log time has fallen from `old_ns` (Y28). O(timers). */
+void entities_rewind_timers(struct entities *e, uint64_t old_ns);
+
+/* Begin and end a dry run, for all rows and indexes. */
+void entities_begin_undo(struct entities *e);
+void entities_undo(struct entities *e);
 
 /* The message for an entity with this whole record, without its address. Valid until the next call, or the next
  * change of an entity. */
@@ -62,14 +130,29 @@ int32_t entity_check_space(struct entities *e, const struct slot *slot);
 
 /* --- indexes.c --- */
 
-/* Read the behaviour's `indexes`, without trees. false = the list has a mistake. */
+/* Read the behaviour's `indexes`. false = the list has a mistake. */
 bool indexes_read(const struct lockstep_behaviour *behaviour, struct index ret[INDEXES_MAX], uint32_t *ret_count,
                   char *why);
 
-/* Give each type its indexes, which are empty; and fill them from the rows after a restore. false = out of memory. */
-bool indexes_open(struct entities *e);
-bool indexes_build(struct entities *e);
-void indexes_close(struct entities *e);
+struct stored_index index_describe(const struct index *index, uint32_t id, bool is_complete);
+
+enum { INDEX_ID_BYTES = sizeof(uint32_t), INDEX_ENTRY_OVERHEAD_BYTES = 48 };
+
+/* Write the bytes before an entry's value: the index's id, and the phase if the index has one. Returns their end. */
+uint8_t *index_write_head(uint8_t *to, const struct type *type, const struct index *index, uint32_t phase);
+
+static inline uint64_t indexes_used_bytes(const struct entities *e)
+{
+    return e->index_totals->bytes + e->index_totals->count * (INDEX_ENTRY_OVERHEAD_BYTES - INDEX_ID_BYTES);
+}
+
+/* Add an entity to the incomplete indexes of its type; and mark those as complete, after the last entity. */
+void indexes_fill(struct entities *e, const struct slot *slot);
+void indexes_complete(struct type *type);
+
+/* Count the entries of an index that no type has any more; and delete up to `count` such entries. */
+void indexes_drop(struct entities *e, uint32_t id);
+void indexes_delete_dropped(struct entities *e, uint64_t count);
 
 /* Call this before the row at this slot is replaced by `head` and `record`. head: NULL = before the row is removed. */
 void indexes_update(struct entities *e, const struct slot *slot, const struct row *head, const void *record);

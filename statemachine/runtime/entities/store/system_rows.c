@@ -65,14 +65,9 @@ struct slot system_row_find(const struct entities *e, uint8_t type, struct word 
     return rows_find(entities_store_of(e, type), type, key.text, key.bytes);
 }
 
-/* Most state machines have no row of many types, so the count saves a search. */
 bool system_rows_on_find(const struct background *b, uint8_t type, struct word key, struct system_row *ret)
 {
-    const struct entities *e = entities_of(b);
-    const struct row *row =
-        rows_count(entities_store_of(e, type), type) != 0 ? system_row_find(e, type, key).row : NULL;
-    if (row != NULL) *ret = (struct system_row){{row_record(row), row->record_bytes}, row->due_ns};
-    return row != NULL;
+    return rows_peek(entities_store_of(entities_of(b), type), type, key, ret);
 }
 
 void system_rows_on_write(struct background *b, uint8_t type, struct word key, struct word head, struct word text,
@@ -84,7 +79,7 @@ void system_rows_on_write(struct background *b, uint8_t type, struct word key, s
     const struct slot slot = system_row_find(e, type, key);
     if (text.bytes > 0) memcpy(mempcpy(e->scratch.system_rows, head.text, head.bytes), text.text, text.bytes);
     rows_put(entities_store_of(e, type), &slot,
-             (struct row){.due_ns = due_ns, .record_bytes = (uint32_t)(head.bytes + text.bytes)},
+             (struct row){.due_ns = due_ns, .record_bytes = (uint32_t)(head.bytes + text.bytes)}, 0,
              text.bytes > 0 ? e->scratch.system_rows : head.text);
 }
 

@@ -146,22 +146,58 @@ bool entities_check(const struct lockstep_entities *definition, char *why)
     return true;
 }
 
-/* --- searches --- */
+/* --- preparing --- */
 
-bool types_prepare(struct entities *e, const struct lockstep_entities *definition)
+void type_link(struct entities *e, uint8_t number)
 {
-    for (; definition->behaviours[e->type_count] != NULL; e->type_count++) {
+    struct type *type = &e->types[number];
+    e->type_numbers[type->state.id] = number;
+    type->state.index_count = type->index_count;
+    type->state.phases_with_timer = 0;
+
+    for (uint8_t phase = 0; phase < type->phase_count; phase++) {
+        const uint8_t id = type->state.phase_ids[phase];
+        type->phase_numbers[id] = phase;
+        if (type->timers[phase] != NULL) type->state.phases_with_timer |= UINT64_C(1) << id;
+    }
+}
+
+void type_begin(struct entities *e, uint8_t number, uint8_t id)
+{
+    struct type *type = &e->types[number];
+    type->state = (struct type_state){.id = id};
+
+    for (uint8_t phase = 0; phase < type->phase_count; phase++) type->state.phase_ids[phase] = phase;
+    for (uint32_t i = 0; i < type->index_count; i++)
+        type->state.indexes[i] = index_describe(&type->indexes[i], ++e->catalog.last_index, true);
+    type_link(e, number);
+}
+
+void types_prepare(struct entities *e, const struct lockstep_entities *definition)
+{
+    const struct lockstep_behaviour *const *all = definition->behaviours;
+
+    for (; all[e->type_count] != NULL; e->type_count++) {
         lk_assert(e->type_count < LOCKSTEP_TYPES_MAX);
         struct type *type = &e->types[e->type_count];
-        type->behaviour = definition->behaviours[e->type_count];
+        type->behaviour = all[e->type_count];
         type->phase_count = behaviour_phase_count(type->behaviour);
 
         for (uint32_t phase = 0; phase < type->phase_count; phase++)
             type->timers[phase] = type_rule(type, phase, LOCKSTEP_TIMER, NULL);
-        rows_name_type(e->rows, e->type_count, type->behaviour->type);
+
+        /* entities_check() has accepted the list when the plugin was loaded. */
+        const bool is_read = indexes_read(type->behaviour, type->indexes, &type->index_count, e->why);
+        lk_assert(is_read);
+        type_begin(e, e->type_count, e->type_count);
+
+        unsigned rank = 0;
+        for (size_t i = 0; all[i] != NULL; i++) rank += strcmp(all[i]->type, type->behaviour->type) < 0;
+        e->types_by_name[rank] = e->type_count;
     }
-    return indexes_open(e);
 }
+
+/* --- searches --- */
 
 uint8_t types_find(const struct entities *e, struct word name)
 {

@@ -18,18 +18,13 @@ enum { BYTES_SMALL = 1 << 20 }; /* every state machine has this much to spare, w
 
 uint64_t usage_bytes(const struct entities *e)
 {
-    return rows_used_bytes(e->rows) + rows_used_bytes(e->system_rows) + rows_used_bytes(e->kept_rows) + e->index_bytes;
+    return rows_used_bytes(e->rows) + rows_used_bytes(e->system_rows) + rows_used_bytes(e->kept_rows) +
+           indexes_used_bytes(e);
 }
 
-/* The quota in force. A full size class is fatal, so the quota is capped at the size at which a store would reach
- * QUOTA_ROWS rows. */
 static uint64_t usage_quota_bytes(const struct entities *e)
 {
-    enum { QUOTA_ROWS = SIZE_CLASS_ROWS_MAX / 16 * 7 };
-    uint64_t quota = e->metadata.limits.quota != 0 ? e->metadata.limits.quota : e->host->first_quota_bytes;
-    uint64_t rows = MAX(rows_total(e->rows), rows_total(e->system_rows) + rows_total(e->kept_rows));
-
-    return rows < QUOTA_ROWS / 2 ? quota : MIN(quota, usage_bytes(e) / rows * QUOTA_ROWS);
+    return e->metadata.limits.quota != 0 ? e->metadata.limits.quota : e->host->first_quota_bytes;
 }
 
 bool usage_is_above_quota(const struct entities *e)
@@ -83,7 +78,7 @@ struct pb_usage usage_read(const struct entities *e)
     const struct metadata *metadata = &e->metadata;
     return (struct pb_usage){
         .bytes = usage_bytes(e),
-        .index_bytes = e->index_bytes,
+        .index_bytes = indexes_used_bytes(e),
         .quota = usage_quota_bytes(e),
         .entities = rows_total(e->rows),
         .jobs = metadata->background.jobs - metadata->background.failed_jobs,

@@ -1,0 +1,340 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* test_migrations.c - upgrades that convert entities when they are read, and finish in the background (DK17 to DK19).
+ * The limit `turns` makes a few entities count as many. upgrades.txt has the rules for matching fields. */
+#include <stdarg.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "tests/unit/entities/zoo.h"
+#include "tests/support/unit.h"
+
+enum { SEATS = 40, STEP = 4 };
+
+/* clang-format off */
+struct first { uint32_t price, note; };                 LOCKSTEP_LAYOUT(first, price, note);
+struct wider { uint64_t price, note, added; };          LOCKSTEP_LAYOUT(wider, price, note, added);
+struct renamed { uint32_t cost; };                      LOCKSTEP_LAYOUT(renamed, cost);
+struct again { uint32_t fee, note; };                   LOCKSTEP_LAYOUT(again, fee, note);
+struct real { double price; uint32_t note; };           LOCKSTEP_LAYOUT(real, price, note);
+/* clang-format on */
+
+static int seat_set(struct lockstep_turn *turn, void *record, const void *message)
+{
+    memcpy(record, message, turn->rule->message->bytes);
+    return 0;
+}
+
+#define SET_RULES LOCKSTEP_ON(LOCKSTEP_ANY, first, seat_set, LOCKSTEP_SAME), LOCKSTEP_ON(0, wider, seat_set, 0)
+static const struct lockstep_rule plain_rules[] = {SET_RULES, {0}};
+static const struct lockstep_rule timed_rules[] = {SET_RULES, LOCKSTEP_AFTER(LOCKSTEP_SECONDS(10), 0, NULL, 1), {0}};
+static const char *const phases[] = {"held", "free", NULL};
+
+static struct version {
+    struct lockstep_behaviour seat;
+    const struct lockstep_behaviour *behaviours[2];
+    struct lockstep_entities definition;
+    struct lockstep_machine table;
+    struct direct machine;
+} versions[2], *version;
+
+static unsigned events[SEATS + 1];
+static struct application report;
+
+static void count_event(struct lockstep_replies *replies, const void *name, size_t name_bytes, const void *bytes,
+                        size_t count)
+{
+    struct word key = word_of_bytes(name, name_bytes);
+    (void)replies, (void)bytes, (void)count;
+    if (word_is(word_split(&key, '/'), "seat")) events[word_to_number(key)]++;
+}
+
+static void version_open(struct version *v, struct lockstep_behaviour seat)
+{
+    v->seat = seat;
+    v->seat.size = sizeof seat;
+    v->seat.type = "seat";
+    if (seat.phases == NULL) v->seat.phases = phases;
+    if (seat.rules == NULL) v->seat.rules = plain_rules;
+
+    v->behaviours[0] = &v->seat;
+    v->definition = (struct lockstep_entities){sizeof v->definition, "seats", "1", v->behaviours};
+    ck_assert(entities_check(&v->definition, (char[WHY_BYTES]){0}));
+    v->table = entities_machine(&v->definition);
+    direct_open(&v->machine, &v->table);
+    v->machine.replies.event = count_event;
+}
+
+/* Returns the reason of a rejection, or "". */
+static const char *restore_as(struct lockstep_behaviour seat, uint8_t *snapshot, size_t bytes)
+{
+    struct version *next = &versions[version == versions];
+    version_open(next, seat);
+    next->machine.time_ns = version->machine.time_ns;
+    const bool is_restored = direct_restore(&next->machine, snapshot, bytes, SIZE_MAX) == 0;
+    free(snapshot);
+
+    direct_close(is_restored ? &version->machine : &next->machine);
+    if (is_restored) version = next;
+    return is_restored ? "" : (const char *)next->machine.reply;
+}
+
+static const char *try_upgrade(struct lockstep_behaviour seat)
+{
+    size_t bytes;
+    uint8_t *snapshot = direct_snapshot(&version->machine, &bytes);
+    return restore_as(seat, snapshot, bytes);
+}
+#define SEAT(layout, ...) ((struct lockstep_behaviour){.record = &layout##_layout, __VA_ARGS__})
+#define UPGRADE(...)      ck_assert_str_eq(try_upgrade(SEAT(__VA_ARGS__)), "")
+
+__attribute__((format(printf, 1, 2))) static int32_t say(const char *format, ...)
+{
+    char line[128];
+    va_list arguments;
+    va_start(arguments, format);
+    vsnprintf(line, sizeof line, format, arguments);
+    va_end(arguments);
+    return direct_operate(&version->machine, line);
+}
+
+/* How often a text occurs in the reply or the rejection. */
+static unsigned count_in(const char *query, const char *text)
+{
+    unsigned count = 0;
+    (void)direct_ask(&version->machine, query);
+    for (const char *at = (const char *)version->machine.reply; (at = strstr(at, text)) != NULL; at++) count++;
+    return count;
+}
+
+static uint64_t count_backfills(void)
+{
+    entities_runtime.report(version->machine.machine, &report);
+    return report.backfill_count;
+}
+
+/* A tick, and then a restart, which must change nothing. */
+static void tick(void)
+{
+    direct_tick(&version->machine, LOCKSTEP_TICK);
+    const uint64_t hash = direct_hash(&version->machine).low;
+    ck_assert_str_eq(try_upgrade(version->seat), "");
+    ck_assert_uint_eq(direct_hash(&version->machine).low, hash);
+}
+
+static void tick_while_due(void)
+{
+    for (unsigned i = 0; version->table.due_ns(version->machine.machine) <= version->machine.time_ns + 1; i++) {
+        ck_assert_uint_lt(i, 4 * SEATS);
+        direct_tick(&version->machine, LOCKSTEP_TICK);
+    }
+}
+
+static void check_events(unsigned count)
+{
+    for (unsigned i = 0; i < SEATS; i++) ck_assert_uint_eq(events[i], count);
+}
+
+static void setup(void)
+{
+    version_open(version = versions, SEAT(first, .indexes = "price"));
+    version->machine.time_ns = LOCKSTEP_SECONDS(1000);
+
+    ck_assert_int_eq(say(".limits {\"turns\":%d}", STEP), 0);
+    for (unsigned i = 0; i < SEATS; i++) ck_assert_int_eq(say("seat/%u first {\"price\":5,\"note\":7}", i), 0);
+    memset(events, 0, sizeof events);
+}
+
+static void teardown(void)
+{
+    direct_close(&version->machine);
+}
+
+TEST_FIXTURE(setup, teardown);
+
+TEST(an_upgrade_visits_no_entity_and_the_backfill_announces_each_once)
+{
+    UPGRADE(wider, .indexes = "price, note");
+    ck_assert_uint_eq(version->machine.progress, 0);
+    ck_assert_uint_eq(count_in(".list", "{\"price\":5,\"note\":7,\"added\":0}"), SEATS);
+
+    tick();
+    ck_assert_uint_eq(count_backfills(), 1);
+    ck_assert_uint_eq(report.backfills[0].done, STEP);
+    ck_assert_uint_eq(report.backfills[0].total, SEATS);
+
+    tick_while_due();
+    ck_assert_uint_eq(count_backfills(), 0);
+    ck_assert_uint_eq(count_in(".list", "{\"price\":5,\"note\":7,\"added\":0}"), SEATS);
+    check_events(1);
+}
+
+TEST(a_new_index_is_rejected_until_it_is_complete)
+{
+    static struct runtime_check check;
+    UPGRADE(first, .indexes = "key, note, price");
+    ck_assert_int_eq(entities_runtime.check_rows(version->machine.machine, &check), 0);
+    ck_assert_str_eq(strchr(check.text, ':'), ": seat by key, seat by note");
+
+    tick();
+    ck_assert_uint_eq(count_in(".list seat {\"by\":\"note\"}", "still being built"), 1);
+    ck_assert_uint_eq(count_in(".list seat {\"by\":\"price\"}", "seat/"), SEATS);
+    ck_assert_uint_eq(count_in(".list seat", "seat/"), SEATS);
+
+    /* The second index needs the entities that the cursor has passed already. */
+    UPGRADE(first, .indexes = "key, note, price, phase");
+    tick_while_due();
+    ck_assert_uint_eq(count_in(".list seat {\"by\":\"note\",\"equal\":7}", "seat/"), SEATS);
+    ck_assert_uint_eq(count_in(".list seat {\"phase\":\"held\"}", "seat/"), SEATS);
+    check_events(0);
+}
+
+TEST(a_second_upgrade_during_the_backfill_applies_both_conversions_in_order)
+{
+    UPGRADE(renamed, .renamed = "price->cost", .dropped = "note", .indexes = "cost");
+    tick();
+    UPGRADE(again, .renamed = "cost->fee", .indexes = "fee");
+
+    ck_assert_uint_eq(count_in(".list seat {\"by\":\"fee\"}", "{\"fee\":5,\"note\":0}"), SEATS);
+    tick_while_due();
+    ck_assert_uint_eq(count_in(".list seat {\"by\":\"fee\"}", "{\"fee\":5,\"note\":0}"), SEATS);
+}
+
+TEST(an_index_is_rebuilt_if_its_field_becomes_a_double)
+{
+    UPGRADE(real, .indexes = "price");
+    tick_while_due();
+    ck_assert_uint_eq(count_in(".list seat {\"by\":\"price\",\"equal\":5}", "seat/"), SEATS);
+}
+
+TEST(a_dropped_index_is_deleted_in_the_background)
+{
+    UPGRADE(first, .indexes = "");
+    ck_assert_uint_eq(count_backfills(), 1);
+    ck_assert_uint_eq(count_in(".usage", "\"index_bytes\":0"), 0);
+
+    tick_while_due();
+    ck_assert_uint_eq(count_in(".usage", "\"index_bytes\":0"), 1);
+}
+
+TEST(reordered_phases_need_no_backfill)
+{
+    static const char *const reordered[] = {"new", "sold", "held", NULL};
+    UPGRADE(first, .indexes = "phase");
+    tick_while_due();
+
+    UPGRADE(first, .indexes = "phase", .phases = reordered);
+    ck_assert_int_eq(say("seat/%d first", SEATS), 0);
+    ck_assert_uint_eq(count_backfills(), 0);
+    ck_assert_uint_eq(report.types[0].phases[2].entities, SEATS);
+    ck_assert_uint_eq(count_in(".list seat {\"phase\":\"held\"}", " held "), SEATS);
+    ck_assert_uint_eq(count_in(".list seat {\"phase\":\"new\"}", " new "), 1);
+}
+
+TEST(a_forgotten_field_is_found_in_entities_that_have_an_older_layout)
+{
+    UPGRADE(again, .renamed = "price->fee");
+    ck_assert_ptr_nonnull(strstr(try_upgrade(SEAT(first, .indexes = "")), "seat.fee is missing, but holds data"));
+}
+
+TEST(an_added_timer_counts_from_the_upgrade_and_follows_a_rewind)
+{
+    UPGRADE(first, .indexes = "price", .rules = timed_rules);
+    version->machine.time_ns += LOCKSTEP_SECONDS(9);
+    tick();
+    ck_assert_uint_eq(count_in(".list", " 1010000000000 "), SEATS);
+
+    version->machine.time_ns = LOCKSTEP_SECONDS(100);
+    tick();
+    ck_assert_uint_eq(count_in(".list", " 110000000000 "), SEATS);
+
+    version->machine.time_ns = LOCKSTEP_SECONDS(110);
+    tick_while_due();
+    ck_assert_uint_eq(count_in(".list", " free "), SEATS);
+}
+
+TEST(a_cancelled_timer_does_not_fire_before_the_backfill_removes_it)
+{
+    UPGRADE(first, .rules = timed_rules);
+    tick_while_due();
+    UPGRADE(first, .rules = plain_rules);
+
+    version->machine.time_ns += LOCKSTEP_SECONDS(10);
+    tick_while_due();
+    ck_assert_uint_eq(count_in(".list", " held running 0 "), SEATS);
+    ck_assert_uint_eq(count_in(".usage", "\"dead_letters\":0"), 1);
+}
+
+TEST(a_full_state_accepts_changes_that_only_the_upgrade_makes_larger)
+{
+    (void)count_backfills();
+    ck_assert_int_eq(say(".limits {\"quota\":%u}", (unsigned)report.totals.bytes - 1), 0);
+    UPGRADE(wider, .indexes = "price, note");
+
+    ck_assert_int_eq(say("seat/1 wider {\"price\":6,\"note\":8}"), 0);
+    ck_assert_int_eq(say("seat/2 wider {\"price\":6,\"note\":256}"), LOCKSTEP_OVER_QUOTA); /* by one byte of an index */
+    ck_assert_int_eq(say("seat/%d wider", SEATS), LOCKSTEP_OVER_QUOTA);
+
+    tick_while_due();
+    ck_assert_uint_eq(count_in(".list seat {\"by\":\"note\"}", "seat/"), SEATS);
+    check_events(1);
+}
+
+TEST(the_backfill_waits_above_twice_the_quota)
+{
+    ck_assert_int_eq(say(".limits {\"quota\":1}"), 0);
+    UPGRADE(wider, .indexes = "price");
+    tick_while_due();
+    ck_assert_uint_eq(count_backfills(), 1);
+    ck_assert_uint_ne(report.backfills[0].is_stopped, 0);
+    check_events(0);
+
+    ck_assert_int_eq(say(".limits {\"quota\":1000000}"), 0);
+    tick_while_due();
+    check_events(1);
+}
+
+TEST(unfinished_upgrades_are_limited_and_the_numbers_of_layouts_wrap_around)
+{
+    const unsigned rounds = getenv("LOCKSTEP_FULL") != NULL ? 5 : 1;
+    for (unsigned round = 0; round < rounds; round++) {
+        for (unsigned i = 0; i < 32; i++) {
+            UPGRADE(again, .renamed = "price->fee");
+            UPGRADE(first, .renamed = "fee->price");
+        }
+        ck_assert_ptr_nonnull(strstr(try_upgrade(SEAT(wider, .indexes = "")), "wait until"));
+
+        tick_while_due();
+        ck_assert_uint_eq(count_in(".list", "{\"price\":5,\"note\":7}"), SEATS);
+    }
+}
+
+TEST(a_snapshot_with_rows_gets_all_its_indexes_immediately)
+{
+    size_t bytes;
+    uint8_t *snapshot = format8_snapshot(&version->machine, &bytes);
+    ck_assert_str_eq(restore_as(SEAT(wider, .indexes = "price"), snapshot, bytes), "");
+    ck_assert_uint_eq(count_in(".list seat {\"by\":\"price\"}", "{\"price\":5,\"note\":7,\"added\":0}"), SEATS);
+
+    tick_while_due();
+    check_events(1);
+}
+
+static int count_pairs(struct lockstep_view *view)
+{
+    unsigned count = 0;
+    struct first seat;
+    for (struct lockstep_entity one = {0}; lockstep_entity_next(view, "seat", &one, NULL, 0);)
+        for (struct lockstep_entity other = {0}; lockstep_entity_next(view, "seat", &other, &seat, sizeof seat);)
+            count += seat.price == 5;
+    return lockstep_broken(view, "%u", count);
+}
+
+TEST(an_invariant_sees_converted_entities_in_nested_loops)
+{
+    char why[WHY_BYTES];
+    ck_assert_int_eq(say("seat/1/a first"), 0); /* a second entity in a bucket */
+    UPGRADE(again, .renamed = "price->fee", .invariant = count_pairs);
+
+    ck_assert_int_ne(version->table.invariant(version->machine.machine, why, sizeof why), 0);
+    ck_assert_int_eq(atoi(why), (SEATS + 1) * SEATS);
+}
