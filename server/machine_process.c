@@ -323,6 +323,7 @@ void machine_process_main(int argc, char **argv)
     if (rc == 0 && park_thread_start(&writer, "ls-writer", writer_run, runner) != 0) rc = LOCKSTEP_ENOMEM;
     if (rc != 0) machine_process_fail(board, CAUSE_PROCESS, rc, "");
     crash_watch_runner(runner);
+    runner_tune_malloc(runner);
 
     /* Everything allocated so far belongs to the runner, and is the baseline for the memory limit. */
     page->runner_bytes = limit.runner_bytes = process_memory_read(getpid()).data_bytes;

@@ -407,6 +407,7 @@ static void child_main_do_work(void)
                                        .exit = child_main_on_exit};
         int rc = runner_open(self.board, &self.wrapped, &env, &self.runner);
         if (rc != 0) child_main_fail(CAUSE_PROCESS, rc, "");
+        runner_tune_malloc(self.runner);
         if (self.page->state_directory[0] != 0) crash_watch_runner(self.runner);
         if (self.page->setup.poison_seed != 0) poison_scatter_heap();
     }

@@ -299,8 +299,7 @@ void map_tidy(struct map *map)
     if (has_shrunk) (void)malloc_trim(0);
 }
 
-/* Tune glibc's malloc to avoid long pauses, and to avoid a system call for each large value. */
-static void map_tune_malloc(void)
+void map_tune_malloc(void)
 {
     (void)mallopt(M_MXFAST, 0); /* or millions of deleted pairs would be merged in a single pause */
     (void)mallopt(M_MMAP_THRESHOLD, 2 * LOCKSTEP_STATE_VALUE_BYTES_MAX);
@@ -333,7 +332,6 @@ int map_open(const struct map_env *env, struct map **ret)
         return LOCKSTEP_ENOMEM;
     }
 
-    map_tune_malloc();
     *ret = map;
     return 0;
 }

@@ -22,6 +22,10 @@ struct map_env {
     void (*on_reads)(void *context);
 };
 
+/* Tune glibc's malloc to avoid long pauses, and to avoid a system call for each large value. The settings apply to the
+ * whole process, so only a process that is dedicated to one state machine calls this. */
+void map_tune_malloc(void);
+
 /* Create an empty map. ENOMEM. */
 int map_open(const struct map_env *env, struct map **ret);
 

@@ -60,6 +60,9 @@ struct runner_env {
  * the table must stay valid until runner_close(). ENOMEM; EINVAL: a limit of the sessions is out of range. */
 int runner_open(void *memory, const struct lockstep_machine *table, const struct runner_env *env, struct runner **ret);
 
+/* Tune malloc() for the runner's map, if it has one. For a process that is dedicated to this runner. */
+void runner_tune_malloc(const struct runner *runner);
+
 /* Close the state machine and free the runner, after both threads have left it. Accepts NULL. */
 void runner_close(struct runner *runner);
 

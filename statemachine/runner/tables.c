@@ -158,6 +158,11 @@ void runner_memtable_publish(struct runner *runner)
     runner->unannounced++;
 }
 
+void runner_tune_malloc(const struct runner *runner)
+{
+    if (runner->map != NULL) map_tune_malloc();
+}
+
 int runner_map_open(struct runner *runner)
 {
     const struct map_env env = {
