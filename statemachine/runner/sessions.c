@@ -227,6 +227,30 @@ static bool session_limits_are_valid(const struct session_limits *limits)
     return is_power_of_two && limits->replies_bytes >= SESSIONS_REPLIES_BYTES_MIN;
 }
 
+/* Return a zeroed array, or NULL. The large arrays stay mostly unused, and calloc() would touch all their pages if it
+ * reuses memory or runs under a sanitizer. The array ends at an inaccessible page, so that an overrun crashes. */
+static void *sessions_map_array(size_t bytes)
+{
+    const size_t page_bytes = (size_t)sysconf(_SC_PAGESIZE);
+    const size_t usable_bytes = roundup(bytes, page_bytes);
+    uint8_t *memory = mmap(NULL, usable_bytes + page_bytes, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
+    if (memory == MAP_FAILED) return NULL;
+
+    uint8_t *end = memory + usable_bytes;
+    (void)mprotect(end, page_bytes, PROT_NONE);
+    return end - bytes;
+}
+
+static void sessions_unmap_array(void *array, size_t bytes)
+{
+    if (array == NULL) return;
+
+    const size_t page_bytes = (size_t)sysconf(_SC_PAGESIZE);
+    const size_t usable_bytes = roundup(bytes, page_bytes);
+    uint8_t *end = (uint8_t *)array + bytes;
+    (void)munmap(end - usable_bytes, usable_bytes + page_bytes);
+}
+
 int sessions_open(const struct session_limits *limits, uint64_t hash_key, struct sessions **ret)
 {
     if (!session_limits_are_valid(limits)) return LOCKSTEP_EINVAL;
@@ -245,9 +269,9 @@ int sessions_open(const struct session_limits *limits, uint64_t hash_key, struct
     s->reply_bucket_mask = reply_buckets - 1;
     s->first = s->end = FIRST_OFFSET;
 
-    s->slots = calloc(limits->sessions_max, sizeof *s->slots);
+    s->slots = sessions_map_array(limits->sessions_max * sizeof *s->slots);
     s->buckets = calloc(buckets, sizeof *s->buckets);
-    s->replies = calloc(1, limits->replies_bytes);
+    s->replies = sessions_map_array(limits->replies_bytes);
     s->reply_buckets = calloc(reply_buckets, sizeof *s->reply_buckets);
     s->tallies = calloc(limits->sessions_max + 1, sizeof *s->tallies);
     s->tally_buckets = calloc(buckets, sizeof *s->tally_buckets);
@@ -267,9 +291,9 @@ void sessions_close(struct sessions *sessions)
     if (sessions == NULL) return;
 
     sessions_frozen_free(sessions->frozen);
-    free(sessions->slots);
+    sessions_unmap_array(sessions->slots, sessions->limits.sessions_max * sizeof *sessions->slots);
     free(sessions->buckets);
-    free(sessions->replies);
+    sessions_unmap_array(sessions->replies, sessions->limits.replies_bytes);
     free(sessions->reply_buckets);
     free(sessions->tallies);
     free(sessions->tally_buckets);
