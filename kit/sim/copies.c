@@ -40,8 +40,10 @@ struct copies {
 #endif
 UNSEEN static void copy_words(uint64_t *to, const uint64_t *from, size_t bytes)
 {
+    /* A sandbox has megabytes of static memory, and uses little of it. Pages that are only read need no memory. */
     volatile uint64_t *unseen = to;
-    for (size_t i = 0; i < bytes / sizeof *to; i++) unseen[i] = from[i];
+    for (size_t i = 0; i < bytes / sizeof *to; i++)
+        if (unseen[i] != from[i]) unseen[i] = from[i];
 }
 
 static bool object_contains_address(const struct dl_phdr_info *info, uintptr_t address)
@@ -83,7 +85,7 @@ static int copy_save_segments(struct dl_phdr_info *info, size_t size, void *cont
         struct segment *segment = &copy->segments[copy->segment_count++];
         segment->at = (uint8_t *)from;
         segment->bytes = (to - from) & ~(size_t)7;
-        segment->pristine = malloc(segment->bytes);
+        segment->pristine = calloc(1, segment->bytes);
         lk_assert(segment->pristine != NULL);
         copy_words((uint64_t *)(void *)segment->pristine, (const uint64_t *)(const void *)segment->at, segment->bytes);
     }
