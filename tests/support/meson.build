@@ -1,6 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
+dep_asan_shadow = []
+if get_option('b_sanitize').contains('address')
+  asan_release = '_ZN6__asan29FlushUnneededASanShadowMemoryEmm'
+  dep_asan_shadow = declare_dependency(
+    link_args: '-Wl,--wrap=' + asan_release,
+    link_whole: static_library('asan_shadow', 'asan_shadow.c', c_args: f'-DASAN_RELEASE_FUNCTION="@asan_release@"'),
+  )
+endif
 # A test with this dependency fails if it starts a second thread. It cannot have data races, so TSan builds omit it.
 dep_one_thread = threads_alone ? disabler() : declare_dependency(
+  dependencies: dep_asan_shadow,
   link_whole: static_library('one_thread', 'one_thread.c'),
 )
 # lld links a large test much faster, but cannot do gcc's link-time optimisation.

@@ -35,8 +35,10 @@ foreach name : ['history', 'topics']
 endforeach
 # Whole nodes on simulated I/O; dep_node does not link libuv. A node reserves large queues and tables, most of which
 # a test never touches: filling each with a pattern makes starts five times as slow. Simulated disks are large too, and
-# new for each cluster: in huge pages, where the kernel grants them, they cost half the time.
-node_env = {'CK_FORK': 'no', 'MALLOC_PERTURB_': '0', 'GLIBC_TUNABLES': 'glibc.malloc.hugetlb=1'}
+# new for each cluster: in huge pages, where the kernel grants them, they cost half the time. Freed memory is
+# kept for the next cluster.
+keep_freed_memory = 'glibc.malloc.mmap_threshold=1073741824:glibc.malloc.trim_threshold=1073741824'
+node_env = {'CK_FORK': 'no', 'MALLOC_PERTURB_': '0', 'GLIBC_TUNABLES': 'glibc.malloc.hugetlb=1:' + keep_freed_memory}
 # A hanging machine needs its own thread; the rest of a simulated cluster runs in one thread.
 test(
   'server_apply_hang',
