@@ -5,6 +5,7 @@ NAMES
 gRPC's own services become the packages `health` and `reflection`, because a package `grpc` would hide grpcio.
 """
 
+import compileall
 import pathlib
 import shutil
 import subprocess
@@ -32,4 +33,5 @@ subprocess.run(
     ],
     check=True,
 )
+compileall.compile_dir(out, quiet=1)  # the tests themselves write no bytecode
 pathlib.Path(stamp).write_text("made\n", encoding="utf-8")

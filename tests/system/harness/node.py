@@ -4,6 +4,7 @@
 import contextlib
 import fcntl
 import filecmp
+import functools
 import os
 import pathlib
 import shutil
@@ -85,6 +86,7 @@ def copy_if_changed(source, target):
         shutil.copy2(source, target)
 
 
+@functools.cache
 def installed(program, *needs, source=settings.SOURCE, build=settings.BUILD):
     """Return the program's directory: a copy in the build folder, installed once for all tests and runs."""
     if not shutil.which("npm"):
@@ -118,7 +120,10 @@ def installed(program, *needs, source=settings.SOURCE, build=settings.BUILD):
 def install(tree):
     """Install from npm's registry, once per build folder. No test itself needs a network beyond loopback."""
     code, _, err = process.run(
-        ["npm", "ci", "--include=dev", "--no-audit", "--no-fund", "--ignore-scripts"], seconds=600, directory=tree
+        ["npm", "ci", "--include=dev", "--no-audit", "--no-fund", "--ignore-scripts"],
+        seconds=600,
+        environment=settings.DOWNLOAD_ENVIRONMENT,
+        directory=tree,
     )
     assert code == 0, f"`npm ci` failed in {tree}: {err}"
 

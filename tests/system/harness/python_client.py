@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Prepares clients/python for import. Its generated module goes into a copy, so that tests leave the sources alone."""
 
+import compileall
 import fcntl
 import functools
 import shutil
@@ -34,6 +35,7 @@ def path(source=settings.SOURCE, build=settings.BUILD):
         fcntl.flock(lock, fcntl.LOCK_EX)  # tests run in parallel
         package = copy_sources(root, source)
         subprocess.run(["/usr/bin/python3", package / "generate.py"], check=True)
+        compileall.compile_dir(package / "lockstep", quiet=1)  # the tests themselves write no bytecode
     return package
 
 

@@ -49,6 +49,12 @@ SEED = int(os.environ.get("LOCKSTEP_SEED") or random.SystemRandom().getrandbits(
 for _name in ("no_proxy", "NO_PROXY"):
     os.environ[_name] = ",".join(filter(None, [os.environ.get(_name), "127.0.0.1", "localhost"]))
 
+# Node.js parses all its root certificates at each start if this variable is set, which takes several times as long as
+# the rest of the start. Only downloads need them.
+DOWNLOAD_ENVIRONMENT = {}
+if _certificates := os.environ.pop("NODE_EXTRA_CA_CERTS", None):
+    DOWNLOAD_ENVIRONMENT["NODE_EXTRA_CA_CERTS"] = _certificates
+
 # While calls fail at once because a node is not running yet, only gRPC's backup poller notices that a dial has
 # succeeded. The default interval is 5 s.
 os.environ.setdefault("GRPC_CLIENT_CHANNEL_BACKUP_POLL_INTERVAL_MS", "100")
