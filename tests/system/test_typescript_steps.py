@@ -13,6 +13,15 @@ from test_typescript import Project
 
 TOO_MANY_STEPS = "refused (code 1002): the call takes too many steps"
 REQUEST_BYTES_MAX = 1_000_000
+STEPS_OF_A_CALL = 100_000_000
+
+# The work of one operation of costly.ts of each kind, which the engine must count.
+STEPS_MIN = {
+    "search": 4_000_000,  # matching characters
+    "move": 1_000_000,  # blocks of 16 bytes
+    "normalize": 3000 * 3000,  # pairs of accents in the wrong order
+    "hashRope": 2**28,  # characters
+}
 
 # What the engine may take from the C library. Anything new must be deterministic, and be counted if it loops.
 IMPORTS = {
@@ -92,19 +101,26 @@ class Steps(Project):
         out, self.start_seconds = self.run_lines(self.file, "? names")
         return json.loads(out.splitlines()[1])
 
-    def call(self, line):
+    def timed_call(self, line):
         out, seconds = self.run_lines(self.file, line)
         seconds -= self.start_seconds
         print(f"{seconds:.2f} s of CPU time for {len(line)} characters: {line[:60]!a}")
 
         # Even CPU time grows on a slow or busy host. Only the extended suite has the host to itself.
-        self.assertLess(seconds, settings.by_length(5, 5, 1), line[:200])
-        return out
+        if settings.FULL:
+            self.assertLess(seconds, 1, line[:200])
+        return out, seconds
+
+    def call(self, line):
+        return self.timed_call(line)[0]
 
     def test_an_endless_loop_around_any_operation_reaches_the_limit(self):
         names = self.load("costly")
-        one_of_each_kind = ["search", "move", "normalize", "hashRope"]
-        for name in settings.by_length(one_of_each_kind, one_of_each_kind, names):
+        for name, steps in STEPS_MIN.items():
+            self.assertNotIn(TOO_MANY_STEPS, self.call(f'repeat ["{name}",0]'))
+            self.assertIn(TOO_MANY_STEPS, self.call(f'repeat ["{name}",{STEPS_OF_A_CALL // steps + 1}]'))
+
+        for name in settings.by_length([], [], names):
             self.assertIn(TOO_MANY_STEPS, self.call(f'repeat ["{name}",1e9]'))
 
     def test_a_link_of_a_prototype_chain_costs_several_steps(self):
@@ -124,6 +140,10 @@ class Steps(Project):
         self.assertEqual(stack_at_limit('repeat ["json",20]', "? names"), stack_at_limit())
 
     def test_no_argument_of_a_common_schema_crashes_or_stalls_the_engine(self):
+        # A stall is work that no step counts, so compare each call with the time that this host needs for all steps.
+        self.load("costly")
+        _, limit_seconds = self.timed_call('repeat ["call",1e9]')
+
         for_texts, for_structures = self.load("schemas")
         arguments = Arguments(self.random)
 
@@ -132,7 +152,8 @@ class Steps(Project):
             request = f'{{"store":{{"{self.random.choice(names)}":{generate(REQUEST_BYTES_MAX - 100)}}}}}'
             if self.random.random() < 0.1:
                 request = request[: self.random.randrange(1, len(request))]
-            self.call(request)
+            _, seconds = self.timed_call(request)
+            self.assertLess(seconds, 10 * limit_seconds, request[:200])
 
     def test_the_engine_imports_only_known_functions(self):
         symbols = self.succeed("nm", "--undefined-only", settings.BUILD / "sdk/typescript/engine.o").split()[1::2]
