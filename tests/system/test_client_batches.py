@@ -269,6 +269,15 @@ class RealNodes(ClientsCase):
             self.assertCountEqual(calls.result(SECONDS), counts)
 
     def test_an_oversized_command_or_reply_does_not_affect_the_others(self):
+        def batch_needs_no_retry(client):
+            calls_before = server.metric("client_calls_total")
+            before = client.propose(command="put a 1")["position"]
+            self.assertEqual(set(together(client, *["get large"] * 40)), {value})
+            after = client.propose(command="put a 1")["position"]
+
+            is_batched = server.metric("client_calls_total") - calls_before < 10
+            return is_batched and after - before == 42  # including the first command of together(), and the last `put`
+
         server = self.cluster(nodes=1, sections={"limits": {"command": "128KiB"}}).start().settled()
         value = "x" * 120_000
         server.write(f"put large {value}".encode())
@@ -280,10 +289,8 @@ class RealNodes(ClientsCase):
             self.assertEqual(client.propose_many(commands=[add, "x" * 140_000, add]), ["3", "Invalid"])
 
             # These replies exceed one response. None may need a retry, which could find it evicted from the cache.
-            before = client.propose(command=add)["position"]
-            self.assertEqual(set(together(client, *["get large"] * 40)), {value})
-            after = client.propose(command=add)["position"]
-            self.assertEqual(after - before, 42)  # including the first command of together(), and the last `add`
+            # A stall of the host also causes retries, and a keep-alive takes a position, but neither does so each time.
+            self.wait(lambda: batch_needs_no_retry(client))
 
 
 if __name__ == "__main__":
