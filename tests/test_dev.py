@@ -34,6 +34,7 @@ REAL_TOOLS = (
     "grep",
     "mkdir",
     "nproc",
+    "renice",
     "rm",
     "sed",
     "seq",
@@ -195,6 +196,18 @@ class Dev(FakeHost):
         self.assertEqual(self.dev("test", results=[])[0], 1)
         self.fake_tool("ninja", "exit 1")
         self.assertEqual(self.dev("test", results=[PASSED])[0], 1)
+
+    def test_a_build_in_the_background_is_awaited_and_counted(self):
+        script = "source tools/dev/steps.sh; source tools/dev/checks.sh"
+        script += "; slowly() { sleep 0.2; echo last words; $1; }"
+        for outcome in ("true", "false", "exit"):
+            script += f"; start_check {outcome} slowly {outcome}; check other true; finish_check"
+
+        done = subprocess.run(
+            ["bash", "-c", f"{script}; report_counts"], cwd=self.tree, capture_output=True, text=True, check=False
+        )
+        self.assertIn("false\n    last words\n", done.stdout)
+        self.assertIn("failed: false\ndev: failed: exit\n4 passed, 2 failed\n", done.stdout)
 
     def test_an_interrupted_setup_starts_again_from_scratch(self):
         (self.tree / "build/meson-private").mkdir(parents=True)

@@ -13,22 +13,59 @@ system_jobs=$((processors * 3)) # system tests wait for two thirds of their time
 passed=0 failures=() skips=()
 parts=() # rows for tests/times.py: NAME=MILLISECONDS of CPU time
 
-# Sets children_ms to the CPU time of all children that have ended.
+# Sets children_ms to the CPU time of all ended children of this shell or subshell.
 read_children_ms() {
     local stat
-    read -ra stat <"/proc/$$/stat"
+    read -ra stat <"/proc/$BASHPID/stat"
     children_ms=$(((stat[15] + stat[16]) * 10))
 }
 
-# check NAME COMMAND...: runs the command as a step, counts one pass or failure, and returns false after a failure
-check() {
-    local status=0 before_ms
-    read_children_ms && before_ms=$children_ms
+# measured COMMAND...: runs the command, and writes its CPU time beside $log. It needs a subshell of its own.
+measured() {
+    local status=0
+    "$@" || status=1
+    read_children_ms && echo "$children_ms" >"$log.ms"
+    return "$status"
+}
+
+# counted_step NAME COMMAND...: a step that counts as one pass or failure, with the CPU time that `measured` has left
+counted_step() {
+    local status=0
     step "$@" || status=1
-    read_children_ms && parts+=("$1=$((children_ms - before_ms))")
+    if [ -s "$log.ms" ]; then parts+=("$1=$(<"$log.ms")") && rm "$log.ms"; fi
     if [ "$status" = 0 ]; then passed=$((passed + 1)); else failures+=("$1"); fi
     return "$status"
 }
+
+# check NAME COMMAND...: runs the command as a step, counts one pass or failure, and returns false after a failure
+check() { counted_step "$1" measured "${@:2}"; }
+
+background_log=build/logs/background.log
+
+# start_check NAME COMMAND...: starts a check at a low priority, so that it uses the CPU time that the following steps
+# leave idle. Call finish_check before you start another one.
+start_check() {
+    local log=$background_log
+    mkdir -p build/logs
+    rm -f "$log.passed"
+    : >"$log"
+
+    (
+        trap 'exit 1' INT # a background job would ignore Ctrl-C
+        local job=$BASHPID
+        renice -n 10 -p "$job" >/dev/null
+        measured "${@:2}" && : >"$log.passed"
+    ) </dev/null >>"$log" 2>&1 &
+    background_name=$1 background_pid=$!
+}
+
+follow_background() {
+    tail --lines +1 --follow --sleep-interval 0.1 --pid "$background_pid" "$background_log"
+    cp "$background_log.ms" "$log.ms" && [ -f "$background_log.passed" ]
+}
+
+# Waits for the check of start_check, and then behaves like `check`.
+finish_check() { counted_step "$background_name" follow_background; }
 
 # skip NAME REASON. CI must run every test, so there a skip is a failure.
 skip() {

@@ -24,29 +24,45 @@ test_system() {
     if [ -n "$minutes" ]; then sample_suites "$@"; else suites build "$system_jobs" "$@"; fi
 }
 
-# test_sanitized DIRECTORY SANITIZERS OPTIMISATION [OPTION...]: the options choose the tests
+# start_sanitized_build DIRECTORY SANITIZERS OPTIMISATION
+start_sanitized_build() {
+    start_check "$1: clang" make "$1" clang "${common[@]}" -Dtests=enabled "-Db_sanitize=$2" "-Doptimization=$3" \
+        -Db_lundef=false '-Dc_args=-fno-sanitize-recover=all -g1'
+}
+
+# test_sanitized DIRECTORY [OPTION...]: the options choose the tests
 test_sanitized() {
     local timeout_multiplier=$((3 * timeout_multiplier)) before_tests=("${no_aslr[@]}")
     local -x LOCKSTEP_SHORT=1 ASAN_OPTIONS=halt_on_error=1:abort_on_error=1:detect_leaks=1
     local -x UBSAN_OPTIONS=halt_on_error=1:abort_on_error=1:print_stacktrace=1
     local -x TSAN_OPTIONS=halt_on_error=1:abort_on_error=1:second_deadlock_stack=1
 
-    check "$1: clang" make "$1" clang "${common[@]}" -Dtests=enabled "-Db_sanitize=$2" "-Doptimization=$3" \
-        -Db_lundef=false '-Dc_args=-fno-sanitize-recover=all -g1' || return
-    suites "$1" $((jobs + 1)) "${@:4}"
+    suites "$1" $((jobs + 1)) "${@:2}"
 }
 
+# Linters, downloads and tests all leave CPUs idle, so the next build always runs beside them.
 test_all() {
-    ensure build fmt fmt13 test sanitize typescript node system docs
+    local has_asan=true has_o2=true
+    ensure build fmt fmt13 rust go shell test sanitize typescript node system docs
+
+    start_check "build: gcc" compile_quick enabled
     lint_all
-    built || return
+    finish_check || return
+
+    start_sanitized_build build/asan address,undefined 1
     check "documentation site" build_site
     test_system
-    check "build/O2: gcc" compile_optimised cost kit/sim/lockstep-sim && suites build/O2 1 cost
-    test_sanitized build/asan address,undefined 1 --no-suite slow --no-suite explore &&
+    finish_check || has_asan=false
+    check "build/O2: gcc" compile_optimised cost kit/sim/lockstep-sim || has_o2=false
+
+    start_sanitized_build build/tsan thread 0
+    if "$has_o2"; then suites build/O2 1 cost; fi
+    if "$has_asan"; then
+        test_sanitized build/asan --no-suite slow --no-suite explore
         check "sim: the same runs with gcc and clang" \
             "${no_aslr[@]}" tests/model/sim/same.sh 6 build build/O2 build/asan
-    test_sanitized build/tsan thread 0
+    fi
+    finish_check && test_sanitized build/tsan
 }
 
 run_tests() {

@@ -59,7 +59,8 @@ long_stalls() {
 
 long_asan() {
     ensure build test sanitize typescript node system
-    test_sanitized build/asan address,undefined 1
+    start_sanitized_build build/asan address,undefined 1
+    finish_check && test_sanitized build/asan
 }
 
 long_endurance() {

@@ -1,4 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
+# The two longest tests start early, so that they do not run alone at the end.
 test(
   'sim',
   find_program('short.sh'),
@@ -6,6 +7,7 @@ test(
   suite: 'sim',
   env: cpu_limit['300s'],
   timeout: blocked_timeout,
+  priority: 1,
 )
 test(
   'sim_slow',
@@ -14,6 +16,7 @@ test(
   suite: ['sim', 'slow'],
   env: cpu_limit['300s'],
   timeout: blocked_timeout,
+  priority: 1,
 )
 # A plain state machine, because kv covers only the managed kind.
 test(
