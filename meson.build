@@ -41,6 +41,9 @@ add_project_arguments(
 add_project_arguments(cc.get_supported_arguments('-mprfchw'), language: 'c') # enables write prefetches on x86
 add_project_arguments('-fno-omit-frame-pointer', '-Wconversion', language: 'cpp')
 
+# Optimising instrumented code triples its compile time. That does not pay for targets in which tests spend little time.
+cold_code = get_option('b_sanitize') == 'none' or get_option('fuzz') ? [] : ['optimization=0']
+
 inc = include_directories('.', 'sdk/include')
 
 dep_threads = dependency('threads')
@@ -73,6 +76,7 @@ if not dep_llhttp.found() # some distributions have only the generated sources, 
       '/usr/share/llhttp/llhttp.c',
       include_directories: llhttp_include,
       c_args: ['-w', '-DLLHTTP_STRICT_MODE=1'],
+      override_options: cold_code,
     ),
   )
 endif

@@ -89,6 +89,7 @@ lib_cli = static_library(
   c_args: '-DLOCKSTEP_VERSION="' + meson.project_version() + '"',
   dependencies: [dep_server, dep_client, dep_shards, dep_kit],
   include_directories: inc,
+  override_options: cold_code,
 )
 cli_sources = files('main.c')
 dep_cli = declare_dependency(

@@ -41,6 +41,7 @@ lib_server = static_library(
   c_args: '-DLOCKSTEP_VERSION="' + meson.project_version() + '"',
   include_directories: inc,
   dependencies: [dep_node, dep_api, dep_uv],
+  override_options: cold_code,
 )
 dep_server = declare_dependency(
   include_directories: inc,

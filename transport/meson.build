@@ -13,6 +13,7 @@ lib_transport = static_library(
   'shm/local_unix.c',
   dependencies: [dep_base, dep_proto, dep_raft, dep_storage, dep_uv],
   include_directories: inc,
+  override_options: cold_code,
 )
 dep_transport = declare_dependency(
   include_directories: inc,

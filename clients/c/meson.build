@@ -21,6 +21,7 @@ lib_client = static_library(
   'watch.c',
   dependencies: [dep_base, dep_proto, dep_threads],
   include_directories: inc,
+  override_options: cold_code,
 )
 dep_client = declare_dependency(
   include_directories: inc,

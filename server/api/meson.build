@@ -60,6 +60,7 @@ lib_api = static_library(
   page_policy,
   include_directories: inc,
   dependencies: [dep_base, dep_client, dep_proto, dep_raft, dep_storage, dep_statemachine, dep_transport, dep_uv],
+  override_options: cold_code,
 )
 dep_api = declare_dependency(
   include_directories: inc,
