@@ -56,6 +56,7 @@ lib_cli = static_library(
   'entities/tables.c',
   'entities/work.c',
   'entities/work_program.c',
+  'cluster/backfills.c',
   'cluster/init.c',
   'cluster/machine.c',
   'cluster/member.c',

@@ -54,11 +54,16 @@ struct application_map_row {
     char endpoints[248]; /* the first members, as many as fit */
 };
 
+enum backfill_stop {
+    BACKFILL_FAILED = 1,      /* it has become a dead letter */
+    BACKFILL_NEEDS_SPACE = 2, /* it waits, because the state has reached twice its quota */
+};
+
 /* A migration that continues in the background (DK18). */
 struct application_backfill {
     char name[LOCKSTEP_WORD_BYTES]; /* of a table or a type */
     uint64_t done, total;           /* rows */
-    uint64_t is_stopped;            /* not 0: it has become a dead letter */
+    uint64_t is_stopped;            /* enum backfill_stop; 0 = it is running */
 };
 
 /* The statistics shown by `status`, the dashboard and /metrics (O8). They are not replicated state. All times are
@@ -88,6 +93,7 @@ struct application {
     struct application_queue queues[APPLICATION_QUEUES_MAX];
     struct application_type types[LOCKSTEP_TYPES_MAX];
     struct application_map_row map_rows[APPLICATION_SHARDS_MAX]; /* the lowest numbers, without removed shards */
+    uint64_t index; /* since 0.4: of the last log entry that was applied; set by the runner */
     /* Since 0.4. The unfinished backfills. The runner sets the count to 0 before report(). */
     uint64_t backfill_count;
     struct application_backfill backfills[APPLICATION_BACKFILLS_MAX];
@@ -167,6 +173,11 @@ static inline const struct lockstep_runtime *runtime_of(const struct lockstep_ma
 static inline bool runtime_uses_map(const struct lockstep_runtime *runtime)
 {
     return runtime->size > offsetof(struct lockstep_runtime, uses_map) && runtime->uses_map != 0;
+}
+
+static inline bool runtime_checks_rows(const struct lockstep_runtime *runtime)
+{
+    return runtime->size > offsetof(struct lockstep_runtime, check_rows) && runtime->check_rows != NULL;
 }
 
 /* The author's definition; NULL = the state machine is of another kind. */

@@ -17,6 +17,7 @@
 #include <unistd.h>
 
 #include "base/text.h"
+#include "cli/cluster/backfills.h"
 #include "cli/common/admin.h"
 #include "cli/kit/check.h"
 #include "cli/common/output.h"
@@ -30,7 +31,10 @@
 #define MS_NS        UINT64_C(1000000)
 
 enum { CHUNK_BYTES = 32 << 10, ASK_AGAIN_US = 25000, PROGRESS_MS = 1000, FOLLOWER_MS = 1000, LAST_ANSWER_SECONDS = 3 };
-enum { FOLLOW = 0, CONFIRM = 0, CONFIGURED = 1, LIST = 1, FORCE = 2 }; /* places in the commands' tables of flags */
+enum { PROGRESS_REPEAT_MS = 10000, UNCONFIRMED_PAUSE_MS_MAX = 2000 };
+
+/* Places in the commands' tables of flags. */
+enum { FOLLOW = 0, CONFIRM = 0, CONFIGURED = 1, LIST = 1, FORCE = 2, DETACH = 3 };
 
 struct action {
     const struct cli *cli;
@@ -74,7 +78,11 @@ static void upgrade_on_signal(int number)
 static void action_progress(struct action *a, const char *text)
 {
     if (text[0] == 0 || cli_now_ns() < a->progress_ns + PROGRESS_MS * MS_NS) return;
-    if (strncmp(a->progress, text, sizeof a->progress - 1) == 0) return;
+
+    /* A long step of an upgrade is repeated, so that it does not look like a hang. */
+    const bool repeats =
+        a->request.action != ACTION(TRY) && cli_now_ns() >= a->progress_ns + PROGRESS_REPEAT_MS * MS_NS;
+    if (!repeats && strncmp(a->progress, text, sizeof a->progress - 1) == 0) return;
 
     snprintf(a->progress, sizeof a->progress, "%s", text);
     a->progress_ns = cli_now_ns();
@@ -154,7 +162,11 @@ static int action_confirm(struct action *a)
 {
     action_print_step(a, "plan", a->response->text);
     int code = cli_confirm(a->cli, CONFIRM, a->node->cluster);
-    a->request.confirmed = true;
+    if (a->response->pause_ms != 0)
+        a->request.pause_ms_max = 0;
+    else
+        a->request.confirmed = true;
+
     action_begin_attempt(a);
     return code;
 }
@@ -471,6 +483,38 @@ static int upgrade_shards(struct action *a, const struct shard_map *map)
     return code;
 }
 
+/* Wait for the backfills of all shards, which run at the same time. The repeated request changes nothing, and tells
+ * where the version became active in that shard. */
+static int upgrade_await_shards(struct action *a, const struct shard_map *map)
+{
+    const struct cli *given = a->cli;
+    struct cli cli = *given;
+    int code = EXIT_OK;
+    a->cli = &cli;
+    a->request.dry_run = true;
+
+    for (a->shard = 1; code == EXIT_OK && a->shard <= map->last; a->shard++) {
+        if (!shard_map_has(map, a->shard)) continue;
+
+        cli.to = map->shards[a->shard].endpoints;
+        action_begin_attempt(a);
+        code = action_connect_as_user(a);
+        if (code == EXIT_OK) code = action_repeat(a);
+        if (code == EXIT_OK) code = backfills_await(&cli, a->client, a->response->index);
+        if (code != EXIT_OK) fprintf(stderr, "  this concerns shard %" PRIu32 "; all shards have switched\n", a->shard);
+    }
+
+    a->cli = given;
+    return code;
+}
+
+/* With --confirm, the pause is accepted in advance, which saves a second dry run. */
+static uint32_t upgrade_pause_ms_max(const struct action *a)
+{
+    const char *name = a->cli->values[CONFIRM];
+    return name != NULL && strcmp(name, a->node->cluster) == 0 ? 0 : UNCONFIRMED_PAUSE_MS_MAX;
+}
+
 /* Run an action from start to finish, on every shard if necessary. `path` is a plugin file, a version id or NULL.
  * Only SKIP uses `position`. */
 static int action_run(const struct cli *cli, Lockstep__V1__MachineAction kind, const char *path, uint64_t position)
@@ -484,6 +528,7 @@ static int action_run(const struct cli *cli, Lockstep__V1__MachineAction kind, c
     a.request.force = is_upgrade && cli->values[FORCE] != NULL;
 
     int code = action_prepare(&a, path);
+    if (code == EXIT_OK && is_upgrade) a.request.pause_ms_max = upgrade_pause_ms_max(&a);
     if (a.request.follow) signal(SIGINT, follow_on_signal);
     if (is_upgrade) signal(SIGINT, upgrade_on_signal);
 
@@ -492,6 +537,8 @@ static int action_run(const struct cli *cli, Lockstep__V1__MachineAction kind, c
     const bool is_for_all = map != NULL && map->last != 0;
     a.request.of_shard = is_for_all || cli->shard != 0;
     if (code == EXIT_OK) code = is_for_all ? upgrade_shards(&a, map) : action_perform(&a);
+    if (code == EXIT_OK && is_upgrade && cli->values[DETACH] == NULL)
+        code = is_for_all ? upgrade_await_shards(&a, map) : backfills_await(cli, a.client, a.response->index);
 
     admin_free(a.response);
     admin_free(a.node);
@@ -638,7 +685,10 @@ static const struct cli_flag upgrade_flags[] = {
     [CONFIGURED] =
         {"configured", NULL,
          "switch to the plugin that all members were started with; does not require the \"deploy\" permission"},
-    [FORCE] = {"force", NULL, "switch even if pending timers or jobs lose their handlers, and become dead letters"},
+    [FORCE] = {"force", NULL,
+               "do not check the existing rows, and switch even if pending timers or jobs lose their handlers and "
+               "become dead letters"},
+    [DETACH] = {"detach", NULL, "exit when the new version is active, without waiting for its backfills"},
     {NULL, NULL, NULL},
 };
 
@@ -680,6 +730,9 @@ const struct command command_machine_upgrade = {
                "commands wait during the switch, and earlier commands keep their effects and replies.\n"
                "  lockstep machine upgrade ./bank-2.so\n"
                "  lockstep machine upgrade --configured     # after a new package or image\n"
+               "If the dry run shows that commands would wait for more than 2 s, you must confirm the upgrade. If the "
+               "new version migrates rows in the background, the command shows the progress of these backfills "
+               "until they are complete. It exits with status 6 if one stops.\n"
                "To roll back, pass the older plugin, or its SHA-256 from 'lockstep machine versions'. This works "
                "even if the active version crashes on new commands. If the active plugin cannot read the snapshots "
                "that the new plugin's runtime writes, you could not roll back, so you must confirm the "

@@ -7,6 +7,7 @@
 
 #include "base/text.h"
 #include "cli/common/prose.h"
+#include "cli/cluster/backfills.h"
 #include "cli/cluster/status.h"
 #include "statemachine/runtime.h"
 
@@ -115,6 +116,7 @@ void status_print_application(const Lockstep__V1__OverviewResponse *overview, bo
     if (overview->application->shard != NULL) status_print_shards(overview->application->shard, is_wide);
     putchar('\n');
     prose_print_beside("", 0, status_usage(overview->application));
+    backfills_print(overview->application);
     status_print_types(overview->application, is_wide);
     status_print_queues(overview, is_wide);
 }
@@ -161,12 +163,28 @@ static void status_add_queue(Lockstep__V1__Application *sum, Lockstep__V1__JobQu
     (*found)->stuck |= queue->stuck;
 }
 
+static void status_add_backfill(Lockstep__V1__Application *sum, Lockstep__V1__Backfill *backfill)
+{
+    Lockstep__V1__Backfill **found = sum->backfills, **end = found + sum->n_backfills;
+    while (found < end && strcmp((*found)->name, backfill->name) != 0) found++;
+    if (found == end) {
+        if (sum->n_backfills < APPLICATION_BACKFILLS_MAX) sum->backfills[sum->n_backfills++] = backfill;
+        return;
+    }
+
+    (*found)->done += backfill->done;
+    (*found)->total += backfill->total;
+    (*found)->stopped |= backfill->stopped;
+    (*found)->needs_space |= backfill->needs_space;
+}
+
 void status_print_sum(const Lockstep__V1__OverviewResponse *asked, Lockstep__V1__OverviewResponse *const *shards,
                       size_t count, bool is_wide)
 {
     Lockstep__V1__EntityType *types[LOCKSTEP_TYPES_MAX];
     Lockstep__V1__JobQueue *queues[APPLICATION_QUEUES_MAX];
-    Lockstep__V1__Application sum = {.types = types, .queues = queues};
+    Lockstep__V1__Backfill *backfills[APPLICATION_BACKFILLS_MAX];
+    Lockstep__V1__Application sum = {.types = types, .queues = queues, .backfills = backfills};
     Lockstep__V1__OverviewResponse whole = {.time_ms = asked->time_ms, .application = &sum};
 
     for (size_t i = 0; i < count; i++) {
@@ -180,6 +198,7 @@ void status_print_sum(const Lockstep__V1__OverviewResponse *asked, Lockstep__V1_
         sum.queues_left_out += application->queues_left_out;
         for (size_t k = 0; k < application->n_types; k++) status_add_type(&sum, application->types[k]);
         for (size_t k = 0; k < application->n_queues; k++) status_add_queue(&sum, application->queues[k]);
+        for (size_t k = 0; k < application->n_backfills; k++) status_add_backfill(&sum, application->backfills[k]);
     }
 
     status_print_application(&whole, is_wide);

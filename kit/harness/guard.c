@@ -240,7 +240,7 @@ static void guard_begin(struct lockstep_state *state, const char *function, bool
     guard.may_change = may_change;
 
     guard.real = state->calls;
-    guard.calls = *guard.real;
+    memcpy(&guard.calls, guard.real, MIN(guard.real->size, sizeof guard.calls)); /* older plugins have fewer */
     guard.calls.get = guard_get;
     guard.calls.put = guard_put;
     guard.calls.remove = guard_remove;
@@ -381,6 +381,7 @@ const struct lockstep_managed *guard_open(const struct lockstep_managed *definit
         .invariant = definition->invariant != NULL ? guard_invariant : NULL,
         .handles = LOCKSTEP_HAS(definition, handles) ? definition->handles : NULL,
         .tables = LOCKSTEP_HAS(definition, tables) ? definition->tables : NULL,
+        .check = LOCKSTEP_HAS(definition, check) ? definition->check : NULL,
     };
     return &guard.table;
 }

@@ -407,6 +407,12 @@ static int witness_recall_key(void *machine, const struct lockstep_command *comm
     return key;
 }
 
+static int witness_check_rows(void *machine, struct runtime_check *check)
+{
+    const struct witness *w = machine;
+    return w->inner_table->runtime->check_rows(w->inner, check);
+}
+
 static void witness_query_answer(struct lockstep_replies *replies, enum lockstep_outcome outcome, int32_t code,
                                  const void *bytes, size_t count)
 {
@@ -658,6 +664,7 @@ void witness_open(struct world *world)
     for (unsigned version = 0; version < SIM_VERSIONS; version++) {
         const struct lockstep_machine *real = copies_fresh(witness_copies(world, version), 0);
         runtime.uses_map = runtime_uses_map(runtime_of(real));
+        runtime.check_rows = runtime_checks_rows(runtime_of(real)) ? witness_check_rows : NULL;
         runtimes[version] = runtime;
         table.runtime = real->runtime != NULL ? &runtimes[version] : NULL;
 

@@ -61,6 +61,15 @@ pub struct lockstep_page {
 }
 
 #[repr(C)]
+pub struct lockstep_check {
+    pub size: u32,
+    pub reserved: u32,
+    pub cursor: lockstep_bytes,
+    pub done: u64,
+    pub total: u64,
+}
+
+#[repr(C)]
 pub struct lockstep_state_calls {
     pub size: u32,
     pub reserved: u32,
@@ -79,6 +88,7 @@ pub struct lockstep_state_calls {
     pub timer_get: unsafe extern "C" fn(*mut lockstep_state, lockstep_bytes, *mut u64) -> bool,
     pub timer_cancel: unsafe extern "C" fn(*mut lockstep_state, lockstep_bytes) -> bool,
     pub job: unsafe extern "C" fn(*mut lockstep_state, *const c_char, lockstep_bytes) -> *const c_char,
+    pub report_backfill: unsafe extern "C" fn(*mut lockstep_state, *const c_char, u64, u64, bool),
 }
 
 #[repr(C)]
@@ -142,6 +152,7 @@ pub struct lockstep_managed {
     pub handles: Option<unsafe extern "C" fn(u32, lockstep_bytes) -> bool>,
     pub queries_ignore_time: bool,
     pub tables: Option<unsafe extern "C" fn(*mut lockstep_state, *mut lockstep_page) -> c_int>,
+    pub check: Option<unsafe extern "C" fn(*mut lockstep_state, &mut lockstep_check) -> c_int>,
 }
 
 #[repr(C)]

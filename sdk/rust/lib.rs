@@ -88,6 +88,17 @@ pub struct Job<'call> {
     pub request: &'call [u8],
 }
 
+/// The position of a dry run's pass over the map, for [`Machine::check`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Check<'call> {
+    /// Empty in the first call. Set it to the last key that was checked, or to empty to end the pass.
+    pub cursor: &'call [u8],
+    /// The number of rows that have been checked, for the operator. It keeps its value between calls.
+    pub done: u64,
+    /// The number of all rows, likewise.
+    pub total: u64,
+}
+
 /// Pending work, for [`Machine::handles`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Work<'call> {
@@ -166,6 +177,12 @@ impl View {
     pub fn usage(&self) -> Usage {
         let ffi::lockstep_usage { bytes, quota_bytes } = unsafe { (self.calls().usage)(self.raw) };
         Usage { bytes, quota_bytes }
+    }
+
+    /// In [`Machine::report`], show the progress of an unfinished background migration in `lockstep status` and
+    /// `lockstep machine upgrade`. The name has up to 31 of `a-z A-Z 0-9 _`. A backfill is running if its timer exists.
+    pub fn report_backfill(&self, name: &str, done: u64, total: u64, is_running: bool) {
+        unsafe { (self.calls().report_backfill)(self.raw, c_text(name).as_ptr(), done, total, is_running) }
     }
 
     /// Write a line to the log of each node that makes this call.
@@ -428,6 +445,9 @@ pub struct Machine {
     pub queries_ignore_time: Option<bool>,
     /// Describe the data as tables of JSON rows, for `lockstep list`, `show`, `machine replay --key` and the dashboard.
     pub tables: Option<fn(&View, &Page) -> Result>,
+    /// Check that this version can read the next 1,000 or so rows. The dry run of an upgrade repeats this call after
+    /// `convert`, while the old version keeps serving. A rejection stops the upgrade, and a reply becomes a warning.
+    pub check: Option<for<'call> fn(&'call View, &mut Check<'call>) -> Result>,
 }
 
 /// Export a state machine. Write this once, outside any function.

@@ -32,6 +32,7 @@ pub const EMPTY: Machine = Machine {
     handles: None,
     queries_ignore_time: None,
     tables: None,
+    check: None,
 };
 
 /// The beginning of `struct lockstep_machine`. The runtime fills in the rest.
@@ -90,6 +91,7 @@ unsafe extern "C" fn load<D: Definition>(
         handles: machine.handles.and(Some(handles::<D>)),
         queries_ignore_time: machine.queries_ignore_time.unwrap_or(false),
         tables: machine.tables.and(Some(tables::<D>)),
+        check: machine.check.and(Some(check::<D>)),
     };
 
     lockstep_managed_load(Box::leak(Box::new(managed)), ret, why, why_capacity)
@@ -172,6 +174,22 @@ unsafe extern "C" fn report<D: Definition>(raw: *mut lockstep_state) {
 
 unsafe extern "C" fn tables<D: Definition>(raw: *mut lockstep_state, page: *mut ffi::lockstep_page) -> c_int {
     call(raw, |state| D::MACHINE.tables.unwrap()(state, &Page { raw: page }))
+}
+
+unsafe extern "C" fn check<D: Definition>(raw: *mut lockstep_state, position: &mut ffi::lockstep_check) -> c_int {
+    call(raw, |state| {
+        let mut check = crate::Check {
+            cursor: borrow(position.cursor),
+            done: position.done,
+            total: position.total,
+        };
+        D::MACHINE.check.unwrap()(state, &mut check)?;
+
+        position.cursor = lend(check.cursor);
+        position.done = check.done;
+        position.total = check.total;
+        Ok(())
+    })
 }
 
 /// After a panic the work counts as unknown, and so is kept as a dead letter.

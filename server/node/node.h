@@ -380,7 +380,8 @@ struct node_machine_request {
     bool follows;          /* TRY: continue with new commands for as long as the request is repeated */
     bool confirmed;        /* SKIP, UPGRADE: decide even though a member may have answered the command (X5) */
     bool is_dry_run;       /* UPGRADE, CONFIGURED: end after the dry run */
-    bool is_forced;        /* UPGRADE, CONFIGURED: accept a version that lacks a handler for pending work */
+    bool is_forced;        /* UPGRADE, CONFIGURED: check neither pending work nor rows */
+    uint32_t pause_ms_max; /* UPGRADE, CONFIGURED: a longer pause needs confirmation; 0 = no limit */
     bool is_of_shard;      /* UPGRADE, CONFIGURED, FINALIZE_UPGRADE: the caller knows that the cluster is a shard */
     log_position position; /* SKIP */
     char client[NODE_SOURCE_BYTES_MAX]; /* who asks, for the log */
@@ -397,6 +398,8 @@ struct node_machine_result {
     int error;
     bool done;
     bool needs_confirmation;        /* with EINVAL: the same request with `confirmed` would be carried out */
+    uint64_t pause_ms;              /* with needs_confirmation: the pause, if it exceeds pause_ms_max */
+    raft_index index;               /* UPGRADE, CONFIGURED, when done: of the entry that activated the version */
     uint64_t offset;                /* STORE: where the next chunk must begin */
     uint64_t commands, differences; /* TRY: the counts so far */
     /* For people: the result, or the present step. TRY: a line for each difference since the last request. */

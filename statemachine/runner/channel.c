@@ -167,11 +167,17 @@ void channel_application_take(struct channel *channel, struct application *ret)
     if (totals->type_count > LOCKSTEP_TYPES_MAX) totals->type_count = 0;
     if (totals->map_row_count > APPLICATION_SHARDS_MAX) totals->map_row_count = 0;
 
+    ret->index = from->index;
+    ret->backfill_count = from->backfill_count;
+    if (ret->backfill_count > APPLICATION_BACKFILLS_MAX) ret->backfill_count = 0;
+
+    memcpy(ret->backfills, from->backfills, ret->backfill_count * sizeof *ret->backfills);
     memcpy(ret->map_rows, from->map_rows, totals->map_row_count * sizeof *ret->map_rows);
     memcpy(ret->queues, from->queues, totals->queue_count * sizeof *ret->queues);
     memcpy(ret->types, from->types, totals->type_count * sizeof *ret->types);
     channel->board->application_step = APPLICATION_TAKEN;
 
+    for (size_t i = 0; i < ret->backfill_count; i++) channel_clean_name(ret->backfills[i].name);
     for (size_t i = 0; i < totals->queue_count; i++) channel_clean_name(ret->queues[i].name);
     for (struct application_map_row *row = ret->map_rows; row < ret->map_rows + totals->map_row_count; row++) {
         row->endpoints[sizeof row->endpoints - 1] = 0;

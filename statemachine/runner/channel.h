@@ -78,7 +78,7 @@ struct runner_setup {
     bool is_dry_run;        /* answers carry the beginning of their command, and every run wakes the node */
     bool verifies;          /* N5: the runner only restores a snapshot, and no client waits for that */
     bool tries_upgrade;     /* this restore is part of the dry run of an upgrade (MS7) */
-    bool checks_work;       /* that dry run also looks for pending work without a handler (MS15) */
+    bool checks_work;       /* that dry run also checks pending work (MS15) and all rows (DK17) */
     bool is_unconfined;     /* X12: the process keeps the permissions of the node */
 };
 
@@ -113,6 +113,7 @@ enum runner_flag {
     RUNNER_SPOOLS = 512,         /* N6: the state machine writes its snapshots into memory, between two commands */
     RUNNER_MAPS_LOG = 1024,      /* J9: the runner can read a RECORD_MAPPED_ENTRY */
     RUNNER_USES_MAP = 2048,      /* DK1: the state machine keeps its pairs in the runner's map */
+    RUNNER_CHECKED = 4096,       /* DK17: no rows are left to check; `check_warning` is set */
 };
 
 /* The use of a snapshot, from the least urgent to the most urgent. */
@@ -156,6 +157,9 @@ struct channel_board {
     struct runtime_version runtime;
     _Atomic uint64_t service_bytes; /* SV1: of channel.service, set before RUNNER_STARTED; 0 = there is no service */
     char linkage_warning[256];      /* in a dry run: from linkage_describe(), set before RUNNER_STARTED */
+    _Atomic uint64_t restore_ns;    /* how long the snapshot took to restore; set before RUNNER_STARTED */
+    _Atomic uint64_t checked_rows, check_total; /* the progress of setup.checks_work */
+    char check_warning[384];
     struct machine_fault fault;
     char why[CHANNEL_TEXT_BYTES_MAX];
     _Atomic raft_index applied_index;

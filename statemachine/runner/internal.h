@@ -181,6 +181,8 @@ struct runner {
         const char *failure;     /* why the snapshot cannot be completed; NULL = it can */
         uint64_t sessions_bytes; /* upper bound on the memory needed to copy the sessions */
     } frozen_info;
+
+    struct runtime_check check; /* for setup.checks_work; only for the state machine thread */
 };
 
 /* runner.c */

@@ -1065,7 +1065,10 @@ static void runner_start(struct runner *runner)
     }
 
     if (runner->stopped || (runner->setup.restores && !runner->board->state_ready)) return;
+
+    const uint64_t began_ns = runner_clock_ns(runner);
     runner_restore(runner);
+    board_set(&runner->board->restore_ns, runner_clock_ns(runner) - began_ns);
     if (runner->stopped) return;
     if (runner->env.snapshotting != NULL) runner->env.snapshotting(runner->env.context, false, 0);
 
@@ -1106,16 +1109,45 @@ static void runner_describe_application(struct runner *runner)
     uint64_t began_ns = runner_clock_ns(runner);
     to->size = sizeof *to;
     to->totals = (struct application_totals){0};
+    to->backfill_count = 0;
 
     runner_enter(runner, CALL_REPORT);
     if (runner->runtime->report != NULL && !runner->setup.without_report) runner->runtime->report(runner->machine, to);
     runner_enter(runner, CALL_NONE);
     if (runner->stopped) return;
 
+    to->index = runner->base.index;
     to->totals.time_ns = runner->base.time_ns;
     to->totals.spent_ns = runner_clock_ns(runner) - began_ns;
     runner->board->application_step = APPLICATION_READY;
     runner->unannounced++;
+}
+
+/* Let the runtime check the next rows, and return whether any remain (DK17). Each step is a call of its own, so
+ * neither the call timeout nor the memory limit depends on the number of rows. */
+static bool runner_check_rows(struct runner *runner)
+{
+    struct runtime_check *check = &runner->check;
+    struct channel_board *board = runner->board;
+    if (check->is_complete) return false;
+
+    if (runtime_checks_rows(runner->runtime)) {
+        runner_enter(runner, CALL_RESTORE);
+        const int rc = runner->runtime->check_rows(runner->machine, check);
+        if (rc != 0) runner_stop(runner, CAUSE_RETURNED, rc, check->text);
+        runner_enter(runner, CALL_NONE);
+    } else {
+        check->is_complete = true;
+    }
+    if (runner->stopped) return false;
+
+    board_set(&board->checked_rows, check->done);
+    board_set(&board->check_total, check->total);
+    if (!check->is_complete) return true;
+
+    snprintf(board->check_warning, sizeof board->check_warning, "%s", check->text);
+    board_flag(runner, RUNNER_CHECKED);
+    return false;
 }
 
 bool runner_work(struct runner *runner)
@@ -1128,6 +1160,7 @@ bool runner_work(struct runner *runner)
 
     if (runner->board->application_step == APPLICATION_WANTED) runner_describe_application(runner);
     bool more = runner_snapshot_step(runner);
+    if (runner->setup.checks_work && !runner->stopped) more |= runner_check_rows(runner);
     if (runner->stopped) return false;
 
     runner_memtable_publish(runner);

@@ -40,27 +40,29 @@ struct cluster_options {
     unsigned nodes;
     unsigned listed; /* nodes in every configuration file, 0 = all; a further node is only in its own file */
     uint64_t seed;
-    uint64_t ring_bytes;              /* 0 = 1 MiB */
-    const uint64_t *rings;            /* bytes by node, read at each start; NULL = all have ring_bytes */
-    uint64_t events_bytes;            /* 0 = 64 KiB */
-    uint32_t event_padding_bytes;     /* each command has two events: "rules" with a byte, and "padding" */
-    uint64_t snapshot_after_bytes;    /* 0 = the log is kept */
-    uint64_t snapshot_work_ns;        /* 0 = the time of applying causes no snapshot */
-    uint64_t memtable_bytes;          /* not 0: the machine also keeps pairs in the map, and checks them */
-    uint32_t snapshot_padding_bytes;  /* incompressible bytes in each snapshot */
-    uint32_t chunk_bytes;             /* of snapshots; 0 = 256 */
-    bool takes_ticks;                 /* the machine has due_ns(), for cluster_timer(). Queries then cause ticks too */
-    uint64_t command_ns;              /* how long the machine needs for a command */
-    uint64_t writer_delay_ns;         /* between snapshot_begin() and snapshot_write() */
-    uint64_t snapshot_look_ns;        /* time between checks of the newest snapshot; 0 = the default */
-    enum durability_level level;      /* 0 = fsync */
-    unsigned lease_reads;             /* bit i: at node i */
-    unsigned longer_timeouts;         /* bit i: node i has an election timeout of 500 ms, and not 300 */
-    uint32_t payload_bytes;           /* of a proposal; at least 8, to hold the proposal's number */
-    struct session_limits sessions;   /* 0 = cluster_session_limits() */
-    enum cluster_version version;     /* the configured file; 0 = CLUSTER_V1 */
-    bool bootstraps_at_once;          /* NODE_INIT_AT_ONCE */
-    bool is_not_frozen;               /* snapshot_write() reads the live state */
+    uint64_t ring_bytes;             /* 0 = 1 MiB */
+    const uint64_t *rings;           /* bytes by node, read at each start; NULL = all have ring_bytes */
+    uint64_t events_bytes;           /* 0 = 64 KiB */
+    uint32_t event_padding_bytes;    /* each command has two events: "rules" with a byte, and "padding" */
+    uint64_t snapshot_after_bytes;   /* 0 = the log is kept */
+    uint64_t snapshot_work_ns;       /* 0 = the time of applying causes no snapshot */
+    uint64_t memtable_bytes;         /* not 0: the machine also keeps pairs in the map, and checks them */
+    uint32_t snapshot_padding_bytes; /* incompressible bytes in each snapshot */
+    uint32_t chunk_bytes;            /* of snapshots; 0 = 256 */
+    bool takes_ticks;                /* the machine has due_ns(), for cluster_timer(). Queries then cause ticks too */
+    uint64_t command_ns;             /* how long the machine needs for a command */
+    uint64_t convert_ns;             /* how long the machine needs to restore the state of another version */
+    uint64_t rows, bad_row;         /* with memtable_bytes: a dry run checks 10 rows per second, and rejects this one */
+    uint64_t writer_delay_ns;       /* between snapshot_begin() and snapshot_write() */
+    uint64_t snapshot_look_ns;      /* time between checks of the newest snapshot; 0 = the default */
+    enum durability_level level;    /* 0 = fsync */
+    unsigned lease_reads;           /* bit i: at node i */
+    unsigned longer_timeouts;       /* bit i: node i has an election timeout of 500 ms, and not 300 */
+    uint32_t payload_bytes;         /* of a proposal; at least 8, to hold the proposal's number */
+    struct session_limits sessions; /* 0 = cluster_session_limits() */
+    enum cluster_version version;   /* the configured file; 0 = CLUSTER_V1 */
+    bool bootstraps_at_once;        /* NODE_INIT_AT_ONCE */
+    bool is_not_frozen;             /* snapshot_write() reads the live state */
     enum cluster_version spools_from; /* N6: this version and later ones have no snapshot_begin(); 0 = all have it */
     uint64_t spool_ns;                /* how long snapshot_write() of those versions takes */
     bool stops_on_fault;              /* X5 */

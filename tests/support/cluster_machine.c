@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* cluster_machine.c - the machine of cluster.h, with its versions and its faults. */
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
@@ -326,6 +327,8 @@ static int machine_restore(void *machine, struct lockstep_reader *reader)
         reader->explain(reader, "the field\ncents is missing");
         return -1;
     }
+    if (sim_process_runner()->setup.converts)
+        sim_process_spend(((struct replica *)machine)->member->cluster->options.convert_ns);
     if (padding_skip(machine, reader) != 0) return -1;
     do {
         int rc = reader->read(reader, bytes + held, sizeof bytes - held, &count);
@@ -341,10 +344,25 @@ static int machine_restore(void *machine, struct lockstep_reader *reader)
     return held == 0 ? 0 : -1;
 }
 
+static int machine_check_rows(void *machine, struct runtime_check *check)
+{
+    struct member *m = ((struct replica *)machine)->member;
+    const struct cluster_options *options = &m->cluster->options;
+    check->total = options->rows;
+    check->is_complete = check->done == check->total;
+    if (check->is_complete) return 0;
+
+    sim_host_block(&m->host, NODE_MACHINE, 100 * CLUSTER_MS);
+    check->done++;
+    snprintf(check->text, sizeof check->text, "row %d is odd", (int)check->done);
+    return check->done == options->bad_row ? LOCKSTEP_EINVAL : 0;
+}
+
 void cluster_versions_make(struct cluster *cluster)
 {
     static const char *const texts[CLUSTER_VERSIONS] = {NULL, "1", "2", "3", "1-mended"};
-    static const struct lockstep_runtime on_map = {.size = sizeof on_map, .uses_map = 1};
+    static const struct lockstep_runtime on_map = {
+        .size = sizeof on_map, .uses_map = 1, .check_rows = machine_check_rows};
     static char long_file[40000]; /* travels in two chunks */
     memset(long_file, '2', sizeof long_file - 1);
     for (enum cluster_version version = CLUSTER_V1; version < CLUSTER_VERSIONS; version++) {

@@ -102,6 +102,14 @@ struct lockstep_page {
     bool (*add_row)(struct lockstep_page *page, struct lockstep_bytes id, struct lockstep_bytes json);
 };
 
+/* The position of a dry run's pass over the map, for `check` in struct lockstep_managed. */
+struct lockstep_check {
+    uint32_t size, reserved;
+    /* Empty in the first call. Set it to up to 8 KiB for the next call, such as the last key. Empty ends the pass. */
+    struct lockstep_bytes cursor;
+    uint64_t done, total; /* rows, for the operator. They start at 0, and keep their values between calls */
+};
+
 struct lockstep_state;
 
 /* The functions that the inline functions below call. */
@@ -124,6 +132,8 @@ struct lockstep_state_calls {
     bool (*timer_get)(struct lockstep_state *state, struct lockstep_bytes name, uint64_t *ret_time_ns);
     bool (*timer_cancel)(struct lockstep_state *state, struct lockstep_bytes name);
     const char *(*job)(struct lockstep_state *state, const char *queue, struct lockstep_bytes request);
+    void (*report_backfill)(struct lockstep_state *state, const char *name, uint64_t done, uint64_t total,
+                            bool is_running);
 };
 
 /* The first argument of every call; valid until the call returns. */
@@ -174,10 +184,10 @@ struct lockstep_managed {
     int (*init)(struct lockstep_state *state) LOCKSTEP_OPTIONAL;
 
     /* Adapt the map of a version with another `version` text. Runs once, at an upgrade or a rollback, before any other
-     * call. No quota applies, and events are dropped. To reject the upgrade, return lockstep_reject(); the operator
-     * sees the reason. Without this function, the map is taken as it is. To find a forgotten `version` text, a dry run
-     * may also call it read-only, with this file's own text or an unknown one. It must not change the map for its own
-     * text. */
+     * call, while commands wait. No quota applies, and watchers get its events before those of the next command. To
+     * reject the upgrade, return lockstep_reject(); the operator sees the reason. Without this function, the map is
+     * taken as it is. To find a forgotten `version` text, a dry run may also call it read-only, with this file's own
+     * text or an unknown one. It must not change the map for its own text. */
     int (*convert)(struct lockstep_state *state, const char *from_version) LOCKSTEP_OPTIONAL;
 
     /* The state machine's own gRPC service, in which each method has a handler (lockstep/service.h). */
@@ -203,6 +213,11 @@ struct lockstep_managed {
      * dashboard. Call lockstep_prefix_table() or lockstep_table() once for each table. The call may only read, and
      * commands wait meanwhile. */
     int (*tables)(struct lockstep_state *state, struct lockstep_page *page) LOCKSTEP_OPTIONAL;
+
+    /* Since 0.4. Check that this version can read the next 1,000 or so rows. The dry run of an upgrade without --force
+     * repeats this read-only call after convert(), while the old version keeps serving. lockstep_reject() rejects the
+     * upgrade, and a reply becomes a warning for the operator. */
+    int (*check)(struct lockstep_state *state, struct lockstep_check *check) LOCKSTEP_OPTIONAL;
 };
 
 /* Export the state machine, outside any namespace: LOCKSTEP_MANAGED("bank", "1", .apply = bank_apply, .query =
@@ -288,6 +303,16 @@ static inline bool lockstep_timer_cancel(struct lockstep_state *state, struct lo
 static inline const char *lockstep_job(struct lockstep_state *state, const char *queue, struct lockstep_bytes request)
 {
     return state->calls->job(state, queue, request);
+}
+
+/* Show the progress of an unfinished background migration in `lockstep status` and `lockstep machine upgrade`. This
+ * has an effect only in report(), and for the first 16 backfills.
+ * name        1 to 31 of a-z A-Z 0-9 _
+ * is_running  whether the backfill's timer exists; it does not if it has become a dead letter */
+static inline void lockstep_report_backfill(struct lockstep_state *state, const char *name, uint64_t done,
+                                            uint64_t total, bool is_running)
+{
+    state->calls->report_backfill(state, name, done, total, is_running);
 }
 
 /* --- making keys and values --- */

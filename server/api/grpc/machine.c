@@ -72,6 +72,8 @@ static void change_machine_answer(struct call *call, struct node_machine_result 
     response.needs_file = result->error == LOCKSTEP_ENOTFOUND;
     response.needs_confirmation = result->needs_confirmation;
     response.text = result->text;
+    response.pause_ms = result->pause_ms;
+    response.index = result->index;
     response.offset = result->offset;
     response.commands = result->commands;
     response.differences = result->differences;
@@ -116,6 +118,7 @@ static void change_machine_message(struct call *call, const uint8_t *bytes, size
                                            .confirmed = message->confirmed,
                                            .is_dry_run = message->dry_run,
                                            .is_forced = message->force,
+                                           .pause_ms_max = message->pause_ms_max,
                                            .is_of_shard = message->of_shard,
                                            .position = message->position,
                                            .chunk = message->chunk.data,

@@ -33,6 +33,7 @@ enum { VIEW_PHASES_MAX = LOCKSTEP_TYPES_MAX * LOCKSTEP_PHASES_MAX };
 struct view_application {
     Lockstep__V1__Application message;
     Lockstep__V1__Shard shard;
+    Lockstep__V1__Backfill backfills[APPLICATION_BACKFILLS_MAX], *backfill_list[APPLICATION_BACKFILLS_MAX];
     Lockstep__V1__MappedShard map[APPLICATION_SHARDS_MAX], *map_list[APPLICATION_SHARDS_MAX];
     Lockstep__V1__JobQueue queues[APPLICATION_QUEUES_MAX], *queue_list[APPLICATION_QUEUES_MAX];
     Lockstep__V1__EntityType types[LOCKSTEP_TYPES_MAX], *type_list[LOCKSTEP_TYPES_MAX];
@@ -458,6 +459,25 @@ static void view_shard(struct view *view, const struct application *figures)
     }
 }
 
+static void view_backfills(struct view_application *view, const struct application *figures)
+{
+    view->message.backfills = view->backfill_list;
+    view->message.n_backfills = figures->backfill_count;
+
+    for (size_t i = 0; i < figures->backfill_count; i++) {
+        const struct application_backfill *from = &figures->backfills[i];
+        Lockstep__V1__Backfill *to = &view->backfills[i];
+        view->backfill_list[i] = to;
+
+        lockstep__v1__backfill__init(to);
+        to->name = response_text(from->name);
+        to->done = from->done;
+        to->total = from->total;
+        to->stopped = from->is_stopped == BACKFILL_FAILED;
+        to->needs_space = from->is_stopped == BACKFILL_NEEDS_SPACE;
+    }
+}
+
 static void view_application(struct view *view)
 {
     const struct overview_application *from = &view->overview->application;
@@ -467,6 +487,7 @@ static void view_application(struct view *view)
     Lockstep__V1__Application *to = &view->application.message;
     view->response.application = to;
     lockstep__v1__application__init(to);
+    to->index = from->figures->index;
     to->bytes = totals->bytes;
     to->quota_bytes = totals->quota_bytes;
     to->managed = totals->is_managed != 0;
@@ -485,6 +506,7 @@ static void view_application(struct view *view)
     view_queues(view, true);
     view_queues(view, false);
     view_types(&view->application, from->figures);
+    view_backfills(&view->application, from->figures);
 }
 
 /* Build the whole response in *ret. The history and the list of clients are included only on request. */

@@ -144,7 +144,7 @@ struct child_plan {
 
     bool runs_candidate; /* in a dry run: run this file in place of the version that the log names */
     struct version_id candidate;
-    bool checks_work;         /* the candidate fails if it lacks a handler for pending work (MS15) */
+    bool checks_work;         /* the candidate checks pending work (MS15) and all rows (DK17) */
     struct log_point end;     /* in a dry run: stop here; index 0 = nowhere */
     log_position answer_from; /* earlier commands get no answer; UINT64_MAX = all */
 
@@ -182,6 +182,7 @@ struct child {
     struct entry_base base;                    /* the last whole entry of the snapshot */
     struct runner_configuration configuration; /* of a snapshot from the disk */
     uint64_t state_bytes;                      /* the size of a parent's snapshot */
+    uint64_t spool_ns;                         /* how long the parent paused to take that snapshot (N6) */
     struct log_point start, end;               /* the part of the log that this child applies; end.index 0 = open */
 
     raft_index granted;           /* the child has received no later entry */
@@ -307,8 +308,18 @@ struct dry_run_report {
     char why[256]; /* FAILED: the reason. PASSED: a warning, or "" */
 };
 
+/* The findings that the leader does not report to the other members. */
+struct dry_run_details {
+    uint64_t pause_ns;    /* how long commands would wait for the state to be converted; 0 until that is known */
+    uint64_t checking_ns; /* for how long the rows have been checked; 0 before and after the check (DK17) */
+    uint64_t checked_rows, check_total;
+    char warning[384];                  /* from that check */
+    char why[NODE_WHY_BYTES_MAX + 128]; /* the reason of a failure, which a report may truncate */
+};
+
+const struct dry_run_details *node_dry_run_details(const struct apply *apply);
 const struct dry_run_report *node_dry_run_report(const struct apply *apply);
-/* Begin the leader's dry run, in place of any other dry run. is_forced: pending work needs no handler (MS15). */
+/* Begin the leader's dry run, in place of any other dry run. is_forced: check neither pending work nor rows. */
 void node_dry_run_begin(struct apply *apply, const struct version_id *id, bool is_forced);
 void node_dry_run_end(struct apply *apply);
 /* The version that the dry run tests. Its text is known when the dry run has passed. */

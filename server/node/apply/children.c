@@ -617,6 +617,7 @@ static bool stream_begin(struct apply *apply, struct child_private *c, const str
         c->successor = successor;
         c->sink = &successor->child.channel.inbox;
         successor->child.base = begin.base;
+        successor->child.spool_ns = begin.spool_ns;
         successor->child.granted = successor->given = begin.base.index;
 
         /* The snapshot brings only the memtable, and the successor opens the same SSTables (DK13). */

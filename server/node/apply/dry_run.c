@@ -27,8 +27,9 @@ enum {
 
 struct node_dry_run {
     struct dry_run_report report;
+    struct dry_run_details details;
     bool is_own;                    /* this node asks the others for the dry run */
-    bool checks_work;               /* only on the leader, because all members have the same work (MS15) */
+    bool checks_work;               /* only on the leader, because all members have the same work and rows */
     bool is_try;                    /* `machine try` runs, and report.number is its ticket */
     uint64_t asked_ns;              /* when its result was last asked for */
     raft_index try_to;              /* the last entry that `machine try` must compare */
@@ -50,6 +51,11 @@ const struct dry_run_report *node_dry_run_report(const struct apply *apply)
     return apply->dry_run->is_try ? &none : &apply->dry_run->report;
 }
 
+const struct dry_run_details *node_dry_run_details(const struct apply *apply)
+{
+    return &apply->dry_run->details;
+}
+
 struct machine_version node_dry_run_version(const struct apply *apply)
 {
     return apply->dry_run->version;
@@ -60,6 +66,7 @@ static void dry_run_close_children(struct apply *apply)
     node_child_close(apply, &apply->dry_run->reader);
     node_child_close(apply, &apply->dry_run->candidate);
     node_child_close(apply, &apply->dry_run->active);
+    apply->dry_run->details.checking_ns = 0;
 }
 
 void node_dry_run_end(struct apply *apply)
@@ -85,17 +92,20 @@ void node_dry_run_begin(struct apply *apply, const struct version_id *id, bool i
 static void dry_run_fail(struct apply *apply, const char *prefix, const char *why)
 {
     struct dry_run_report *report = &apply->dry_run->report;
+    struct dry_run_details *details = &apply->dry_run->details;
     report->state = DRY_RUN_FAILED;
     text_append(report->why, sizeof report->why, "%s%s", prefix, why);
+    text_append(details->why, sizeof details->why, "%s%s", prefix, why);
     dry_run_close_children(apply);
     node_reports_soon(apply);
 }
 
 static void dry_run_fail_active(struct apply *apply, const char *why)
 {
-    dry_run_fail(apply, "the active version ", why);
-    text_append(apply->dry_run->report.why, sizeof apply->dry_run->report.why, "; " NODE_SUBSTITUTE_ADVICE,
+    char text[NODE_WHY_BYTES_MAX] = "";
+    text_append(text, sizeof text, "%s; " NODE_SUBSTITUTE_ADVICE, why,
                 version_hex(&node_record(apply)->active.id).text);
+    dry_run_fail(apply, "the active version ", text);
 }
 
 /* Opens the dry run's next child. Called in each iteration until the candidate exists. */
@@ -166,6 +176,25 @@ static bool dry_run_reads_own_snapshot(struct apply *apply)
                               .candidate = t->report.id};
     if (t->reader == NULL) t->reader = node_child_open(apply, &plan);
     return false;
+}
+
+/* Notes the started candidate's progress, and returns whether it has no rows left to check (DK17). */
+static bool dry_run_has_checked_rows(struct apply *apply)
+{
+    const struct child *candidate = apply->dry_run->candidate;
+    const struct channel_board *board = candidate->channel.board;
+    struct dry_run_details *details = &apply->dry_run->details;
+    const bool is_done = !candidate->plan.checks_work || (board->flags & RUNNER_CHECKED) != 0;
+
+    details->pause_ns = candidate->spool_ns + board->restore_ns;
+    details->checking_ns = is_done ? 0 : details->checking_ns + apply->passed_ns;
+    details->checked_rows = board->checked_rows;
+    details->check_total = board->check_total;
+    if (!is_done) return false;
+
+    const size_t warning_bytes = strnlen(board->check_warning, sizeof board->check_warning);
+    text_printable(details->warning, sizeof details->warning, board->check_warning, warning_bytes);
+    return true;
 }
 
 static void dry_run_pass(struct apply *apply)
@@ -390,7 +419,8 @@ void node_dry_run_step(struct apply *apply)
         return;
     }
 
-    if (t->report.state == DRY_RUN_RUNS && dry_run_reads_own_snapshot(apply)) dry_run_pass(apply);
+    if (t->report.state == DRY_RUN_RUNS && dry_run_has_checked_rows(apply) && dry_run_reads_own_snapshot(apply))
+        dry_run_pass(apply);
     if (t->is_try) dry_run_compare(apply);
 }
 

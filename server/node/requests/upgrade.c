@@ -14,7 +14,9 @@
 #include "base/text.h"
 #include "server/node/requests/requests.h"
 
-#define UPGRADE_JOIN_NS (5000 * NODE_MS) /* a member that hears the leader begins the dry run within this time */
+#define UPGRADE_JOIN_NS           (5000 * NODE_MS) /* a member that hears the leader begins the dry run within this time */
+#define UPGRADE_CHECK_PRIORITY_NS (2000 * NODE_MS) /* a longer check of the rows does not delay skips */
+#define UPGRADE_NOTABLE_PAUSE_NS  (1000 * NODE_MS)
 
 enum upgrade_step { UPGRADE_NONE, UPGRADE_WAIT, UPGRADE_DRY_RUN, UPGRADE_SWITCH };
 
@@ -26,14 +28,23 @@ struct node_upgrade {
     uint64_t began_ns;
     struct log_point confirmed_at;  /* where the machine was halted when the operator confirmed */
     raft_index index;               /* of the machine change, in step SWITCH */
+    bool checks_rows;               /* a forced request that joins this dry run starts it again, without the check */
     bool has_used_configured;       /* the configured file has been the active version since this node started */
     char tried[NODE_WHY_BYTES_MAX]; /* the result of the dry run, as the beginning of a sentence */
-    char warning[384]; /* of the first member whose dry run has one, as a further line; valid with `tried` */
+    char warning[1024]; /* further lines, about the rows and the first member with a warning; valid with `tried` */
+    uint64_t pause_ns;  /* as measured by the dry run */
 };
 
-bool node_upgrade_has_priority(const struct requests *requests)
+static bool upgrade_is_preparing(const struct requests *requests)
 {
     return requests->upgrade->step == UPGRADE_WAIT || requests->upgrade->step == UPGRADE_DRY_RUN;
+}
+
+/* Checking the rows can take minutes, and a faulty command must not halt the cluster for that long. */
+bool node_upgrade_has_priority(const struct requests *requests)
+{
+    return upgrade_is_preparing(requests) &&
+           node_dry_run_details(&requests->apply)->checking_ns < UPGRADE_CHECK_PRIORITY_NS;
 }
 
 /* Whether an earlier version is halted at a command, and so never reaches the place where the active version begins. */
@@ -131,7 +142,39 @@ static void upgrade_begin(struct requests *requests, const struct node_machine_r
     if (version_same(&newest->active.id, &request->id) && !upgrade_is_blocked(requests)) return;
 
     u->step = UPGRADE_DRY_RUN;
+    u->checks_rows = !request->is_forced;
     node_dry_run_begin(&requests->apply, &request->id, request->is_forced);
+}
+
+static double upgrade_pause_seconds(const struct node_upgrade *u)
+{
+    return (double)u->pause_ns / (1000 * NODE_MS);
+}
+
+/* Describes the progress of the leader's own dry run. Ends the upgrade as soon as the pause turns out to need
+ * confirmation, so that the operator does not wait twice for the check of the rows (U15). */
+static void upgrade_follow_dry_run(struct requests *requests)
+{
+    struct node_upgrade *u = requests->upgrade;
+    const struct dry_run_details *details = node_dry_run_details(&requests->apply);
+    u->pause_ns = details->pause_ns;
+
+    /* While the state machine is halted, commands wait anyway. */
+    const bool is_limited = u->request.pause_ms_max != 0 && requests->machine->halt.at.index == 0;
+    if (is_limited && u->pause_ns / NODE_MS > u->request.pause_ms_max) {
+        u->result.needs_confirmation = true;
+        u->result.pause_ms = u->pause_ns / NODE_MS;
+        upgrade_end(
+            requests, LOCKSTEP_EINVAL,
+            "this upgrade pauses all commands for about %.1f s, while the new version loads and converts the state",
+            upgrade_pause_seconds(u));
+    } else if (details->check_total > 0) {
+        snprintf(u->result.text, sizeof u->result.text, "dry run on %s: checked %s of %s rows", requests->identity.name,
+                 text_write_count(details->checked_rows).text, text_write_count(details->check_total).text);
+    } else {
+        snprintf(u->result.text, sizeof u->result.text,
+                 "dry run on %s: the new version loads and converts a copy of the state", requests->identity.name);
+    }
 }
 
 static bool report_passed_dry_run(const void *context, const struct report *report)
@@ -175,9 +218,14 @@ static bool upgrade_collect(struct requests *requests)
         if (resident_bytes < report->dry_run.resident_bytes) resident_bytes = report->dry_run.resident_bytes;
     }
 
+    const char *rows_warning = node_dry_run_details(&requests->apply)->warning;
+    if (rows_warning[0] != 0) text_append(u->warning, sizeof u->warning, "\nwarning: %s", rows_warning);
+
     snprintf(u->tried, sizeof u->tried,
              "starts on %s in %" PRIu64 " ms with %" PRIu64 " MiB of memory, from %" PRIu64 " KiB of state; ", names,
              start_ns / NODE_MS, (resident_bytes + (1 << 20) - 1) >> 20, (own->state_bytes + 1023) >> 10);
+    if (u->pause_ns >= UPGRADE_NOTABLE_PAUSE_NS)
+        text_append(u->tried, sizeof u->tried, "pauses commands for about %.1f s; ", upgrade_pause_seconds(u));
     return true;
 }
 
@@ -269,8 +317,12 @@ static void upgrade_switch(struct requests *requests)
     const bool is_partial = upgrade_leaves_shards_out(requests);
     snprintf(u->result.text, sizeof u->result.text, "switching to the new version%s%s", halt->at.index != 0 ? ": " : "",
              halt->at.index != 0 ? halt->why : "");
+    if (halt->at.index == 0 && u->pause_ns >= UPGRADE_NOTABLE_PAUSE_NS)
+        text_append(u->result.text, sizeof u->result.text, ", which pauses commands for about %.1f s",
+                    upgrade_pause_seconds(u));
     if (requests->effects.commit < u->index) return;
 
+    u->result.index = record->active_index;
     if (version_same(&record->active.id, &u->request.id)) {
         if (node_machine_status(&requests->apply)->applied_index >= record->active_index)
             upgrade_end(requests, is_partial ? LOCKSTEP_EINVAL : 0,
@@ -331,14 +383,15 @@ static bool upgrade_may_begin(const struct requests *requests)
 void node_upgrade_step(struct requests *requests)
 {
     struct node_upgrade *u = requests->upgrade;
-    if (node_upgrade_has_priority(requests) &&
+    if (upgrade_is_preparing(requests) &&
         (!raft_is_leader(requests->raft) || raft_current_term(requests->raft) != u->term))
         upgrade_end(requests, LOCKSTEP_EUNAVAILABLE, "the leader has changed during the dry run");
     if (u->step == UPGRADE_DRY_RUN && node_dry_run_report(&requests->apply)->state == DRY_RUN_FAILED)
         upgrade_end(requests, LOCKSTEP_EINVAL, "the dry run failed on %s, so nothing has changed: %s",
-                    requests->identity.name, node_dry_run_report(&requests->apply)->why);
+                    requests->identity.name, node_dry_run_details(&requests->apply)->why);
 
     if (u->step == UPGRADE_WAIT && upgrade_may_begin(requests)) upgrade_begin(requests, &u->request);
+    if (u->step == UPGRADE_DRY_RUN) upgrade_follow_dry_run(requests);
     if (u->step == UPGRADE_DRY_RUN && node_dry_run_report(&requests->apply)->state == DRY_RUN_PASSED &&
         upgrade_collect(requests))
         upgrade_append_change(requests);
@@ -366,12 +419,13 @@ void node_upgrade_request(struct requests *requests, struct node_machine_request
 
     /* A request for the version that is being installed joins that upgrade. A known ticket polls for the result. */
     bool is_same = version_same(&u->request.id, &request.id);
+    if (is_same && u->step == UPGRADE_DRY_RUN && request.is_forced && u->checks_rows) upgrade_wait(requests);
     if (is_same && u->step != UPGRADE_NONE) upgrade_take(requests, &request);
     if (is_same && u->request.ticket == request.ticket && u->result.error != LOCKSTEP_EUNAVAILABLE) {
         *ret = u->result;
     } else if (!raft_is_leader(requests->raft)) {
         ret->error = requests->leader != 0 ? LOCKSTEP_ENOTLEADER : LOCKSTEP_EUNAVAILABLE;
-    } else if (node_upgrade_has_priority(requests)) {
+    } else if (upgrade_is_preparing(requests)) {
         ret->error =
             text_fail(LOCKSTEP_EINVAL, ret->text, sizeof ret->text,
                       "an upgrade to %.12s is in progress; wait for it to finish", version_hex(&u->request.id).text);

@@ -284,6 +284,20 @@ static void managed_emit(struct lockstep_state *state, struct lockstep_bytes nam
     buffer_commit(&call->events, sizeof event + name.count + bytes);
 }
 
+void managed_call_add_events(struct managed_call *call, struct word bytes)
+{
+    if (bytes.bytes == 0) return;
+
+    uint8_t *to = buffer_claim(&call->events, bytes.bytes);
+    if (to == NULL) {
+        managed_call_fail_no_memory(call);
+        return;
+    }
+
+    memcpy(to, bytes.text, bytes.bytes);
+    buffer_commit(&call->events, bytes.bytes);
+}
+
 /* --- timers and jobs --- */
 
 static bool managed_call_allows_timer(struct managed_call *call, struct lockstep_bytes name)
@@ -369,6 +383,23 @@ static const char *managed_job(struct lockstep_state *state, const char *queue, 
     return lockstep_string(state, bytes_of_word(job_id(&job, id)));
 }
 
+static void managed_report_backfill(struct lockstep_state *state, const char *name, uint64_t done, uint64_t total,
+                                    bool is_running)
+{
+    const struct managed *managed = managed_of_call(managed_call_of(state));
+    struct application *report = managed->report;
+    if (report == NULL || report->backfill_count >= APPLICATION_BACKFILLS_MAX) return;
+
+    struct application_backfill *backfill = &report->backfills[report->backfill_count++];
+    *backfill = (struct application_backfill){.done = done, .total = total};
+    snprintf(backfill->name, sizeof backfill->name, "%s", name);
+
+    if (!is_running)
+        backfill->is_stopped = BACKFILL_FAILED;
+    else if (managed_work_needs_space(managed))
+        backfill->is_stopped = BACKFILL_NEEDS_SPACE;
+}
+
 static const struct lockstep_state_calls managed_calls = {
     .size = sizeof managed_calls,
     .get = managed_get,
@@ -386,6 +417,7 @@ static const struct lockstep_state_calls managed_calls = {
     .timer_get = managed_timer_get,
     .timer_cancel = managed_timer_cancel,
     .job = managed_job,
+    .report_backfill = managed_report_backfill,
 };
 
 /* --- the beginning and the end of a call --- */
@@ -412,8 +444,12 @@ static void managed_events_publish(const struct managed_call *call, struct locks
     struct held_event event;
     const uint8_t *at = buffer_bytes(&call->events);
     const uint8_t *end = at + buffer_count(&call->events);
-    for (; at < end; at += sizeof event + event.name_bytes + event.count) {
+    for (; (size_t)(end - at) >= sizeof event; at += sizeof event + event.name_bytes + event.count) {
         memcpy(&event, at, sizeof event);
+
+        /* Deferred events come from a snapshot, which may be corrupt. */
+        if (sizeof event + event.name_bytes + event.count > (size_t)(end - at)) return;
+
         replies->event(replies, at + sizeof event, event.name_bytes, at + sizeof event + event.name_bytes, event.count);
         managed_call_progresses(call);
     }

@@ -101,6 +101,8 @@ static int managed_apply(void *machine, struct lockstep_batch *batch, struct loc
         managed->time_ns = command->time_ns;
         managed_request_begin(managed, command->client);
 
+        if (managed->has_deferred_events) managed_events_release(managed);
+
         /* If log time has moved backwards, reschedule the timers first (Y28). That may run out of memory. */
         if (command->time_ns < old_ns) managed_rows_rewind(managed, old_ns);
         if (managed->call.failure < 0)
@@ -182,7 +184,8 @@ static int managed_invariant(void *machine, char *why, size_t why_capacity)
 static uint64_t managed_due_ns(void *machine)
 {
     const struct managed *managed = machine;
-    return background_due_ns(&managed->background, managed_rows_earliest(managed).due_ns);
+    const uint64_t due_ns = managed->has_deferred_events ? managed->time_ns + 1 : managed_rows_earliest(managed).due_ns;
+    return background_due_ns(&managed->background, due_ns);
 }
 
 /* The map maintains its hashes incrementally, so hashing the state takes constant time (MS4). */
@@ -265,6 +268,7 @@ const struct lockstep_runtime managed_runtime = {
     .report = managed_report,
     .find = managed_find,
     .uses_map = true,
+    .check_rows = managed_check_rows,
 };
 
 struct lockstep_machine managed_machine(const struct lockstep_managed *definition)

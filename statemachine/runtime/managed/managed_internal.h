@@ -22,6 +22,7 @@ enum {
     MANAGED_ROW_DUE = 0, /* not a row: an entry in the index of rows by due time */
     MANAGED_ROW_TIMER = SYSTEM_ROW_OWN,
     MANAGED_ROW_ANSWER, /* a job's answer that waits for free space (MS6) */
+    MANAGED_ROW_EVENTS, /* a chunk of the events of convert() (MS16) */
 };
 
 /* The `owner` of a job says what the version that added the job would do with its answer (MS15). */
@@ -65,8 +66,12 @@ struct managed {
     const struct lockstep_command *command;
     uint64_t tick_first_change; /* call.change_count when the tick began */
 
-    /* This only decides what the operator sees. */
-    uint64_t refused_bytes; /* the growth that the quota last rejected; 0 = a later command did grow the state */
+    bool has_deferred_events; /* there are rows of the type MANAGED_ROW_EVENTS */
+
+    /* These only decide what the operator sees. */
+    struct application *report; /* during the author's report(); otherwise NULL */
+    uint64_t refused_bytes;     /* the growth that the quota last rejected; 0 = a later command did grow the state */
+    uint64_t delayed_bytes;     /* the same for timers and answers */
 
     /* The rest is large, so open does not zero all of it. The members of struct background are members of this
      * struct, too. */
@@ -114,6 +119,9 @@ void managed_call_put(struct managed_call *call, enum managed_keyspace keyspace,
                       struct lockstep_bytes value);
 bool managed_call_remove(struct managed_call *call, enum managed_keyspace keyspace, struct lockstep_bytes key);
 
+/* Append bytes from the `events` of an earlier call. A lack of memory sets call->failure. */
+void managed_call_add_events(struct managed_call *call, struct word bytes);
+
 /* Tells the node's watchdog that the call is not hung (MS11). */
 void managed_call_progresses(const struct managed_call *call);
 
@@ -154,6 +162,9 @@ enum managed_growth { GROWTH_OF_COMMAND, GROWTH_OF_PROMISED_WORK };
 uint64_t managed_usage_bytes(const struct managed *managed);
 uint64_t managed_quota_bytes(const struct managed *managed);
 
+/* Whether the timer or answer that the quota last delayed would still not fit. Only for the operator. */
+bool managed_work_needs_space(const struct managed *managed);
+
 /* Reject the open call if the usage has risen from `before_bytes` to more than such growth may reach. */
 void managed_check_quota(struct managed *managed, uint64_t before_bytes, enum managed_growth growth);
 
@@ -170,6 +181,17 @@ bool managed_handles(const struct managed *managed, enum lockstep_work work, str
 /* Look for pending work that this version cannot handle (MS15). Returns 0, or a code with the reason in `why`.
  * O(timers + jobs). */
 int32_t managed_check_pending_work(struct managed *managed);
+
+/* --- migration.c. A lack of memory sets call.failure. --- */
+
+/* Store the events of the open call in the state (MS16). */
+void managed_events_defer(struct managed *managed);
+
+/* Publish those events as a part of the current command, and remove them. No call may be open. */
+void managed_events_release(struct managed *managed);
+
+/* A member of struct lockstep_runtime. */
+int managed_check_rows(void *machine, struct runtime_check *ret);
 
 /* --- operator.c: the methods of workers and operators (MS8) --- */
 

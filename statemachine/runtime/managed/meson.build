@@ -3,6 +3,7 @@ managed_sources = files(
   'call.c',
   'delivery.c',
   'managed.c',
+  'migration.c',
   'operator.c',
   'quota.c',
   'row_json.c',

@@ -135,6 +135,9 @@ void managed_report(void *machine, struct application *ret)
     queues_report(&managed->background, ret);
 
     if (managed->definition->report == NULL) return;
+
+    managed->report = ret;
     managed->definition->report(managed_call_begin(&managed->call, NULL, false));
     (void)managed_call_end(&managed->call, 0, NULL);
+    managed->report = NULL;
 }

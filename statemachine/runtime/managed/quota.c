@@ -20,6 +20,12 @@ uint64_t managed_quota_bytes(const struct managed *managed)
     return managed->quota_bytes != 0 ? managed->quota_bytes : managed->call.face.host->first_quota_bytes;
 }
 
+bool managed_work_needs_space(const struct managed *managed)
+{
+    const uint64_t wanted_bytes = managed_usage_bytes(managed) + managed->delayed_bytes;
+    return managed->delayed_bytes != 0 && wanted_bytes / 2 > managed_quota_bytes(managed);
+}
+
 /* Only the net growth of the whole call counts, so a full state still accepts a command that frees as much as it
  * adds. Timers and answers were accepted earlier and may use up to twice the quota; beyond that they wait. */
 void managed_check_quota(struct managed *managed, uint64_t before_bytes, enum managed_growth growth)
@@ -29,6 +35,7 @@ void managed_check_quota(struct managed *managed, uint64_t before_bytes, enum ma
 
     const uint64_t quota_bytes = managed_quota_bytes(managed);
     if (growth == GROWTH_OF_COMMAND) managed->refused_bytes = bytes > quota_bytes ? bytes - before_bytes : 0;
+    if (growth == GROWTH_OF_PROMISED_WORK) managed->delayed_bytes = bytes / 2 > quota_bytes ? bytes - before_bytes : 0;
 
     const uint64_t counted_bytes = growth == GROWTH_OF_COMMAND ? bytes : bytes / 2;
     if (counted_bytes > quota_bytes)

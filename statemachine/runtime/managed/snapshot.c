@@ -178,9 +178,11 @@ static int managed_read_state(struct managed *managed, struct lockstep_reader *r
 static int managed_convert(struct managed *managed, struct lockstep_reader *reader)
 {
     struct managed_call *call = &managed->call;
-    char why[256];
+    char why[384];
 
     int returned = managed->definition->convert(managed_call_begin(call, NULL, true), reader->version);
+    if (returned == 0) managed_events_defer(managed);
+
     int result = managed_call_end(call, returned, NULL);
     if (result == 0) return 0;
 
@@ -226,6 +228,8 @@ int managed_restore(void *machine, struct lockstep_reader *reader)
     int rc = managed_read_state(managed, reader);
     if (rc == 0) rc = managed_convert_if_needed(managed, reader);
     if (rc != 0) return rc;
+
+    managed->has_deferred_events = managed_rows_count(managed, MANAGED_ROW_EVENTS) > 0;
 
     /* The check follows convert(), which may cancel timers. */
     if (!reader->checks_pending_work || managed_check_pending_work(managed) == 0) return 0;

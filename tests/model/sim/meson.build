@@ -28,7 +28,7 @@ test(
   timeout: blocked_timeout,
 )
 # State machines that have two versions, each with its number of seeds.
-foreach name, seeds : {'accounts': '16', 'locks': '8'}
+foreach name, seeds : {'accounts': '16', 'backfill': '3', 'locks': '8'}
   builds = []
   foreach version : ['1', '2']
     builds += shared_module(
@@ -44,7 +44,7 @@ foreach name, seeds : {'accounts': '16', 'locks': '8'}
     'sim_' + name,
     find_program('short.sh'),
     args: [seeds, lockstep_sim, '--machine', builds[0], '--second', builds[1]],
-    suite: name == 'locks' ? ['sim', 'slow'] : 'sim',
+    suite: name != 'accounts' ? ['sim', 'slow'] : 'sim',
     env: cpu_limit['300s'],
     timeout: blocked_timeout,
   )

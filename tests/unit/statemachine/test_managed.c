@@ -1037,7 +1037,7 @@ TEST_LOOP(a_write_into_a_pair_ends_the_process_before_the_snapshot_is_complete, 
     close(line_pipe[0]);
 }
 
-TEST(convert_runs_only_for_another_version_and_has_no_events)
+TEST(convert_runs_only_for_another_version_and_its_events_precede_the_next_command) /* MS16 */
 {
     says("put a 1", 0, "");
     convert_script = "delete a, put b 2, emit e";
@@ -1045,8 +1045,39 @@ TEST(convert_runs_only_for_another_version_and_has_no_events)
     says("list", 0, "a=1 ");
     ck_assert_int_eq(restart(&scripted, "3"), 0);
     ck_assert_str_eq(events, "");
+    ck_assert_uint_ne(table.due_ns(machine.machine), LOCKSTEP_NEVER);
+
+    /* A second upgrade and a restart come before that command. */
+    convert_script = "emit f";
+    ck_assert_int_eq(restart(&scripted, "3"), 0);
+    ck_assert_int_eq(restart(&scripted, "2"), 0);
+    says("emit g", 0, "");
+    ck_assert_str_eq(events, "e= f= g= ");
+    ck_assert_uint_eq(table.due_ns(machine.machine), LOCKSTEP_NEVER);
+
+    ck_assert_int_eq(restart(&scripted, "2"), 0);
     says("list", 0, "b=2 from=3 ");
     ck_assert_str_eq(events, "");
+}
+
+static int check_forever(struct lockstep_state *state, struct lockstep_check *check)
+{
+    check->cursor = lockstep_format(state, "same");
+    return 0;
+}
+
+TEST(a_check_whose_cursor_does_not_advance_is_rejected)
+{
+    static struct runtime_check check;
+    static struct lockstep_managed definition;
+    definition = scripted;
+    definition.check = check_forever;
+    ck_assert_int_eq(restart(&definition, "2"), 0);
+
+    ck_assert_int_eq(managed_runtime.check_rows(machine.machine, &check), 0);
+    ck_assert(!check.is_complete);
+    ck_assert_int_eq(managed_runtime.check_rows(machine.machine, &check), LOCKSTEP_EINVAL);
+    ck_assert_str_eq(check.text, "check() must advance its cursor, or clear it at the end");
 }
 
 TEST(convert_refuses_an_upgrade_with_its_reason)

@@ -83,6 +83,68 @@ TEST(old_version_answers_local_queries_while_commands_wait_for_its_successor) /*
     expect_healthy(CLUSTER_V2);
 }
 
+TEST(pause_above_the_limit_needs_confirmation) /* U15 */
+{
+    begin_with((struct cluster_options){.convert_ns = 2500 * CLUSTER_MS});
+    struct node_machine_request request = request_for(leader, NODE_MACHINE_UPGRADE, CLUSTER_V2);
+    request.pause_ms_max = 2000;
+    expect_refusal(operate(leader, request), "pauses all commands for about 2.5 s");
+    ck_assert(result.needs_confirmation);
+    ck_assert_uint_eq(result.pause_ms, 2500);
+    expect_healthy(CLUSTER_V1);
+
+    request.ticket++;
+    request.pause_ms_max = 0;
+    expect_done(operate(leader, request));
+    expect_words(result.text, "pauses commands for about 2.5 s");
+    expect_healthy(CLUSTER_V2);
+}
+
+TEST(check_of_rows_shows_progress_and_is_neither_a_pause_nor_a_hang) /* DK17 */
+{
+    begin_with((struct cluster_options){.memtable_bytes = 1 << 20, .rows = 450});
+    struct node_machine_request request = request_for(leader, NODE_MACHINE_UPGRADE, CLUSTER_V2);
+    request.pause_ms_max = 2000;
+
+    for (unsigned i = 0; i < 4; i++) {
+        ck_assert_int_eq(operate(leader, request), LOCKSTEP_ETIMEDOUT);
+        expect_words(result.text, " of 450 rows");
+        ck_assert_int_eq(outcome_of(propose_to(0)).state, PROPOSAL_APPLIED);
+    }
+
+    expect_done(operate(leader, request));
+    expect_words(result.text, "\nwarning: row 450 is odd");
+    expect_healthy(CLUSTER_V2);
+}
+
+TEST(bad_row_rejects_the_upgrade_unless_a_forced_request_joins_it) /* DK17 */
+{
+    begin_with((struct cluster_options){.memtable_bytes = 1 << 20, .rows = 50, .bad_row = 30});
+    expect_refusal(upgrade(CLUSTER_V2), "row 30 is odd");
+    expect_healthy(CLUSTER_V1);
+
+    struct node_machine_request request = upgrade_ask(CLUSTER_V2);
+    cluster_run(cluster, SECOND);
+    request.is_forced = true;
+    expect_done(operate(leader, request));
+    expect_healthy(CLUSTER_V2);
+}
+
+TEST(faulty_command_is_skipped_during_a_long_check_of_rows) /* U6 */
+{
+    begin_with((struct cluster_options){.memtable_bytes = 1 << 20, .rows = 100000});
+    struct node_machine_request request = upgrade_ask(CLUSTER_V2);
+    cluster_run(cluster, 3 * SECOND);
+
+    fault_everywhere((struct cluster_fault){.call = CALL_APPLY});
+    (void)propose_to(CLUSTER_FAULTY);
+    run_until(record_at(leader).skipped_count == 1, 10 * SECOND);
+
+    request.is_forced = true;
+    expect_done(operate(leader, request));
+    expect_healthy(CLUSTER_V2);
+}
+
 TEST(dry_run_that_fails_on_one_member_changes_nothing) /* U6 */
 {
     static const struct {

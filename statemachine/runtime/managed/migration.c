@@ -1,0 +1,79 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* migration.c - passes the events of convert() on to watchers, and runs the author's check() in a dry run.
+ *
+ * An event belongs to a command, and convert() runs outside any command. So its events wait in system rows until the
+ * next one. As a part of the state, they reach the same position on every replica, even across a snapshot.
+ *
+ * Thread: the state machine thread. Rules: MS16 convert-is-watched; DK17 convert-on-read. */
+#include <endian.h>
+#include <stdio.h>
+#include <sys/param.h>
+
+#include "statemachine/runtime/managed/managed_internal.h"
+
+/* An event may be longer than a row, so the call's buffer is split without regard to the events in it. */
+enum { EVENTS_CHUNK_BYTES = 64 << 10 };
+
+void managed_events_defer(struct managed *managed)
+{
+    const struct buffer *events = &managed->call.events;
+    uint64_t number = managed_rows_count(managed, MANAGED_ROW_EVENTS); /* an upgrade may directly follow another */
+
+    for (size_t at = 0; at < buffer_count(events); at += EVENTS_CHUNK_BYTES) {
+        const uint64_t key = htobe64(number++);
+        const size_t bytes = MIN(buffer_count(events) - at, EVENTS_CHUNK_BYTES);
+        managed_rows_write(&managed->background, MANAGED_ROW_EVENTS, word_of_bytes(&key, sizeof key), word_of(""),
+                           word_of_bytes(buffer_bytes(events) + at, bytes), NEVER);
+    }
+}
+
+void managed_events_release(struct managed *managed)
+{
+    struct managed_call *call = &managed->call;
+    char key_buffer[MANAGED_ROW_KEY_BYTES_MAX];
+    struct word key = word_of("");
+
+    (void)managed_call_begin(call, NULL, true);
+    while (managed_rows_next(managed, MANAGED_ROW_EVENTS, key_buffer, &key)) {
+        struct system_row row;
+        if (managed_rows_find(&managed->background, MANAGED_ROW_EVENTS, key, &row))
+            managed_call_add_events(call, row.record);
+        managed_rows_remove(&managed->background, MANAGED_ROW_EVENTS, key);
+    }
+
+    (void)managed_call_end(call, 0, managed->events);
+    managed->has_deferred_events = false;
+}
+
+int managed_check_rows(void *machine, struct runtime_check *ret)
+{
+    struct managed *managed = machine;
+    struct managed_call *call = &managed->call;
+    ret->is_complete = managed->definition->check == NULL;
+    if (ret->is_complete) return 0;
+
+    struct lockstep_check check = {
+        .size = sizeof check, .cursor = {ret->cursor, ret->cursor_bytes}, .done = ret->done, .total = ret->total};
+    const int returned = managed->definition->check(managed_call_begin(call, NULL, false), &check);
+
+    /* The cursor is only valid until the call ends. One that does not move would keep the dry run busy forever. */
+    const struct lockstep_bytes cursor = returned == 0 ? check.cursor : lockstep_text("");
+    if (cursor.count > sizeof ret->cursor)
+        managed_call_refuse(call, LOCKSTEP_BAD_SIZE, "the cursor of check() has more than %zu bytes",
+                            sizeof ret->cursor);
+    else if (cursor.count > 0 && cursor.count == ret->cursor_bytes && memcmp(cursor.at, ret->cursor, cursor.count) == 0)
+        managed_call_refuse(call, LOCKSTEP_FAULTED, "check() must advance its cursor, or clear it at the end");
+    else if (cursor.count > 0)
+        memmove(ret->cursor, cursor.at, cursor.count);
+
+    const int result = managed_call_end(call, returned, NULL);
+    if (call->reply_bytes > 0 || result != 0)
+        snprintf(ret->text, sizeof ret->text, "%.*s", (int)call->reply_bytes, call->reply);
+    if (result != 0) return result < 0 ? result : LOCKSTEP_EINVAL;
+
+    ret->cursor_bytes = cursor.count;
+    ret->is_complete = cursor.count == 0;
+    ret->done = check.done;
+    ret->total = check.total;
+    return 0;
+}
