@@ -228,6 +228,19 @@ static const char *call_server_job(struct lockstep_state *state, const char *que
     return call_server_ask("addJob", (struct fields){2, {lockstep_text(queue), request}}).at[0].at;
 }
 
+static void *call_server_scratch(struct lockstep_state *state, size_t bytes)
+{
+    (void)state;
+    return call_server_allocate(bytes);
+}
+
+/* A test has no quota. */
+static struct lockstep_usage call_server_usage(struct lockstep_state *state)
+{
+    (void)state;
+    return (struct lockstep_usage){0, UINT64_MAX};
+}
+
 static void call_server_log(void *context, const char *line)
 {
     (void)context;
@@ -249,6 +262,8 @@ static const struct lockstep_state_calls state_calls = {
     .reply = call_server_reply,
     .reject = call_server_reply,
     .emit = call_server_emit,
+    .scratch = call_server_scratch,
+    .usage = call_server_usage,
     .timer_set = call_server_timer_set,
     .timer_get = call_server_timer_get,
     .timer_cancel = call_server_timer_cancel,
@@ -262,6 +277,14 @@ static const struct lockstep_host host = {
 
 /* --- calls --- */
 
+static int call_server_check_rows(const struct lockstep_managed *machine, struct lockstep_state *state)
+{
+    struct lockstep_check check = {.size = sizeof check};
+    int code = machine->check(state, &check);
+    while (code == 0 && check.cursor.count > 0) code = machine->check(state, &check);
+    return code;
+}
+
 static int call_server_dispatch(const struct lockstep_managed *machine, struct lockstep_state *state, const char *kind,
                                 const struct lockstep_bytes *texts)
 {
@@ -270,6 +293,7 @@ static int call_server_dispatch(const struct lockstep_managed *machine, struct l
     if (strcmp(kind, "timer") == 0) return machine->on_timer(state, texts[0], texts[1]);
     if (strcmp(kind, "init") == 0) return machine->init(state);
     if (strcmp(kind, "convert") == 0) return machine->convert(state, texts[0].at);
+    if (strcmp(kind, "check") == 0) return call_server_check_rows(machine, state);
     if (strcmp(kind, "invariant") == 0) return machine->invariant != NULL ? machine->invariant(state) : 0;
 
     const struct lockstep_job job = {.size = sizeof job, .id = texts[0].at, .queue = texts[1].at, .request = texts[2]};

@@ -51,6 +51,8 @@ int gettimeofday(struct timeval *restrict time, void *restrict zone)
 {
     const uint64_t us = now_ns / 1000;
     (void)zone;
+
+    engine_volatile_reads++;
     *time = (struct timeval){(time_t)(us / 1000000), (suseconds_t)(us % 1000000)};
     return 0;
 }

@@ -16,7 +16,8 @@
 
 #include "sdk/typescript/script.h"
 
-#define BUNDLE "bundle"
+#define BUNDLE   "bundle"
+#define BACKFILL ".backfill" /* as in lockstep-machine/backfill.ts */
 
 enum {
     STEPS_OF_THE_START = 10 * STEPS_OF_A_CALL,
@@ -31,6 +32,7 @@ enum {
 
 struct lockstep_state *engine_state;
 struct lockstep_page *engine_page;
+uint32_t engine_volatile_reads;
 
 static struct {
     const struct script *script;
@@ -44,9 +46,10 @@ static struct {
 /* The state of the current call. */
 static struct {
     bool visits_map, has_rejected_promise;
-    int frame_count;  /* in the fault */
-    jmp_buf stop;     /* engine_stop() jumps here */
-    char fault[2048]; /* why the call has failed; "" = it has not */
+    struct lockstep_check *check; /* NULL, except in a check of the rows */
+    int frame_count;              /* in the fault */
+    jmp_buf stop;                 /* engine_stop() jumps here */
+    char fault[2048];             /* why the call has failed; "" = it has not */
 } run;
 
 /* --- faults --- */
@@ -85,7 +88,7 @@ static void fault_append_frame(const char *name, uint32_t line, uint32_t column)
     if (source == NULL || run.frame_count == FRAMES_MAX) return;
 
     /* The reason of a failed upgrade or invariant must be a single line. */
-    fault_append(run.visits_map ? " at " : "\n    at ");
+    fault_append(run.visits_map || run.check != NULL ? " at " : "\n    at ");
     if (name[0] == '<')
         fault_append("%s:%u", source, place->source_line);
     else
@@ -154,6 +157,7 @@ static void engine_on_rejection(JSContext *js, JSValueConst promise, JSValueCons
 static void engine_begin(struct lockstep_state *state, uint64_t steps_max, bool visits_map)
 {
     engine_state = state;
+    engine_volatile_reads = 0;
     engine_steps = (int64_t)steps_max;
     run.visits_map = visits_map;
     run.has_rejected_promise = false;
@@ -259,6 +263,33 @@ static int engine_convert(struct lockstep_state *state, const char *from_version
     return engine_call(state, &(struct call){"convert", .visits_map = true, .texts = {lockstep_text(from_version)}});
 }
 
+void engine_continue_check(struct lockstep_bytes cursor, uint64_t done, uint64_t total)
+{
+    void *copy = run.check != NULL ? lockstep_scratch(engine_state, cursor.count) : NULL;
+    if (copy == NULL) return;
+
+    run.check->cursor = (struct lockstep_bytes){memcpy(copy, cursor.at, cursor.count), cursor.count};
+    run.check->done = done;
+    run.check->total = total;
+}
+
+static int engine_check(struct lockstep_state *state, struct lockstep_check *check)
+{
+    const struct call call = {"check", .texts = {check->cursor}};
+    check->cursor = lockstep_text("");
+
+    run.check = check;
+    const int code = engine_call(state, &call);
+    run.check = NULL;
+    return code;
+}
+
+static void engine_report(struct lockstep_state *state)
+{
+    const struct lockstep_range backfills = {.prefix = lockstep_text(BACKFILL)};
+    if (lockstep_count(state, &backfills) > 0) (void)engine_call(state, &(struct call){.kind = "report"});
+}
+
 static int engine_invariant(struct lockstep_state *state)
 {
     return engine_call(state, &(struct call){"invariant", .visits_map = true});
@@ -286,7 +317,7 @@ static bool engine_handles(enum lockstep_work work, struct lockstep_bytes name)
 
     char item[64];
     snprintf(item, sizeof item, "(%s %.*s)", kinds[work], export_bytes, text);
-    return strstr(engine.work, item) != NULL;
+    return strstr(engine.work, item) != NULL || strcmp(item, "(timer " BACKFILL ")") == 0;
 }
 
 /* --- the start --- */
@@ -375,8 +406,10 @@ static void engine_run_top_level(const uint8_t *bytecode, size_t bytes)
         .init = engine_init,
         .convert = engine_convert,
         .invariant = JS_ToBool(js, JS_GetPropertyStr(js, served, "hasInvariant")) ? engine_invariant : NULL,
+        .report = engine_report,
         .handles = engine_handles,
         .tables = engine_tables,
+        .check = engine_check,
     };
 
     /* Collect garbage before saving, so that calls do not start with any. */

@@ -230,6 +230,58 @@ static JSValue host_add_row(JSContext *js, JSValueConst self, int count, JSValue
     return JS_NewBool(js, !engine_page->has_more);
 }
 
+static JSValue host_volatile_reads(JSContext *js, JSValueConst self, int count, JSValueConst *arguments)
+{
+    (void)self, (void)count, (void)arguments;
+    return JS_NewUint32(js, engine_volatile_reads);
+}
+
+static JSValue host_quota_left(JSContext *js, JSValueConst self, int count, JSValueConst *arguments)
+{
+    (void)self, (void)count, (void)arguments;
+    if (engine_state == NULL) return JS_ThrowTypeError(js, "only a handler can use the state");
+
+    const struct lockstep_usage usage = lockstep_usage(engine_state);
+    return JS_NewFloat64(js, (double)usage.quota_bytes - (double)usage.bytes);
+}
+
+/* The first three arguments of the next two functions. Only short calls use them, so the text is never freed. */
+struct host_progress {
+    struct lockstep_bytes text;
+    uint64_t done, total;
+};
+
+static bool host_read_progress(JSContext *js, JSValueConst *arguments, struct host_progress *ret)
+{
+    ret->text.at = JS_ToCStringLen(js, &ret->text.count, arguments[0]);
+    if (ret->text.at == NULL) return false;
+
+    engine_charge(STEPS_OF_THE_MAP + ret->text.count);
+    return JS_ToIndex(js, &ret->done, arguments[1]) == 0 && JS_ToIndex(js, &ret->total, arguments[2]) == 0;
+}
+
+static JSValue host_continue_check(JSContext *js, JSValueConst self, int count, JSValueConst *arguments)
+{
+    struct host_progress progress;
+    (void)self, (void)count;
+    if (!host_read_progress(js, arguments, &progress)) return JS_EXCEPTION;
+
+    engine_continue_check(progress.text, progress.done, progress.total);
+    return JS_UNDEFINED;
+}
+
+static JSValue host_report_backfill(JSContext *js, JSValueConst self, int count, JSValueConst *arguments)
+{
+    struct host_progress progress;
+    (void)self, (void)count;
+    if (engine_state == NULL) return JS_ThrowTypeError(js, "only a handler can use the state");
+    if (!host_read_progress(js, arguments, &progress)) return JS_EXCEPTION;
+
+    lockstep_report_backfill(engine_state, progress.text.at, progress.done, progress.total,
+                             JS_ToBool(js, arguments[3]));
+    return JS_UNDEFINED;
+}
+
 /* --- for globals.js --- */
 
 /* End the call with a fault that no script can catch. Does nothing while the modules' top level runs. */
@@ -338,6 +390,10 @@ JSValue host_new_object(JSContext *js)
         {"stepsLeft", host_steps_left, 0},
         {"addTable", host_add_table, 2},
         {"addRow", host_add_row, 2},
+        {"volatileReads", host_volatile_reads, 0},
+        {"quotaLeft", host_quota_left, 0},
+        {"continueCheck", host_continue_check, 3},
+        {"reportBackfill", host_report_backfill, 4},
         {"stop", host_stop, 1},
         {"log", host_log, 1},
         {"random", host_random, 0},

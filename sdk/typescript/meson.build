@@ -3,13 +3,16 @@
 typescript_package = []
 foreach name : [
   'package.json',
+  'backfill.ts',
   'browse.ts',
+  'check.ts',
   'host.ts',
   'index.ts',
   'json.ts',
   'keys.ts',
   'plugin.ts',
   'register.mjs',
+  'schema.ts',
   'serve.ts',
   'table.ts',
   'testing.ts',

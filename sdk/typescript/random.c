@@ -88,6 +88,8 @@ void random_begin(struct lockstep_bytes subject)
 
 uint32_t random_next(void)
 {
+    engine_volatile_reads++;
+
     /* The key is derived lazily, because most calls use no random numbers. */
     if (generator.words_taken == 0) random_make_key();
     if (generator.words_taken % OUTPUT_WORDS == 0) chacha_run((const uint64_t[]){generator.words_taken, 0});

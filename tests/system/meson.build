@@ -107,6 +107,7 @@ system_tests = {
   'members': ['members', 'GrowAndShrink', 'Replace', 'KillInTheMiddle', 'Refusals'],
   'members_move': ['members', 'Move'],
   'metrics': ['metrics'],
+  'migrations': ['migrations', 'TypeScript', 'Native'],
   'node_package': ['node_package'],
   'offline': ['offline'],
   'page': ['page'],

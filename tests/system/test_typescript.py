@@ -123,6 +123,7 @@ class Builds(Project):
                 "import pg from 'pg';\nexport const connect = command(() => pg);",
                 r"node_modules/pg\S+ imports Node's module",
             ),
+            (f"{COMMAND}export const rows = table();\nrows.migrate((row) => row);", "a migration has no number"),
             (f"{COMMAND}await 1;", "Top-level await"),
             (
                 f"{COMMAND}export const rows = table();\nrows.get(1);",
@@ -153,6 +154,10 @@ class Library(Project):
         self.succeed(
             "node", "--import", "tsx", "--test", "library.test.ts", LOCKSTEP_SEED=str(settings.SEED), TZ="Asia/Tokyo"
         )
+
+    def test_backfills_agree_with_a_model(self):
+        rounds = str(settings.by_length(5, 15, 500))
+        self.succeed("node", "--import", "tsx", "migrations.test.ts", LOCKSTEP_SEED=str(settings.SEED), ROUNDS=rounds)
 
     def test_projects_ask_for_the_versions_that_are_tested(self):
         tested = json.loads(pathlib.Path(self.directory, "package.json").read_text())["dependencies"]
@@ -294,7 +299,7 @@ class InACluster(Project):
         )
         cluster = self.start(self.build("rows", first))
         self.lockstep("propose", "-", stdin="fill\n" * 5)
-        self.lockstep("machine", "upgrade", self.build("rows", second, "rows2.so"))
+        self.lockstep("machine", "upgrade", self.build("rows", second, "rows2.so"), "--confirm", cluster.name)
         self.assertEqual(self.lockstep("query", "count 1"), "2500\n")
         code, out = self.run_here(
             settings.PROGRAM, "machine", "upgrade", "rows.so", "--to", self.to, "--timeout", "120s"

@@ -43,13 +43,27 @@ export interface Native {
   /** lockstep_table() and lockstep_row() of lockstep/state.h. Only for a call of the kind 'tables'. */
   addTable(name: string, rowCount: number): boolean;
   addRow(id: string, json: string): boolean;
+  /** End the call with a fault that no script can catch. */
+  stop(why: string): void;
+  /** How often this call has read the clock or a random number. */
+  volatileReads(): number;
+  /** By how many bytes the state may still grow. */
+  quotaLeft(): number;
+  /** In a call of the kind 'check': ask for another call, which gets this cursor. */
+  continueCheck(cursor: string, done: number, total: number): void;
+  /** In a call of the kind 'report': see lockstep_report_backfill(). */
+  reportBackfill(name: string, done: number, total: number, isRunning: boolean): void;
 }
 
 const engine = (globalThis as any).lockstep;
 export const native: Native | undefined = engine?.encodeJson ? engine : undefined;
 
-/** The call that is running. */
-export const present: { host: Host | undefined; isReadOnly: boolean } = { host: undefined, isReadOnly: true };
+/** The call that is running. `isMigrating` is set during a blocking migration. */
+export const present: { host: Host | undefined; isReadOnly: boolean; isMigrating: boolean } = {
+  host: undefined,
+  isReadOnly: true,
+  isMigrating: false,
+};
 
 /** A part of the state. Its name is that of its export. */
 export abstract class Part {
@@ -72,6 +86,9 @@ export abstract class Part {
 
 /** lockstep's code for a malformed request. */
 export const MALFORMED = 1001;
+
+/** lockstep's code for a call that has failed through no fault of its client. */
+export const FAULTED = 1002;
 
 /** Ends a call, and undoes it. The client gets the code and the reason. */
 export class Refused extends Error {

@@ -3,7 +3,7 @@
 //
 // A state machine is a module. Its tables, timers, queues, commands and queries are named after their exports. It may
 // also export:
-//   migrations   { 2() {...}, 3() {...} }: each runs once, in the upgrade that brings it
+//   migrations   { 2: seats.migrate(...), 3() {...} }: each takes effect once, in the upgrade that brings it
 //   init()       runs once in a new cluster
 //   invariant()  throws if the state is wrong; only tests call it, after each command
 import { Part } from './host.js';
@@ -12,7 +12,7 @@ import { Table } from './table.js';
 import type { Id } from './table.js';
 
 export { refuse } from './host.js';
-export type { Id, Range, Table } from './table.js';
+export type { Id, Range, RowMigration, Table } from './table.js';
 
 /** A schema of any library that follows https://standardschema.dev, such as Zod or Valibot. */
 export interface Schema<Input = unknown, Output = Input> {
@@ -70,8 +70,11 @@ export const command = declare('command');
 /** Like a command, but it only reads, and is not written to the log. */
 export const query = declare('query');
 
-/** Rows by their `id`. A row holds JSON, `bigint`, `Date` and `Uint8Array`, at any depth. */
-export const table = <Row extends { id: Id }>() => new Table<Row>();
+/**
+ * Rows by their `id`. A row holds JSON, `bigint`, `Date` and `Uint8Array`, at any depth. With a schema, put() checks
+ * each row, and an upgrade checks the existing rows.
+ */
+export const table = <Row extends { id: Id }>(schema?: Schema<unknown, Row>) => new Table<Row>(schema);
 
 export class Timer<Key extends Id, Data> extends Part {
   readonly kind = 'timer';

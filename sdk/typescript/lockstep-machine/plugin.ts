@@ -7,11 +7,11 @@ import { closeSync, mkdtempSync, openSync, readSync, rmSync, writeFileSync } fro
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
+import { FAULTED } from './host.js';
 import type { Host } from './host.js';
 import type { Kind } from './serve.js';
 
 const LOCKSTEP = process.env['LOCKSTEP'] || 'lockstep';
-const FAULTED = 1002;
 const AFTER_ALL_KEYS = '\uffff';
 const ERRORS = [RangeError, ReferenceError, SyntaxError, TypeError, URIError];
 

@@ -1,17 +1,32 @@
 // SPDX-License-Identifier: Apache-2.0
 // Turns the calls of a managed state machine into calls of a module's exports. The host undoes a call that is rejected
 // or throws.
+import { BACKFILL } from './backfill.js';
 import { browse } from './browse.js';
+import { checkRows } from './check.js';
 import { MALFORMED, Part, Refused, present } from './host.js';
 import type { Host } from './host.js';
 import { checked } from './index.js';
 import type { Context, Method, Queue, Schema, Table, Timer } from './index.js';
 import { decode, encode } from './json.js';
+import { pathOf, runSchema } from './schema.js';
+import type { Issue } from './schema.js';
 import { Upgrade } from './upgrade.js';
 
 const ISSUES_MAX = 10;
 
-export type Kind = 'command' | 'query' | 'timer' | 'answer' | 'failure' | 'init' | 'convert' | 'invariant' | 'tables';
+export type Kind =
+  | 'command'
+  | 'query'
+  | 'timer'
+  | 'answer'
+  | 'failure'
+  | 'init'
+  | 'convert'
+  | 'check'
+  | 'report'
+  | 'invariant'
+  | 'tables';
 
 export interface Served {
   version: string;
@@ -20,18 +35,12 @@ export interface Served {
   call(kind: Kind, client: string, ...texts: string[]): [code: number, reply: string];
 }
 
-interface Issue {
-  message: string;
-  path?: readonly (PropertyKey | { key: PropertyKey })[];
-}
-
 /** The reason is JSON, so that a program can show each message beside its field. */
 function malformed(issues: readonly Issue[]): never {
-  const keysOf = ({ path = [] }: Issue) => Array.from(path, (step) => (typeof step === 'object' ? step.key : step));
   throw new Refused(
     MALFORMED,
     JSON.stringify({
-      issues: issues.slice(0, ISSUES_MAX).map((issue) => ({ path: keysOf(issue), message: issue.message })),
+      issues: issues.slice(0, ISSUES_MAX).map((issue) => ({ path: pathOf(issue), message: issue.message })),
     }),
   );
 }
@@ -70,8 +79,7 @@ function split(request: string): { name: string; argument: unknown } {
 function validate(schema: Schema | undefined, argument: unknown): unknown {
   if (!schema) return encode(argument ?? {}) === '{}' ? undefined : malformed([{ message: 'this takes no argument' }]);
 
-  const result = schema['~standard'].validate(argument) as { value: unknown; issues?: Issue[] };
-  if (result instanceof Promise) throw new TypeError('the schema is async, or a check in the schema has thrown');
+  const result = runSchema(schema, argument);
   return result.issues ? malformed(result.issues) : result.value;
 }
 
@@ -109,12 +117,14 @@ export function serve(exports: Record<string, any>, host: Host): Served {
   const { init, invariant, migrations = {} } = exports;
   if (methods.command.size === 0)
     throw new TypeError('the machine has no command; write: export const NAME = command(...)');
-  [init, invariant, ...Object.values(migrations)].filter(Boolean).forEach(checked);
+  [init, invariant].filter(Boolean).forEach(checked);
 
   nameParts(exports);
   for (const { schema } of [...methods.command.values(), ...methods.query.values()]) prepare(schema);
   for (const { handlers } of queues.values()) prepare(handlers.answer);
+
   const tables = [...all<Table<any>>('table').values()];
+  for (const { schema } of tables) prepare(schema);
   const upgrade = new Upgrade(tables, migrations);
 
   function unknownMethod(kind: string, name: string): never {
@@ -138,6 +148,8 @@ export function serve(exports: Record<string, any>, host: Host): Served {
   function fireTimer(fullName: string, data: string): void {
     const slash = fullName.indexOf('/');
     const name = fullName.slice(0, slash);
+    if (name === BACKFILL) return upgrade.continueBackfill(host, fullName.slice(slash + 1));
+
     const timer = timers.get(name) ?? lacks(`timer ${name}`);
     timer.handler(decode(fullName.slice(slash + 1)), decode(data));
   }
@@ -177,6 +189,10 @@ export function serve(exports: Record<string, any>, host: Host): Served {
         return upgrade.convert(host);
       case 'tables':
         return browse(tables, first, second, third, fourth === 'reverse');
+      case 'check':
+        return checkRows(host, tables, first);
+      case 'report':
+        return upgrade.report(host);
       case 'invariant':
         invariant?.();
         return;
@@ -196,6 +212,7 @@ export function serve(exports: Record<string, any>, host: Host): Served {
         throw error;
       } finally {
         present.host = undefined;
+        present.isMigrating = false;
       }
     },
   };

@@ -1,13 +1,17 @@
 // SPDX-License-Identifier: Apache-2.0
 // Tables on top of the ordered map. A row is stored as JSON under the key `TABLE ID`. An index entry has the key
-// `TABLE:FIELDS VALUES... ID`, and the row's key as its value.
+// `TABLE:FIELDS VALUES... ID`, and the row's key as its value. Entries always describe the row as it is stored, even
+// if it still needs a migration (backfill.ts).
 //
 // Every command runs this code in an interpreter, so index names are built once, and the hottest loops avoid iterators.
-import { Part, native, refuse } from './host.js';
+import { Backfill, Budget, decodeStored, pairsOf, withoutStamp } from './backfill.js';
+import { FAULTED, Part, Refused, native, present, refuse } from './host.js';
 import type { Host } from './host.js';
+import type { Schema } from './index.js';
 import { DEPTH_MAX, decode, encode, revive } from './json.js';
 import { keyOf } from './keys.js';
 import type { Ordered } from './keys.js';
+import { findMismatch } from './schema.js';
 
 export type Id = string | number | bigint;
 
@@ -42,6 +46,13 @@ const ROW_DEPTH_MAX = DEPTH_MAX / 2;
 // The share of a command's steps that encoding and decoding a row may take. An update decodes it three times.
 const ROW_STEP_SHARE_MAX = 1 / 3;
 
+// As in lockstep/state.h.
+const KEY_BYTES_MAX = 4096;
+const VALUE_BYTES_MAX = 2 ** 21;
+const PAIR_OVERHEAD_BYTES = 64;
+
+const SAMPLE_LENGTH_MAX = 120;
+
 const RANGE = new Set(['where', 'orderBy', 'from', 'to', 'reverse', 'after', 'limit']);
 const AFTER_ALL_NUMBERS = keyOf(Infinity);
 const indexOf = (fields: string[], isUnique: boolean): Index => ({
@@ -54,14 +65,41 @@ const BY_ID = { ...indexOf([], false), suffix: '' };
 
 type Fields = Record<string, unknown>;
 
-/** @internal The pairs whose keys begin with this name. */
-export function* pairsOf(host: Host, name: string): Generator<[key: string, value: string]> {
-  let pair = host.next(name, `${name}!`, '', false);
-  while (pair) {
-    yield pair;
-    pair = host.next(name, `${name}!`, pair[0], false);
+/** The result of Table.migrate(), for the export `migrations`. */
+export class RowMigration {
+  /** @internal Its key in `migrations`. */
+  number: number | undefined;
+  /** @internal */
+  readonly table: Table<any>;
+  /** @internal */
+  readonly convert: (row: any) => any;
+
+  constructor(table: Table<any>, convert: (row: any) => any) {
+    this.table = table;
+    this.convert = convert;
+  }
+
+  /** @internal A row may be converted many times before it is stored, and must come out the same each time. */
+  run(row: unknown): any {
+    const { host } = present;
+    const reads = native?.volatileReads();
+
+    present.host = undefined;
+    try {
+      const converted = this.convert(row);
+      if (native?.volatileReads() === reads) return converted;
+      throw new TypeError('a row migration cannot use the current time or random numbers');
+    } finally {
+      present.host = host;
+    }
   }
 }
+
+// A UTF-16 code unit takes at most 3 bytes, so most texts need not be encoded.
+const exceeds = (text: string, bytes: number) =>
+  3 * text.length > bytes && new TextEncoder().encode(text).length > bytes;
+
+const shorten = (text: string) => (text.length > SAMPLE_LENGTH_MAX ? `${text.slice(0, SAMPLE_LENGTH_MAX)}...` : text);
 
 function valuesOf(row: object, fields: string[], count = fields.length): string {
   let key = '';
@@ -74,7 +112,18 @@ export class Table<Row extends { id: Id }> extends Part {
   declare readonly '~types'?: { row: Row };
   /** @internal */
   readonly indexes: Index[] = [];
+  /** @internal */
+  readonly migrations: RowMigration[] = [];
+  /** @internal */
+  readonly schema: Schema | undefined;
   readonly isWatchable: boolean = false;
+
+  constructor(schema?: Schema) {
+    super();
+    if (schema && !schema['~standard'])
+      throw new TypeError('the argument of table() must be a Standard Schema, such as z.object({ ... })');
+    this.schema = schema;
+  }
 
   /**
    * Publish every change, with the whole row, to all clients that may query. Without this, the table is private:
@@ -84,7 +133,7 @@ export class Table<Row extends { id: Id }> extends Part {
     return Object.assign(this, { isWatchable: true as const });
   }
 
-  /** Declare an index. An upgrade builds new indexes, and drops those that are gone. */
+  /** Declare an index. After an upgrade, a new index of a large table is unreadable until its backfill ends. */
   index(...fields: [Field<Row>, ...Field<Row>[]]): this {
     return this.#declare(indexOf(fields, false));
   }
@@ -97,24 +146,34 @@ export class Table<Row extends { id: Id }> extends Part {
     return this.#declare(indexOf(fields, true));
   }
 
+  /**
+   * Declare a migration that does not pause commands: `export const migrations = { 2: seats.migrate(...) }`. Rows are
+   * converted when they are read, and rewritten in the background. The function must depend only on the row, and must
+   * keep the id and the fields of existing indexes.
+   */
+  migrate<Old = Row>(convert: (row: Old) => Row): RowMigration {
+    if (present.host)
+      throw new TypeError(
+        `migrate() cannot be called in a function; write migrations = { 2: ${this.name}.migrate(...) }`,
+      );
+
+    const migration = new RowMigration(this, convert);
+    this.migrations.push(migration);
+    return migration;
+  }
+
   /** A copy of the row. A change of that copy counts only after put(). */
   get(id: Row['id']): Row | undefined {
-    return decode(this.reader.get(this.name + keyOf(id)) ?? '');
+    const key = this.name + keyOf(id);
+    const text = this.reader.get(key);
+    return text === undefined ? undefined : this.#read(this.#migrating(), key, text);
   }
 
   /** Insert the row, or replace the row with its id. Returns the row. */
   put(row: Row): Row {
-    // Read the row back. The keys must be those that delete() will compute, whatever the row's getters do. And a
-    // migration, which has more steps, must not write a row that no command can read.
-    const stepsBefore = native?.stepsLeft() ?? 0;
-    const text = encode(row, ROW_DEPTH_MAX);
-    const stored: Row | undefined = decode(text);
-    if (native && stepsBefore - native.stepsLeft() > ROW_STEP_SHARE_MAX)
-      throw new RangeError(`this row of ${this.name} would take too many steps to read; split it into several rows`);
-
-    const id = stored?.id;
-    if (typeof id !== 'string' && typeof id !== 'number' && typeof id !== 'bigint')
-      throw new TypeError(`a row of ${this.name} needs an id, which is a string, a number or a bigint`);
+    const { stored, text } = this.#encode(row);
+    const { id } = stored;
+    if (this.schema) this.#checkSchema(stored);
 
     this.#change(id, stored, text);
     return row;
@@ -136,7 +195,7 @@ export class Table<Row extends { id: Id }> extends Part {
 
     // The application may have chosen higher ids itself.
     const highest = host.next(this.name + keyOf(id), this.name + AFTER_ALL_NUMBERS, '', true);
-    if (highest) id = Math.floor(decode(highest[1]).id) + 1;
+    if (highest) id = Math.floor(decodeStored(highest[1]).id) + 1;
     if (!Number.isSafeInteger(id)) throw new RangeError(`${this.name} has no id left`);
 
     host.put(key, String(id));
@@ -144,7 +203,7 @@ export class Table<Row extends { id: Id }> extends Part {
   }
 
   list<Order extends Field<Row> | 'id' = 'id'>(range: Range<Row, Order> = {}): Row[] {
-    if (!native) return [...this.scan(range)];
+    if (!native || this.#migrating()) return [...this.scan(range)];
 
     void this.reader; // throws outside a handler
     const { from, to, after, isIndex } = this.#plan(range);
@@ -159,13 +218,18 @@ export class Table<Row extends { id: Id }> extends Part {
     const host = this.reader;
     const { from, to, after, isIndex } = this.#plan(range);
 
+    let backfill = this.#migrating();
     let cursor = after;
     for (let left = range.limit ?? Infinity; left > 0; left--) {
       const pair = host.next(from, to, cursor, range.reverse ?? false);
       if (!pair) return;
 
       cursor = pair[0];
-      yield decode(isIndex ? host.get(pair[1])! : pair[1]);
+      const key = isIndex ? pair[1] : pair[0];
+      yield this.#read(backfill, key, isIndex ? host.get(key)! : pair[1]);
+
+      // In a blocking migration, the loop's body can complete the backfill.
+      if (backfill && present.isMigrating) backfill = this.#migrating();
     }
   }
 
@@ -181,16 +245,142 @@ export class Table<Row extends { id: Id }> extends Part {
     return this.name + index.suffix;
   }
 
-  /** @internal Give every row its entry. checkUnique() must follow. */
-  build(index: Index): void {
-    for (const [key, text] of pairsOf(this.writer, this.name))
-      this.writer.put(this.#entryOf(index, decode(text), key), key);
+  /** @internal Convert a row, and add it to the new indexes. */
+  backfillRow(backfill: Backfill, key: string, storedText: string): void {
+    const host = this.writer;
+    const { row, text } = this.#convert(backfill, key, storedText);
+
+    if (text !== storedText) host.put(key, text);
+    if (this.isWatchable && text !== withoutStamp(storedText)) this.#publish(host, row.id, text);
+    for (const entry of this.#newEntriesOf(backfill, row, key)) host.put(entry, key);
+
+    for (const index of this.indexes)
+      if (index.isUnique && backfill.unverified.includes(this.nameOf(index))) this.#verifyUnique(index, row);
   }
 
-  /** @internal */
-  checkUnique(index: Index): void {
-    if (!index.isUnique) return;
-    for (const row of this.scan()) this.#checkUnique(index, row, 1);
+  /** @internal Throw if this version cannot use a stored row. Returns about how many bytes backfillRow() would add. */
+  checkRow(backfill: Backfill | undefined, key: string, storedText: string): number {
+    const { row, text, isChecked } = this.#convert(backfill, key, storedText);
+    const mismatch = this.schema && !isChecked && findMismatch(this.schema, row);
+    if (mismatch)
+      refuse(`a row of ${this.name} does not match its schema, so add a migration. ${mismatch}, in ${shorten(text)}`);
+
+    let bytes = text.length - storedText.length;
+    for (const entry of backfill ? this.#newEntriesOf(backfill, row, key) : [])
+      bytes += entry.length + key.length + PAIR_OVERHEAD_BYTES;
+    return bytes;
+  }
+
+  // Read the row back. The keys must be those that delete() will compute, whatever the row's getters do. And a
+  // migration, which has more steps, must not write a row that no command can read.
+  #encode(row: Row): { stored: Row; text: string } {
+    const stepsBefore = native?.stepsLeft() ?? 0;
+    const text = encode(row, ROW_DEPTH_MAX);
+    const stored = decode(text);
+    if (native && stepsBefore - native.stepsLeft() > ROW_STEP_SHARE_MAX)
+      throw new RangeError(`this row of ${this.name} would take too many steps to read; split it into several rows`);
+
+    const id = stored?.id;
+    if (typeof id !== 'string' && typeof id !== 'number' && typeof id !== 'bigint')
+      throw new TypeError(`a row of ${this.name} needs an id, which is a string, a number or a bigint`);
+    return { stored, text };
+  }
+
+  // The schema describes the rows after the last migration, so it does not apply within a blocking one.
+  #checkSchema(row: Row): void {
+    const mismatch = this.schema && !present.isMigrating && findMismatch(this.schema, row);
+    if (mismatch) throw new TypeError(`the row does not match the schema of ${this.name}. ${mismatch}`);
+  }
+
+  /** The backfill, if some rows may still need a migration. */
+  #migrating(): Backfill | undefined {
+    const backfill = this.migrations.length > 0 ? Backfill.load(this.reader, this.name) : undefined;
+    return backfill?.migrations.length ? backfill : undefined;
+  }
+
+  #read(backfill: Backfill | undefined, key: string, text: string): Row {
+    return backfill ? this.#convert(backfill, key, text).row : decode(text);
+  }
+
+  /** Apply the migrations that a stored row still needs. If there are any, this also checks the schema. */
+  #convert(
+    backfill: Backfill | undefined,
+    key: string,
+    storedText: string,
+  ): { row: Row; text: string; isChecked: boolean } {
+    const numbers = backfill?.migrationsOf(key, storedText) ?? [];
+    let text = withoutStamp(storedText);
+    let row: Row = decode(text);
+    if (!backfill || numbers.length === 0) return { row, text, isChecked: false };
+
+    const { id } = row;
+    const fixed = this.#fixedFields(backfill);
+    const before = fixed.map((field) => keyOf((row as Fields)[field], field));
+    try {
+      // Each migration gets the row as it would have been stored, however far the backfill was at the next upgrade.
+      for (const number of numbers) {
+        const migration = this.migrations.find((other) => other.number === number)!;
+        ({ stored: row, text } = this.#encode(migration.run(row)));
+      }
+
+      const changed = fixed.find((field, at) => keyOf((row as Fields)[field], field) !== before[at]);
+      if (changed !== undefined)
+        throw new TypeError(`a row migration cannot change the id or an indexed field, but changes ${changed}`);
+      if (exceeds(text, VALUE_BYTES_MAX)) throw new RangeError('the new row is larger than 2 MiB');
+      this.#checkSchema(row);
+    } catch (error) {
+      throw this.#blame(id, 'migrated', error);
+    }
+    return { row, text, isChecked: true };
+  }
+
+  /** The fields by which calls can already find a row (DK19). */
+  #fixedFields(backfill: Backfill): string[] {
+    const fields = ['id'];
+    for (const index of this.indexes) if (!backfill.building.includes(this.nameOf(index))) fields.push(...index.fields);
+    return fields;
+  }
+
+  #newEntriesOf(backfill: Backfill, row: Row, key: string): string[] {
+    try {
+      const indexes = this.indexes.filter((index) => backfill.building.includes(this.nameOf(index)));
+      const entries = indexes.map((index) => this.#entryOf(index, row, key));
+      if (entries.some((entry) => exceeds(entry, KEY_BYTES_MAX)))
+        throw new RangeError(`an index entry would have more than ${KEY_BYTES_MAX} bytes`);
+      return entries;
+    } catch (error) {
+      throw this.#blame(row.id, 'indexed', error);
+    }
+  }
+
+  /** An error that names the row, with the stack of its cause. */
+  #blame(id: Id, verb: string, cause: unknown): Error {
+    const why = cause instanceof Error ? cause.message : String(cause);
+    const error = new Error(`row ${shorten(encode(id))} of ${this.name} cannot be ${verb}: ${why}`, { cause });
+    if (native && cause instanceof Error && cause.stack) error.stack = cause.stack;
+    return error;
+  }
+
+  // An incomplete index would give a wrong answer (DK19). A blocking migration cannot wait, so it completes the index.
+  // It may be about to remove duplicates, so those are looked for afterwards.
+  #requireComplete(index: string): void {
+    const backfill = Backfill.load(this.reader, this.name);
+    if (!backfill?.building.includes(index)) return;
+    if (!present.isMigrating)
+      throw new Refused(FAULTED, `the index ${index} is still being built; 'lockstep status' shows the progress`);
+
+    const { unverified } = backfill;
+    backfill.unverified = [];
+    try {
+      backfill.step(new Budget(Infinity, Infinity), (key, text) => this.backfillRow(backfill, key, text));
+    } catch (error) {
+      // If the migration caught this error, the rows so far would be converted again.
+      native?.stop(String(error));
+      throw error;
+    }
+
+    for (const name of unverified) backfill.setUnique(name, true);
+    backfill.save();
   }
 
   // A space ends the name of an index in a key, and a comma separates its fields. Both can occur in a field's name.
@@ -213,15 +403,46 @@ export class Table<Row extends { id: Id }> extends Part {
     return this.nameOf(index) + valuesOf(row, index.fields) + key.slice(this.name.length);
   }
 
-  /** `allowed` is 1 if the row's own entry is already in the index, and otherwise 0. */
-  #checkUnique(index: Index, row: Row, allowed: number): void {
-    const start = this.nameOf(index) + valuesOf(row, index.fields);
-    const values = index.fields.map((field) => (row as Fields)[field]);
-    if (this.reader.count(start, `${start}!`, '', false) <= allowed) return;
-    if (values.some((value) => value === undefined || value === null)) return;
+  // A row may be older than an index, and unfit for it. It then has no entry, and must remain writable.
+  #oldEntryOf(index: Index, row: Row, key: string): string | undefined {
+    try {
+      const entry = this.#entryOf(index, row, key);
+      return exceeds(entry, KEY_BYTES_MAX) ? undefined : entry;
+    } catch (error) {
+      if (error instanceof TypeError) return undefined;
+      throw error;
+    }
+  }
 
-    const texts = values.map((value) => encode(value));
-    refuse(`another row of ${this.name} has the same ${index.fields.join(' and ')}: ${texts.join(', ')}`);
+  /** Describes the row's values if more than `allowed` entries of a unique index have them. */
+  #findDuplicate(index: Index, row: Row, allowed: number): string | undefined {
+    const start = this.nameOf(index) + valuesOf(row, index.fields);
+    if (this.reader.count(start, `${start}!`, '', false) <= allowed) return undefined;
+
+    const values = index.fields.map((field) => (row as Fields)[field]);
+    if (values.some((value) => value === undefined || value === null)) return undefined;
+    return `the same ${index.fields.join(' and ')}: ${values.map((value) => encode(value)).join(', ')}`;
+  }
+
+  /** For a row that is not in the index yet. */
+  #checkUnique(index: Index, row: Row): void {
+    const duplicate = this.#findDuplicate(index, row, 0);
+    if (!duplicate) return;
+
+    // An obsolete entry proves nothing. The backfill will find a real duplicate.
+    const dropping = Backfill.load(this.reader, this.name)?.dropping ?? [];
+    if (!dropping.some((drop) => drop.index === this.nameOf(index)))
+      refuse(`another row of ${this.name} has ${duplicate}`);
+  }
+
+  /** For a row that is in the index. */
+  #verifyUnique(index: Index, row: Row): void {
+    const duplicate = this.#findDuplicate(index, row, 1);
+    if (!duplicate) return;
+
+    const [first, second] = pairsOf(this.reader, this.nameOf(index) + valuesOf(row, index.fields));
+    const ids = [first!, second!].map(([, key]) => shorten(encode(decodeStored(this.reader.get(key)).id)));
+    refuse(`the rows ${ids.join(' and ')} of ${this.name} have ${duplicate}`);
   }
 
   // All that can throw comes before the first change, because a handler may catch the error and continue.
@@ -229,12 +450,17 @@ export class Table<Row extends { id: Id }> extends Part {
     const host = this.writer;
     const key = this.name + keyOf(id);
 
-    if (this.indexes.length > 0) this.#changeEntries(host, key, decode(host.get(key) ?? ''), row);
-    if (row) host.put(key, text);
+    if (this.indexes.length > 0) this.#changeEntries(host, key, decodeStored(host.get(key)), row);
+    if (row) host.put(key, this.#migrating()?.stamp(key, text) ?? text);
     else if (!host.delete(key)) return false;
 
-    if (this.isWatchable) host.emit(`${this.name}/${id}`, `{"id":${encode(id)}${row ? `,"row":${text}` : ''}}`);
+    if (this.isWatchable) this.#publish(host, id, text);
     return true;
+  }
+
+  /** An empty text is a deletion. */
+  #publish(host: Host, id: Id, text: string): void {
+    host.emit(`${this.name}/${id}`, `{"id":${encode(id)}${text ? `,"row":${text}` : ''}}`);
   }
 
   #changeEntries(host: Host, key: string, old: Row | undefined, row: Row | undefined): void {
@@ -243,10 +469,10 @@ export class Table<Row extends { id: Id }> extends Part {
     const fresh = [];
     for (let at = 0; at < this.indexes.length; at++) {
       const index = this.indexes[at]!;
-      const before = old && this.#entryOf(index, old, key);
+      const before = old && this.#oldEntryOf(index, old, key);
       const after = row && this.#entryOf(index, row, key);
       if (before === after) continue;
-      if (row && index.isUnique) this.#checkUnique(index, row, 0);
+      if (row && index.isUnique) this.#checkUnique(index, row);
       if (before) stale.push(before);
       if (after) fresh.push(after);
     }
@@ -275,6 +501,8 @@ export class Table<Row extends { id: Id }> extends Part {
       if (!equal.every((field) => sortedBy.lastIndexOf(field, equal.length - 1) >= 0)) continue;
 
       const name = this.nameOf(index);
+      if (index !== BY_ID) this.#requireComplete(name);
+
       const start = name + valuesOf(where, sortedBy, equal.length);
       return {
         from: from === undefined ? start : start + keyOf(from),

@@ -4,6 +4,7 @@
 // The handlers run in the production engine (plugin.ts). For a debugger, they can run in Node.js itself. There, module
 // variables keep their values, calls have no limits, and methods such as localeCompare() work.
 import inspector from 'node:inspector';
+import { BACKFILL } from './backfill.js';
 import { Refused } from './host.js';
 import type { Host } from './host.js';
 import { decode, encode } from './json.js';
@@ -76,7 +77,8 @@ class Store<Value> {
   }
 }
 
-class State implements Host {
+/** @internal */
+export class State implements Host {
   readonly map = new Store<string>();
   readonly timers = new Store<Timer>();
   readonly jobs = new Store<Job>();
@@ -294,8 +296,8 @@ export class Simulation<Machine extends object> {
   }
 
   /**
-   * Continue with another version of the state machine, whose migrations run now. This version stays if they throw,
-   * or if pending timers or jobs would lose their handlers.
+   * Continue with another version of the state machine, whose migrations and backfills run now. This version stays if
+   * they throw, if a row does not match its schema, or if pending timers or jobs would lose their handlers.
    */
   upgrade<Next extends object>(next: Next): Simulation<Next> {
     const { exports } = this.#state;
@@ -331,15 +333,30 @@ export class Simulation<Machine extends object> {
     return asInANode(nowMs, random, () => this.#served.call(kind, client, ...texts));
   }
 
+  #runOrThrow(kind: Kind, client: string, texts: string[]): string {
+    const [code, reply] = this.#run(kind, client, texts);
+    if (code !== 0) throw new Refused(code, reply);
+    return reply;
+  }
+
+  /** Make the checks of a dry run, and complete the backfills. */
+  #finishUpgrade(): void {
+    const state = this.#state;
+    this.#runOrThrow('check', '', []);
+
+    for (const name of state.timers.keys.filter((key) => key.startsWith(BACKFILL)))
+      while (state.cancelTimer(name)) this.#runOrThrow('timer', '', [name]);
+    state.checkPendingWork();
+  }
+
   #call(kind: Kind, client: string, ...texts: string[]): string {
     const state = this.#state;
     if (kind !== 'query') this.#position++;
 
     state.undo = [];
     try {
-      const [code, reply] = this.#run(kind, client, texts);
-      if (code !== 0) throw new Refused(code, reply);
-      if (kind === 'convert') state.checkPendingWork();
+      const reply = this.#runOrThrow(kind, client, texts);
+      if (kind === 'convert') this.#finishUpgrade();
       if (kind === 'query') return reply;
 
       const [broken, why] = this.#run('invariant', client, []);

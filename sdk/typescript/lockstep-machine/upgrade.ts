@@ -1,12 +1,24 @@
 // SPDX-License-Identifier: Apache-2.0
 // The catalog says which migrations the state has had, and which indexes it has. An upgrade brings the state to the new
-// file's catalog.
-import { refuse } from './host.js';
+// file's catalog, and leaves the work on large tables to backfills.
+import { BACKFILL, Backfill, Budget, STEP_SHARE, countOf } from './backfill.js';
+import { native, present, refuse } from './host.js';
 import type { Host } from './host.js';
-import { pairsOf } from './table.js';
-import type { Index, Table } from './table.js';
+import { checked } from './index.js';
+import { RowMigration } from './table.js';
+import type { Table } from './table.js';
 
 const KEY = '.catalog';
+
+// This precedes the catalog while a backfill runs. The library of release 0.3 would trust incomplete indexes, but
+// cannot parse such a catalog, and so rejects the state.
+const UNFINISHED = 'backfilling ';
+
+// The backfills of small tables end within the upgrade, up to this many rows and this many times a command's steps.
+const IMMEDIATE_ROWS_MAX = 10_000;
+const IMMEDIATE_STEPS_MAX = 3;
+
+type Migration = RowMigration | (() => void);
 
 interface Catalog {
   version: number;
@@ -16,11 +28,11 @@ interface Catalog {
 
 export class Upgrade {
   #tables: Table<any>[];
-  #migrations: Record<string, () => void>;
+  #migrations: Record<string, Migration>;
   #catalog: Catalog;
   #text: string;
 
-  constructor(tables: Table<any>[], migrations: Record<string, () => void>) {
+  constructor(tables: Table<any>[], migrations: Record<string, Migration>) {
     const numbers = Object.keys(migrations);
     const version = numbers.length > 0 ? Number(numbers.at(-1)) : 1;
 
@@ -37,23 +49,30 @@ export class Upgrade {
     this.#migrations = migrations;
     this.#catalog = { version, tables: tables.map((table) => [table.name, indexesOf(table)]) };
     this.#text = JSON.stringify(this.#catalog);
+    this.#numberMigrations();
   }
 
-  /** lockstep converts the state only if this text changes, so the text has a hash of the catalog (FNV-1a). */
+  /**
+   * lockstep calls convert() only if this text changes. So the text has a hash (FNV-1a) of the catalog, and of the row
+   * migrations that a backfill may need.
+   */
   get version(): string {
-    const hash = [...this.#text].reduce((sum, letter) => Math.imul(sum ^ letter.charCodeAt(0), 0x01000193), 0x811c9dc5);
+    const numbers = this.#tables.map(({ migrations }) => migrations.map(({ number }) => number));
+    const hash = [...(this.#text + JSON.stringify(numbers))].reduce(
+      (sum, letter) => Math.imul(sum ^ letter.charCodeAt(0), 0x01000193),
+      0x811c9dc5,
+    );
     return `${this.#catalog.version}+${(hash >>> 0).toString(16).padStart(8, '0')}`;
   }
 
   begin(host: Host): void {
-    host.put(KEY, this.#text);
+    host.put(KEY, countOf(host, BACKFILL) > 0 ? UNFINISHED + this.#text : this.#text);
   }
 
-  /** Migrations can use the new indexes, and can remove the duplicates that a new unique index would reject. */
+  /** Blocking migrations can use the new indexes, and can remove the duplicates that a new unique index would reject. */
   convert(host: Host): void {
-    const text = host.get(KEY) ?? refuse('the state was not written by a machine in TypeScript');
-    if (text === this.#text) return;
-
+    const stored = host.get(KEY) ?? refuse('the state was not written by a machine in TypeScript');
+    const text = stored.startsWith(UNFINISHED) ? stored.slice(UNFINISHED.length) : stored;
     const old: Catalog = JSON.parse(text);
     const { version } = this.#catalog;
     if (old.version > version)
@@ -62,46 +81,117 @@ export class Upgrade {
           `To go back, undo it in a new migration ${old.version + 1}`,
       );
 
-    const added = this.#changeIndexes(host, old);
-    for (let number = old.version + 1; number <= version; number++) {
-      const migrate =
-        this.#migrations[number] ?? refuse(`the data needs migration ${number}, which this file no longer has`);
-      migrate();
-    }
+    this.#checkUnfinished(host);
+    if (text === this.#text) return;
 
-    for (const [table, index] of added) table.checkUnique(index);
+    this.#changeIndexes(host, old);
+    for (let number = old.version + 1; number <= version; number++) this.#migrate(host, number);
+
+    this.#startBackfills(host);
     this.#checkNames(host, old);
     this.begin(host);
   }
 
-  /** Drop obsolete indexes, and build and return those that are new or have changed their uniqueness. */
-  #changeIndexes(host: Host, old: Catalog): [Table<any>, Index][] {
-    const indexesOf = ({ tables }: Catalog) => new Map(tables.flatMap(([, indexes]) => Object.entries(indexes)));
-    const before = indexesOf(old);
-    const after = indexesOf(this.#catalog);
+  /** The handler of a backfill's timer. An old dead letter may arrive after the end. */
+  continueBackfill(host: Host, table: string): void {
+    const backfill = Backfill.load(host, table);
+    if (backfill) this.#step(backfill, new Budget());
+    if (countOf(host, BACKFILL) === 0) this.begin(host);
+  }
 
-    for (const name of before.keys()) {
-      if (after.has(name)) continue;
-      for (const [key] of pairsOf(host, name)) host.delete(key);
+  report(host: Host): void {
+    for (const { table, done, left, isRunning } of Backfill.all(host))
+      native?.reportBackfill(table, done, done + left, isRunning);
+  }
+
+  #numberMigrations(): void {
+    const declared = this.#tables.flatMap(({ migrations }) => migrations);
+    for (const migration of declared) migration.number = undefined;
+
+    for (const [number, migration] of Object.entries(this.#migrations)) {
+      checked(migration instanceof RowMigration ? migration.convert : migration);
+      if (!(migration instanceof RowMigration)) continue;
+
+      if (!declared.includes(migration)) throw new TypeError(`the table of migration ${number} is not exported`);
+      if (migration.number) throw new TypeError(`migration ${number} needs its own call of migrate()`);
+      migration.number = Number(number);
     }
 
-    const added: [Table<any>, Index][] = [];
-    for (const table of this.#tables) {
-      for (const index of table.indexes) {
-        if (before.get(table.nameOf(index)) === index.isUnique) continue;
-        table.build(index);
-        added.push([table, index]);
+    // In Node.js, several versions of a state machine may share a table.
+    const unused = native && declared.find(({ number }) => !number);
+    if (unused)
+      throw new TypeError(
+        `a migration has no number; write: export const migrations = { 2: ${unused.table.name}.migrate(...) }`,
+      );
+  }
+
+  #checkUnfinished(host: Host): void {
+    for (const { table, migrations } of Backfill.all(host)) {
+      for (const { number } of migrations) {
+        const migration = this.#migrations[number];
+        if (migration instanceof RowMigration && migration.table.name === table) continue;
+        refuse(`the backfill of ${table} still needs row migration ${number}, which this file no longer has`);
       }
     }
-    return added;
+  }
+
+  #changeIndexes(host: Host, old: Catalog): void {
+    const oldTables = new Map(old.tables);
+    const newTables = new Map(this.#catalog.tables);
+
+    for (const table of new Set([...oldTables.keys(), ...newTables.keys()])) {
+      const before = oldTables.get(table) ?? {};
+      const after = newTables.get(table) ?? {};
+      const backfill = Backfill.load(host, table) ?? new Backfill(host, table);
+
+      for (const index in before) if (!(index in after)) backfill.dropIndex(index);
+      for (const [index, isUnique] of Object.entries(after)) {
+        if (!(index in before)) backfill.addIndex(index);
+        if (before[index] !== isUnique) backfill.setUnique(index, isUnique);
+      }
+      backfill.save();
+    }
+  }
+
+  #migrate(host: Host, number: number): void {
+    const migration =
+      this.#migrations[number] ?? refuse(`the data needs migration ${number}, which this file no longer has`);
+
+    if (migration instanceof RowMigration) {
+      const { name } = migration.table;
+      const backfill = Backfill.load(host, name) ?? new Backfill(host, name);
+      backfill.addMigration(number);
+      backfill.save();
+    } else {
+      present.isMigrating = true;
+      migration();
+      present.isMigrating = false;
+    }
+  }
+
+  /** Complete the small backfills, the smallest first, and schedule the others, even those that had stopped. */
+  #startBackfills(host: Host): void {
+    // A row may begin only while it has as many steps as in the background.
+    const spareSteps = (native?.stepsLeft() ?? Infinity) - (1 - STEP_SHARE);
+    const budget = new Budget(IMMEDIATE_ROWS_MAX, Math.min(IMMEDIATE_STEPS_MAX, spareSteps));
+
+    for (const backfill of Backfill.all(host).sort((a, b) => a.left - b.left)) {
+      if (backfill.left <= budget.rows) this.#step(backfill, budget);
+      else backfill.save();
+    }
+  }
+
+  // The backfill of a table that is gone only drops entries, and visits no row.
+  #step(backfill: Backfill, budget: Budget): void {
+    const table = this.#tables.find(({ name }) => name === backfill.table);
+    backfill.step(budget, (key, text) => table!.backfillRow(backfill, key, text));
   }
 
   // A table that is gone keeps its rows, as a rollback needs. But if another table comes in its place, an export was
   // probably renamed.
   #checkNames(host: Host, old: Catalog): void {
     const lacks = ({ tables }: Catalog, name: string) => !tables.some(([other]) => other === name);
-    const [gone] =
-      old.tables.find(([name]) => lacks(this.#catalog, name) && host.count(name, `${name}!`, '', false) > 0) ?? [];
+    const [gone] = old.tables.find(([name]) => lacks(this.#catalog, name) && countOf(host, name) > 0) ?? [];
     const [added] = this.#catalog.tables.find(([name]) => lacks(old, name)) ?? [];
     if (gone && added)
       refuse(

@@ -68,7 +68,7 @@ void backfill_report(const struct entities *e, struct application *ret)
     ret->backfill_count = 0;
     if (e->catalog.dropped_entries > 0)
         ret->backfills[ret->backfill_count++] = (struct application_backfill){
-            .name = "dropped indexes",
+            .name = "dropped_indexes",
             .done = e->catalog.dropped_total - e->catalog.dropped_entries,
             .total = e->catalog.dropped_total,
         };
@@ -81,7 +81,7 @@ void backfill_report(const struct entities *e, struct application *ret)
         struct application_backfill *shown = &ret->backfills[ret->backfill_count++];
         *shown = (struct application_backfill){.done = backfill->done,
                                                .total = MAX(entity_count(e, i), backfill->done),
-                                               .is_stopped = usage_is_above_twice(e) ? 2 : 0};
+                                               .is_stopped = usage_is_above_twice(e) ? BACKFILL_NEEDS_SPACE : 0};
         strcpy(shown->name, e->types[i].behaviour->type);
     }
 }

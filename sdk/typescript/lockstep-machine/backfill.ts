@@ -1,0 +1,224 @@
+// SPDX-License-Identifier: Apache-2.0
+// A backfill is the unfinished work of upgrades on one table. Its timer first deletes the entries of obsolete indexes,
+// and then makes one pass over the rows, which converts them and fills new indexes.
+//
+// Each row migration has a range of keys that it has not reached yet. A command that writes a row in such a range puts
+// a *stamp* before the JSON: the number of the newest migration that the row has had. The pass removes the stamps, so
+// a finished backfill leaves no trace (TS7).
+import { native } from './host.js';
+import type { Host } from './host.js';
+import { decode } from './json.js';
+
+/** The beginning of a backfill's key and of its timer's name; ../engine.c has it too. */
+export const BACKFILL = '.backfill';
+
+/** @internal The pairs whose keys begin with this name, and come after the key `after`. */
+export function* pairsOf(host: Host, name: string, after = ''): Generator<[key: string, value: string]> {
+  let pair = host.next(name, `${name}!`, after, false);
+  while (pair) {
+    yield pair;
+    pair = host.next(name, `${name}!`, pair[0], false);
+  }
+}
+
+export const countOf = (host: Host, name: string, after = '') => host.count(name, `${name}!`, after, false);
+
+export const withoutStamp = (text: string) => (text[0] === '{' ? text : text.slice(text.indexOf('{')));
+
+/** A row as it was last written, without the migrations that it still needs. */
+export const decodeStored = (text: string | undefined) => (text === undefined ? text : decode(withoutStamp(text)));
+
+/** After this share of a command's steps, no further row begins. The rest is enough for the most expensive row. */
+export const STEP_SHARE = 0.1;
+
+/** Limits the work of one call, so that commands do not wait long. */
+export class Budget {
+  #rows: number;
+  #stepsMin: number;
+
+  /** @param steps as a multiple of a command's limit */
+  constructor(rows = 1000, steps = STEP_SHARE) {
+    this.#rows = rows;
+    this.#stepsMin = (native?.stepsLeft() ?? 0) - steps;
+  }
+
+  get rows(): number {
+    return this.#rows;
+  }
+
+  /** Returns whether another row may begin. */
+  take(): boolean {
+    return this.#rows-- > 0 && (native?.stepsLeft() ?? 0) >= this.#stepsMin;
+  }
+}
+
+/** The public fields are stored as JSON in users' clusters. Indexes have their full names. */
+export class Backfill {
+  /** In ascending order. The rows in after < key <= last need the migration, unless their stamp says otherwise. */
+  migrations: { number: number; after: string; last: string }[] = [];
+  /** Indexes that still have obsolete entries after a key. Such an index may also be in `building`. */
+  dropping: { index: string; after: string }[] = [];
+  /** Indexes that lack entries, and so cannot be read. */
+  building: string[] = [];
+  /** Unique indexes that may have duplicates. */
+  unverified: string[] = [];
+  /** The rows that the pass has yet to visit. Later rows are newer than the backfill, so inserts cannot outrun it. */
+  after = '';
+  last = '';
+  /** For the operator: the rows and entries since the last upgrade. */
+  done = 0;
+
+  readonly #host: Host;
+  readonly #table: string;
+
+  constructor(host: Host, table: string) {
+    this.#host = host;
+    this.#table = table;
+  }
+
+  static load(host: Host, table: string): Backfill | undefined {
+    const text = host.get(`${BACKFILL} ${table}`);
+    return text === undefined ? undefined : Object.assign(new Backfill(host, table), JSON.parse(text));
+  }
+
+  static all(host: Host): Backfill[] {
+    return Array.from(pairsOf(host, BACKFILL), ([key]) => Backfill.load(host, key.slice(BACKFILL.length + 1))!);
+  }
+
+  get table(): string {
+    return this.#table;
+  }
+
+  /** False while the timer is a dead letter. */
+  get isRunning(): boolean {
+    return this.#host.getTimer(`${BACKFILL}/${this.#table}`) !== undefined;
+  }
+
+  get visitsRows(): boolean {
+    return this.migrations.length + this.building.length + this.unverified.length > 0;
+  }
+
+  /** How many rows and obsolete entries remain. */
+  get left(): number {
+    let count = this.visitsRows ? this.#host.count(this.#table, `${this.last}\0`, this.after, false) : 0;
+    for (const { index, after } of this.dropping) count += countOf(this.#host, index, after);
+    return count;
+  }
+
+  /** Store the backfill and schedule its next step, or remove it if it is complete. */
+  save(): void {
+    const key = `${BACKFILL} ${this.#table}`;
+    const timer = `${BACKFILL}/${this.#table}`;
+
+    if (this.visitsRows || this.dropping.length > 0) {
+      this.#host.put(key, JSON.stringify(this));
+      this.#host.setTimer(timer, '', 0);
+    } else {
+      this.#host.delete(key);
+      this.#host.cancelTimer(timer);
+    }
+  }
+
+  /** The numbers of the migrations that a stored row still needs. */
+  migrationsOf(key: string, text: string): number[] {
+    const stamp = text[0] === '{' ? 0 : parseInt(text);
+    const numbers = [];
+    for (let at = 0; at < this.migrations.length; at++) {
+      const { number, after, last } = this.migrations[at]!;
+      if (number > stamp && key > after && key <= last) numbers.push(number);
+    }
+    return numbers;
+  }
+
+  /** The text to store for a row that is up to date. */
+  stamp(key: string, json: string): string {
+    return `${this.migrationsOf(key, json).at(-1) ?? ''}${json}`;
+  }
+
+  addMigration(number: number): void {
+    this.#restart();
+    this.migrations.push({ number, after: '', last: this.last });
+
+    // The migration may change the fields of an incomplete index, whose entries would then be wrong.
+    for (const index of this.building) this.#clear(index);
+  }
+
+  addIndex(index: string): void {
+    this.#restart();
+    this.building.push(index);
+  }
+
+  setUnique(index: string, isUnique: boolean): void {
+    this.unverified = this.unverified.filter((other) => other !== index);
+    if (!isUnique) return;
+
+    this.#restart();
+    this.unverified.push(index);
+  }
+
+  dropIndex(index: string): void {
+    this.building = this.building.filter((other) => other !== index);
+    this.setUnique(index, false);
+    this.#clear(index);
+  }
+
+  /** Continue within the budget, and save the progress. `visit` brings one row and its index entries up to date. */
+  step(budget: Budget, visit: (key: string, text: string) => void): void {
+    const isComplete = this.#dropEntries(budget) && (!this.visitsRows || this.#visitRows(budget, visit));
+    if (isComplete) {
+      this.migrations = [];
+      this.building = [];
+      this.unverified = [];
+    }
+
+    // After a restart, an older migration is ahead of the pass.
+    for (const migration of this.migrations) if (migration.after < this.after) migration.after = this.after;
+    this.save();
+  }
+
+  #clear(index: string): void {
+    this.dropping = this.dropping.filter((other) => other.index !== index);
+    if (countOf(this.#host, index) > 0) this.dropping.push({ index, after: '' });
+  }
+
+  #restart(): void {
+    this.after = '';
+    this.done = 0;
+    this.#includeNewRows();
+  }
+
+  // The end never moves back, because the pass must reach every key that can get a stamp.
+  #includeNewRows(): void {
+    const [last = this.#table] = this.#host.next(this.#table, `${this.#table}!`, '', true) ?? [];
+    if (last > this.last) this.last = last;
+  }
+
+  #dropEntries(budget: Budget): boolean {
+    while (this.dropping.length > 0) {
+      const drop = this.dropping[0]!;
+      for (const [key] of pairsOf(this.#host, drop.index, drop.after)) {
+        if (!budget.take()) return false;
+        this.#host.delete(key);
+        drop.after = key;
+        this.done++;
+      }
+
+      // If the index is being built again, new rows may have lost their entries too.
+      this.dropping.shift();
+      this.#includeNewRows();
+    }
+    return true;
+  }
+
+  #visitRows(budget: Budget, visit: (key: string, text: string) => void): boolean {
+    for (const [key, text] of pairsOf(this.#host, this.#table, this.after)) {
+      if (key > this.last) break;
+      if (!budget.take()) return false;
+
+      visit(key, text);
+      this.after = key;
+      this.done++;
+    }
+    return true;
+  }
+}

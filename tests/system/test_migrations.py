@@ -1,0 +1,196 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Online migrations on real nodes. typescript/migrations.test.ts tests the combinations of upgrades and writes."""
+
+import json
+import pathlib
+import shutil
+
+import test_languages
+from harness import settings
+from harness.case import main
+from harness.cluster import until
+from test_guide import code_blocks
+from test_machine import MachineCase, build
+from test_typescript import Project
+
+ROWS = 10_500  # more than an upgrade completes immediately
+SHOP = """import { command, query, table } from 'lockstep-machine';
+import * as v from 'valibot';
+
+export const rows = TABLE.watchable();
+export const migrations = { MIGRATIONS };
+
+export const put = command(v.any(), (row) => rows.put(row));
+export const get = query(v.number(), (id) => rows.get(id));
+export const list = query(v.any(), (range) => rows.list({ ...range, limit: 3500 }));
+export const fill = command(() => {
+  for (let at = 0; at < 500; at++) {
+    const id = rows.nextId();
+    rows.put({ id, name: `n${id}`, trail: '' });
+  }
+});
+"""
+SECOND = "2: rows.migrate((row) => ({ ...row, size: row.name.length, trail: row.trail + 2 }))"
+THIRD = "3: rows.migrate((row) => ({ ...row, trail: row.trail + 3 }))"
+
+
+class TypeScript(Project, MachineCase):
+    def version(self, table, *migrations):
+        return self.build("shop", SHOP.replace("TABLE", table).replace("MIGRATIONS", ",".join(migrations)), "next.so")
+
+    def start(self, nodes):
+        first = self.version("table()").rename(f"{self.directory}/first.so")
+        self.nodes = self.cluster(nodes=nodes, machine=first, sections={"storage": {"memtable": "1MiB"}})
+        self.nodes.start_steady()
+        self.lockstep("propose", "-", stdin=b"fill\n" * (ROWS // 500))
+
+    def upgrade(self, file, *flags, code=0):
+        return self.lockstep("machine", "upgrade", file, "--confirm", self.nodes.name, *flags, code=code)
+
+    def put(self, **row):
+        self.lockstep("propose", json.dumps({"put": row}))
+
+    def rows_by(self, field):
+        leader, rows, page = self.nodes.ready(), [], {"orderBy": field}
+        while found := json.loads(leader.read(json.dumps({"list": page}).encode()).reply):
+            rows += found
+            page["after"] = found[-1]
+        return rows
+
+    def wait_for_backfill(self, condition):
+        def holds():
+            application = self.nodes.ready().overview().application
+            return application.quota_bytes > 0 and condition(application.backfills)
+
+        until(holds, settings.timeout(60), "the backfill reaches its next state")
+
+    def test_a_backfill_meets_a_full_quota_a_killed_leader_a_second_upgrade_and_a_restore(self):
+        self.start(nodes=3)
+
+        # Twice this quota is reached midway, so all further steps meet an unfinished backfill.
+        self.lockstep("state", "quota", "800KiB")
+        out = self.upgrade(self.version("table().index('size')", SECOND), code=6)
+        self.assertRegex(out, r"warning: .*exceeds the quota.*until its backfill is complete: rows:size")
+        self.assertRegex(self.lockstep("status"), r"backfill of rows waits for space at [1-9][\d,]+ of 10,500")
+        self.assertIn('"trail":"2"', self.lockstep("query", f"get {ROWS}"))
+        self.assertIn("still being built", self.lockstep("query", 'list {"orderBy":"size"}', code=5))
+
+        self.lockstep("state", "quota", "900KiB")
+        killed = self.nodes.ready()
+        killed.kill()
+        self.nodes.ready()
+        third = self.version("table().index('size').unique('name')", SECOND, THIRD)
+        self.upgrade(third, "--detach")
+        killed.start()
+        self.nodes.wait_equal()
+        self.nodes.wait_hashes()
+
+        self.nodes.stop()
+        self.succeed(settings.PROGRAM, "backup", "create", killed.data, "--to", "backup")
+        self.nodes = self.cluster(directory=f"{self.directory}/restored", nodes=1, machine=third)
+        shutil.rmtree(self.nodes["n1"].data, ignore_errors=True)
+        self.succeed(settings.PROGRAM, "backup", "restore", "backup", "--config", self.nodes.config, "--node", "n1")
+        self.nodes["n1"].start(bootstrap=False)
+        self.wait_for_backfill(lambda backfills: backfills)
+
+        self.lockstep("state", "quota", "100MiB")
+        self.wait_for_backfill(lambda backfills: not backfills)
+        expected = [{"id": n, "name": f"n{n}", "size": len(f"n{n}"), "trail": "23"} for n in range(1, ROWS + 1)]
+        for field in ("id", "size", "name"):
+            self.assertTrue(self.rows_by(field) == sorted(expected, key=lambda row: row[field]), field)
+
+    def test_a_bad_row_and_a_duplicate_stop_the_backfill_until_they_are_fixed(self):
+        self.start(nodes=1)
+        self.put(id=2000)
+        self.put(id=3000, name="n7", trail="")
+
+        file = self.version("table(v.object({ id: v.number(), size: v.number() })).unique('name')", SECOND)
+        self.assertRegex(self.upgrade(file, code=5), r"row 2000 of rows cannot be migrated: .* at shop\.ts:5")
+        self.assertIn("the backfill of rows has stopped", self.upgrade(file, "--force", code=6))
+        self.assertIn("row 2000 of rows", self.lockstep("dead-letters"))
+        self.assertIn("row 2000 of rows", self.lockstep("query", "get 2000", code=5))
+
+        self.put(id=2000, size=0)
+        self.lockstep("dead-letters", "--again", "1")
+        until(lambda: "rows 7 and 3000" in self.lockstep("dead-letters"), settings.timeout(60), "the duplicate")
+
+        self.put(id=3000, size=0)
+        self.lockstep("dead-letters", "--again", "all")
+        self.wait_for_backfill(lambda backfills: not backfills)
+        self.assertEqual([row.get("trail") for row in self.rows_by("name")], [None, None] + ["2"] * (ROWS - 2))
+
+        impure = self.version("table()", "3: rows.migrate((row) => ({ ...row, since: new Date() }))")
+        self.assertIn("cannot use the current time", self.upgrade(impure, code=5))
+
+
+# Version 1 of the guide's state machine. With SLOW, it has a blocking conversion that emits a large event.
+PRICES = """#include <lockstep/state.h>
+#include <unistd.h>
+
+static int fill(struct lockstep_state *state, struct lockstep_bytes last)
+{
+    for (int i = 1000; i < 3500; i++) lockstep_put(state, lockstep_format(state, "price/%d", i), lockstep_text("20"));
+    lockstep_put(state, lockstep_text("price/last"), last);
+    return 0;
+}
+
+static int convert(struct lockstep_state *state, const char *from_version)
+{
+    usleep(2100000);
+    lockstep_emit(state, lockstep_text("converted"), lockstep_format(state, "%0100000d", 7));
+    return 0;
+}
+
+#ifdef SLOW
+LOCKSTEP_MANAGED("prices", "slow", .apply = fill, .convert = convert);
+#else
+LOCKSTEP_MANAGED("prices", "1", .apply = fill);
+#endif
+"""
+
+
+class Native(test_languages.LanguageCase):
+    def build_c(self, name, text, *flags):
+        source = pathlib.Path(self.directory, f"{name}.c")
+        source.write_text(text)
+        return build(source, source.with_suffix(".so"), *flags)
+
+    def setUp(self):
+        super().setUp()
+        self.nodes = self.cluster(nodes=1, machine=self.build_c("first", PRICES))
+        self.nodes.start_steady()
+        self.lockstep("propose", "unknown")
+
+    def follow_guide(self, file):
+        upgrade = ("machine", "upgrade", file)
+        self.assertIn("price/last", self.lockstep(*upgrade, code=5))
+        self.assertIn("prices has stopped at 2,000 of 2,501 rows (79%)", self.lockstep(*upgrade, "--force", code=6))
+
+        self.lockstep("propose", "price/last")
+        self.lockstep("dead-letters", "--again", "all")
+        until(lambda: not self.nodes["n1"].overview().application.backfills, settings.timeout(60), "the backfill ends")
+        self.assertEqual(self.lockstep("watch", "price/", "--from", "1", "--count", "2501").count("c2000"), 2500)
+
+    def test_the_backfill_of_the_guide_in_c(self):
+        self.follow_guide(self.build_c("second", code_blocks("docs/migrations.md", "c")[0]))
+
+    def test_the_backfill_of_the_guide_in_rust(self):
+        library = f"--crate-name lockstep_state -L {settings.BUILD}/sdk {test_languages.CRATE}/lib.rs"
+        self.shell(f"rustc --edition 2021 --crate-type rlib {library}")
+        self.shell(
+            f"{test_languages.Crate.RUSTC} -C strip=symbols - -o second.so",
+            source=code_blocks("docs/migrations.md", "rust")[0],
+        )
+        self.follow_guide(self.folder / "second.so")
+
+    def test_a_long_pause_needs_confirmation_and_watchers_get_the_changes(self):
+        upgrade = ("machine", "upgrade", self.build_c("slow", PRICES, "-DSLOW"))
+        out = self.lockstep(*upgrade, code=5)
+        self.assertRegex(out, r"(?s)pauses all commands for about \d+\.\d s.*confirmation is required")
+
+        self.assertIn("active from", self.lockstep(*upgrade, "--confirm", self.nodes.name))
+        self.assertIn(f"{7:0100000}", self.lockstep("watch", "converted", "--from", "1", "--count", "1"))
+
+
+if __name__ == "__main__":
+    main()

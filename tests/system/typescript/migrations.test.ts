@@ -1,0 +1,278 @@
+// SPDX-License-Identifier: Apache-2.0
+// Backfills in Node.js. The budget of a step is a few rows here, so that small tables behave like large ones.
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { command, table } from 'lockstep-machine';
+import { Simulation, State } from 'lockstep-machine/testing';
+import * as z from 'zod';
+
+// The package does not export these files.
+const importInternal = (name: string) => import(`./node_modules/lockstep-machine/${name}.js`);
+const { Budget } = await importInternal('backfill');
+const { serve } = await importInternal('serve');
+
+interface Served {
+  call(kind: string, client: string, text: string): [code: number, reply: string];
+}
+
+Error.stackTraceLimit = 0; // thousands of reads are rejected, and each stack trace would be mapped to the sources
+
+let rowsLeft = 0;
+Budget.prototype.take = function () {
+  return this.rows === Infinity || rowsLeft-- > 0;
+};
+
+/** Unlike a Simulation, this runs a backfill only when asked. */
+class Replica {
+  readonly state = new State();
+  /** The rows as a watcher has them. */
+  readonly watched = new Map<number, unknown>();
+  #served!: Served;
+  #code = (): unknown => undefined;
+
+  constructor(exports: object) {
+    this.#start(exports, 'init');
+  }
+
+  get isBusy(): boolean {
+    return this.state.timers.keys.length > 0;
+  }
+
+  upgrade(exports: object): void {
+    this.#start(exports, 'convert');
+  }
+
+  run(code: () => unknown): any {
+    let result;
+    this.#code = () => void (result = code());
+    this.#call(this.#served, 'command', 'run');
+    return result;
+  }
+
+  step(rows = 1000): void {
+    rowsLeft = rows;
+    this.#call(this.#served, 'timer', '.backfill/rows');
+  }
+
+  #start(exports: object, kind: string): void {
+    const served = serve({ ...exports, run: command(() => this.#code()) }, this.state);
+    rowsLeft = 0;
+    this.#call(served, kind, '');
+    this.#served = served;
+  }
+
+  #call(served: Served, kind: string, text: string): void {
+    const events: { id: number; row?: unknown }[] = [];
+    Object.assign(this.state, { undo: [], emit: (_: string, data: string) => events.push(JSON.parse(data)) });
+    try {
+      const [code, reply] = served.call(kind, '', text);
+      if (code !== 0) throw new Error(reply);
+    } catch (error) {
+      for (const step of this.state.undo.reverse()) step();
+      throw error;
+    }
+
+    for (const { id, row } of events) {
+      if (row) this.watched.set(id, row);
+      else this.watched.delete(id);
+    }
+  }
+}
+
+interface Row {
+  id: number;
+  a: number;
+  b: number;
+  /** The migrations that the row has had. */
+  trail: string;
+}
+type Indexed = 'a' | 'b';
+
+/** Mixes writes, steps and upgrades, beside a model in which each migration takes effect immediately. */
+class Scenario {
+  #seed: number;
+  #model = new Map<number, Row>();
+  #changes: { convert: (row: Row) => Row; blocks: boolean }[] = [];
+  #indexes: Indexed[] = [];
+  #rows = table<Row>().watchable();
+  #replica = new Replica({ rows: this.#rows });
+
+  constructor(seed: number) {
+    this.#seed = seed;
+  }
+
+  play(): void {
+    for (let round = 0; round < 120; round++) {
+      const choice = this.#random(10);
+      if (choice < 6) this.#write();
+      else if (choice < 9) this.#replica.step(1 + this.#random(6));
+      else this.#upgrade();
+      this.#compare();
+    }
+
+    this.#replica.step();
+    this.#compare();
+    assert.deepEqual(this.#replica.watched, this.#model);
+
+    // Nothing remains but the catalog, the rows and their entries.
+    const { map } = this.#replica.state;
+    assert.equal(map.keys.length, 1 + this.#model.size * (1 + this.#indexes.length));
+    assert.match(map.get('.catalog')!, /^\{/);
+  }
+
+  #random(count: number): number {
+    this.#seed = (this.#seed * 48271) % 0x7fffffff;
+    return this.#seed % count;
+  }
+
+  #write(): void {
+    const row = { id: this.#random(16), a: this.#random(3), b: this.#random(30), trail: '' };
+    const hasTwin = [...this.#model.values()].some(({ id, b }) => b === row.b && id !== row.id);
+
+    if (hasTwin) {
+      assert.equal(
+        this.#replica.run(() => this.#rows.delete(row.id)),
+        this.#model.delete(row.id),
+      );
+    } else {
+      this.#replica.run(() => this.#rows.put(row));
+      this.#model.set(row.id, row);
+    }
+  }
+
+  #upgrade(): void {
+    const readable = this.#indexes.filter((field) => this.#list(field));
+    this.#indexes = (['a', 'b'] as const).filter(() => this.#random(3) > 0);
+
+    // A blocking migration completes the indexes, after which no row migration may change their fields.
+    let mayChangeB = !readable.includes('b');
+    for (let count = this.#random(3); count > 0; count--) {
+      const number = this.#changes.length + 2;
+      const blocks = this.#random(8) === 0;
+      mayChangeB &&= !blocks;
+
+      const shift = mayChangeB ? 1 : 0;
+      const convert = (row: Row) => ({ ...row, b: row.b + shift, trail: `${row.trail} ${number}` });
+      this.#changes.push({ convert, blocks });
+      for (const [id, row] of this.#model) this.#model.set(id, convert(row));
+    }
+
+    const rows = table<Row>().watchable();
+    if (this.#indexes.includes('a')) rows.index('a');
+    if (this.#indexes.includes('b')) rows[this.#random(3) > 0 ? 'unique' : 'index']('b');
+
+    const rewrite = (convert: (row: Row) => Row) => () => {
+      for (const row of rows.scan()) {
+        if (this.#random(8) === 0) rows.count({ orderBy: this.#indexes[0] });
+        rows.put(convert(row));
+      }
+    };
+    const migrations = this.#changes.map(({ convert, blocks }, at) => [
+      at + 2,
+      blocks ? rewrite(convert) : rows.migrate(convert),
+    ]);
+
+    this.#rows = rows;
+    this.#replica.upgrade({ rows, migrations: Object.fromEntries(migrations) });
+  }
+
+  /** Returns undefined while the index is incomplete. */
+  #list(orderBy: Indexed | 'id'): Row[] | undefined {
+    try {
+      return this.#replica.run(() => this.#rows.list({ orderBy }));
+    } catch (error) {
+      if (this.#replica.isBusy && /still being built/.test(String(error))) return undefined;
+      throw error;
+    }
+  }
+
+  #compare(): void {
+    for (const field of ['id', ...this.#indexes] as const) {
+      const expected = [...this.#model.values()].sort((x, y) => x[field] - y[field] || x.id - y.id);
+      assert.equal(JSON.stringify(this.#list(field) ?? expected), JSON.stringify(expected));
+    }
+  }
+}
+
+test('each migration takes effect once per row, and each readable index equals a scan', () => {
+  const first = 1 + (Number(process.env.LOCKSTEP_SEED ?? 1) % 1e9);
+  for (let seed = first; seed < first + Number(process.env.ROUNDS ?? 30); seed++) {
+    try {
+      new Scenario(seed).play();
+    } catch (error) {
+      console.log(`the seed is ${seed}`);
+      throw error;
+    }
+  }
+});
+
+function replicaWith(...values: unknown[]): Replica {
+  const rows = table<any>().index('kind');
+  const replica = new Replica({ rows });
+  replica.run(() => values.map((value) => rows.put({ id: rows.nextId(), kind: 1, value })));
+  return replica;
+}
+
+test('a row that cannot be converted or indexed stops the backfill, and can be replaced or deleted', () => {
+  const replica = replicaWith('a', {}, 'c'.repeat(5000));
+  const rows = table<any>().index('value');
+  replica.upgrade({ rows, migrations: { 2: rows.migrate((row) => ({ ...row, value: row.value.toUpperCase() })) } });
+
+  assert.equal(replica.run(() => rows.get(1)).value, 'A');
+  assert.throws(() => replica.run(() => rows.get(2)), /row 2 of rows cannot be migrated/);
+  assert.throws(() => replica.step(), /row 2 of rows cannot be migrated/);
+
+  replica.run(() => rows.put({ id: 2, value: 'b' }));
+  assert.throws(() => replica.step(), /row 3 of rows cannot be indexed/);
+
+  replica.run(() => rows.delete(3));
+  replica.step();
+  assert.equal(replica.run(() => rows.list({ orderBy: 'value' }).map(({ value }) => value)).join(), 'A,b');
+});
+
+test('a row migration keeps the id and the indexed fields, and uses no table', () => {
+  for (const [convert, reason] of [
+    [(row: any) => ({ ...row, id: 7 }), /but changes id/],
+    [(row: any) => Object.assign(row, { kind: 2 }), /but changes kind/],
+    [() => undefined, /needs an id/],
+    [() => table().get(1), /only a handler can use a table/],
+  ] as const) {
+    const replica = replicaWith(1);
+    const rows = table<any>().index('kind');
+    replica.upgrade({ rows, migrations: { 2: rows.migrate(convert) } });
+    assert.throws(() => replica.step(), reason);
+  }
+});
+
+test('a row migration can be removed only after its backfill, which inserts do not prolong', () => {
+  const replica = replicaWith(1, 2);
+  const rows = table<any>().index('kind');
+  const without = { rows: table<any>().index('kind'), migrations: { 2() {} } };
+  replica.upgrade({ rows, migrations: { 2: rows.migrate((row) => row) } });
+  assert.throws(() => replica.upgrade(without), /still needs row migration 2/);
+
+  replica.run(() => rows.put({ id: 3 }));
+  replica.step(2);
+  replica.upgrade(without);
+});
+
+test('a schema rejects a wrong row, and an upgrade that lacks a migration', () => {
+  const versionOf = (cents: z.ZodType) => {
+    const rows = table<any>(z.object({ id: z.number(), since: z.date(), cents }));
+    return { rows, add: command(z.any(), (id) => rows.put({ id, since: new Date() })) };
+  };
+  rowsLeft = Infinity;
+
+  const app = new Simulation(versionOf(z.number().optional()));
+  app.command('add', 1);
+  assert.throws(() => app.command('add', 'x'), /does not match the schema of rows. id: /);
+  assert.throws(() => app.upgrade(versionOf(z.number())), /add a migration. cents: .*, in \{"id":1,/);
+  assert.throws(() => app.upgrade(versionOf(z.number().default(0))), /cents: the schema would add/);
+
+  const next = versionOf(z.number());
+  const incomplete = { 2: () => next.rows.put({ ...next.rows.get(1), euros: 2 }), 3: next.rows.migrate((row) => row) };
+  assert.throws(() => app.upgrade({ ...next, migrations: incomplete }), /row 1 of rows cannot be migrated.*cents/);
+
+  const migrations = { ...incomplete, 4: next.rows.migrate((row) => ({ ...row, cents: 100 * row.euros })) };
+  assert.equal(app.upgrade({ ...next, migrations }).rows('rows')[0].cents, 200);
+});
