@@ -318,7 +318,7 @@ void rig_add_event(struct rig *rig, const char *name, struct word data)
 
 const char *rig_http(struct rig *rig, const char *request, bool *ret_closed)
 {
-    static char answer[131072];
+    static char answer[1 << 20]; /* for several copies of the dashboard */
     size_t used = 0;
     int fd = rig_connect(rig);
     ck_assert_int_eq(send(fd, request, strlen(request), MSG_NOSIGNAL), (ssize_t)strlen(request));
