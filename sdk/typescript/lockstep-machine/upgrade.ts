@@ -69,7 +69,7 @@ export class Upgrade {
     host.put(KEY, countOf(host, BACKFILL) > 0 ? UNFINISHED + this.#text : this.#text);
   }
 
-  /** Blocking migrations can use the new indexes, and can remove the duplicates that a new unique index would reject. */
+  /** Blocking migrations can use the new indexes, and remove the duplicates that a new unique index would reject. */
   convert(host: Host): void {
     const stored = host.get(KEY) ?? refuse('the state was not written by a machine in TypeScript');
     const text = stored.startsWith(UNFINISHED) ? stored.slice(UNFINISHED.length) : stored;
