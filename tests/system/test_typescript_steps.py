@@ -153,7 +153,7 @@ class Steps(Project):
             if self.random.random() < 0.1:
                 request = request[: self.random.randrange(1, len(request))]
             _, seconds = self.timed_call(request)
-            self.assertLess(seconds, 10 * limit_seconds, request[:200])
+            self.assertLess(seconds, 8 * limit_seconds, request[:200])
 
     def test_the_engine_imports_only_known_functions(self):
         symbols = self.succeed("nm", "--undefined-only", settings.BUILD / "sdk/typescript/engine.o").split()[1::2]
