@@ -37,6 +37,8 @@ struct date_parser {
     bool is_iso, has_number;
 };
 
+uint32_t engine_volatile_reads;
+
 static uint64_t now_ns;
 
 void date_set_now(uint64_t time_ns)

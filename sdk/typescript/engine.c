@@ -32,7 +32,6 @@ enum {
 
 struct lockstep_state *engine_state;
 struct lockstep_page *engine_page;
-uint32_t engine_volatile_reads;
 
 static struct {
     const struct script *script;

@@ -25,6 +25,9 @@ void steps_set_stop(void (*stop)(const char *why));
 
 /* --- date.c --- */
 
+/* How often the current call has read the clock or a random number. */
+extern uint32_t engine_volatile_reads;
+
 /* Set the log time that Date reports. */
 void date_set_now(uint64_t time_ns);
 
@@ -38,9 +41,6 @@ extern struct lockstep_state *engine_state;
 
 /* The page that the current call fills; NULL unless the call describes the tables. */
 extern struct lockstep_page *engine_page;
-
-/* How often the current call has read the clock or a random number. */
-extern uint32_t engine_volatile_reads;
 
 /* In a check of the rows: ask for another call, which gets a copy of this cursor. Does nothing in other calls. */
 void engine_continue_check(struct lockstep_bytes cursor, uint64_t done, uint64_t total);
