@@ -110,6 +110,11 @@ class TypeScript(Project, MachineCase):
         self.assertIn("row 2000 of rows", self.lockstep("dead-letters"))
         self.assertIn("row 2000 of rows", self.lockstep("query", "get 2000", code=5))
 
+        # A listing converts the rows that the backfill has not reached, and continues after the bad one.
+        listed = self.lockstep("list", "rows", "--count", 2010, code=1)
+        self.assertEqual(listed.count('"trail":"2"'), 2009)
+        self.assertRegex(listed, "rows/2000 .*cannot be migrated")
+
         self.put(id=2000, size=0)
         self.lockstep("dead-letters", "--again", "1")
         until(lambda: "rows 7 and 3000" in self.lockstep("dead-letters"), settings.timeout(60), "the duplicate")
