@@ -59,6 +59,7 @@ lib_cli = static_library(
   'cluster/backfills.c',
   'cluster/init.c',
   'cluster/machine.c',
+  'cluster/machine_calls.c',
   'cluster/member.c',
   'cluster/status.c',
   'cluster/status_application.c',

@@ -47,6 +47,7 @@ lib_statemachine = static_library(
   'runner/mailbox.c',
   'runner/metrics.c',
   'runner/plugin.c',
+  'runner/profile.c',
   'runner/runner.c',
   'runner/service_table.c',
   'runner/prefix_filter.c',

@@ -100,6 +100,7 @@ struct command {
     X(command_machine_try)                                                                                             \
     X(command_machine_upgrade)                                                                                         \
     X(command_machine_store)                                                                                           \
+    X(command_machine_calls)                                                                                           \
     X(command_machine_versions)                                                                                        \
     X(command_machine_skip)                                                                                            \
     X(command_leader_transfer)                                                                                         \

@@ -122,6 +122,8 @@ pub struct lockstep_host {
     pub progress: *const c_void,
     pub cluster_id: *const c_void,
     pub map: *mut c_void,
+    pub name_call: Option<unsafe extern "C" fn(*mut c_void, *const c_char, *const c_char)>,
+    pub end_call: *const c_void,
 }
 
 #[repr(C)]

@@ -191,6 +191,14 @@ impl View {
         unsafe { (host.log)(host.context, c_text(line).as_ptr()) }
     }
 
+    /// Name the method that this call runs, such as `"transfer"`, for the metrics and the dashboard.
+    pub fn name_call(&self, name: &'static str) {
+        let host = self.host();
+        if let Some(name_call) = host.name_call {
+            unsafe { name_call(host.context, c_text("").as_ptr(), c_text(name).as_ptr()) }
+        }
+    }
+
     fn calls(&self) -> &lockstep_state_calls {
         unsafe { &*(*self.raw).calls }
     }

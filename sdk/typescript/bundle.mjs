@@ -38,13 +38,13 @@ const plugin = {
 };
 
 /**
- * Lists the timers, queues and answers that a state machine handles, for engine_handles(). This function runs in the
+ * Lists the methods, timers, queues and answers that a state machine handles, for engine.c. This function runs in the
  * bundle. It is not part of the library, because a project may have an older copy of that.
  */
 function workOf(exports) {
   let work = '';
   for (const [name, part] of Object.entries(exports)) {
-    if (part?.kind === 'timer' || part?.kind === 'queue') work += `(${part.kind} ${name})`;
+    if (['command', 'query', 'timer', 'queue'].includes(part?.kind)) work += `(${part.kind} ${name})`;
     if (part?.kind === 'queue' && part.handlers.onAnswer) work += `(answer ${name})`;
   }
   return work;

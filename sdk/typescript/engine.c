@@ -27,6 +27,7 @@ enum {
     FRAMES_MAX = 10,
     CAPTURED_FRAMES_MAX = 64, /* including those of libraries; QuickJS allows no more */
     STACK_TEXT_BYTES_MAX = 8 << 10,
+    EXPORT_BYTES_MAX = 32, /* longer than the name of any export */
     ARGUMENTS_MAX = 4
 };
 
@@ -225,29 +226,51 @@ static int engine_call(struct lockstep_state *state, const struct call *call)
     return code;
 }
 
+/* Name the call after the export that it will run. That is the first word of `NAME ARGUMENT`, of {"NAME":ARGUMENT},
+ * and of a timer's NAME/KEY. A word that is no export is ignored, so clients cannot create labels (O13). */
+static void engine_name_call(struct lockstep_state *state, const char *kind, struct lockstep_bytes request)
+{
+    const uint8_t *text = request.at;
+    size_t at = 0;
+    while (at < request.count && (text[at] <= ' ' || text[at] == '{' || text[at] == '"')) at++;
+
+    char name[EXPORT_BYTES_MAX + 1] = "";
+    for (size_t i = 0; i < EXPORT_BYTES_MAX && at < request.count && strchr(" \t\r\n\"/()", text[at]) == NULL; i++)
+        name[i] = (char)text[at++];
+
+    char item[64];
+    snprintf(item, sizeof item, "(%s %s)", kind, name);
+    if (strstr(engine.work, item) != NULL || strcmp(item, "(timer " BACKFILL ")") == 0) lockstep_name_call(state, name);
+}
+
 static int engine_apply(struct lockstep_state *state, struct lockstep_bytes command)
 {
+    engine_name_call(state, "command", command);
     return engine_call(state, &(struct call){"command", .texts = {command}});
 }
 
 static int engine_query(struct lockstep_state *state, struct lockstep_bytes query)
 {
+    engine_name_call(state, "query", query);
     return engine_call(state, &(struct call){"query", .texts = {query}});
 }
 
 static int engine_on_timer(struct lockstep_state *state, struct lockstep_bytes name, struct lockstep_bytes data)
 {
+    engine_name_call(state, "timer", name);
     return engine_call(state, &(struct call){"timer", .texts = {name, data}});
 }
 
 static int engine_on_answer(struct lockstep_state *state, const struct lockstep_job *job, struct lockstep_bytes answer)
 {
+    lockstep_name_call(state, lockstep_format(state, "%s.onAnswer", job->queue).at);
     return engine_call(state, &(struct call){"answer", .texts = {lockstep_text(job->id), lockstep_text(job->queue),
                                                                  job->request, answer}});
 }
 
 static int engine_on_failure(struct lockstep_state *state, const struct lockstep_job *job, struct lockstep_bytes why)
 {
+    lockstep_name_call(state, lockstep_format(state, "%s.onFailure", job->queue).at);
     return engine_call(state, &(struct call){"failure", .texts = {lockstep_text(job->id), lockstep_text(job->queue),
                                                                   job->request, why}});
 }

@@ -32,6 +32,7 @@ lib_node = static_library(
   'apply/machine.c',
   'apply/machine_changes.c',
   'apply/manifests.c',
+  'apply/profile.c',
   'apply/progress.c',
   'apply/replays.c',
   'apply/replica.c',

@@ -84,6 +84,7 @@ bool runner_call_stage(struct runner *runner, struct reply *ret_refusal)
     run->call.method = (uint64_t)(method - runner->service->methods);
     run->call.payload = view.request;
     run->call.payload_bytes = view.request_bytes;
+    runner_profile_begin_method(runner, method);
     return true;
 }
 
@@ -291,6 +292,7 @@ static void step_serve(struct runner *runner, const struct step *asked, const st
                                         .resume = step_resume,
                                         .announce = step_announce};
 
+    runner_profile_begin_method(runner, method);
     runner_enter(runner, CALL_QUERY);
     int rc = runner->table.serve(runner->machine, &step->face);
     runner_enter(runner, CALL_NONE);
@@ -302,6 +304,11 @@ static void step_serve(struct runner *runner, const struct step *asked, const st
         step_complete_part(step);
     else if (step_has_begun_response(step) || (!step->streams_responses && step->complete_bytes == 0))
         step_send(&step->face);
+
+    const struct step_chunk *result = &step->result;
+    const bool broke_contract = result->status == LOCKSTEP_GRPC_INTERNAL && !result->is_refusal;
+    runner_profile_answer(runner, COMMAND_CALL, broke_contract ? LOCKSTEP_EINVAL : result->status,
+                          word_of_bytes(result->text.at, result->text.count));
 }
 
 /* Run one step of a query method. The step is always pending afterwards, because an error also travels to the node

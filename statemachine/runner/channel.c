@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* channel.c - lays out the memory that a node shares with its runner, and encodes and decodes the records in it.
  *
- * The memory begins with the board (status and control words), the metrics and the runtime's statistics. The six
+ * The memory begins with the board (status and control words), the metrics and the statistics. The seven
  * mailboxes follow, and then the encoded service table. The two processes map the memory at different addresses, so
  * each computes its own pointers with channel_at().
  *
@@ -21,22 +21,25 @@
 #include "statemachine/records/record.h"
 
 enum {
-    BOARD_BYTES = 256 << 10, /* a multiple of the largest page, so that the mailboxes begin on pages of their own */
+    BOARD_BYTES = 320 << 10, /* a multiple of the largest page, so that the mailboxes begin on pages of their own */
     INBOX_BYTES = 4 * ENTRY_BYTES_MAX,
     EVENTS_BYTES = 16 << 20,
     STATE_BYTES = 1 << 20,
     LINES_BYTES = 64 << 10,
+    CALLS_BYTES = 128 << 10,
     WARM_BYTES = 512 << 10,
     HASH_READS_MAX = 100, /* a state machine that keeps overwriting the board must not hold the node */
 };
-static_assert(sizeof(struct channel_board) + sizeof(struct metric_table) + sizeof(struct application) <= BOARD_BYTES,
-              "the mailboxes begin after all three");
+static_assert(sizeof(struct channel_board) + sizeof(struct metric_table) + sizeof(struct application) +
+                      sizeof(struct profile_table) <=
+                  BOARD_BYTES,
+              "the mailboxes begin after all four");
 static_assert(EVENT_RECORD_BYTES_MAX + MAILBOX_RECORD_HEADER_BYTES <= EVENTS_BYTES / 2, "every record fits");
 
 size_t channel_bytes(const struct runner_setup *setup)
 {
     return BOARD_BYTES + INBOX_BYTES + setup->queries_bytes + setup->replies_bytes + EVENTS_BYTES + STATE_BYTES +
-           LINES_BYTES + SERVICE_TABLE_BYTES_MAX;
+           LINES_BYTES + CALLS_BYTES + SERVICE_TABLE_BYTES_MAX;
 }
 
 void channel_prepare(void *memory, const struct runner_setup *setup)
@@ -47,7 +50,10 @@ void channel_prepare(void *memory, const struct runner_setup *setup)
                                                              .tick_due_ns = UINT64_MAX,
                                                              .call = CALL_LOAD};
 
-    channel_at(memory, setup).metrics->count = 0;
+    const struct channel channel = channel_at(memory, setup);
+    channel.metrics->count = 0;
+    channel.profile->count = 0;
+    channel.profile->running = 0;
 }
 
 /* Describe the mailbox that begins at *next, and advance *next past it. */
@@ -62,6 +68,7 @@ struct channel channel_at(void *memory, const struct runner_setup *setup)
 {
     struct channel channel = {.board = memory, .metrics = (void *)((struct channel_board *)memory + 1)};
     channel.application = (void *)(channel.metrics + 1);
+    channel.profile = (void *)(channel.application + 1);
 
     uint8_t *next = (uint8_t *)memory + BOARD_BYTES;
     channel.inbox = channel_mailbox(&channel.board->inbox, &next, INBOX_BYTES);
@@ -70,6 +77,7 @@ struct channel channel_at(void *memory, const struct runner_setup *setup)
     channel.events = channel_mailbox(&channel.board->events, &next, EVENTS_BYTES);
     channel.state = channel_mailbox(&channel.board->state, &next, STATE_BYTES);
     channel.lines = channel_mailbox(&channel.board->lines, &next, LINES_BYTES);
+    channel.calls = channel_mailbox(&channel.board->calls, &next, CALLS_BYTES);
     channel.service = next;
 
     channel.inbox.warm_bytes = channel.answers.warm_bytes = channel.events.warm_bytes = WARM_BYTES;

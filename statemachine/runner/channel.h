@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* channel.h - the memory that a node shares with a runner: a setup, a board of single words, and six mailboxes.
+/* channel.h - the memory that a node shares with a runner: a setup, a board of single words, and seven mailboxes.
  *
  *   node ── inbox: a snapshot to restore, then committed entries ─> runner
  *        ── queries ──────────────────────────────────────────────>
@@ -7,6 +7,7 @@
  *        <─────────────────── events and commands, for watchers ──
  *        <────────────────────────── state: snapshots, as taken ──
  *        <─────────────────────────────────── lines for the log ──
+ *        <─────────────────────────────── faults and slow calls ──
  *
  * The state machine may overwrite any of this memory. So the node keeps its own positions and sizes, and checks
  * every length that it reads (X1). Nothing here waits or wakes; the two sides do that.
@@ -21,6 +22,7 @@
 #include "statemachine/runtime.h"
 #include "statemachine/runner/mailbox.h"
 #include "statemachine/runner/metrics.h"
+#include "statemachine/runner/profile.h"
 #include "statemachine/runner/service_table.h"
 #include "statemachine/runner/sessions.h"
 #include "storage/configuration.h"
@@ -56,6 +58,9 @@ struct runner_setup {
     char written_by[64]; /* the text of the version that wrote the snapshot */
     /* The snapshot already contains the first entry's commands before this position; 0 = none of them. */
     log_position first_position;
+    /* Entries and commands up to these are replayed, so their calls are not counted again (O13). */
+    raft_index counted_index;
+    log_position counted_position;
 
     uint64_t snapshot_after_bytes; /* minimum log bytes between snapshots (N1); 0 = only on request */
     uint64_t log_bytes_max;        /* maximum log bytes between snapshots; 0 = no limit */
@@ -125,7 +130,7 @@ enum application_step { APPLICATION_NEVER_WANTED, APPLICATION_WANTED, APPLICATIO
 
 /* The board: status and control words that both sides read without locking. */
 struct channel_board {
-    struct mailbox_counters inbox, queries, answers, events, state, lines;
+    struct mailbox_counters inbox, queries, answers, events, state, lines, calls;
 
     /* Written by the node. The first three words are stored before the entry to which they matter is published. */
     _Atomic log_position answer_from; /* earlier commands are applied without an answer; UINT64_MAX = all */
@@ -210,6 +215,8 @@ enum record_type {
     RECORD_LARGE_END,    /* the last chunk */
     RECORD_MAPPED_ENTRY, /* J9: the offset of an entry in data.mdb as a u64, then space for a copy of the entry */
     RECORD_MEMTABLE,     /* the next bytes of a flush (storage/lsm/record.h); after the last RECORD_STATE */
+    RECORD_FAULTED_CALL, /* struct profile_record, then the text */
+    RECORD_SLOW_CALL,    /* struct profile_record */
 };
 
 struct state_begin {
@@ -271,7 +278,8 @@ struct channel {
     struct channel_board *board;
     struct metric_table *metrics;    /* after the board */
     struct application *application; /* after the metrics */
-    struct mailbox inbox, queries, answers, events, state, lines;
+    struct profile_table *profile;   /* after the application */
+    struct mailbox inbox, queries, answers, events, state, lines, calls;
     _Atomic bool has_unknown_entry; /* the node has put such an entry into the inbox; only then may a runner park */
     uint8_t *service;               /* SERVICE_TABLE_BYTES_MAX bytes, from service_table_encode() */
 };

@@ -4,6 +4,7 @@
  *   runner.c     applies entries, answers queries, publishes hashes
  *   calls.c      serves the calls of the state machine's service
  *   events.c     passes events and commands to the node, for watchers
+ *   profile.c    counts and times calls by method
  *   snapshot.c   freezes, writes and restores the state
  *   tables.c     takes manifests, stalls writes, reports unreadable SSTables */
 #ifndef LOCKSTEP_STATEMACHINE_RUNNER_INTERNAL_H
@@ -14,6 +15,7 @@
 #include <stdatomic.h>
 
 #include "base/assert.h"
+#include "base/word.h"
 #include "lockstep/errors.h"
 #include "statemachine/runner/runner.h"
 #include "statemachine/runner/spool.h"
@@ -115,6 +117,30 @@ struct runner_tables {
     uint64_t checked_ns, read_bytes, call, read_bytes_max;
 };
 
+enum { PROFILE_SLOTS = 2 * PROFILE_METHODS_MAX };
+
+/* Rows are those of channel.profile. profile.c defines a span. */
+struct runner_profile {
+    /* If not NULL, a successful command without a name only needs to be added to this counter. */
+    _Atomic uint64_t *quick_counter;
+    bool runs_queries; /* as opposed to commands */
+    bool is_divided;   /* the current command or query has used host->end_call() */
+    uint32_t running;  /* the row that the current call has named; 0 = none */
+
+    /* The current span, and where it began. */
+    uint32_t span_row;
+    uint64_t span_ns, calls_before_span;
+    log_position span_position;
+
+    uint32_t row_count;
+    uint64_t timed_calls[PROFILE_METHODS_MAX];   /* by row: so many further calls get a span each */
+    uint32_t service_rows[LOCKSTEP_METHODS_MAX]; /* by method; 0 = not looked up yet */
+    struct profile_slot {
+        uint64_t hash;
+        uint32_t row; /* 0 = the slot is free */
+    } slots[PROFILE_SLOTS];
+};
+
 struct runner {
     struct runner_setup setup;
     struct runner_env env;
@@ -140,6 +166,7 @@ struct runner {
     raft_index copied_index;     /* board->copied_index at the start of the run (J9) */
     struct run run;
     struct runner_tables tables;
+    struct runner_profile profile;
     struct lockstep_replies replies; /* given to the state machine's apply */
     struct query_run query;
     char refusal[sizeof RUNTIME_PLAIN + 16]; /* the error for a method call if there is no runtime */
@@ -185,9 +212,14 @@ struct runner {
     struct runtime_check check; /* for setup.checks_work; only for the state machine thread */
 };
 
+/* 0 without a clock. */
+static inline uint64_t runner_clock_ns(const struct runner *runner)
+{
+    return runner->env.now_ns != NULL ? runner->env.now_ns(runner->env.context) : 0;
+}
+
 /* runner.c */
 void runner_log(struct runner *runner, const char *format, ...) __attribute__((format(printf, 2, 3)));
-uint64_t runner_clock_ns(const struct runner *runner); /* 0 without a clock */
 
 /* Record on the board which function of the state machine is about to be called, or CALL_NONE after it has returned.
  * The node uses this to time out a call that hangs, and to attribute a crash (X9). */
@@ -227,6 +259,36 @@ void runner_events_add(struct lockstep_replies *replies, const void *name, size_
 
 /* Record the current command with its answer. */
 void runner_events_add_command(struct runner *runner, const struct reply *answer);
+
+/* profile.c; for the state machine thread */
+void runner_profile_open(struct runner *runner);
+
+/* Commands or queries begin to run. The time since the last span belongs to no method. */
+static inline void runner_profile_resume(struct runner *runner, bool runs_queries, uint64_t now_ns)
+{
+    runner->profile.runs_queries = runs_queries;
+    runner->profile.span_ns = now_ns;
+}
+
+/* Charge the time since the last span to the calls that were counted meanwhile. */
+void runner_profile_end_span(struct runner *runner, uint64_t now_ns);
+
+/* The next call is one of this method of the service. */
+void runner_profile_begin_method(struct runner *runner, const struct service_method *method);
+
+/* Count the current command or query, whose enum command_kind is `kind`. A negative code is a fault that the runner
+ * has detected, and `reply` is then the reason. */
+void runner_profile_answer(struct runner *runner, uint32_t kind, int32_t code, struct word reply);
+
+/* `name_call` and `end_call` of runner->services. */
+void runner_profile_name_call(void *context, const char *scope, const char *name);
+void runner_profile_end_call(void *context, int32_t code, const char *why, size_t why_bytes);
+
+/* Only this thread writes the counters, so it needs no atomic addition. */
+static inline void profile_counter_add(_Atomic uint64_t *counter, uint64_t amount)
+{
+    atomic_store_explicit(counter, atomic_load_explicit(counter, memory_order_relaxed) + amount, memory_order_relaxed);
+}
 
 /* tables.c; for the state machine thread */
 /* Create runner->map. ENOMEM. */

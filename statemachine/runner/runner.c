@@ -65,11 +65,6 @@ static void board_flag(struct runner *runner, unsigned flags)
     runner->unannounced++;
 }
 
-uint64_t runner_clock_ns(const struct runner *runner)
-{
-    return runner->env.now_ns != NULL ? runner->env.now_ns(runner->env.context) : 0;
-}
-
 /* Send a line to the node's log. If the queue is full, the line is dropped, so that logging never blocks the state
  * machine. */
 static void machine_log(void *context, const char *line)
@@ -333,6 +328,7 @@ static void leave_entry(struct runner *runner)
     run->at_checkpoint =
         runner->base.index != 0 && run->header.time_ns / CHECKPOINT_NS != runner->base.time_ns / CHECKPOINT_NS;
     run->spent_ns = runner_clock_ns(runner) - run->began_ns;
+    runner_profile_end_span(runner, run->began_ns + run->spent_ns);
 
     /* Snapshots and hashes are only taken between runs, so the run must end wherever one is due. Keep
      * runner_snapshot_after() first: that call also advances runner->base. */
@@ -520,6 +516,11 @@ static void apply_answer(struct lockstep_replies *replies, enum lockstep_outcome
         .body_bytes = (uint32_t)bytes_count,
     };
 
+    if (code == 0 && run->command.kind == COMMAND_MACHINE && runner->profile.quick_counter != NULL)
+        profile_counter_add(runner->profile.quick_counter, 1);
+    else
+        runner_profile_answer(runner, run->command.kind, code, word_of_bytes(bytes, bytes_count));
+
     /* A shard keeps no key for a command that was redirected: the bucket may move here, and a retry must then be
      * applied (SH8). */
     if ((code == LOCKSTEP_MOVED || code == LOCKSTEP_FENCED) && runner->runtime->recall_key != NULL)
@@ -700,7 +701,7 @@ static bool apply_in_runner(struct runner *runner)
 static bool is_suspect(const struct runner *runner)
 {
     log_position position = runner->run.command.position;
-    return position >= runner->setup.suspects_first && position <= runner->setup.suspects_last;
+    return position <= runner->setup.suspects_last && position >= runner->setup.suspects_first;
 }
 
 /* Describe the suspect on the board before applying it, because the process may not survive the command. */
@@ -745,11 +746,12 @@ static bool stage_command(struct runner *runner)
 
     /* If the process crashes or hangs, the node learns from the board which command was running. */
     if (is_suspect(runner)) suspect_publish(runner);
-    board_set(&runner->board->call_index, run->command.index);
-    board_set(&runner->board->call_position, run->command.position);
-    board_set(&runner->board->call_is_tick, command_is_tick(run->command.kind));
+    struct channel_board *board = runner->board;
+    board_set(&board->call_index, run->command.index);
+    board_set(&board->call_position, run->command.position);
+    board_set(&board->call_is_tick, command_is_tick(run->command.kind));
 
-    board_set(&runner->board->command_time_ns, run->command.time_ns);
+    board_set(&board->command_time_ns, run->command.time_ns);
     return true;
 }
 
@@ -826,6 +828,7 @@ static void apply_run(struct runner *runner)
     run->bytes = 0;
     run->has_mapped_entry &= run->in_entry;
     run->began_ns = runner_clock_ns(runner);
+    runner_profile_resume(runner, false, run->began_ns);
     run->complete = run->ended = run->at_checkpoint = run->out_of_space = false;
 
     /* The runner may handle all commands of the run, in which case apply() is not called. */
@@ -857,6 +860,7 @@ static void apply_run(struct runner *runner)
     if (hash_due && runner->base.index != before && !run->in_entry) runner_publish_hashes(runner);
 
     run->spent_ns = runner_clock_ns(runner) - run->began_ns;
+    if (run->in_entry) runner_profile_end_span(runner, run->began_ns + run->spent_ns);
     board_set(&runner->board->apply_ns, runner->board->apply_ns + run->spent_ns);
 
     if (runner->parked) board_flag(runner, RUNNER_PARKED);
@@ -924,13 +928,19 @@ static void run_query(struct runner *runner, const struct query_record *record, 
                  : runner->runtime->answer(runner->machine, (uint32_t)record->kind, bytes, count, &query->face);
     runner_enter(runner, CALL_NONE);
     board_count(&runner->board->queries_run);
-    if (rc != 0 || !query->answered || query->failed) return;
+    if (rc != 0 || !query->answered || query->failed) {
+        runner_profile_answer(runner, (uint32_t)record->kind, ret->error,
+                              word_of("query() has failed, or has given no valid answer"));
+        return;
+    }
 
     ret->error = 0;
     ret->code = query->code;
     ret->position = runner->base.index != 0 ? runner->base.next_position - 1 : 0;
     ret->body = place + sizeof(struct answer_record);
     ret->body_bytes = query->reply_bytes;
+    runner_profile_answer(runner, (uint32_t)record->kind, ret->code, word_of_bytes(ret->body, ret->body_bytes));
+
     if (record->kind == KIND_SHOW && ret->code == 0)
         ret->body_bytes =
             show_response_set_position(place + sizeof(struct answer_record), ret->body_bytes, ret->position);
@@ -974,7 +984,7 @@ static bool query_take_next(struct runner *runner, uint8_t **ret_place, struct r
     *ret_place = mailbox_claim(&runner->channel.answers, ANSWER_BYTES_MAX);
     if (*ret_place == NULL) return false;
 
-    *ret_began_ns = runner_clock_ns(runner);
+    *ret_began_ns = runner->profile.span_ns; /* the end of the previous query, which saves reading the clock */
 
     /* Do not spend time on a query that the client has already abandoned (H8). */
     if (!reached || runner->board->abandoned[query.tag % CHANNEL_TAGS_MAX])
@@ -1014,7 +1024,9 @@ static bool query_publish_next(struct runner *runner)
     }
 
     size_t bytes = answer_write(runner, place, &reply, NULL);
-    if (began_ns != 0) bytes = answer_add_duration(place, bytes, runner_clock_ns(runner) - began_ns);
+    const uint64_t now_ns = runner_clock_ns(runner);
+    runner_profile_end_span(runner, now_ns);
+    if (began_ns != 0) bytes = answer_add_duration(place, bytes, now_ns - began_ns);
     push_answer(runner, type, bytes);
     return true;
 }
@@ -1042,8 +1054,10 @@ static bool large_step_pass_chunk(struct runner *runner)
 static bool queries_answer_some(struct runner *runner)
 {
     const uint64_t began_ns = runner_clock_ns(runner);
+    runner_profile_resume(runner, true, began_ns);
+
     for (unsigned count = 1; query_publish_next(runner); count++)
-        if (count == QUERIES_A_STEP_MAX || runner->step.is_pending || runner_clock_ns(runner) - began_ns >= RUN_NS)
+        if (count == QUERIES_A_STEP_MAX || runner->step.is_pending || runner->profile.span_ns - began_ns >= RUN_NS)
             return true;
     return false;
 }
@@ -1251,7 +1265,10 @@ int runner_open(void *memory, const struct lockstep_machine *table, const struct
                                               .first_quota_bytes = constants->first_quota_bytes,
                                               .secret = constants->secret,
                                               .progress = machine_progress,
-                                              .cluster_id = machine_cluster_id};
+                                              .cluster_id = machine_cluster_id,
+                                              .name_call = runner_profile_name_call,
+                                              .end_call = runner_profile_end_call};
+    runner_profile_open(runner);
 
     int rc = sessions_open(&runner->setup.sessions, XXH3_64bits(constants->secret, sizeof constants->secret),
                            &runner->sessions);

@@ -158,3 +158,14 @@ tests:
   - {series: 'lockstep_shard_info{job="lockstep", instance="c", application_id="shop", shard="2"}', values: 1x10}
   promql_expr_test:
   - {expr: *firing, eval_time: 10m, exp_samples: [{labels: '{alertname="LockstepShardsInOneJob"}', value: 1}]}
+
+- name: a method that often faults is named, but not one that often rejects
+  interval: 1m
+  input_series:
+  - {series: 'lockstep_cluster_works{job="lockstep", instance="a"}', values: 1x20}
+  - {series: 'lockstep_calls_total{job="lockstep", kind="command", method="pay", outcome="ok"}', values: 0+90x20}
+  - {series: 'lockstep_calls_total{job="lockstep", kind="command", method="pay", outcome="faulted"}', values: 0+10x20}
+  - {series: 'lockstep_calls_total{job="lockstep", kind="command", method="hold", outcome="rejected"}', values: 0+99x20}
+  - {series: 'lockstep_calls_total{job="lockstep", kind="command", method="hold", outcome="faulted"}', values: 0+1x20}
+  promql_expr_test:
+  - {expr: *firing, eval_time: 20m, exp_samples: [{labels: '{alertname="LockstepMethodFaults"}', value: 1}]}

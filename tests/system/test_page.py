@@ -6,12 +6,13 @@ At full length, leaves screenshots of every state in build/screenshots.
 
 import json
 import math
+import pathlib
 import re
 import subprocess
 import types
 import unittest
 
-from harness import privileges, settings
+from harness import privileges, process, settings
 from harness.browser import Browser
 from harness.case import Case, main
 from harness.cluster import Node, until
@@ -19,10 +20,20 @@ from harness.ports import free_port
 from test_entities import pumps
 from test_machine import build, start_faulty, switched_on
 from test_shard_operation import PASS, SecureShards, two_shards
+from test_typescript import Project
 
 SCREENSHOTS = settings.BUILD / "screenshots"
 SILENT = ["unreachable", "", "", "", "", ""]
 HOSTILE = "javascript:alert(1)//\"'><img src=//evil.example/ onerror=alert(1)></script>"
+CRASHING = """#include <lockstep/state.h>
+static int apply(struct lockstep_state *state, struct lockstep_bytes command)
+{
+    (void)command;
+    lockstep_name_call(state, "refund");
+    __builtin_trap();
+}
+LOCKSTEP_MANAGED("crash", "1", .apply = apply);
+"""
 
 
 def page_of(node):
@@ -416,6 +427,96 @@ class Data(PageCase):
         self.see(lambda view: "This port shows only figures" in view.listing)
         self.browser.do("open", link, None, denial)  # the browser has no certificate
         self.see(lambda view: 'client reader lacks the permission "operate"' in view.listing, "data-denied")
+
+
+class Calls(PageCase):  # O13
+    def test_a_crash_leads_to_its_source_line(self):
+        source = pathlib.Path(self.directory, "crash.c")
+        source.write_text(CRASHING)
+        cluster = self.cluster(nodes=1, machine=build(source, source.with_suffix(".so"), "-g"))
+        node = cluster.start().leader()
+        process.run([settings.PROGRAM, "propose", "x", "--to", node.client_endpoint], settings.timeout(60))
+
+        self.open(node)
+        view = self.see(lambda view: view.faults and "crash.c:6" in view.faults[0], "crash")
+        self.assertEqual(view.methods["refund command"], "0 0 1")
+
+    def test_the_text_of_a_fault_is_only_for_those_who_may_see_raw_state(self):  # F13
+        cluster = self.cluster(name="post", nodes=1, machine=shipments(self.directory))
+        cluster.identity = cluster.secure()
+        grants = {
+            "reader": ["read"],
+            "operator": ["operate"],
+            "clerk": ["operate", "read:depot"],
+            "both": ["operate", "read"],
+        }
+        clients = {name: cluster.grant(name, ["monitor", *more]) for name, more in grants.items()}
+        port = free_port()
+        cluster["n1"].environment["LOCKSTEP_LISTEN_MONITOR"] = f"127.0.0.1:{port}"
+        node = cluster.start().leader()
+        node.ask("shipment/1", "shipment")
+        self.assertRaisesRegex(AssertionError, "code: 1002", node.ask, "depot/secret", "flood")
+
+        self.browser.do("open", f"http://127.0.0.1:{port}/")
+        view = self.see(lambda view: view.faults, "faults-at-the-monitor-port")
+        self.assertEqual(view.methods["shipment.shipment command"], "1 0 0")
+        self.assertEqual(view.methods["depot.flood command"], "0 0 1")
+        self.assertIn("Their texts need the permissions read and operate", view.text)
+        self.assertNotIn("secret", view.text)
+        for name, client in clients.items():
+            (fault,) = json.loads(node.get("/status.json?since=0", client)[1])["calls"]["faults"]
+            self.assertEqual("depot/secret" in fault["text"], name == "both", name)
+
+    def test_flushes_stalls_backfills_and_slow_calls_are_shown(self):
+        node = self.cluster(nodes=1, sections={"storage": {"memtable": "1MiB"}}).start().leader()
+
+        def with_flush():
+            node.write(b"put %d %s" % (self.random.getrandbits(32), b"v" * 500_000))
+            answer = json.loads(node.get("/status.json?since=0")[1])
+            return any(answer["history"]["flushed_bytes"]) and answer
+
+        answer = until(with_flush, settings.timeout(30), node.tail, pause=0.2)
+        answer["history"]["stalled_us"][-1] = 250_000
+        answer["application"]["backfills"] = [{"name": "orders", "done": 400, "total": 1000, "stopped": False}]
+        call = {"method": "apply", "kind": "command", "time_ms": answer["time_ms"], "count": 1, "text": ""}
+        answer["calls"]["slow"] = [{**call, "position": 7, "last_position": 9, "spent_us": 80_000}]
+
+        self.open(node, answer)
+        view = self.see(lambda view: "Write stalls 250 ms" in view.captions, "state-on-disk")
+        self.assertRegex(view.text, r"Backfill of orders\s+400 of 1,000 rows")
+        self.assertRegex(view.text, r"80 ms\s+for positions 7 to 9\s+lockstep machine replay \S+ --until 7")
+
+
+class Exceptions(PageCase, Project):  # O13, O14
+    def test_an_exception_leads_to_its_source_line_and_can_be_replayed(self):
+        node = self.cluster(nodes=1, machine=self.build("throwing")).start().leader()
+        for command in ("good", "declined", "invented", *[json.dumps({"bad": HOSTILE})] * 5):
+            node.write(command.encode())
+        self.run_here(settings.PROGRAM, "query", "look", "--to", node.client_endpoint)
+
+        self.open(node)
+        view = self.see(lambda view: len(view.faults) == 3 and re.search("to [1-9]", view.ranges[2]), "exceptions")
+        expected = {
+            "good command": "1 0 0",
+            "declined command": "0 1 0",
+            "apply command": "0 1 0",
+            "bad command": "0 0 5",
+            "look query": "0 0 1",
+            "later timer": "0 0 1",
+        }
+        self.assertEqual({name: view.methods.get(name) for name in expected}, expected)
+        self.assertIn("has faulted in 6 calls", view.problems[0])
+        self.assertIn(
+            'lockstep_calls_total{kind="command",method="bad",outcome="faulted"} 5\n', node.get("/metrics")[1]
+        )
+
+        (fault,) = (fault for fault in view.faults if "5 times" in fault)
+        self.assertIn(f"Error: {HOSTILE} at fail (throwing.ts:8)", fault)
+        self.assertEqual(view.images, 0)
+        self.assertIn("at fail (throwing.ts:8)", self.machine("calls", "--to", node.client_endpoint))
+
+        replay = re.search(r"replay \S+ --until \d+", fault)[0]
+        self.assertIn("at fail (throwing.ts:8)", self.machine(*replay.split(), stdin=".step\n"))
 
 
 class OfShards(PageCase):

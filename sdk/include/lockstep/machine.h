@@ -216,6 +216,18 @@ struct lockstep_host {
 
     /* Since 0.4. The ordered map in which a runtime keeps the state. NULL for a plain state machine. */
     struct lockstep_map *map;
+
+    /* Since 0.4. Name the method of the current command or query, for the metrics and the dashboard. Call this before
+     * you do the work. The method is shown as SCOPE.NAME, or as NAME if scope is "", in up to 128 of
+     * a-z A-Z 0-9 _ - . /. The first 250 methods are told apart, and anyone who may monitor the node sees them, so
+     * never pass a client's text. The methods of a service are named automatically. */
+    void (*name_call)(void *context, const char *scope, const char *name);
+
+    /* Since 0.4. Count the work so far as a call of its own, such as one timer of a tick. The answer to the command or
+     * query is then not counted, unless you name another call. This has no effect on the state or the reply.
+     * code  0, the code of a rejection, or LOCKSTEP_FAULTED (lockstep/errors.h) for an exception that you have caught
+     * why   the text of that fault; may be NULL */
+    void (*end_call)(void *context, int32_t code, const char *why, size_t why_bytes);
 };
 
 /* 128 bits that stand for the whole state. Equal states must have equal hashes on every host; different states

@@ -474,6 +474,15 @@ static inline const char *lockstep_json_string(struct lockstep_state *state, str
     return text;
 }
 
+/* --- monitoring --- */
+
+/* Name the method that this call runs, such as "transfer". The metrics and the dashboard then count and time the call
+ * under that name instead of "apply", "query" or "on_timer". The limits are those of `name_call` in machine.h. */
+static inline void lockstep_name_call(struct lockstep_state *state, const char *name)
+{
+    if (LOCKSTEP_HAS(state->host, name_call)) state->host->name_call(state->host->context, "", name);
+}
+
 #ifdef __cplusplus
 #pragma GCC diagnostic pop
 }

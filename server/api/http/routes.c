@@ -29,23 +29,24 @@ extern const size_t api_page_bytes;
 
 /* --- routes --- */
 
-static int http_page(struct api *api, const struct http1_request *request, struct buffer *body)
+static int http_page(struct connection *connection, const struct http1_request *request, struct buffer *body)
 {
-    (void)api, (void)request;
+    (void)connection, (void)request;
     buffer_append(body, api_page, api_page_bytes);
     return 200;
 }
 
 /* Succeeds while the loop runs, whether there is a quorum or not. */
-static int http_livez(struct api *api, const struct http1_request *request, struct buffer *body)
+static int http_livez(struct connection *connection, const struct http1_request *request, struct buffer *body)
 {
-    (void)api, (void)request;
+    (void)connection, (void)request;
     buffer_print(body, "ok\n");
     return 200;
 }
 
-static int http_readyz(struct api *api, const struct http1_request *request, struct buffer *body)
+static int http_readyz(struct connection *connection, const struct http1_request *request, struct buffer *body)
 {
+    struct api *api = connection->api;
     (void)request;
     node_status_read(api->node, &api->status);
     bool ready = api->status.ready && !api->stopping;
@@ -56,10 +57,10 @@ static int http_readyz(struct api *api, const struct http1_request *request, str
     return ready ? 200 : 503;
 }
 
-static int http_metrics(struct api *api, const struct http1_request *request, struct buffer *body)
+static int http_metrics(struct connection *connection, const struct http1_request *request, struct buffer *body)
 {
     (void)request;
-    api_metrics_write(api, body);
+    api_metrics_write(connection->api, body);
     return 200;
 }
 
@@ -69,7 +70,7 @@ static const struct http_route {
     bool has_parameters;        /* the handler checks them */
     const char *content_type;   /* with the status 200; any other answer is plain text */
     /* Write the body, and return the status. */
-    int (*handler)(struct api *api, const struct http1_request *request, struct buffer *body);
+    int (*handler)(struct connection *connection, const struct http1_request *request, struct buffer *body);
 } http_routes[] = {
     {"/", PERMISSION_MONITOR, false, "text/html; charset=utf-8", http_page},
     {"/status.json", PERMISSION_MONITOR, true, "application/json", http_status_json},
@@ -139,7 +140,7 @@ static void http_serve(struct connection *connection, struct http1_request *requ
         http_refuse(ret, 503, "all connections are in use; try again, or ask the port that listen_monitor opens");
         request->keep_alive = false;
     } else {
-        ret->status = route->handler(connection->api, request, &ret->body);
+        ret->status = route->handler(connection, request, &ret->body);
         ret->content_type = ret->status == 200 ? route->content_type : HTTP_TEXT;
         if (ret->body.incomplete) http_refuse(ret, 500, "the answer is too large for this node's memory");
     }

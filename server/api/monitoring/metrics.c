@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* metrics.c - the body of /metrics, in the Prometheus text format. Thread: loop.
  * Values use base units, and counters end in _total. Help texts also appear in the reference manual, so each must
- * make sense on its own. Label cardinality is bounded by the number of members, METRICS_MAX, API_COUNTED_METHODS_MAX
- * and struct application.
+ * make sense on its own. Label cardinality is bounded by the number of members, METRICS_MAX, API_COUNTED_METHODS_MAX,
+ * PROFILE_METHODS_MAX and struct application.
  *
  * Nothing is cached: each scrape reads the current values, and api_metrics_write() calls one function per group of
  * metrics. To add a metric, add a counter() or gauge() line to the matching group. */
@@ -578,6 +578,29 @@ static void service_metrics(const struct api *api, struct buffer *to)
     method_metric(api, to, method_seconds_lines);
 }
 
+/* A method has a series for every outcome from its first call on, so that increase() sees its first fault. */
+static void profile_metrics(const struct call_profile *profile, struct buffer *to)
+{
+    const struct profiled_method *method, *end = profile->methods + profile->method_count;
+
+    metric_head(to, "counter", "calls_total",
+                "Calls that this node's state machine has run, by kind, method and outcome, excluding replays.");
+    for (method = profile->methods; method < end; method++) {
+        if (!method_was_called(method)) continue;
+        for (enum profile_outcome outcome = 0; outcome < PROFILE_OUTCOMES; outcome++)
+            buffer_print(to, "lockstep_calls_total{kind=\"%s\",method=\"%s\",outcome=\"%s\"} %" PRIu64 "\n",
+                         profile_kind_names[method->key.kind], method->key.name, profile_outcome_names[outcome],
+                         method->totals.calls[outcome]);
+    }
+
+    metric_head(to, "counter", "call_seconds_total", "Time that this node's state machine has spent in each method.");
+    for (method = profile->methods; method < end; method++) {
+        if (!method_was_called(method)) continue;
+        buffer_print(to, "lockstep_call_seconds_total{kind=\"%s\",method=\"%s\"} %.9f\n",
+                     profile_kind_names[method->key.kind], method->key.name, (double)method->totals.spent_ns / 1e9);
+    }
+}
+
 static void queue_metrics(const struct api *api, struct buffer *to)
 {
     struct node_gauges gauges = node_gauges_read(api->node);
@@ -654,5 +677,6 @@ void api_metrics_write(struct api *api, struct buffer *to)
 
     /* These come last, because a support bundle truncates a long text. */
     application_metrics(&overview->application, to);
+    profile_metrics(overview->calls, to);
     service_metrics(api, to);
 }

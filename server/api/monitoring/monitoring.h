@@ -9,13 +9,13 @@
 void api_metrics_write(struct api *api, struct buffer *to);
 
 /* overview.c: the route /status.json. Returns the HTTP status. */
-int http_status_json(struct api *api, const struct http1_request *request, struct buffer *body);
+int http_status_json(struct connection *connection, const struct http1_request *request, struct buffer *body);
 
-/* The same object with all history and the clients. */
+/* The same object with all history, the clients and the calls, but without the texts of faults. */
 void overview_write_whole(struct api *api, struct buffer *to);
 
 /* other_shards.c: the route /shards.json. Returns the HTTP status. */
-int http_shards_json(struct api *api, const struct http1_request *request, struct buffer *body);
+int http_shards_json(struct connection *connection, const struct http1_request *request, struct buffer *body);
 
 /* Call this after all forwarders have closed. Takes NULL. */
 void shard_answers_free(struct shard_answer *answers);

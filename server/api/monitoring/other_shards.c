@@ -56,8 +56,9 @@ static void shard_answer_refresh(struct shard_answer *answer, struct lockstep_cl
     answer->is_asked = client_call(shard, RPC_OVERVIEW, (const uint8_t *)"", 0, shard_answer_take, answer) == 0;
 }
 
-int http_shards_json(struct api *api, const struct http1_request *request, struct buffer *body)
+int http_shards_json(struct connection *connection, const struct http1_request *request, struct buffer *body)
 {
+    struct api *api = connection->api;
     char why[API_ERROR_TEXT_BYTES_MAX] = "this cluster is not a shard";
     struct json json = json_to_buffer(body);
     (void)request;

@@ -8,6 +8,7 @@
  * and the same message is then encoded for gRPC or written as JSON. */
 #include <inttypes.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
 
@@ -40,6 +41,16 @@ struct view_application {
     Lockstep__V1__EntityPhase phases[VIEW_PHASES_MAX], *phase_list[VIEW_PHASES_MAX];
 };
 
+struct view_call_list {
+    Lockstep__V1__ListedCall calls[LISTED_CALLS_MAX], *list[LISTED_CALLS_MAX];
+};
+
+struct view_calls {
+    Lockstep__V1__Calls message;
+    Lockstep__V1__MethodCalls methods[PROFILE_METHODS_MAX], *method_list[PROFILE_METHODS_MAX];
+    struct view_call_list faults, slow;
+};
+
 /* A response, and all that it points to. */
 struct view {
     struct api *api;
@@ -53,12 +64,13 @@ struct view {
     Lockstep__V1__ClusterEvent events[EVENT_LOG_MAX], *event_list[EVENT_LOG_MAX];
     Lockstep__V1__ClientView clients[VIEW_CLIENTS_MAX], *client_list[VIEW_CLIENTS_MAX];
     Lockstep__V1__History history;
-    uint64_t columns[6][OVERVIEW_ROWS_MAX];
+    uint64_t columns[13][OVERVIEW_ROWS_MAX];
     char notes[VIEW_NOTES_MAX][192], *note_list[VIEW_NOTES_MAX];
     char pages[RAFT_MEMBERS_MAX][VIEW_URL_BYTES];
     char client_names[VIEW_CLIENTS_MAX][QUOTA_CLIENT_BYTES];
     char hex[1 + 3 * RAFT_MEMBERS_MAX][VIEW_HEX_BYTES]; /* the cluster's id; each node's id and two hashes */
     unsigned hex_count;
+    struct view_calls calls;
     struct view_application application; /* must be last: it is large, so view_fill() does not zero it */
 };
 
@@ -355,6 +367,13 @@ static void view_history(struct view *view, uint64_t since)
     COLUMN(3, flush_p99_us);
     COLUMN(4, apply_lag_us);
     COLUMN(5, leader);
+    COLUMN(6, queries);
+    COLUMN(7, rejections);
+    COLUMN(8, faults);
+    COLUMN(9, flushed_bytes);
+    COLUMN(10, compacted_bytes);
+    COLUMN(11, stalled_us);
+    COLUMN(12, sstables);
 #undef COLUMN
 }
 
@@ -509,8 +528,83 @@ static void view_application(struct view *view)
     view_backfills(&view->application, from->figures);
 }
 
-/* Build the whole response in *ret. The history and the list of clients are included only on request. */
-static void view_fill(struct api *api, const Lockstep__V1__OverviewRequest *request, struct view *ret)
+static int view_compare_methods(const void *left, const void *right)
+{
+    const Lockstep__V1__MethodCalls *a = *(Lockstep__V1__MethodCalls *const *)left;
+    const Lockstep__V1__MethodCalls *b = *(Lockstep__V1__MethodCalls *const *)right;
+
+    if ((a->faulted > 0) != (b->faulted > 0)) return a->faulted > 0 ? -1 : 1;
+    if (a->spent_us != b->spent_us) return a->spent_us > b->spent_us ? -1 : 1;
+    return strcmp(a->name, b->name);
+}
+
+static void view_methods(struct view_calls *view, const struct call_profile *profile)
+{
+    view->message.methods = view->method_list;
+    for (size_t i = 0; i < profile->method_count; i++) {
+        const struct profiled_method *from = &profile->methods[i];
+        if (!method_was_called(from)) continue;
+
+        Lockstep__V1__MethodCalls *to = &view->methods[i];
+        view->method_list[view->message.n_methods++] = to;
+        lockstep__v1__method_calls__init(to);
+        to->name = response_text(from->key.name);
+        to->kind = response_text(profile_kind_names[from->key.kind]);
+        to->ok = from->totals.calls[PROFILE_OK];
+        to->rejected = from->totals.calls[PROFILE_REJECTED];
+        to->faulted = from->totals.calls[PROFILE_FAULTED];
+        to->spent_us = from->totals.spent_ns / 1000;
+    }
+
+    qsort(view->method_list, view->message.n_methods, sizeof *view->method_list, view_compare_methods);
+}
+
+static Lockstep__V1__ListedCall **view_listed_calls(const struct view *view, const struct latest_calls *list,
+                                                    struct view_call_list *ret)
+{
+    for (size_t i = 0; i < list->count; i++) {
+        const struct listed_call *from = &list->of[i];
+        Lockstep__V1__ListedCall *to = &ret->calls[i];
+        ret->list[i] = to;
+        lockstep__v1__listed_call__init(to);
+        to->method = response_text(from->method->key.name);
+        to->kind = response_text(profile_kind_names[from->method->key.kind]);
+        to->position = from->record.position;
+        to->last_position = from->record.last_position;
+        to->count = from->count;
+        to->spent_us = from->record.spent_ns / 1000;
+        if (view->calls.message.has_texts) to->text = response_text(from->text);
+
+        /* Prefer the log time, because a replica that catches up runs commands long after their clients. */
+        const uint64_t age_ms = (view->overview->calls->collected_ns - from->seen_ns) / API_MS;
+        to->time_ms = from->record.time_ns != 0 ? from->record.time_ns / API_MS : view_time_ms(view, age_ms);
+    }
+
+    return ret->list;
+}
+
+static void view_profile(struct view *view, unsigned permissions)
+{
+    const struct call_profile *profile = view->overview->calls;
+    Lockstep__V1__Calls *to = &view->calls.message;
+    view->response.calls = to;
+    lockstep__v1__calls__init(to);
+
+    /* The text of a fault may quote a command or the state (F13). */
+    const unsigned needed = PERMISSION_READ | PERMISSION_OPERATE;
+    to->has_texts = (permissions & needed) == needed;
+
+    view_methods(&view->calls, profile);
+    to->n_faults = profile->faulted.count;
+    to->faults = view_listed_calls(view, &profile->faulted, &view->calls.faults);
+    to->n_slow = profile->slow.count;
+    to->slow = view_listed_calls(view, &profile->slow, &view->calls.slow);
+}
+
+/* Build the whole response in *ret, for a reader with these permissions. The history, the clients and the calls are
+ * included only on request. */
+static void view_fill(struct api *api, const Lockstep__V1__OverviewRequest *request, unsigned permissions,
+                      struct view *ret)
 {
     node_status_read(api->node, &api->status);
     memset(ret, 0, offsetof(struct view, application));
@@ -531,6 +625,7 @@ static void view_fill(struct api *api, const Lockstep__V1__OverviewRequest *requ
     view_application(ret);
     if (request->history) view_history(ret, request->since);
     if (request->clients) view_clients(ret);
+    if (request->calls) view_profile(ret, permissions);
 }
 
 /* --- entry points --- */
@@ -541,13 +636,13 @@ static void overview_message(struct call *call, const uint8_t *bytes, size_t n)
         call_request(call, &lockstep__v1__overview_request__descriptor, bytes, n);
     if (request == NULL) return;
     struct view view;
-    view_fill(call->connection->api, request, &view);
+    view_fill(call->connection->api, request, admission_unlimited_permissions(call->connection), &view);
     call_respond(call, &view.response.base);
 }
 
 const struct method method_overview = {.message = overview_message};
 
-int http_status_json(struct api *api, const struct http1_request *http, struct buffer *body)
+int http_status_json(struct connection *connection, const struct http1_request *http, struct buffer *body)
 {
     Lockstep__V1__OverviewRequest request = LOCKSTEP__V1__OVERVIEW_REQUEST__INIT;
     request.since = UINT64_MAX; /* no parameter: omit the history */
@@ -563,10 +658,10 @@ int http_status_json(struct api *api, const struct http1_request *http, struct b
             return 400;
         }
     }
-    request.history = request.since != UINT64_MAX;
+    request.history = request.calls = request.since != UINT64_MAX;
 
     struct view view;
-    view_fill(api, &request, &view);
+    view_fill(connection->api, &request, admission_unlimited_permissions(connection), &view);
     struct json json = json_to_buffer(body);
     json_message(&json, NULL, &view.response.base);
     return body->incomplete ? 500 : 200;
@@ -576,8 +671,8 @@ void overview_write_whole(struct api *api, struct buffer *to)
 {
     Lockstep__V1__OverviewRequest request = LOCKSTEP__V1__OVERVIEW_REQUEST__INIT;
     struct view view;
-    request.history = request.clients = true;
-    view_fill(api, &request, &view);
+    request.history = request.clients = request.calls = true;
+    view_fill(api, &request, PERMISSION_MONITOR, &view);
     struct json json = json_to_buffer(to);
     json_message(&json, NULL, &view.response.base);
 }

@@ -54,6 +54,7 @@ struct apply {
     struct node_lag *lag;
     struct node_machine *machine;
     struct node_machine_changes *machine_changes;
+    struct node_profile *profile;
     struct node_progress *progress;
     struct node_replays *replays;
     struct node_reports *reports;
@@ -66,8 +67,8 @@ struct apply {
 NODE_MODULE_TYPE(apply);
 extern const struct apply_module node_answers_module, node_children_module, node_divergence_module, node_dry_run_module,
     node_flushes_module, node_handover_module, node_install_module, node_lag_module, node_machine_module,
-    node_machine_changes_module, node_progress_module, node_replays_module, node_reports_module, node_snapshots_module,
-    node_verification_module, node_versions_module, node_watchdog_module;
+    node_machine_changes_module, node_profile_module, node_progress_module, node_replays_module, node_reports_module,
+    node_snapshots_module, node_verification_module, node_versions_module, node_watchdog_module;
 
 /* The work of these modules in each loop iteration; node.c has the order. */
 typedef void apply_step(struct apply *apply);
@@ -125,6 +126,14 @@ void node_quarantine_command(struct apply *apply, const struct command_mark *mar
 /* Empty the quarantine, because a new version may have fixed the fault. */
 void node_quarantine_lift(struct apply *apply);
 bool node_command_is_quarantined(const struct apply *apply, const struct node_command *command);
+
+/* --- profile.c: the state machine's calls by method. */
+/* Take over what the state machine has counted so far. The node owns the result (profile.h). O(methods). */
+const struct call_profile *node_profile_collect(struct apply *apply);
+/* Call this before the child that answers clients is closed. is_blamed: as child_is_blamed(). */
+void node_profile_end_child(struct apply *apply, bool is_blamed);
+/* Whether faults of commands and timers are a problem of the cluster (O14). If so, *ret has the fact. */
+bool node_commands_keep_faulting(const struct apply *apply, struct problem_text *ret);
 
 /* --- children.c: the node's child processes, each with one machine in it (X1). A child starts from a snapshot and then
  * gets the committed entries (X2). The module that opened a child reads the child's answers, and closes the child.

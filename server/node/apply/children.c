@@ -814,6 +814,8 @@ static void child_spawn(struct apply *apply, struct child_private *c, const stru
         .restores = c->content != NULL || child->plan.parent != NULL,
         .converts = !verifies && !version_same(writer, file),
         .first_position = child->plan.is_dry_run ? 0 : child->start.position,
+        .counted_index = apply->machine->replay_index,
+        .counted_position = apply->machine->reached.position,
         .snapshot_after_bytes = o->snapshot_after_bytes,
         .memtable_bytes = node_memtable_bytes(apply),
         .log_bytes_max = o->map_bytes / NODE_MAP_PER_LOG,

@@ -535,6 +535,23 @@ const struct problem_kind problem_kinds[] = {
             .advice = "Remove data, or raise the quota with `lockstep state quota SIZE`.",
             .command = "lockstep state quota",
         },
+    [PROBLEM_CALLS_FAULTING] =
+        {
+            .code = "calls_faulting",
+            .level = LEVEL_WARN,
+            .cell = "queries fault",
+            .sentence = "Calls of the state machine keep faulting.",
+            .advice = "Read the latest faults, then fix the state machine or roll it back.",
+            .command = "lockstep machine calls",
+            .meaning =
+                "At least five calls have ended in an exception, a crash or a hang, each within a minute of the "
+                "previous one. Rejections do not count. For queries, the problem names the node that has run them.",
+            .by_itself = "A call that faults is undone, and its client gets an error. The problem ends after a minute "
+                         "without a fault, or when another version takes over.",
+            .to_do = "`lockstep machine calls` and the dashboard list the faults with their source lines and log "
+                     "positions. Reproduce one with `lockstep machine replay --until POSITION`, and deploy a fix with "
+                     "`lockstep machine upgrade`.",
+        },
     [PROBLEM_JOBS_FAILED] =
         {
             .code = "jobs_failed",

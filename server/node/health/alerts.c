@@ -135,7 +135,8 @@ static void alerts_show(struct health *health, unsigned peer, unsigned reporter,
     log_position halted_at = peer != OVERVIEW_NOBODY ? node_view_of(health, peer)->latest.report.halted_at.position : 0;
     if (p.code == PROBLEM_MACHINE_HALTED && halted_at != 0)
         snprintf(p.command, sizeof p.command, "lockstep machine skip %" PRIu64, halted_at);
-    if (p.code == PROBLEM_CLIENT_LIMIT_NEAR && p.command[0] != 0 &&
+    const bool asks_member = p.code == PROBLEM_CLIENT_LIMIT_NEAR || p.code == PROBLEM_CALLS_FAULTING;
+    if (asks_member && peer != OVERVIEW_NOBODY && p.command[0] != 0 &&
         alerts_is_plain_command(health->options.members[peer].client))
         text_append(p.command, sizeof p.command, " --to %s", health->options.members[peer].client);
 
@@ -533,6 +534,14 @@ static void alerts_application(struct health *health, const struct overview_appl
                      text_about_duration(application->messages.age_ms).text);
 }
 
+/* Every replica meets the same faults in commands and timers, so they are a problem of the cluster (O14). */
+static void alerts_faults(struct health *health)
+{
+    struct problem_text text;
+    if (node_commands_keep_faulting(&health->apply, &text))
+        alerts_raise_text(health, OVERVIEW_NOBODY, PROBLEM_CALLS_FAULTING, 0, &text);
+}
+
 /* --- an update --- */
 
 /* Logs an event for each problem of a member that has ended. */
@@ -605,6 +614,7 @@ void node_alerts_collect(struct health *health, const struct node_status *status
         alerts_no_leader(health, presence);
     alerts_settings(health);
     alerts_application(health, &ret->application);
+    alerts_faults(health);
 
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) alerts_note_ends(health, peer);
     for (enum problem_code code = 0; code < PROBLEM_ROWS; code++)

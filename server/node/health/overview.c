@@ -35,6 +35,7 @@ struct node_overview {
     struct application_cache application;
     struct overview_row rows[OVERVIEW_ROWS_MAX]; /* a circular buffer */
     uint64_t row_count;
+    struct overview_row totals; /* this node's counters at the newest row */
 };
 
 /* --- O8: the application's figures: quota, keys, entities, queues and dead letters --- */
@@ -168,16 +169,41 @@ static struct overview_row history_row(const struct overview *overview)
     return row;
 }
 
+/* Return by how much a counter has risen since the previous row. A repair resets the counters of the storage. */
+static uint64_t history_increase(uint64_t total, uint64_t *previous)
+{
+    const uint64_t increase = total - MIN(total, *previous);
+    *previous = total;
+    return increase;
+}
+
+static void history_add_own(struct node_overview *o, const struct node_status *status, struct overview_row *row)
+{
+    const struct call_profile *calls = o->view.calls;
+    row->queries = history_increase(calls->queries, &o->totals.queries);
+    row->rejections = history_increase(calls->rejections, &o->totals.rejections);
+    row->faults = history_increase(calls->faults, &o->totals.faults);
+
+    const struct storage_tables_status *tables = &status->storage.tables;
+    row->flushed_bytes = history_increase(tables->flushed_bytes, &o->totals.flushed_bytes);
+    row->compacted_bytes = history_increase(tables->compacted_bytes, &o->totals.compacted_bytes);
+    row->stalled_us = history_increase(status->counters.write_stall_ns / 1000, &o->totals.stalled_us);
+    row->sstables = tables->count;
+}
+
 /* Add a row, if a new second has begun. */
-static void history_sample(struct node_overview *o)
+static void history_sample(struct node_overview *o, const struct node_status *status)
 {
     const struct overview *overview = &o->view;
     uint64_t seconds = overview->nodes[overview->self].figures.running_ms / 1000;
     if (seconds <= o->row_count) return;
 
+    struct overview_row row = history_row(overview);
+    history_add_own(o, status, &row);
+
     /* The seconds in which this process was stopped get empty rows, so that a row's number tells its time. */
     if (seconds - o->row_count > OVERVIEW_ROWS_MAX) o->row_count = seconds - OVERVIEW_ROWS_MAX;
-    const struct overview_row row = history_row(overview), empty = {.leader = row.leader};
+    const struct overview_row empty = {.leader = row.leader, .sstables = row.sstables};
     for (; o->row_count < seconds; o->row_count++)
         o->rows[o->row_count % OVERVIEW_ROWS_MAX] = o->row_count + 1 == seconds ? row : empty;
 }
@@ -297,6 +323,7 @@ static void overview_update(struct health *health, const struct node_status *sta
     node_health_describe(health, status, node_views_update(health));
     const struct presence presence = node_cluster_presence(health, status);
     application_describe(health, &o->application);
+    o->calls = node_profile_collect(&health->apply);
     node_alerts_collect(health, status, &presence, o);
     overview_list(health, status, presence.present, o);
 
@@ -329,7 +356,7 @@ void node_overview_refresh(struct health *health, const struct node_status *stat
 {
     health->overview->due_ns = health->now_ns + OVERVIEW_UPDATE_NS;
     overview_update(health, status);
-    history_sample(health->overview);
+    history_sample(health->overview, status);
     node_quota_check(health, status, &health->overview->application.figures.totals);
 }
 

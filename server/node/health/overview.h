@@ -1,10 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* overview.h - the whole cluster as one node sees it: health (O2), problems (O3), members, history and events.
- * Readers only display these values, and draw no conclusions of their own. All texts are printable ASCII. The clocks of
+ * Readers only display these values, and draw no conclusions of their own. All texts but those of faults are printable ASCII. The clocks of
  * hosts differ, so every time is an age in milliseconds. Thread: loop. */
 #ifndef LOCKSTEP_SERVER_NODE_OVERVIEW_H
 #define LOCKSTEP_SERVER_NODE_OVERVIEW_H
 
+#include "server/node/apply/profile.h"
 #include "server/node/common/telemetry.h"
 
 enum {
@@ -67,6 +68,10 @@ struct overview_row {
     uint32_t flush_p99_us;                           /* this field and the next: the highest of all members */
     uint64_t apply_lag_us;
     raft_term leader; /* the leader's term; 0 = no leader */
+
+    /* Of this node alone. */
+    uint64_t queries, rejections, faults;
+    uint64_t flushed_bytes, compacted_bytes, stalled_us, sstables;
 };
 
 struct overview_wait {
@@ -98,6 +103,7 @@ struct overview {
     struct overview_problem problems[OVERVIEW_PROBLEMS_MAX]; /* the worst first */
     struct logged_event events[EVENT_LOG_MAX];               /* the newest first */
     struct overview_application application;
+    const struct call_profile *calls;
     struct backup_ages backups;
     /* Row n, for rows_first <= n < rows_next, is rows[n % OVERVIEW_ROWS_MAX]. Each process counts from 0. */
     const struct overview_row *rows;

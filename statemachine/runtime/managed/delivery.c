@@ -105,6 +105,12 @@ static int delivery_call_handler(struct managed *managed, const struct delivery 
     return author->on_answer != NULL ? author->on_answer(state, &job, data) : 0;
 }
 
+static const char *delivery_handler_name(const struct delivery *delivery)
+{
+    if (word_is(delivery->message.kind, "timer")) return "on_timer";
+    return word_is(delivery->message.kind, "answer") ? "on_answer" : "on_failure";
+}
+
 /* Run a delivery as a call of its own. Returns 0, a rejection code with the reason in `why`, or a negative fault.
  *
  * `before_bytes` is the usage against which growth is measured. A caller includes the work's own row in it to let
@@ -121,9 +127,15 @@ static int delivery_call(struct managed *managed, const struct delivery *deliver
     command.client = client;
 
     (void)managed_call_begin(call, &command, true);
+    lockstep_name_call(&call->face, delivery_handler_name(delivery));
     const int returned = delivery_call_handler(managed, delivery);
     if (returned == 0) managed_check_quota(managed, before_bytes, growth);
     const int result = managed_call_end(call, returned, managed->events);
+
+    /* A negative result ends the process, and the node counts that. */
+    const struct lockstep_host *host = call->face.host;
+    if (result >= 0 && LOCKSTEP_HAS(host, end_call))
+        host->end_call(host->context, result, call->reply, call->reply_bytes);
 
     /* A rejection concerns only this delivery, so clear it. A fault stays, and ends the whole command. */
     call->failure = MIN(result, 0);

@@ -63,6 +63,11 @@ function view() {
     listing: texts('#listing')[0],
     listed: texts('#listing tbody th'),
     disabled: texts('#data button:disabled'),
+    methods: Object.fromEntries(
+      all('#methods tbody tr').map((row) => [texts('th', row)[0], texts('td', row).slice(1, 4).join(' ')]),
+    ),
+    faults: texts('#faults li'),
+    ranges: all('.plot').map((plot) => plot.ariaLabel),
     entity: texts('#entity')[0],
     phases: Object.fromEntries(
       all('.phase')

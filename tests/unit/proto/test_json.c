@@ -24,7 +24,7 @@ TEST(numbers_are_numbers_and_no_field_is_left_out)
     Lockstep__V1__OverviewRequest request = LOCKSTEP__V1__OVERVIEW_REQUEST__INIT;
     request.history = true;
     request.since = UINT64_MAX;
-    expect_json(&request.base, "{\"history\":true,\"since\":18446744073709551615,\"clients\":false}\n");
+    expect_json(&request.base, "{\"history\":true,\"since\":18446744073709551615,\"clients\":false,\"calls\":false}\n");
 }
 
 TEST(messages_nest_and_any_text_becomes_a_valid_string)
@@ -38,5 +38,5 @@ TEST(messages_nest_and_any_text_becomes_a_valid_string)
     expect_json(&response.base,
                 "{\"format\":0,\"time_ms\":0,\"node\":\"\",\"health\":{\"level\":\"\",\"text\":\"\",\"sentence\":\"\"},"
                 "\"cluster\":null,\"problems\":[],\"notes\":[\"\\\"\\\\\\n\\u001b\xef\xbf\xbd\xc3\xa4\",\"a\"],"
-                "\"nodes\":[],\"events\":[],\"history\":null,\"clients\":[],\"application\":null}\n");
+                "\"nodes\":[],\"events\":[],\"history\":null,\"clients\":[],\"application\":null,\"calls\":null}\n");
 }

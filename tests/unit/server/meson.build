@@ -56,6 +56,7 @@ foreach layer, names : {
     'flushes',
     'in_place',
     'lag',
+    'profile',
     'progress',
     'reports',
     'snapshot',

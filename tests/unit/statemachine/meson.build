@@ -46,7 +46,15 @@ test(
 )
 
 lib_runner_rig = static_library('runner_rig', 'runner_rig.c', dependencies: dep_statemachine)
-foreach name : ['runner', 'runner_calls', 'runner_sessions', 'runner_snapshot', 'runner_tables', 'runner_threads']
+foreach name : [
+  'runner',
+  'runner_calls',
+  'runner_profile',
+  'runner_sessions',
+  'runner_snapshot',
+  'runner_tables',
+  'runner_threads',
+]
   test(
     'statemachine_' + name,
     executable(

@@ -449,7 +449,7 @@ static int32_t turn_control(struct entities *e, const struct envelope *envelope,
     return supervision_control(e, envelope, slot, &e->turn->next_phase);
 }
 
-int32_t turn_take(struct entities *e, const struct envelope *envelope, const void *message)
+static int32_t turn_deliver(struct entities *e, const struct envelope *envelope, const void *message)
 {
     const struct lockstep_rule *rule = NULL;
     lk_assert(envelope->kind != ENVELOPE_JOB && envelope->kind != ENVELOPE_REPLY);
@@ -492,4 +492,30 @@ int32_t turn_take(struct entities *e, const struct envelope *envelope, const voi
         entity_store(e, &envelope->to, &slot, (struct row){.due_ns = turn_due_ns(e, envelope, &slot), .phase = phase},
                      &e->turn->record);
     return 0;
+}
+
+/* Not inlined, because its large stack frame would slow every turn. */
+__attribute__((noinline)) static void turn_count_fault(struct entities *e, const struct address *address, int32_t code)
+{
+    char text[2 * WHY_BYTES];
+    snprintf(text, sizeof text, "%.*s: %s", WORD_SHOWN(address_text(address)), e->why);
+    e->host->end_call(e->host->context, code, text, strlen(text));
+}
+
+int32_t turn_take(struct entities *e, const struct envelope *envelope, const void *message)
+{
+    const struct lockstep_host *host = e->host;
+    const bool is_counted = !e->is_dry_run && envelope->to.type != TYPE_UNKNOWN && LOCKSTEP_HAS(host, end_call);
+    if (!is_counted) return turn_deliver(e, envelope, message);
+
+    /* Each turn counts as a call of the method TYPE.MESSAGE (O13). Built-in messages have a dot of their own. */
+    const char *name = envelope->layout->name;
+    host->name_call(host->context, e->types[envelope->to.type].behaviour->type, name[0] == '.' ? name + 1 : name);
+
+    const int32_t code = turn_deliver(e, envelope, message);
+    if (code == LOCKSTEP_FAULTED || code == LOCKSTEP_READ_ONLY)
+        turn_count_fault(e, &envelope->to, code);
+    else
+        host->end_call(host->context, code, NULL, 0);
+    return code;
 }

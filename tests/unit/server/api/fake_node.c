@@ -258,6 +258,8 @@ void node_status_read(struct node *node, struct node_status *ret)
 
 const struct overview *node_overview(struct node *node)
 {
+    static const struct call_profile no_calls;
+    node->overview.calls = &no_calls;
     return &node->overview;
 }
 

@@ -484,6 +484,25 @@ static void state_doubled(bool on)
     state_of_mib(on ? 201 : 1);
 }
 
+static void calls_fault(unsigned i, enum profile_kind kind, bool on)
+{
+    struct profile_table *table = cluster_node(cluster, i)->machine->child->channel.profile;
+    if (on)
+        table->rows[PROFILE_ROW_UNNAMED + kind].calls[PROFILE_FAULTED] += 5;
+    else
+        sleep_through(MINUTE);
+}
+
+static void commands_throw(bool on)
+{
+    calls_fault(other, PROFILE_COMMAND, on);
+}
+
+static void queries_throw(bool on)
+{
+    calls_fault(follower, PROFILE_QUERY, on);
+}
+
 static void jobs_given_up(bool on)
 {
     struct application *f = figures_begin();
@@ -643,6 +662,8 @@ static const struct {
     {PROBLEM_QUOTA_NEAR, state_large, LEVEL_WARN, 1, "The state uses 80 MiB, and its quota is 100 MiB.|Remove data"},
     {PROBLEM_QUOTA_REACHED, state_full, LEVEL_WARN, 1, "`lockstep state quota SIZE`.|lockstep state quota"},
     {PROBLEM_QUOTA_REACHED, state_doubled, LEVEL_WARN, 1, "timers and messages wait"},
+    {PROBLEM_CALLS_FAULTING, commands_throw, LEVEL_WARN, 1, "has faulted in 5 calls, most recently in apply.|Read"},
+    {PROBLEM_CALLS_FAULTING, queries_throw, LEVEL_WARN, 1, "roll it back.|lockstep machine calls --to "},
     {PROBLEM_JOBS_FAILED, jobs_given_up, LEVEL_WARN, 1,
      "Queue payments has 5,000 failed jobs, and 2 in other queues.|Fix"},
     {PROBLEM_JOBS_STUCK, no_worker, LEVEL_WARN, 1,

@@ -1,0 +1,98 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* machine_calls.c - `lockstep machine calls`: a node's calls by method, its latest faults and its slow calls.
+ * Thread: main. */
+#include <inttypes.h>
+#include <string.h>
+#include <sys/param.h>
+
+#include "base/text.h"
+#include "cli/common/admin.h"
+#include "cli/common/output.h"
+
+static void machine_calls_print_methods(const Lockstep__V1__Calls *calls)
+{
+    static struct table table;
+    const size_t shown = MIN(calls->n_methods, TABLE_ROWS_MAX - 1);
+
+    table_begin(&table, "METHOD|KIND|OK|REJECTED|FAULTED|MEAN|TOTAL");
+    for (size_t i = 0; i < shown; i++) {
+        const Lockstep__V1__MethodCalls *method = calls->methods[i];
+        const uint64_t count = method->ok + method->rejected + method->faulted;
+        const uint64_t spent_ns = method->spent_us * 1000;
+
+        table_row(&table);
+        table_cell(&table, "%s", method->name);
+        table_cell(&table, "%s", method->kind);
+        table_cell(&table, "%s", show_count(method->ok));
+        table_cell(&table, "%s", show_count(method->rejected));
+        table_cell(&table, "%s", show_count(method->faulted));
+        table_cell(&table, "%s", show_duration(spent_ns / MAX(count, 1)));
+        table_cell(&table, "%s", show_duration(spent_ns));
+    }
+
+    table_print(&table, stdout);
+    if (shown < calls->n_methods) printf("and %zu more; -o json lists all\n", calls->n_methods - shown);
+}
+
+static void machine_calls_print_call(const Lockstep__V1__ListedCall *call)
+{
+    const bool is_query = strcmp(call->kind, "query") == 0;
+    printf("%s  %s %s, %s position %" PRIu64, text_write_time(call->time_ms * 1000000, 3).text, call->kind,
+           call->method, is_query ? "after" : "at", call->position);
+    if (call->last_position > call->position) printf(" to %" PRIu64, call->last_position);
+    if (call->count > 1) printf(", %s times", show_count(call->count));
+    if (call->spent_us > 0) printf(", took %s", show_duration(call->spent_us * 1000));
+    printf("\n");
+
+    for (struct word rest = word_of(call->text); rest.bytes > 0;) {
+        const struct word line = word_split(&rest, '\n');
+        printf("  %.*s\n", (int)line.bytes, line.text);
+    }
+}
+
+static void machine_calls_print(const void *response)
+{
+    const Lockstep__V1__OverviewResponse *overview = response;
+    const Lockstep__V1__Calls *calls = overview->calls;
+    if (calls == NULL) {
+        printf("%s runs an older lockstep, which does not count calls\n", overview->node);
+        return;
+    }
+    if (calls->n_methods == 0) {
+        printf("%s has run no calls since it started\n", overview->node);
+        return;
+    }
+
+    printf("Calls on %s since it started:\n", overview->node);
+    machine_calls_print_methods(calls);
+
+    if (calls->n_faults > 0)
+        printf("\nLatest faults%s:\n", calls->has_texts ? "" : " (their texts need the permissions read and operate)");
+    for (size_t i = 0; i < calls->n_faults; i++) machine_calls_print_call(calls->faults[i]);
+
+    if (calls->n_slow > 0) printf("\nLatest slow calls:\n");
+    for (size_t i = 0; i < calls->n_slow; i++) machine_calls_print_call(calls->slow[i]);
+
+    if (calls->n_faults + calls->n_slow > 0)
+        printf("\nTo run a command or a timer again: lockstep machine replay --until POSITION\n");
+}
+
+static int machine_calls_run(struct cli *cli)
+{
+    Lockstep__V1__OverviewRequest request = LOCKSTEP__V1__OVERVIEW_REQUEST__INIT;
+    request.calls = true;
+    return admin_call(cli, RPC_OVERVIEW, &request.base, machine_calls_print);
+}
+
+const struct command command_machine_calls = {
+    .name = "machine calls",
+    .text = "show calls by method, the latest faults, and slow calls",
+    .details = "Shows what one node's state machine has run since the node started. Every node runs all commands and "
+               "timers, but only its own queries; select a node with --to.\n"
+               "A fault is an exception, a crash or a hang, and is listed with its stack trace. A call is slow if it "
+               "takes 50 ms or more. Pass a listed position to 'lockstep machine replay --until' to inspect the "
+               "command and the state before it.\n",
+    .talks = true,
+    .takes_shard = true,
+    .run = machine_calls_run,
+};

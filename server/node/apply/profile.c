@@ -1,0 +1,293 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* profile.c - adds up the calls of the state machine's successive processes, and lists faults and slow calls (O13).
+ * Thread: loop. Owns: the struct call_profile.
+ *
+ * Only the child that answers clients is counted. Its table and records are read a few times per second, and once
+ * more before it is closed, so commands cost the loop nothing. All of that is untrusted input (X1). */
+#include "server/node/apply/profile.h"
+
+#include <stdio.h>
+#include <string.h>
+#include <sys/param.h>
+
+#include "base/text.h"
+#include "server/node/apply/apply.h"
+
+/* So many faults are a problem, until there is a pause of this length (O14). */
+enum { STREAK_FAULTS_MIN = 5 };
+#define STREAK_PAUSE_NS (60000 * NODE_MS)
+
+enum { COLLECTED_RECORDS_MAX = 4096 }; /* more than the mailbox holds; a child may refill it while the node reads */
+
+struct fault_streak {
+    uint64_t faults, last_ns;
+    const struct profiled_method *last_method;
+    struct version_id version;
+};
+
+struct node_profile {
+    struct call_profile view;
+    struct fault_streak command_streak, query_streak;
+    log_position crashed_position; /* of the last command that was counted as a crash */
+
+    /* The rows of the current child's table, as far as they have been counted. */
+    size_t row_count;
+    struct counted_row {
+        struct profiled_method *method; /* NULL = the row's key is invalid */
+        struct method_totals totals;
+    } rows[PROFILE_METHODS_MAX];
+};
+
+/* --- counts --- */
+
+static struct profiled_method *profile_find_method(struct call_profile *view, struct profile_key key)
+{
+    if (!profile_key_is_valid(&key)) return NULL;
+
+    for (struct profiled_method *method = view->methods; method < view->methods + view->method_count; method++)
+        if (method->key.kind == key.kind && strcmp(method->key.name, key.name) == 0) return method;
+    if (view->method_count == PROFILE_METHODS_MAX) return &view->methods[PROFILE_ROW_OTHER + key.kind];
+
+    view->methods[view->method_count].key = key;
+    return &view->methods[view->method_count++];
+}
+
+/* A new version may have fixed the cause, so it starts with a clean record. */
+static bool streak_is_over(const struct apply *apply, const struct fault_streak *streak)
+{
+    const struct child *child = apply->machine->child;
+    if (child != NULL && child->process != NULL && !version_same(&child->version.id, &streak->version)) return true;
+
+    return apply->now_ns - streak->last_ns >= STREAK_PAUSE_NS;
+}
+
+static void streak_extend(struct apply *apply, const struct profiled_method *method, uint64_t faults)
+{
+    struct node_profile *profile = apply->profile;
+    struct fault_streak *streak = method->key.kind == PROFILE_QUERY ? &profile->query_streak : &profile->command_streak;
+    const uint64_t earlier = streak_is_over(apply, streak) ? 0 : streak->faults;
+
+    *streak = (struct fault_streak){earlier + faults, apply->now_ns, method, apply->machine->child->version.id};
+}
+
+static void profile_add_calls(struct call_profile *view, struct profiled_method *method, enum profile_outcome outcome,
+                              uint64_t calls)
+{
+    method->totals.calls[outcome] += calls;
+    if (method->key.kind == PROFILE_QUERY) view->queries += calls;
+    if (outcome == PROFILE_REJECTED) view->rejections += calls;
+    if (outcome == PROFILE_FAULTED) view->faults += calls;
+}
+
+/* Return by how much a counter has risen above *counted, and remember its value. */
+static uint64_t profile_take_increase(uint64_t value, uint64_t *counted)
+{
+    const uint64_t increase = value - MIN(value, *counted);
+    *counted = value;
+    return increase;
+}
+
+static void profile_collect_counts(struct apply *apply, const struct profile_table *table)
+{
+    struct node_profile *profile = apply->profile;
+
+    /* acquire: pairs with the release store in profile_add_row() */
+    const uint32_t count = atomic_load_explicit(&table->count, memory_order_acquire);
+    for (; profile->row_count < MIN(count, PROFILE_METHODS_MAX); profile->row_count++) {
+        const struct profile_key key = table->rows[profile->row_count].key;
+        profile->rows[profile->row_count] = (struct counted_row){.method = profile_find_method(&profile->view, key)};
+    }
+
+    for (size_t i = 0; i < profile->row_count; i++) {
+        struct counted_row *row = &profile->rows[i];
+        if (row->method == NULL) continue;
+
+        row->method->totals.spent_ns += profile_take_increase(table->rows[i].spent_ns, &row->totals.spent_ns);
+        for (enum profile_outcome outcome = 0; outcome < PROFILE_OUTCOMES; outcome++) {
+            const uint64_t calls = profile_take_increase(table->rows[i].calls[outcome], &row->totals.calls[outcome]);
+            if (calls == 0) continue;
+
+            profile_add_calls(&profile->view, row->method, outcome, calls);
+            if (outcome == PROFILE_FAULTED) streak_extend(apply, row->method, calls);
+        }
+    }
+}
+
+/* The method in a row of the child's table; NULL = there is none. */
+static struct profiled_method *profile_method_at(struct apply *apply, uint64_t row)
+{
+    struct node_profile *profile = apply->profile;
+    if (row >= profile->row_count) profile_collect_counts(apply, apply->machine->child->channel.profile);
+
+    return row < profile->row_count ? profile->rows[row].method : NULL;
+}
+
+/* --- the lists --- */
+
+/* Put a call first. It replaces an equal fault, or else the oldest call of a method or a list that is full. */
+static void latest_calls_add(struct latest_calls *list, struct listed_call *call)
+{
+    size_t replaced = MIN(list->count, LISTED_CALLS_MAX - 1);
+    size_t of_method = 0;
+
+    for (size_t i = 0; i < list->count; i++) {
+        if (list->of[i].method != call->method) continue;
+        of_method++;
+
+        /* Crashes at different places have the same text until their frames are known. */
+        const bool is_comparable = call->text[0] != 0 && call->backtrace.offsets[0] == 0;
+        const bool is_equal = is_comparable && strcmp(list->of[i].text, call->text) == 0;
+        if (is_equal) call->count += list->of[i].count;
+        if (is_equal || of_method == LISTED_CALLS_PER_METHOD_MAX) {
+            replaced = i;
+            break;
+        }
+    }
+
+    memmove(&list->of[1], &list->of[0], replaced * sizeof *call);
+    list->of[0] = *call;
+    list->count = MAX(list->count, replaced + 1);
+}
+
+/* A protobuf string must be UTF-8, whatever the state machine has written. */
+static void listed_call_set_text(struct listed_call *call, const void *bytes, size_t count)
+{
+    uint8_t *text = (uint8_t *)call->text;
+    count = MIN(count, sizeof call->text - 1);
+    memcpy(text, bytes, count);
+    text[count] = 0;
+
+    for (size_t at = 0; at < count;) {
+        const size_t character_bytes = text_utf8_bytes(text + at, count - at);
+        if (character_bytes == 0 || (text[at] < ' ' && text[at] != '\n')) text[at] = '?';
+        at += MAX(character_bytes, 1);
+    }
+}
+
+static void profile_take_record(struct apply *apply, const struct mailbox_record *record)
+{
+    struct call_profile *view = &apply->profile->view;
+    struct listed_call call = {.seen_ns = apply->now_ns, .count = 1};
+    if (record->count < sizeof call.record) return;
+
+    memcpy(&call.record, record->bytes, sizeof call.record);
+    call.method = profile_method_at(apply, call.record.row);
+    if (call.method == NULL) return;
+
+    listed_call_set_text(&call, record->bytes + sizeof call.record, record->count - sizeof call.record);
+    latest_calls_add(record->type == RECORD_SLOW_CALL ? &view->slow : &view->faulted, &call);
+}
+
+/* Add the source lines to the text of each crash, once another process has resolved them. */
+static void profile_add_frames(struct apply *apply)
+{
+    struct latest_calls *list = &apply->profile->view.faulted;
+    if (apply->env.backtrace_find == NULL) return;
+
+    for (struct listed_call *call = list->of; call < list->of + list->count; call++) {
+        if (call->backtrace.offsets[0] == 0) continue;
+
+        const struct frames *frames =
+            apply->env.backtrace_find(apply->env.context, apply->options.data_directory, &call->backtrace);
+        if (frames == NULL) continue;
+
+        frames_append(frames, FRAMES_INDENTED, call->text, sizeof call->text);
+        call->backtrace.offsets[0] = 0;
+    }
+}
+
+/* --- the module --- */
+
+const struct call_profile *node_profile_collect(struct apply *apply)
+{
+    struct child *child = apply->machine->child;
+
+    if (child != NULL && child->process != NULL && !child_has_broken_channel(child)) {
+        struct mailbox *calls = &child->channel.calls;
+        struct mailbox_record record;
+        for (unsigned i = 0; i < COLLECTED_RECORDS_MAX && mailbox_peek(calls, &record); i++) {
+            profile_take_record(apply, &record);
+            mailbox_pass(calls);
+        }
+
+        (void)mailbox_release(calls);
+        profile_collect_counts(apply, child->channel.profile);
+    }
+
+    profile_add_frames(apply);
+    apply->profile->view.collected_ns = apply->now_ns;
+    return &apply->profile->view;
+}
+
+/* Count the call in which the child has crashed or hung, which the child could not do itself. */
+static void profile_count_crash(struct apply *apply, const struct child *child)
+{
+    struct node_profile *profile = apply->profile;
+    const struct runner_status *status = &child->status;
+    const bool is_query = child->fault.call == CALL_QUERY;
+    const log_position position = is_query ? status->applied_position : status->call.at.position;
+
+    /* A command is tried again before it is skipped (X3). */
+    if (!is_query && position == profile->crashed_position) return;
+    if (!is_query) profile->crashed_position = position;
+
+    enum profile_kind kind = status->call.is_tick ? PROFILE_TIMER : PROFILE_COMMAND;
+    if (is_query) kind = PROFILE_QUERY;
+    const uint32_t running = child->channel.profile->running;
+    struct profiled_method *method = profile_method_at(apply, running != 0 ? running : PROFILE_ROW_UNNAMED + kind);
+    if (method == NULL) return;
+
+    profile_add_calls(&profile->view, method, PROFILE_FAULTED, 1);
+    streak_extend(apply, method, 1);
+
+    struct listed_call call = {.method = method,
+                               .record = {.position = position, .last_position = position},
+                               .seen_ns = apply->now_ns,
+                               .count = 1,
+                               .backtrace = child->backtrace};
+    listed_call_set_text(&call, child->why, strlen(child->why));
+    latest_calls_add(&profile->view.faulted, &call);
+}
+
+void node_profile_end_child(struct apply *apply, bool is_blamed)
+{
+    const struct child *child = apply->machine->child;
+    (void)node_profile_collect(apply);
+
+    const bool was_in_call = child->fault.call == CALL_APPLY || child->fault.call == CALL_QUERY;
+    if (was_in_call && is_blamed) profile_count_crash(apply, child);
+
+    apply->profile->row_count = 0;
+}
+
+static bool streak_describe(const struct apply *apply, const struct fault_streak *streak, const char *subject,
+                            const char *calls, struct problem_text *ret)
+{
+    if (streak->faults < STREAK_FAULTS_MIN || streak_is_over(apply, streak)) return false;
+
+    *ret = problem_fact("%s has faulted in %s %s, most recently in %s", subject, text_write_count(streak->faults).text,
+                        calls, streak->last_method->key.name);
+    return true;
+}
+
+bool node_commands_keep_faulting(const struct apply *apply, struct problem_text *ret)
+{
+    return streak_describe(apply, &apply->profile->command_streak, "The state machine", "calls", ret);
+}
+
+/* Only this node knows its queries, so their faults travel in its report (O14). */
+static void profile_status(const struct apply *apply, struct node_status *ret)
+{
+    struct problem_text text;
+    if (streak_describe(apply, &apply->profile->query_streak, "this node's state machine", "queries", &text))
+        node_warn_about(ret, NODE_WARNING_OWN, PROBLEM_CALLS_FAULTING, &text);
+}
+
+static int profile_open(struct apply *apply)
+{
+    for (size_t i = 0; i < PROFILE_FIXED_ROWS; i++)
+        (void)profile_find_method(&apply->profile->view, profile_fixed_keys[i]);
+    return 0;
+}
+
+const struct apply_module node_profile_module = {NODE_STATE(profile), .open = profile_open, .status = profile_status};

@@ -1,0 +1,53 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* profile.h - the calls that this node's state machine has run since the node started (O13). Thread: loop. */
+#ifndef LOCKSTEP_SERVER_NODE_APPLY_PROFILE_H
+#define LOCKSTEP_SERVER_NODE_APPLY_PROFILE_H
+
+#include "statemachine/runner/profile.h"
+#include "storage/configuration.h"
+
+enum {
+    LISTED_CALLS_MAX = 20,
+    LISTED_CALLS_PER_METHOD_MAX = 3, /* so that a busy method does not hide the others */
+};
+
+struct method_totals {
+    uint64_t calls[PROFILE_OUTCOMES], spent_ns;
+};
+
+struct profiled_method {
+    struct profile_key key; /* valid */
+    struct method_totals totals;
+};
+
+/* A fault or a slow call. */
+struct listed_call {
+    const struct profiled_method *method;
+    struct profile_record record;
+    uint64_t seen_ns; /* on the node's clock */
+    uint64_t count;   /* of faults with this method and text; the other fields describe the latest */
+    /* UTF-8 without control characters other than newlines. It may quote the state, so it needs a permission (F13). */
+    char text[PROFILE_TEXT_BYTES_MAX];
+    struct backtrace backtrace; /* of a crash, until its frames have been added to the text */
+};
+
+struct latest_calls {
+    size_t count;
+    struct listed_call of[LISTED_CALLS_MAX]; /* the newest first */
+};
+
+struct call_profile {
+    uint64_t collected_ns;                /* on the node's clock */
+    uint64_t queries, rejections, faults; /* of all methods */
+    size_t method_count;
+    struct profiled_method methods[PROFILE_METHODS_MAX]; /* some may have no calls */
+    struct latest_calls faulted, slow;
+};
+
+static inline bool method_was_called(const struct profiled_method *method)
+{
+    const uint64_t *calls = method->totals.calls;
+    return (calls[PROFILE_OK] | calls[PROFILE_REJECTED] | calls[PROFILE_FAULTED]) != 0;
+}
+
+#endif

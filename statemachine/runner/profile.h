@@ -1,0 +1,57 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* profile.h - the calls of a state machine by method, on their way through the channel to the node (O13).
+ * None of this is replicated state: each process of the state machine begins with an empty table. */
+#ifndef LOCKSTEP_STATEMACHINE_RUNNER_PROFILE_H
+#define LOCKSTEP_STATEMACHINE_RUNNER_PROFILE_H
+
+#include <stdatomic.h>
+
+#include "base/ids.h"
+#include "lockstep/service.h"
+
+enum {
+    PROFILE_METHODS_MAX = 256,
+    PROFILE_TEXT_BYTES_MAX = 2048, /* of a fault, with the final 0 */
+    PROFILE_SLOW_NS = 50000000,
+};
+
+/* What has caused a call. Everything that a tick does counts as a timer. */
+enum profile_kind { PROFILE_COMMAND, PROFILE_QUERY, PROFILE_TIMER, PROFILE_KINDS };
+extern const char *const profile_kind_names[PROFILE_KINDS];
+
+enum profile_outcome { PROFILE_OK, PROFILE_REJECTED, PROFILE_FAULTED, PROFILE_OUTCOMES };
+extern const char *const profile_outcome_names[PROFILE_OUTCOMES];
+
+struct profile_key {
+    uint8_t kind; /* enum profile_kind */
+    char name[LOCKSTEP_METHOD_PATH_BYTES_MAX + 1];
+};
+
+/* Every table begins with these rows. Add a kind to find the row for calls without a name, or for those whose name is
+ * invalid or does not fit into the table. */
+enum { PROFILE_ROW_UNNAMED = 0, PROFILE_ROW_OTHER = PROFILE_KINDS, PROFILE_FIXED_ROWS = 2 * PROFILE_KINDS };
+extern const struct profile_key profile_fixed_keys[PROFILE_FIXED_ROWS];
+
+/* Rows are only added, and a row's key never changes. */
+struct profile_table {
+    _Atomic uint32_t count;
+    _Atomic uint32_t running; /* the row of the current call, for the report of a crash; 0 = it has no name */
+    struct profile_row {
+        _Atomic uint64_t calls[PROFILE_OUTCOMES], spent_ns;
+        struct profile_key key;
+    } rows[PROFILE_METHODS_MAX];
+};
+
+/* The head of a RECORD_FAULTED_CALL or a RECORD_SLOW_CALL. */
+struct profile_record {
+    uint64_t row;
+    /* The command; for a query, the last command before it. The two differ if commands were timed together. */
+    log_position position, last_position;
+    uint64_t time_ns;  /* the command's log time; 0 = a query */
+    uint64_t spent_ns; /* only of a slow call */
+};
+
+/* Whether the kind is in range, and the name is terminated and needs no escaping. Any thread. */
+bool profile_key_is_valid(const struct profile_key *key);
+
+#endif
