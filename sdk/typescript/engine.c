@@ -346,8 +346,12 @@ static bool engine_handles(enum lockstep_work work, struct lockstep_bytes name)
 
 static JSRuntime *engine_new_runtime(void)
 {
+    static const JSMallocFunctions functions = {heap_allocate_array, heap_allocate, heap_free, heap_resize,
+                                                heap_usable_bytes};
     engine.js = NULL;
-    JSRuntime *runtime = heap_new_runtime();
+    heap_reset(engine_stop);
+
+    JSRuntime *runtime = JS_NewRuntime2(&functions, NULL);
     JS_SetMaxStackSize(runtime, STACK_BYTES);
     JS_SetInterruptHandler(runtime, engine_poll, NULL);
     JS_SetHostPromiseRejectionTracker(runtime, engine_on_rejection, NULL);

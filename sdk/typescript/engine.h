@@ -8,7 +8,7 @@
 #include <quickjs.h>
 
 #include "lockstep/state.h"
-#include "sdk/typescript/steps.h"
+#include "sdk/typescript/shared.h"
 
 enum { STEPS_OF_A_CALL = 100000000 };
 
@@ -17,11 +17,6 @@ enum { STEPS_OF_A_CALL = 100000000 };
 /* Report the running JavaScript functions, innermost first. This only reads, so it is safe at any step. A position is
  * that of the function's latest call or slow instruction, or else of its start. A missing name starts with '<'. */
 void JS_VisitStackFrames(JSContext *js, void (*visit)(const char *name, uint32_t line, uint32_t column));
-
-/* --- steps.c --- */
-
-/* Set the function that ends a call at its step limit. It must not return. */
-void steps_set_stop(void (*stop)(const char *why));
 
 /* --- date.c --- */
 
@@ -47,19 +42,6 @@ void engine_continue_check(struct lockstep_bytes cursor, uint64_t done, uint64_t
 
 /* End the call with a fault, from any depth of QuickJS. No script can catch that. */
 _Noreturn void engine_stop(const char *why);
-
-/* --- heap.c --- */
-
-/* Discard the whole heap, and create a runtime in it. */
-JSRuntime *heap_new_runtime(void);
-
-/* Keep the current heap as the one with which every call begins. Returns false if the process lacks memory. */
-bool heap_save(void);
-
-/* Undo all changes to the heap since heap_save(). */
-void heap_restore(void);
-
-size_t heap_used_bytes(void);
 
 /* --- host.c --- */
 

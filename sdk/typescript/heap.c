@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* heap.c - all memory of QuickJS, in one array that is restored after each call (TS1).
+/* heap.c - all memory of QuickJS or SQLite, in one array that is restored after each call (TS1).
  *
  * The allocator's own state is in the array too, so the same call always gets the same chunks, and runs out of
  * memory at the same step.
@@ -9,15 +9,16 @@
  * does not use costs nothing. */
 #include <signal.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/mman.h>
 #include <sys/param.h>
 #include <unistd.h>
 
-#include "sdk/typescript/engine.h"
+#include "sdk/typescript/shared.h"
 
 enum {
-    HEAP_BYTES = 64 << 20,
-    KEPT_BYTES = 4 << 20, /* of a call's pages; the others go back to the system */
+    KEPT_BYTES = 4 << 20,         /* of a call's pages; the others go back to the system */
+    SMALL_HEAP_BYTES = 128 << 10, /* copying all of such a heap is cheaper than watching its pages */
     PAGE_BYTES_MIN = 4 << 10,
     PAGE_BYTES_MAX = 64 << 10,
     CALLS_OF_A_ROUND = 1024,
@@ -40,18 +41,22 @@ static _Alignas(PAGE_BYTES_MAX) union {
 
 static struct {
     char *bytes;
-    size_t page_bytes, page_count;
+    size_t used_bytes;
+    size_t page_bytes, page_count; /* of the watched pages */
     bool is_written[HEAP_BYTES / PAGE_BYTES_MIN];
     uint64_t call_count;
+    bool has_handler;
     struct sigaction previous;
 } saved;
+
+static void (*stop_when_full)(const char *why);
 
 static struct chunk *heap_chunk_of(const void *content)
 {
     return (struct chunk *)((uintptr_t)content - CHUNK_HEAD_BYTES);
 }
 
-static size_t heap_usable_bytes(const void *content)
+size_t heap_usable_bytes(const void *content)
 {
     return content != NULL ? heap_chunk_of(content)->bytes : 0;
 }
@@ -69,7 +74,7 @@ static struct chunk heap_round_up(size_t bytes)
 /* Use more of the heap's end. Running out of memory stops the call, so a script cannot catch the failure. */
 static void *heap_extend(size_t bytes)
 {
-    if (bytes > HEAP_BYTES - heap.head.used_bytes) engine_stop("the call needs more than 64 MiB of memory");
+    if (bytes > HEAP_BYTES - heap.head.used_bytes) stop_when_full("the call needs more than 64 MiB of memory");
 
     void *start = heap.bytes + heap.head.used_bytes;
     heap.head.used_bytes += bytes;
@@ -90,7 +95,7 @@ static bool heap_is_last(const void *content)
 }
 
 /* Take a chunk from the free list of its size class, or from the unused end of the heap. Never returns NULL. */
-static void *heap_allocate(void *unused, size_t bytes)
+void *heap_allocate(void *unused, size_t bytes)
 {
     const struct chunk wanted = heap_round_up(bytes);
     struct chunk *chunk = heap.head.free[wanted.size_class];
@@ -105,13 +110,12 @@ static void *heap_allocate(void *unused, size_t bytes)
     return heap_clear((char *)chunk + CHUNK_HEAD_BYTES, chunk->bytes);
 }
 
-/* QuickJS has checked that the product does not overflow. */
-static void *heap_allocate_array(void *unused, size_t count, size_t bytes)
+void *heap_allocate_array(void *unused, size_t count, size_t bytes)
 {
     return heap_allocate(unused, count * bytes);
 }
 
-static void heap_free(void *unused, void *content)
+void heap_free(void *unused, void *content)
 {
     (void)unused;
     if (content == NULL) return;
@@ -126,7 +130,7 @@ static void heap_free(void *unused, void *content)
     heap.head.free[chunk->size_class] = chunk;
 }
 
-static void *heap_resize(void *unused, void *old, size_t bytes)
+void *heap_resize(void *unused, void *old, size_t bytes)
 {
     if (bytes > 0 && bytes <= heap_usable_bytes(old)) return old;
 
@@ -146,15 +150,26 @@ static void *heap_resize(void *unused, void *old, size_t bytes)
     return content;
 }
 
-JSRuntime *heap_new_runtime(void)
+/* Return the pages after the first `kept_bytes` to the system. */
+static void heap_trim(size_t kept_bytes)
 {
-    static const JSMallocFunctions functions = {heap_allocate_array, heap_allocate, heap_free, heap_resize,
-                                                heap_usable_bytes};
-    (void)madvise(heap.bytes, heap.head.peak_bytes, MADV_DONTNEED);
+    if (heap.head.peak_bytes > kept_bytes)
+        (void)madvise(heap.bytes + kept_bytes, heap.head.peak_bytes - kept_bytes, MADV_DONTNEED);
+}
 
+void heap_reset(void (*stop)(const char *why))
+{
+    stop_when_full = stop;
+
+    if (saved.page_count > 0) (void)mprotect(heap.bytes, saved.used_bytes, PROT_READ | PROT_WRITE);
+    free(saved.bytes);
+    saved.bytes = NULL;
+    saved.page_count = 0;
+    saved.call_count = 0;
+
+    heap_trim(SMALL_HEAP_BYTES);
     memset(&heap.head, 0, sizeof heap.head);
     heap.head.used_bytes = sizeof heap.head;
-    return JS_NewRuntime2(&functions, NULL);
 }
 
 size_t heap_used_bytes(void)
@@ -185,7 +200,8 @@ static void heap_on_write(int number, siginfo_t *about, void *context)
 static void heap_watch_writes(void)
 {
     const struct sigaction action = {.sa_sigaction = heap_on_write, .sa_flags = SA_SIGINFO | SA_ONSTACK};
-    if (saved.call_count == 0) (void)sigaction(SIGSEGV, &action, &saved.previous);
+    if (!saved.has_handler) (void)sigaction(SIGSEGV, &action, &saved.previous);
+    saved.has_handler = true;
 
     /* If the pages cannot be protected, treat all of them as written. */
     const bool is_protected = mprotect(heap.bytes, saved.page_count * saved.page_bytes, PROT_READ) == 0;
@@ -196,11 +212,14 @@ bool heap_save(void)
 {
     /* Drop the free lists. Their chunks are spread over all pages, so reusing them would dirty many pages. */
     memset(heap.head.free, 0, sizeof heap.head.free);
-    heap.head.used_bytes = roundup(heap.head.used_bytes, (size_t)PAGE_BYTES_MAX);
+
+    const bool is_watched = heap.head.used_bytes > SMALL_HEAP_BYTES;
+    if (is_watched) heap.head.used_bytes = roundup(heap.head.used_bytes, (size_t)PAGE_BYTES_MAX);
     heap.head.peak_bytes = heap.head.used_bytes;
 
+    saved.used_bytes = heap.head.used_bytes;
     saved.page_bytes = (size_t)sysconf(_SC_PAGESIZE);
-    saved.page_count = heap.head.used_bytes / saved.page_bytes;
+    saved.page_count = is_watched ? saved.used_bytes / saved.page_bytes : 0;
     memset(saved.is_written, true, saved.page_count);
 
     saved.bytes = malloc(heap.head.used_bytes);
@@ -210,9 +229,11 @@ bool heap_save(void)
 
 void heap_restore(void)
 {
-    const size_t kept_bytes = saved.page_count * saved.page_bytes + KEPT_BYTES;
-    if (heap.head.peak_bytes > kept_bytes)
-        (void)madvise(heap.bytes + kept_bytes, heap.head.peak_bytes - kept_bytes, MADV_DONTNEED);
+    heap_trim(saved.page_count * saved.page_bytes + KEPT_BYTES);
+    if (saved.page_count == 0) {
+        memcpy(heap.bytes, saved.bytes, saved.used_bytes);
+        return;
+    }
 
     for (size_t page = 0, at = 0; page < saved.page_count; page++, at += saved.page_bytes)
         if (saved.is_written[page]) memcpy(heap.bytes + at, saved.bytes + at, saved.page_bytes);

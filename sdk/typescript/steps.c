@@ -2,7 +2,7 @@
 /* steps.c - the step counter. All counted code depends on this file, so it depends on no other. */
 #include <stdlib.h>
 
-#include "sdk/typescript/engine.h"
+#include "sdk/typescript/shared.h"
 
 int64_t engine_steps;
 static void (*stop_call)(const char *why);
