@@ -96,6 +96,19 @@ if has_typescript
   musl_directory = subproject('musl').get_variable('directory')
 endif
 
+# The SQL runtime shares the TypeScript engine's heap and math. It also intercepts calls between SQLite's object files
+# (sdk/sql/wrappers.c), so it needs a version whose signatures are known, and not the amalgamation.
+sql_option = get_option('sql').require(has_typescript, error_message: 'SQL needs -Dtypescript=enabled')
+dep_sqlite = dependency('sqlite3', version: ['>=3.40', '<3.47'], method: 'pkg-config', required: sql_option)
+has_sql = dep_sqlite.found()
+if has_sql
+  sqlite_archive = dep_sqlite.get_variable('libdir') / 'libsqlite3.a'
+  has_sql = sql_option.require(
+    run_command('ar', 't', sqlite_archive, check: false).stdout().contains('os_unix.o'),
+    error_message: 'SQL needs a libsqlite3.a that was configured with --disable-amalgamation, as in Debian',
+  ).allowed()
+endif
+
 dep_check = dependency('check', version: '>=0.15', include_type: 'system', required: get_option('tests'))
 
 protoc = find_program('protoc')
@@ -135,7 +148,7 @@ foreach name, sources : machine_sources
     name,
     sources,
     name_prefix: '',
-    dependencies: dep_machine,
+    dependencies: name == 'sql' ? dep_sql : dep_machine,
     gnu_symbol_visibility: 'hidden',
     install: true,
     install_dir: machines_directory,

@@ -55,9 +55,9 @@ CONDA_PACKAGES = [
     "zstd",
 ]
 
-# The libraries that conda-forge lacks, and protobuf-c (see bundle_libraries).
+# The libraries that conda-forge lacks, protobuf-c (see bundle_libraries), and a static SQLite that sdk/sql can use.
 DEBIAN_RELEASE = "trixie"
-DEBIAN_PACKAGES = ["libllhttp9.2", "libllhttp-dev", "libprotobuf-c1"]
+DEBIAN_PACKAGES = ["libllhttp9.2", "libllhttp-dev", "libprotobuf-c1", "libsqlite3-dev"]
 
 # The licence file of each meson subproject.
 SUBPROJECT_LICENCES = {"musl": "COPYRIGHT", "quickjs": "LICENSE"}
@@ -73,6 +73,7 @@ EXTRA_FILES = {
     "share/doc/lockstep/docs": ["docs/*.*"],
     "share/lockstep": ["dist/*.json", "dist/*.toml", "dist/*.yml"],
     "share/lockstep/etcd-api": ["statemachine/machines/etcd_api/*.proto"],
+    "share/lockstep/sql": ["statemachine/machines/sql/sql.proto"],
 }
 
 
@@ -110,8 +111,12 @@ def install_toolchain():
 
 
 def unpack_debian_packages():
-    if DEBIAN.exists():
+    if all(os.path.lexists(DEBIAN / "usr/share/doc" / package) for package in DEBIAN_PACKAGES):
         return
+
+    # A build directory remembers where it has found each library.
+    shutil.rmtree(DEBIAN, ignore_errors=True)
+    shutil.rmtree(BUILD, ignore_errors=True)
 
     with tempfile.TemporaryDirectory(dir=WORK) as name:
         downloads = pathlib.Path(name)
@@ -140,7 +145,7 @@ def build_environment():
         "LDFLAGS": f"-L{TOOLCHAIN}/lib -Wl,-z,relro,-z,now",
         "LD_LIBRARY_PATH": str(DEBIAN_LIBRARIES),  # the build runs the new binaries to write their manuals
         "PKG_CONFIG": f"{TOOLCHAIN}/bin/pkgconf",
-        "PKG_CONFIG_LIBDIR": f"{TOOLCHAIN}/lib/pkgconfig:{DEBIAN_LIBRARIES}/pkgconfig",
+        "PKG_CONFIG_LIBDIR": f"{DEBIAN_LIBRARIES}/pkgconfig:{TOOLCHAIN}/lib/pkgconfig",  # both have an SQLite
     }
 
 
@@ -160,6 +165,7 @@ def build():
             "-Db_pie=true",
             "-Dtests=disabled",
             "-Dtypescript=enabled",
+            "-Dsql=enabled",
             BUILD,
             TREE,
             env=build_environment(),
@@ -280,6 +286,7 @@ def copy_licences(root, bundled):
         shutil.copy(TREE / "subprojects" / source["directory"] / licence, licences / name)
         index.append(f"{name} (built from {source['source_filename']}): MIT")
 
+    index.append(f"SQLite (Debian {DEBIAN_RELEASE}): public domain")
     (licences / "README").write_text("\n".join(index) + "\n")
 
 

@@ -2,7 +2,7 @@
 # SPDX-License-Identifier: Apache-2.0
 # build.sh WORK auto|native FLAGS SOURCE... - runs the compilers for `lockstep machine build`.
 #
-# The directory WORK has the headers in lockstep/, and the runtimes in sdk/, sandbox/ and typescript/. The result is
+# The directory WORK has the headers in lockstep/, and the runtimes in sdk/, sandbox/, sql/ and typescript/. The result is
 # WORK/machine.so, or an error message for the user in WORK/why. Builds must be reproducible, so neither WORK nor the
 # current directory may appear in the result.
 # shellcheck disable=SC2086 # lists of flags are split into words on purpose
@@ -237,6 +237,7 @@ link_native() {
 
     # Within a group, the order of the static libraries does not matter.
     touch "$work/archives"
+    if uses sql; then compile_native_archive "$work/sql/liblockstep-sql.a"; fi
     $linker -shared $bind_locally "$work"/*.o -o "$work/machine.so" \
         -Wl,--start-group "@$work/archives" "$work/sdk/liblockstep-machine.a" -Wl,--end-group \
         -Wl,--as-needed $flags $libraries -lm
@@ -323,6 +324,15 @@ if ! uses proto && [ -f "${1%.*}.proto" ] && grep -q '"descriptors\.inc"' -- "$@
 fi
 
 check_tools
+
+# Only a state machine that includes lockstep/sql.h gets our SQLite; any other may bring its own.
+if [ "$mode" = native ] && ! uses typescript && list_headers "$@" | grep -q 'lockstep/sql\.h'; then
+    [ -f "$work/sql/liblockstep-sql.a" ] || refuse "this lockstep was built without SQL; install libsqlite3-dev, and" \
+        "run './dev build' in its source directory"
+    mv "$work/include/sqlite3.h" "$work"
+    languages="$languages sql"
+fi
+
 if uses proto; then generate_descriptors "$@"; fi
 if uses protobuf_c; then generate_c; fi
 if uses protobuf_cxx; then generate_cxx; fi

@@ -51,3 +51,4 @@ import('pkgconfig').generate(
 subdir('rust')
 subdir('sandbox')
 subdir('typescript')
+subdir('sql')

@@ -125,6 +125,7 @@ FOLDERS = {
         "statemachine/runtime/background/",
     ],
     "sdk/sandbox": ["lockstep/"],
+    "sdk/sql": ["lockstep/", "sdk/typescript/shared.h"],
     "sdk/typescript": ["lockstep/"],
     "statemachine": [
         "base/",
@@ -163,7 +164,7 @@ FOLDERS = {
         for subject in ("entities", "cluster", "data")
     },
     "cli/etcd": BELOW_CLI + ["cli/common/", "cli/data/"],
-    "cli/replay": BELOW_CLI + ["cli/common/", "cli/kit/", "cli/data/", "cli/shards/group_client.h"],
+    "cli/replay": BELOW_CLI + ["cli/common/", "cli/kit/", "cli/data/", "cli/shards/group_client.h", "sdk/sql/format.h"],
     **{f"cli/{subject}": BELOW_CLI + ["cli/common/"] for subject in ("client", "node", "help", "shards")},
     "cli": BELOW_CLI,
     "examples": ["lockstep/"],
@@ -184,6 +185,7 @@ HOMES = {
     "xxhash.h": ["statemachine/", "storage/lsm/record.c"],
     "zstd": ["storage/snapshot/compress.c"],
     "quickjs.h": ["sdk/typescript/"],
+    "sqlite3.h": ["sdk/include/lockstep/sql.h", "tests/bench/statements.c"],
     "seccomp.h": ["statemachine/runner/confinement.c"],
     "dlfcn.h": [
         "statemachine/runner/plugin.c",

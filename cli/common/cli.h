@@ -136,6 +136,8 @@ struct command {
     X(command_backup_restore)                                                                                          \
     X(command_import_etcd)                                                                                             \
     X(command_export_etcd)                                                                                             \
+    X(command_import_sql)                                                                                              \
+    X(command_export_sql)                                                                                              \
     X(command_recover)                                                                                                 \
     X(command_explain)                                                                                                 \
     X(command_help)                                                                                                    \

@@ -13,6 +13,8 @@ template_files = files(
   templates / 'plain-service.cpp',
   templates / 'plain-service.txt',
   templates / 'plain-service.proto',
+  templates / 'sql.c',
+  templates / 'sql.cpp',
   templates / 'entities.c',
   templates / 'entities.cpp',
   service / 'bank.c',
@@ -52,7 +54,7 @@ kit_sources = [
     capture: true,
   ),
   custom_target(
-    input: [machine_headers, sandbox_files, typescript_files, lib_machine],
+    input: [machine_headers, sandbox_files, typescript_files, sql_files, lib_machine],
     output: 'embedded_build_files.c',
     command: [find_program('embed.sh'), 'embedded_build_files', '@INPUT@'],
     capture: true,

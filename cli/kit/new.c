@@ -17,7 +17,7 @@
 #define PACKAGE_DIRECTORY "lockstep-machine"
 
 /* The flags before FLAG_CPP select a starter. */
-enum { FLAG_ENTITIES, FLAG_PLAIN, FLAG_SERVICE, FLAG_TYPESCRIPT, FLAG_CPP };
+enum { FLAG_ENTITIES, FLAG_PLAIN, FLAG_SERVICE, FLAG_SQL, FLAG_TYPESCRIPT, FLAG_CPP };
 enum { STARTER_FILES_MAX = 5, STARTER_STEPS = 6, FILE_NAME_BYTES = 2 * LOCKSTEP_WORD_BYTES };
 
 struct starter_step {
@@ -50,6 +50,18 @@ struct project {
 static const struct starter starters[] = {
     {
         .templates = {"managed.c", "managed.txt"},
+        .steps = {
+            {"machine build NAME.c", "build NAME.so"},
+            {"machine run NAME.so", "open a prompt; try `hold 7 for ada`, `? list`, `+ 10s`"},
+            STEP_TEST,
+            STEP_LOCAL,
+            {"propose hold 7 for ada", "send a command"},
+            {"query list", "list the seats; a hold expires after ten seconds"},
+        },
+    },
+    {
+        .flags = {[FLAG_SQL] = true},
+        .templates = {"sql.c", "managed.txt"},
         .steps = {
             {"machine build NAME.c", "build NAME.so"},
             {"machine run NAME.so", "open a prompt; try `hold 7 for ada`, `? list`, `+ 10s`"},
@@ -302,9 +314,10 @@ static int starter_run(struct cli *cli)
 {
     const struct starter *starter = starter_find(cli);
     if (starter == NULL)
-        return cli_fail(cli, EXIT_USAGE, "machine new",
-                        "use any of --plain, --service and --cpp; or --entities [--cpp]; or --typescript alone",
-                        "these flags exclude each other");
+        return cli_fail(
+            cli, EXIT_USAGE, "machine new",
+            "use any of --plain, --service and --cpp; or --entities [--cpp]; or --sql [--cpp]; or --typescript alone",
+            "these flags exclude each other");
 
     const char *name = cli->words[0];
     if (!name_is_valid(name) || strpbrk(name, "ABCDEFGHIJKLMNOPQRSTUVWXYZ") != NULL)
@@ -331,6 +344,7 @@ static const struct cli_flag starter_flags[] = {
     [FLAG_ENTITIES] = {"entities", NULL, "create an entity type: records with phases, messages and timers"},
     [FLAG_PLAIN] = {"plain", NULL, "create a plain state machine, with its own memory and snapshots"},
     [FLAG_SERVICE] = {"service", NULL, "give the state machine its own gRPC service, in NAME.proto"},
+    [FLAG_SQL] = {"sql", NULL, "create a managed state machine that keeps its data in SQLite"},
     [FLAG_TYPESCRIPT] = {"typescript", NULL, "create an npm project with a managed state machine in NAME.ts"},
     [FLAG_CPP] = {"cpp", NULL, "use C++20 instead of C"},
     {0},
@@ -342,7 +356,7 @@ const struct command command_machine_new = {
     .text = "create a state machine in C, C++ or TypeScript from a template",
     .details = "By default, NAME.c is a managed state machine: you write apply(), and lockstep stores the data.\n"
                "NAME.txt is its test script. Every template runs as it is, and no file is overwritten.\n"
-               "You can combine --plain, --service and --cpp freely, and --entities with --cpp.\n",
+               "You can combine --plain, --service and --cpp freely, and --entities or --sql with --cpp.\n",
     .flags = starter_flags,
     .run = starter_run,
 };

@@ -54,6 +54,11 @@ int search_key(struct past *past, const char *key);
  * answer wrong. */
 int search_query(struct past *past, const char *query, const char *expected);
 
+/* --- export_sql.c --- */
+
+/* Write the SQL database as it is at past->until into a new file. */
+int export_sql_write(struct past *past, const char *path);
+
 /* --- steps.c --- */
 
 #define STEPS_HELP                                                                                                     \

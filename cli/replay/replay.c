@@ -249,20 +249,25 @@ static int replay_dispatch(struct past *past)
     return code != EXIT_OK || watches ? code : compared;
 }
 
+static void replay_prepare(struct past *past, struct cli *cli)
+{
+    past->prompt.cli = cli;
+    steps_init(past);
+    past->replay = (struct replay){.plan = &past->plan,
+                                   .child = &past->prompt.runner.child,
+                                   .call_timeout_ns = REPLAY_CALL_TIMEOUT_NS,
+                                   .describes = true,
+                                   .progress = show_replay_progress};
+}
+
 static int replay_run(struct cli *cli)
 {
     static struct past past;
     static struct machine_under_test substitute; /* large */
     struct replay *r = &past.replay;
 
-    past.prompt.cli = cli;
-    steps_init(&past);
-    *r = (struct replay){.plan = &past.plan,
-                         .child = &past.prompt.runner.child,
-                         .call_timeout_ns = REPLAY_CALL_TIMEOUT_NS,
-                         .describes = true,
-                         .shows_output = cli->values[FLAG_UNTIL] != NULL || cli->values[FLAG_GDB] != NULL,
-                         .progress = show_replay_progress};
+    replay_prepare(&past, cli);
+    r->shows_output = cli->values[FLAG_UNTIL] != NULL || cli->values[FLAG_GDB] != NULL;
 
     int code = replay_check_flags(cli);
     if (code == EXIT_OK)
@@ -326,4 +331,54 @@ const struct command command_machine_replay = {
     .timeout = "10s for each request",
     .flags = replay_flags,
     .run = replay_run,
+};
+
+/* --- `export sql`, which has the same sources --- */
+
+enum { FLAG_EXPORT_TO };
+
+static int export_sql_run(struct cli *cli)
+{
+    static struct past past;
+    const char *path = cli->values[FLAG_EXPORT_TO];
+
+    int code = backup_path_check(cli, path);
+    if (code != EXIT_OK) return code;
+    if (strcmp(path, "-") == 0)
+        return cli_fail(cli, EXIT_USAGE, "export sql", "name a file", "a database cannot go to standard output");
+
+    replay_prepare(&past, cli);
+    code = source_open(&past, cli);
+    if (code == EXIT_OK) code = export_sql_write(&past, path);
+
+    script_runner_close(&past.prompt.runner);
+    replay_close(&past.replay);
+    backup_plan_close(&past.plan);
+    return code;
+}
+
+static const struct cli_flag export_sql_flags[] = {
+    [FLAG_EXPORT_TO] = {"to", "FILE", "the new database file; it must not exist"},
+    [FLAG_UNTIL] = {"until", "POSITION|TIME", "export the state just before that command; default: the end"},
+    {0},
+};
+
+const struct command command_export_sql = {
+    .name = "export sql",
+    .words = "[SOURCE]",
+    .text = "export the SQL database of a backup or a cluster for sqlite3",
+    .details =
+        "Writes the database at one log position as an ordinary SQLite file. This works for the sql state machine, "
+        "and for your own with lockstep/sql.h.\n"
+        "  lockstep export sql monday.backup --to shop.db\n"
+        "  sqlite3 shop.db .dump\n"
+        "SOURCE is a backup file, the directory of a continuous backup, or the address of a running cluster; the "
+        "default is the cluster of --from. Reading from a cluster needs the permission \"backup\", and clients may "
+        "keep writing. The state is restored in $TMPDIR or /var/tmp, and the file appears only when it is complete.\n"
+        "Exit status: 5 if the file exists, or the state has no database; 7 if the backup is corrupt.\n",
+    .talks = true,
+    .reads_from = true,
+    .timeout = "10s for each request",
+    .flags = export_sql_flags,
+    .run = export_sql_run,
 };

@@ -4,3 +4,6 @@ machine_sources = {
   'kv': files('kv.c'),
 }
 subdir('etcd_api')
+if has_sql
+  subdir('sql')
+endif

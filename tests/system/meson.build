@@ -155,6 +155,13 @@ system_tests = {
   'watch': ['watch', 'LargeAndSkipped'],
   'watch_clients': ['watch', 'Clients', 'Commands', 'OtherHost'],
 }
+if has_sql
+  system_tests += {
+    'sql_cluster': ['sql', 'InACluster'],
+    'sql_guide': ['sql', 'Guide', 'Projects'],
+    'sql_runtime': ['sql', 'Runtime'],
+  }
+endif
 # `./dev test` runs these, as the suite smoke. They are short, and need neither root nor npm nor a browser.
 smoke_tests = ['kill_3', 'entities_commands']
 # These start first, so that no long test runs alone at the end.
@@ -233,6 +240,7 @@ system_depends = [
   machine_counter,
   machine_etcd_api,
   machine_kv,
+  has_sql ? machine_sql : [],
   service_machines,
   threads_alone ? [] : lockstep_sim,
 ]

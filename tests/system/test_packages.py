@@ -198,6 +198,7 @@ class Installed(Case):
             self.survive_kills,
             self.serve_libraries,
             self.serve_etcd_api,
+            self.run_sql,
             self.reboot,
             self.upgrade,
             self.recover_alone,
@@ -346,6 +347,11 @@ class Installed(Case):
                 """curl --fail 127.0.0.1:8401/v3/kv/put -d '{"key":"aw=="}'"""
             ),
         )
+
+    def run_sql(self):
+        self.sh("test -s /usr/share/lockstep/sql/sql.proto && pkg-config --exists lockstep-sql")
+        self.assertIn("42", self.sh("echo '? SELECT 6 * 7' | lockstep machine run sql"))
+        self.sh("cd /srv; lockstep machine new holds --sql && lockstep machine build holds.c")
 
     def reboot(self):
         self.debian.halt()

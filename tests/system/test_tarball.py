@@ -147,6 +147,12 @@ class Archive(unittest.TestCase):
 
         self.assertRegex(trace, r"calling init: (/usr)?/lib\S*/libstdc\+\+")
 
+    def test_sql_needs_no_sqlite_on_the_host(self):
+        self.on_host("lockstep machine new holds --sql; lockstep machine build holds.c")
+
+        self.in_bare_root("lockstep machine test holds.so holds.txt --rounds 1")
+        self.in_bare_root("printf '? SELECT 6 * 7\\n= 42\\n' | lockstep machine run sql")
+
     def test_a_typescript_plugin_runs(self):
         self.on_host("lockstep machine new seats --typescript")
         node.npm_install(self.home)  # links into the source tree, which only our own user may be able to read

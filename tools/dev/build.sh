@@ -58,9 +58,9 @@ compile_as_released() {
         ninja -C build/lto -j "$processors" lockstep kv.so
 }
 
-# Adds the TypeScript engine to the builds that follow, unless this host cannot get its tools or sources.
+# Adds the TypeScript engine and SQL to the builds that follow, unless this host cannot get their tools or sources.
 prefer_typescript() {
-    local consequence="this build cannot compile state machines from TypeScript"
+    local consequence="this build cannot compile state machines from TypeScript, or with SQL"
     prefer "$consequence" typescript
     [ -z "$(missing typescript)" ] || return 0
 

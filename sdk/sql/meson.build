@@ -1,0 +1,42 @@
+# SPDX-License-Identifier: Apache-2.0
+# sql_files are embedded in the binary, for `machine build`.
+sql_files = []
+if not has_sql
+  subdir_done()
+endif
+
+dep_sqlite_header = dep_sqlite.partial_dependency(compile_args: true)
+lib_sql_runtime = static_library(
+  'sql-runtime',
+  'call.c',
+  'connection.c',
+  'limits.c',
+  'migrations.c',
+  'pages.c',
+  'tables.c',
+  'temporary.c',
+  'vfs.c',
+  'wrappers.c',
+  include_directories: inc,
+  dependencies: dep_sqlite_header,
+  c_args: '-fno-lto',
+  override_options: ['optimization=2'],
+  pic: true,
+  gnu_symbol_visibility: 'hidden',
+)
+sql_object = custom_target(
+  input: [lib_sql_runtime, lib_typescript, lib_quickjs, sqlite_archive],
+  output: 'sql.o',
+  command: [find_program('link.sh'), '@OUTPUT@', '@INPUT@', cc.cmd_array(), prelink_args],
+)
+lib_sql = static_library('lockstep-sql', sql_object, install: true)
+dep_sql = declare_dependency(link_with: lib_sql, dependencies: [dep_machine, dep_sqlite_header, cc.find_library('m')])
+sql_files = [lib_sql, files(dep_sqlite.get_variable('includedir') / 'sqlite3.h')]
+
+import('pkgconfig').generate(
+  lib_sql,
+  name: 'lockstep-sql',
+  description: 'SQLite inside the replicated state machines of lockstep',
+  requires: 'lockstep-machine',
+  libraries: '-lm',
+)

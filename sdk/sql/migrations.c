@@ -1,0 +1,98 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* migrations.c - runs each of the author's schema scripts once.
+ * The map has a hash of every script that has run, so no version can meet a schema that it does not expect. */
+#include <stdio.h>
+#include <sys/param.h>
+
+#include "sdk/sql/runtime.h"
+
+/* Run the scripts from this index on. Returns a code of SQLite, and writes `why` after an error. */
+static int sql_migrations_run(const char *const *scripts, size_t first, char *why, size_t why_capacity)
+{
+    sqlite3 *db = lockstep_sql(sql_call.state);
+
+    for (size_t i = first; scripts[i] != NULL; i++) {
+        const int rc = sqlite3_exec(db, scripts[i], NULL, NULL, NULL);
+        if (rc != SQLITE_OK) {
+            snprintf(why, why_capacity, "migration %zu failed: %s", i + 1, sqlite3_errmsg(db));
+            return rc;
+        }
+
+        /* A script must have the same effect, whether or not it runs in the same upgrade as the previous one. */
+        sqlite3_db_config(db, SQLITE_DBCONFIG_ENABLE_FKEY, true, NULL);
+    }
+    return SQLITE_OK;
+}
+
+int sql_migrate(const char *const *scripts)
+{
+    struct lockstep_state *state = sql_call.state;
+    if (scripts == NULL) return 0;
+
+    size_t count = 0;
+    while (scripts[count] != NULL) count++;
+
+    uint64_t *hashes = lockstep_scratch(state, count * sizeof *hashes);
+    if (hashes == NULL) return LOCKSTEP_ENOMEM;
+    for (size_t i = 0; i < count; i++) hashes[i] = sql_hash(lockstep_text(scripts[i]));
+
+    struct lockstep_bytes stored = {0};
+    (void)lockstep_get(state, lockstep_text(SQL_MIGRATIONS_KEY), &stored);
+    const size_t done_count = stored.count / sizeof *hashes;
+
+    size_t same_count = 0;
+    for (const char *at = stored.at; same_count < MIN(count, done_count); at += sizeof *hashes, same_count++)
+        if (memcmp(at, &hashes[same_count], sizeof *hashes) != 0) break;
+    if (same_count == count && same_count == done_count) return 0;
+
+    /* This comes before any rejection, so that a dry run also notices a wrong list under the old version text (MS7). */
+    lockstep_put(state, lockstep_text(SQL_MIGRATIONS_KEY), (struct lockstep_bytes){hashes, count * sizeof *hashes});
+
+    char why[256];
+    if (same_count < done_count) {
+        snprintf(why, sizeof why,
+                 "migration %zu has run, but is missing or different in this version; restore it, and append a new one "
+                 "for your change",
+                 same_count + 1);
+        return lockstep_reject(state, SQLITE_SCHEMA, why);
+    }
+
+    const int rc = sql_migrations_run(scripts, done_count, why, sizeof why);
+    return rc == SQLITE_OK ? 0 : lockstep_reject(state, rc, why);
+}
+
+/* --- the check when a plugin is loaded, so that `machine build` already reports a mistake in a script --- */
+
+static bool sql_empty_state_get(struct lockstep_state *state, struct lockstep_bytes key, struct lockstep_bytes *ret)
+{
+    (void)state, (void)key, (void)ret;
+    return false;
+}
+
+static void *sql_empty_state_scratch(struct lockstep_state *state, size_t bytes)
+{
+    (void)state;
+    return sqlite3_malloc64(bytes);
+}
+
+bool sql_migrations_check(const char *const *scripts, char *why, size_t why_capacity)
+{
+    static const uint8_t secret[LOCKSTEP_SECRET_BYTES];
+    static const struct lockstep_host host = {.secret = secret};
+    static const struct lockstep_command command;
+    static const struct lockstep_state_calls calls = {.get = sql_empty_state_get, .scratch = sql_empty_state_scratch};
+    static struct lockstep_state state = {.calls = &calls, .command = &command, .host = &host};
+    static jmp_buf stop;
+    if (scripts == NULL) return true;
+
+    volatile int rc = SQLITE_OK; /* volatile, because it is read after longjmp() */
+    sql_call = (struct sql_call){.state = &state, .stop = &stop};
+    if (setjmp(stop) == 0) {
+        (void)sql_connection_open(":memory:");
+        rc = sql_migrations_run(scripts, 0, why, why_capacity);
+    }
+    sql_call.state = NULL;
+
+    /* This database is entirely in the heap, so an exceeded limit proves nothing. */
+    return rc == SQLITE_OK || sql_call.failure_code != SQLITE_OK;
+}

@@ -1,0 +1,133 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* runtime.h - declarations that the files of the SQL runtime share, lowest layer first. Thread: the state machine's.
+ * A process has one runtime per plugin, which serves any number of instances, one call at a time. */
+#ifndef LOCKSTEP_SDK_SQL_RUNTIME_H
+#define LOCKSTEP_SDK_SQL_RUNTIME_H
+
+#include <setjmp.h>
+
+#include "lockstep/sql.h"
+#include "sdk/sql/format.h"
+#include "sdk/typescript/shared.h"
+
+/* FNV-1a. The results are stored in the state, so this function can never change. */
+static inline uint64_t sql_hash(struct lockstep_bytes bytes)
+{
+    uint64_t hash = 0xcbf29ce484222325;
+    for (size_t i = 0; i < bytes.count; i++) hash = (hash ^ ((const uint8_t *)bytes.at)[i]) * 0x100000001b3;
+    return hash;
+}
+
+/* --- limits.c --- */
+
+/* The current call. */
+extern struct sql_call {
+    struct lockstep_state *state; /* NULL between calls */
+    bool may_write;
+    bool visits_all;               /* a migration or an invariant, whose limits grow with the state */
+    struct lockstep_bytes subject; /* distinguishes the random numbers of calls at the same log position */
+
+    /* The first limit that the call has exceeded; the code is SQLITE_OK if there is none. */
+    int failure_code;
+    const char *failure;
+    jmp_buf *stop; /* sql_stop() jumps here */
+} sql_call;
+
+/* Give SQLite its allocator. Call this once, before sqlite3_initialize(). */
+void sql_limits_install(void);
+
+/* Refill all budgets, and measure the stack from here. */
+void sql_limits_begin(void);
+
+/* Discard all of SQLite's memory. */
+void sql_memory_reset(void);
+
+/* Let the call fail, and leave SQLite immediately. */
+_Noreturn void sql_stop(int code, const char *message);
+
+/* Count work at a point where SQLite can handle an error. Returns SQLITE_OK, or the code of the call's failure. */
+int sql_spend_steps(uint64_t steps);
+
+/* The same for memory outside the heap, which stays allocated until the call ends. */
+int sql_spend_bytes(size_t bytes);
+
+/* --- pages.c: the database file. The last four functions are members of sqlite3_io_methods. --- */
+
+/* Prepare for a call. While the schema is being loaded, every page that SQLite reads is noted (SQ2). */
+void sql_pages_begin(bool loads_schema);
+
+/* Whether a noted page may have changed since then. */
+bool sql_pages_changed_schema(void);
+
+/* The stored bytes of a page, valid until the call ends. Never NULL. */
+const uint8_t *sql_page_get(uint32_t number);
+
+int sql_pages_read(sqlite3_file *file, void *to, int count, sqlite3_int64 offset);
+int sql_pages_write(sqlite3_file *file, const void *from, int count, sqlite3_int64 offset);
+int sql_pages_truncate(sqlite3_file *file, sqlite3_int64 bytes);
+int sql_pages_size(sqlite3_file *file, sqlite3_int64 *ret);
+
+/* --- temporary.c: files that end with their call. All but the first function are members of sqlite3_io_methods. --- */
+
+enum { SQL_SECTOR_BYTES = 512 };
+
+/* A zeroed struct is an empty file. */
+struct sql_temporary {
+    sqlite3_file base;
+    sqlite3_int64 bytes;
+    union sql_block **blocks;
+    size_t block_count;
+};
+
+struct sql_journal {
+    struct sql_temporary records;
+    sqlite3_int64 bytes;
+    uint8_t header[SQL_SECTOR_BYTES];
+};
+
+void sql_temporary_begin(void);
+
+int sql_temporary_read(sqlite3_file *file, void *to, int count, sqlite3_int64 offset);
+int sql_temporary_write(sqlite3_file *file, const void *from, int count, sqlite3_int64 offset);
+int sql_temporary_truncate(sqlite3_file *file, sqlite3_int64 bytes);
+int sql_temporary_size(sqlite3_file *file, sqlite3_int64 *ret);
+int sql_temporary_close(sqlite3_file *file); /* for every kind of file */
+
+int sql_journal_read(sqlite3_file *file, void *to, int count, sqlite3_int64 offset);
+int sql_journal_write(sqlite3_file *file, const void *from, int count, sqlite3_int64 offset);
+int sql_journal_truncate(sqlite3_file *file, sqlite3_int64 bytes);
+int sql_journal_size(sqlite3_file *file, sqlite3_int64 *ret);
+
+/* --- vfs.c --- */
+
+#define SQL_FILE_NAME "lockstep-state"
+
+/* Make the map SQLite's only file system. Returns a code of SQLite. */
+int sql_vfs_register(void);
+
+/* --- connection.c and migrations.c. An int is the result for the current call: 0, a rejection, or a fault. --- */
+
+/* Replace the heap by one with a new connection, which has loaded the schema and begun a transaction. */
+int sql_connection_open(const char *file_name);
+
+/* Provide the connection of the current call, with an open transaction and full budgets. */
+int sql_connection_begin(size_t request_bytes);
+
+/* Write the call's changes to the map. To roll back, reject the call instead. */
+int sql_connection_commit(void);
+
+/* Load the schema again for the next call, because the map is about to be replaced. */
+void sql_connection_forget(void);
+
+/* Run the scripts that this database has not seen yet. `scripts` may be NULL. */
+int sql_migrate(const char *const *scripts);
+
+/* Outside a call: try the scripts on an empty database. Returns false after writing `why`. */
+bool sql_migrations_check(const char *const *scripts, char *why, size_t why_capacity);
+
+/* --- tables.c --- */
+
+/* The default for `tables` in struct lockstep_managed. */
+int sql_tables_describe(struct lockstep_state *state, struct lockstep_page *page);
+
+#endif
