@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* load.c - one client for the machine kv and for etcd's API, so that both get the same keys and values at the same price.
  *
- *   bench_load kv|etcd|meters put|batch|get|list|watch PORT,... [NAME=VALUE...]
+ *   bench_load kv|sql|etcd|meters put|batch|get|list|watch PORT,... [NAME=VALUE...]
  *
  * `width` requests are in flight, and take turns among the keys and, in another order, the connections to 127.0.0.1.
  *   put, get  a unary call. The commands of kv have sessions, and all reads are linearizable.
@@ -9,6 +9,7 @@
  *   list      etcd only: one Range of all keys
  *   watch     etcd only: `width` streams watch the keys; one Put is in flight, and lasts until its last event has come
  * For the entities of meters.c, put is an Ask without an idempotency key, get is a Show, and the keys are the addresses.
+ * For sql, put and get are those of kv, with the INSERT and the SELECT of sql_workload.h.
  * With LOCKSTEP_CA, LOCKSTEP_CERTIFICATE and LOCKSTEP_KEY in the environment, all connections use mutual TLS.
  * The program prints a line when it begins, and its figures as JSON when it has ended. SIGTERM ends it early.
  * A failed call ends the program with an error. */
@@ -29,6 +30,7 @@
 #include "lockstep/wire.h"
 #include "proto/grpc/client.h"
 #include "proto/tls/socket.h"
+#include "tests/bench/sql_workload.h"
 
 enum { PORTS_MAX = 8, STREAMS_PER_CONNECTION = 100, EVENTS_MAX = 256, SECOND_NS = 1000000000, SILENCE_MS_MAX = 60000 };
 enum { PREFIX_BYTES_MAX = 32, KEY_DIGITS = 8, VALUE_BYTES_MAX = 1 << 20, IO_BYTES = 256 << 10 };
@@ -90,7 +92,7 @@ struct connection {
     uint8_t out[IO_BYTES];
 };
 
-static bool is_kv, is_meters, has_begun;
+static bool is_kv, is_sql, is_meters, has_begun;
 static const char *mode_path;
 static enum mode mode;
 static struct connection *connections, *listed; /* listed: the connections that may have bytes to write */
@@ -139,8 +141,22 @@ static const uint8_t *value_next(void)
     return values + key_number * 7919 % VALUE_BYTES_MAX;
 }
 
+static uint8_t *session_put(uint8_t *to, struct connection *connection)
+{
+    if (connection->session == 0) return to;
+    return lockstep_wire_put_fixed64(lockstep_wire_put_fixed64(to, 2, connection->session), 3, ++connection->seq);
+}
+
+static uint8_t *sql_request_put(uint8_t *to, struct connection *connection)
+{
+    char sql[WORKLOAD_BYTES_MAX];
+    const size_t bytes = workload_write(sql, mode == MODE_GET ? WORKLOAD_SELECT : WORKLOAD_INSERT, key_number++);
+    return session_put(lockstep_wire_put_bytes(to, 1, sql, bytes), connection);
+}
+
 static uint8_t *kv_request_put(uint8_t *to, struct connection *connection)
 {
+    if (is_sql) return sql_request_put(to, connection);
     if (mode == MODE_GET) return key_put(mempcpy(lockstep_wire_put_head(to, 1, 4 + key_bytes), "get ", 4));
     size_t command_bytes = 4 + key_bytes + 1 + value_bytes;
     if (mode == MODE_BATCH)
@@ -149,8 +165,7 @@ static uint8_t *kv_request_put(uint8_t *to, struct connection *connection)
     to = key_put(mempcpy(lockstep_wire_put_head(to, 1, command_bytes), "put ", 4));
     *to++ = ' ';
     to = mempcpy(to, value_next(), value_bytes);
-    if (connection->session == 0) return to;
-    return lockstep_wire_put_fixed64(lockstep_wire_put_fixed64(to, 2, connection->session), 3, ++connection->seq);
+    return session_put(to, connection);
 }
 
 static uint8_t *etcd_request_put(uint8_t *to)
@@ -481,8 +496,9 @@ static void stop(int signal_number)
 
 int main(int argc, char **argv)
 {
-    need(argc >= 4, "usage: kv|etcd|meters put|batch|get|list|watch PORT,... [NAME=VALUE...]");
-    is_kv = strcmp(argv[1], "kv") == 0;
+    need(argc >= 4, "usage: kv|sql|etcd|meters put|batch|get|list|watch PORT,... [NAME=VALUE...]");
+    is_sql = strcmp(argv[1], "sql") == 0;
+    is_kv = is_sql || strcmp(argv[1], "kv") == 0;
     is_meters = strcmp(argv[1], "meters") == 0;
     while (mode < MODES && strcmp(argv[2], modes[mode].name) != 0) mode++;
     if (mode < MODES)

@@ -14,6 +14,13 @@ foreach name, dependencies : {
   set_variable('bench_' + name, executable('bench_' + name, name + '.c', dependencies: dependencies))
   benchmarks += get_variable('bench_' + name)
 endforeach
+if has_sql
+  benchmarks += [
+    machine_sql,
+    executable('bench_dqlite_load', 'dqlite_load.c', dependencies: dep_base),
+    executable('bench_statements', 'statements.c', dependencies: [dep_direct, dep_sqlite]),
+  ]
+endif
 foreach name : ['chores', 'meters', 'players']
   benchmarks += shared_module(name, name + '.c', name_prefix: '', dependencies: dep_machine)
 endforeach

@@ -7,6 +7,7 @@ bench() {
     local program
     [ "${1:-}" != typescript ] || ensure build typescript node postgres
     [[ ${1:-} != clients && ${1:-} != migration && " $* " != *" --compare "* ]] || ensure build typescript node
+    [ "${1:-}" != sql ] || ensure build typescript dqlite
     build_optimised benchmarks
     if [[ ${1:--} != -* ]]; then
         for program in "tests/bench/$1" "build/O2/tests/bench/bench_$1"; do
