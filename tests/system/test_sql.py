@@ -237,7 +237,7 @@ class Runtime(SqlCase):
         self.check([(f"CREATE TABLE t(a); SELECT 1 FROM t WHERE a IN ({sums})", 0, "")])
 
     def test_spilled_pages_can_be_rolled_back_and_a_large_sort_uses_temporary_files(self):
-        rows = 40000 if settings.FULL else 7000  # of one page each
+        rows = 25000 if settings.FULL else 7000  # of one page each, which the update and its rollback both write
         self.check(
             [
                 (f"CREATE TABLE t(a, b); {series(rows)} INSERT INTO t SELECT i, zeroblob(3000) FROM n", 0, ""),
