@@ -47,7 +47,7 @@ static bool ballast_set(uint64_t bytes)
 void ballast_resize(uint64_t bytes)
 {
     struct statvfs disk;
-    if (ballast.fd < 0) return;
+    if (ballast.fd < 0 || bytes / STEP_BYTES == ballast.bytes / STEP_BYTES) return;
 
     pthread_mutex_lock(&ballast.lock);
     if (fstatvfs(ballast.fd, &disk) == 0) {

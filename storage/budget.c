@@ -43,5 +43,5 @@ uint64_t budget_reserve_bytes(uint64_t space_bytes, uint64_t log_bytes, uint64_t
 uint64_t budget_ballast_bytes(uint64_t log_bytes, uint64_t copy_bytes)
 {
     /* The state may have grown by all that is in the log. Its files occupy one of its shares already. */
-    return (STATE_SHARES - 1) * (copy_bytes + log_bytes);
+    return (STATE_SHARES - 1) * (copy_bytes + MAX(log_bytes, LOG_BYTES_MIN));
 }

@@ -147,7 +147,8 @@ class Outages(PageCase):
 
 class Views(PageCase):
     def test_a_full_disk_a_hanging_machine_and_a_differing_replica_are_red(self):
-        cluster = self.cluster(name="orders", machine="./faulty.so", ring=8 << 20)
+        keeps_log = {"storage": {"snapshot_after": "1TiB"}}  # or the node would get by with its ballast
+        cluster = self.cluster(name="orders", machine="./faulty.so", ring=8 << 20, sections=keeps_log)
         n1, n2, n3 = cluster.nodes
         privileges.mount_tmpfs(self, n2.data, "size=1g")
         start_faulty(cluster).hand_over(n1)
