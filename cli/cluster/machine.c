@@ -758,7 +758,8 @@ const struct command command_machine_store = {
     .details = "Stores a plugin on the node in --to without activating it. Clusters without TLS do not send plugins "
                "between hosts, so run this command on each node's host before 'lockstep machine upgrade'.\n"
                "  lockstep machine store ./bank-2.so --to 10.0.0.2:7401\n"
-               "A node deletes a plugin that has not been needed for an hour.\n" DETAILS_DEPLOY,
+               "A node deletes a plugin that has not been needed for an hour, or earlier if it has 32 newer "
+               "ones.\n" DETAILS_DEPLOY,
     .talks = true,
     .takes_shard = true,
     .timeout = "no limit while the cluster answers",

@@ -24,8 +24,8 @@ struct file_range {
 enum version_job { VERSION_JOB_NONE, VERSION_JOB_STORE, VERSION_JOB_SEEK, VERSION_JOB_REMOVE };
 
 struct node_versions {
-    struct version_list stored;
-    uint64_t used_ns; /* when a file was last stored or wanted */
+    struct version_list stored; /* the least recently used first */
+    uint64_t used_ns;           /* when a file was last stored or wanted */
 
     /* The file that is arriving; bytes NULL = none. */
     struct version_file arriving;
@@ -62,11 +62,13 @@ bool node_version_is_stored(const struct apply *apply, const struct version_id *
 
 static void stored_remove(struct version_list *stored, struct version_id id)
 {
-    for (unsigned i = stored->count; i-- > 0;)
-        if (version_same(&stored->ids[i], &id)) stored->ids[i] = stored->ids[--stored->count];
+    unsigned kept = 0;
+    for (unsigned i = 0; i < stored->count; i++)
+        if (!version_same(&stored->ids[i], &id)) stored->ids[kept++] = stored->ids[i];
+    stored->count = kept;
 }
 
-/* Adds an id. In a full list, it replaces the last one. */
+/* Adds an id at the end, or moves it there. In a full list, it replaces the last one. */
 static void stored_add(struct version_list *stored, struct version_id id)
 {
     stored_remove(stored, id);
@@ -209,7 +211,10 @@ int node_version_want(struct apply *apply, const struct version_id *id, uint64_t
     const struct version_file *configured = &apply->options.plugin->file;
     struct node_versions *v = apply->versions;
     v->used_ns = apply->now_ns;
-    if (node_version_is_stored(apply, id)) return 0;
+    if (node_version_is_stored(apply, id)) {
+        stored_add(&v->stored, *id);
+        return 0;
+    }
 
     bool may_come = apply->options.files_travel || apply->options.trusts_directory != NULL;
     int rc = arriving_error(v, id);
@@ -273,6 +278,7 @@ static void versions_seek_done(struct apply *apply)
     free(v->file.bytes);
     v->file.bytes = NULL;
     v->seeks = false;
+    v->seek_ns = 0; /* only a search that has failed delays the next one */
 }
 
 static void versions_control_work(struct apply *apply)
@@ -314,7 +320,12 @@ static const struct version_id *versions_unused(const struct apply *apply)
 {
     const struct node_versions *v = apply->versions;
     const struct machine_record *record = node_record(apply);
-    if (v->stored.count < 2 || apply->now_ns - v->used_ns < FILE_UNUSED_NS || apply->leader == 0) return NULL;
+
+    /* During development, upgrades can fill the list before there is a quiet hour. The order of the files from before a
+     * restart is unknown, but once another has arrived, none of them belongs to the newest upgrade. */
+    bool is_crowded = v->stored.count > VERSION_FILES_MAX / 2 && v->chunk_ns != 0;
+    bool is_quiet = apply->now_ns - v->used_ns >= FILE_UNUSED_NS;
+    if (v->stored.count < 2 || !(is_quiet || is_crowded) || apply->leader == 0) return NULL;
     if (node_machine_change_is_pending(apply) || node_machine_status(apply)->applied_index < record->newest.index)
         return NULL;
 

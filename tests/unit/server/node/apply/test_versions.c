@@ -368,6 +368,41 @@ TEST_LOOP(file_is_deleted_after_an_hour_unless_a_start_needs_it, 0, 2) /* U2 */
     expect_healthy(CLUSTER_V3);
 }
 
+TEST_LOOP(upgrades_of_an_idle_cluster_wait_for_no_timer, 1, 4)
+{
+    begin_with((struct cluster_options){.nodes = (unsigned)_i});
+    const enum cluster_version versions[] = {CLUSTER_V2, CLUSTER_V3, CLUSTER_V2};
+    for (size_t i = 0; i < sizeof versions / sizeof versions[0]; i++) {
+        const struct node_machine_request request = upgrade_ask(versions[i]);
+        cluster_run(cluster, 50 * CLUSTER_MS);
+
+        node_machine_request(cluster_node(cluster, leader), &request, &result);
+        ck_assert_msg(result.done, "upgrade %zu: %s", i, result.text);
+    }
+}
+
+TEST(least_recently_used_files_make_space_for_any_number_of_new_ones) /* U2 */
+{
+    begin_with((struct cluster_options){.nodes = 1});
+    expect_done(upgrade(CLUSTER_V2));
+    expect_done(store(0, CLUSTER_V1_MENDED));
+
+    for (uint8_t n = 0; n < VERSION_FILES_MAX; n++) {
+        if (n == VERSION_FILES_MAX - 10) expect_done(store(0, CLUSTER_V3));
+        expect_done(operate(0, (struct node_machine_request){.action = NODE_MACHINE_STORE,
+                                                             .client = "",
+                                                             .id = version_id_of(&n, 1),
+                                                             .total_bytes = 1,
+                                                             .chunk = &n,
+                                                             .chunk_bytes = 1}));
+    }
+
+    ck_assert_ptr_null(file_at(0, CLUSTER_V1_MENDED));
+    ck_assert_ptr_nonnull(file_at(0, CLUSTER_V3));
+    power_cut_everywhere();
+    expect_healthy(CLUSTER_V2);
+}
+
 TEST(snapshot_of_a_new_version_replaces_the_log_only_after_that_version_has_read_it) /* U5 */
 {
     begin();
