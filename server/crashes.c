@@ -59,7 +59,7 @@ static void crashes_log_frames(struct diagnostics *log, const struct frames *fra
     /* Every frame is preceded by a newline, so skip the first one. */
     for (struct word rest = word_of(text + 1); rest.bytes > 0;) {
         const struct word line = word_split(&rest, '\n');
-        diagnostics_format(log, NODE_LOG_WARN, "backtrace", "%.*s", (int)line.bytes, line.text);
+        diagnostics_format(log, NODE_LOG_WARN, NODE_MODULE_BACKTRACE, "%.*s", (int)line.bytes, line.text);
     }
 }
 

@@ -22,6 +22,12 @@ enum node_log_level { NODE_LOG_ERROR, NODE_LOG_WARN, NODE_LOG_INFO, NODE_LOG_DEB
 #define NODE_MODULE_DRY_RUN "dry-run"
 #define NODE_MACHINE_SAYS   ", saying: "
 
+/* `lockstep local --watch` also shows these modules. It tells the copies of a state machine's line by the last field. */
+#define NODE_MODULE_FAULT     "fault"
+#define NODE_MODULE_BACKTRACE "backtrace"
+#define NODE_LINE_OF_COMMAND  " position="
+#define NODE_LINE_OF_QUERY    " call=query"
+
 /* A child process with a runner in it (X1). Thread: loop. The env wakes the loop for the runner, and when the process
  * has exited. */
 struct node_process {

@@ -205,9 +205,9 @@ enum record_type {
     RECORD_APPLIED,     /* struct answer_record, the reply, then the beginning of the command */
     RECORD_QUERIED,     /* struct answer_record, the reply to the oldest open query, then query_ns if known */
     RECORD_CHUNK,       /* the same for a partial reply, after which the query is still open (SV9) */
-    RECORD_LINE,
-    RECORD_EVENT,   /* struct event_record, the name, then the content */
-    RECORD_COMMAND, /* of a skipped command: struct command_record, the payload, the client's name, the reply */
+    RECORD_LINE,        /* the text, a zero, and a struct line_origin */
+    RECORD_EVENT,       /* struct event_record, the name, then the content */
+    RECORD_COMMAND,     /* of a skipped command: struct command_record, the payload, the client's name, the reply */
     RECORD_OUTCOME, /* struct outcome_record, the reply. Every position has either this record or a RECORD_COMMAND */
     /* A chunk of the large step (SV21). The first chunk takes its query out of the FIFO order, so a later
      * RECORD_QUERIED answers the next query. */
@@ -217,6 +217,12 @@ enum record_type {
     RECORD_MEMTABLE,     /* the next bytes of a flush (storage/lsm/record.h); after the last RECORD_STATE */
     RECORD_FAULTED_CALL, /* struct profile_record, then the text */
     RECORD_SLOW_CALL,    /* struct profile_record */
+};
+
+/* The call that has logged a line. */
+struct line_origin {
+    uint64_t call;         /* enum machine_call */
+    log_position position; /* of the command, in CALL_APPLY */
 };
 
 struct state_begin {

@@ -70,9 +70,16 @@ static void board_flag(struct runner *runner, unsigned flags)
 static void machine_log(void *context, const char *line)
 {
     struct runner *runner = context;
+    const struct line_origin origin = {runner->board->call, runner->board->call_position};
+
+    char record[CHANNEL_TEXT_BYTES_MAX + sizeof origin];
+    const size_t text_bytes = strnlen(line, CHANNEL_TEXT_BYTES_MAX - 1);
+    memcpy(record, line, text_bytes);
+    record[text_bytes] = 0;
+    memcpy(record + text_bytes + 1, &origin, sizeof origin);
 
     pthread_mutex_lock(&runner->lines_lock);
-    (void)mailbox_put(&runner->channel.lines, RECORD_LINE, line, strnlen(line, CHANNEL_TEXT_BYTES_MAX - 1));
+    (void)mailbox_put(&runner->channel.lines, RECORD_LINE, record, text_bytes + 1 + sizeof origin);
     pthread_mutex_unlock(&runner->lines_lock);
     runner->env.wake_node(runner->env.context);
 }

@@ -362,7 +362,7 @@ class FaultyCommands(SharedFaulty):
         self.check_costs_one_error("null after words", SEGV)
         self.assertEqual(resource.prlimit(min(machines_of(node)), resource.RLIMIT_CORE), (0, 0))
         self.wait(lambda: "printed null after words\n" in node.output.read_text())
-        self.wait(lambda: "machine: the last word\n" in node.output.read_text())
+        self.wait(lambda: "machine: the last word position=" in node.output.read_text())
 
     def test_a_query_that_the_machine_does_not_answer_is_named_so(self):
         self.assertIn("the state machine does not answer this query", self.lockstep("query", "minus", code=5))

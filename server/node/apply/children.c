@@ -516,6 +516,22 @@ static void child_detect_fault(struct apply *apply, struct child_private *c, boo
     }
 }
 
+/* Writes the text of a RECORD_LINE, and the command or query that it comes from. */
+static void child_line_read(const struct mailbox_record *record, char *line, size_t capacity)
+{
+    const size_t bytes = MIN(record->count, (size_t)CHANNEL_TEXT_BYTES_MAX - 1);
+    memcpy(line, record->bytes, bytes);
+    line[bytes] = 0;
+
+    struct line_origin origin;
+    const size_t origin_offset = strlen(line) + 1;
+    if (record->count != origin_offset + sizeof origin) return;
+
+    memcpy(&origin, record->bytes + origin_offset, sizeof origin);
+    if (origin.call == CALL_APPLY) text_append(line, capacity, NODE_LINE_OF_COMMAND "%" PRIu64, origin.position);
+    if (origin.call == CALL_QUERY) text_append(line, capacity, NODE_LINE_OF_QUERY);
+}
+
 /* Forwards the child's log lines, a limited number per iteration. A failed child's last lines may explain the fault,
  * so all of them are forwarded. */
 static void child_log_lines(struct apply *apply, struct child *child)
@@ -525,12 +541,10 @@ static void child_log_lines(struct apply *apply, struct child *child)
     unsigned lines_max = is_last_look ? LAST_LINES_MAX : ITERATION_LINES_MAX;
 
     for (unsigned count = 0; count < lines_max; count++) {
-        char line[CHANNEL_TEXT_BYTES_MAX];
+        char line[CHANNEL_TEXT_BYTES_MAX + 32];
         if (!mailbox_peek(&child->channel.lines, &record)) return;
 
-        size_t bytes = record.count < sizeof line ? record.count : sizeof line - 1;
-        memcpy(line, record.bytes, bytes);
-        line[bytes] = 0;
+        child_line_read(&record, line, sizeof line);
         apply->env.log(apply->env.context, child->plan.source == CHILD_FROM_WRITTEN ? NODE_LOG_DEBUG : NODE_LOG_INFO,
                        child->plan.is_dry_run ? NODE_MODULE_DRY_RUN : NODE_MODULE_MACHINE, line);
 

@@ -218,8 +218,11 @@ static void machine_child_ended(struct apply *apply, const struct child *child)
     char command[48] = "";
     if (child->fault.call == CALL_APPLY)
         snprintf(command, sizeof command, " at command %" PRIu64, child->status.call.at.position);
-    node_log(apply, NODE_LOG_WARN, "machine %s %s failed%s: %s", apply->options.plugin->name, child->version.text,
-             command, child->why);
+
+    char line[1024] = "";
+    text_append(line, sizeof line, "machine %s %s failed%s: %s", apply->options.plugin->name, child->version.text,
+                command, child->why);
+    apply->env.log(apply->env.context, NODE_LOG_WARN, NODE_MODULE_FAULT, line);
     node_event_log_add(&apply->common, LEVEL_WARN, apply->identity.name, "The state machine of %s failed%s: %s.",
                        apply->identity.name, command, child->why);
     apply->counters.machine_faults++;

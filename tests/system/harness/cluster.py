@@ -23,7 +23,7 @@ from harness.waiting import Stillness, until
 STEADY_SECONDS = 8 if settings.SLOW else 3
 STEADY = {"raft": {"election_timeout": f"{STEADY_SECONDS}s"}, "testing": {"heartbeat": "60ms"}}
 # A node survives a fault of its machine, and only logs this line.
-MACHINE_FAULT = re.compile(rb"^.* node: machine .* failed(?: at command \d+)?: .*$", re.MULTILINE)
+MACHINE_FAULT = re.compile(rb"^.* (?:node|fault): machine .* failed(?: at command \d+)?: .*$", re.MULTILINE)
 
 
 class Node:
