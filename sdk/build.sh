@@ -5,15 +5,20 @@
 # The directory WORK has the headers in lockstep/, and the runtimes in sdk/, sandbox/, sql/ and typescript/. The result is
 # WORK/machine.so, or an error message for the user in WORK/why. Builds must be reproducible, so neither WORK nor the
 # current directory may appear in the result.
+#
+# `lockstep local --watch` names a directory in LOCKSTEP_BUILD_SCRATCH, which lasts as long as FLAGS stay the same. It
+# gets the objects that later builds can reuse, and the file `inputs`, with a line for each file that this build reads.
 # shellcheck disable=SC2086 # lists of flags are split into words on purpose
 set -eu
 work=$(cd "$1" && pwd) wanted=$2 flags=$3
 shift 3
 exec >&2
+scratch=${LOCKSTEP_BUILD_SCRATCH:-}
 
 rustc=/usr/bin/rustc # Debian's linker cannot read the objects of a newer rustc, such as rustup's
 wasm=--target=wasm32-wasi
 shared='-O2 -fPIC -fvisibility=hidden -ffp-contract=off'
+[ -z "$scratch" ] || shared="$shared -Og" # the optimiser would take most of the time after a save
 # Without these flags, the server's libraries would replace the plugin's own symbols. lockstep-machine.pc has them, too.
 bind_locally=-Wl,-Bsymbolic,--exclude-libs,ALL
 # `machine test` hides the output of the state machine, so a sanitizer's finding must be fatal.
@@ -82,12 +87,58 @@ check_tools() {
     [ -z "$missing" ] || refuse "tools for a $mode build are missing; install them with: sudo apt install$missing"
 }
 
+# ---- for `local --watch` ----
+
+# Write $scratch/inputs from the Makefile rules that the compilers have left, and from the list of bundle.mjs.
+list_inputs() {
+    {
+        cat "$work"/*.d | sed -e '/^#/d; s/^[^ ][^:]*://; s/\\$//' -e 's/\\ /\t/g; s/\\#/#/g' | tr ' \t' '\n '
+        cat "$work/inputs"
+    } 2>/dev/null | grep -vF "$work" >"$scratch/inputs" || true
+}
+
+# reuse KEY COMMAND... - run a compiler to make the current object, unless an earlier build had the same KEY.
+reuse() {
+    kept=$scratch/$count-$1.o
+    shift
+    if [ -n "$scratch" ] && [ -f "$kept" ]; then
+        cp "$kept" "$work/$count.o"
+    else
+        "$@" -o "$work/$count.o" || return
+        [ -z "$scratch" ] || { cp "$work/$count.o" "$kept.new" && mv "$kept.new" "$kept"; }
+    fi
+}
+
+# Print the includes of standard and generated headers with which a C++ source begins. Nothing can change their meaning.
+list_leading_includes() {
+    awk '/^#include (<[a-z_]+>|"[^"]+\.pb\.h")/ { print $1, $2; next }
+        /^#include <lockstep\// || /^ *(\/\/.*)?$/ || /^\/\*.*\*\/$/ { next }
+        { exit }' "$1"
+}
+
+# Precompile those headers, unless an earlier build has, and set `prelude` to a file that includes them.
+precompile_headers() {
+    includes=$(list_leading_includes "$1")
+    if ! uses proto; then includes=$(echo "$includes" | sed '/"/,$d'); fi # such a header is the user's own
+    [ -n "$includes" ] || return
+
+    prelude=$scratch/$count-$(echo "$includes ${descriptors_key:-}" | sha256sum | cut -c -32).h
+    [ ! -f "$prelude.gch" ] || return 0
+    rm -f "$scratch/$count"-*.gch # these files are large
+    echo "$includes" >"$prelude"
+    compile_cxx -x c++-header "$prelude" -o "$work/prelude.gch" 2>/dev/null && mv "$work/prelude.gch" "$prelude.gch"
+}
+
 # ---- a service ----
 
 # Print the headers that the sources include, directly or indirectly, even if those headers are not generated yet.
 list_headers() {
     for source; do
-        case $source in *.proto | *.a) ;; *) cc -MM -MG -I"$work" $flags "$source" 2>/dev/null || true ;; esac
+        case $mode-$source in
+        *.proto | *.a | *.rs | *ts) ;;
+        sandbox-*) clang $wasm -MM -MG -I"$work" $flags "$source" 2>/dev/null || true ;;
+        *) cc -MM -MG -I"$work" $flags "$source" 2>/dev/null || true ;;
+        esac
     done
 }
 
@@ -135,6 +186,13 @@ generate_descriptors() {
 
     od -An -v -tu1 "$work/descriptors" | sed 's/[0-9][0-9]*/&,/g' >"$work/descriptors.inc"
     proto_files=$(filter_descriptors files)
+    descriptors_key=$(sha256sum <"$work/descriptors" | cut -c -32)
+
+    # Each of these files is in one of the include directories.
+    for file in $proto_files; do
+        echo "$file"
+        sed -n "s|^-I\(.*\)|\1/$file|p" "$work/protoc.arguments"
+    done >>"$work/inputs"
 }
 
 # Generate and compile protobuf-c's code for each file. protobuf-c gets simpler descriptors than reflection and JSON do.
@@ -146,7 +204,7 @@ generate_c() {
         file=${file%.proto}
         count=$((count + 1))
         { protoc --descriptor_set_in="$work/descriptors.simple" --c_out="$work" "$file.proto" &&
-            compile_native_c "$work/$file.pb-c.c" -o "$work/$count.o"; } ||
+            reuse "c-$descriptors_key" compile_native_c "$work/$file.pb-c.c"; } ||
             refuse "protobuf-c cannot translate $file.proto; write the state machine in C++, and include $file.pb.h"
     done
 }
@@ -158,7 +216,7 @@ generate_cxx() {
         case $file in google/protobuf/*) continue ;; esac
         count=$((count + 1))
         protoc --descriptor_set_in="$work/descriptors" --cpp_out="$work" "$file.proto"
-        compile_native_cxx "$work/$file.pb.cc" -o "$work/$count.o"
+        reuse "cxx-$descriptors_key" compile_cxx "$work/$file.pb.cc"
     done
 }
 
@@ -192,7 +250,11 @@ compile_guest() {
 }
 
 compile_native_c() { compile cc $shared -g $strict_c "$@"; }
-compile_native_cxx() { compile c++ $shared -g -std=gnu++20 "$@"; }
+compile_cxx() { compile c++ $shared -g -std=gnu++20 "$@"; }
+compile_native_cxx() {
+    if [ -n "$scratch" ] && precompile_headers "$1"; then set -- -include "$prelude" "$@"; fi
+    compile_cxx "$@"
+}
 compile_native_rust() {
     refuse "this command builds Rust only as entities in the sandbox;" \
         "for a managed state machine, run 'cargo build --release'" \
@@ -221,7 +283,7 @@ compile_sandbox_rust() {
     $rustc $rust --remap-path-prefix "$PWD"=. --remap-path-prefix "$work"=. --crate-type rlib \
         "$work/sandbox/lockstep.rs" --out-dir "$work"
     $rustc $rust --remap-path-prefix "$PWD"=. --remap-path-prefix "$work"=. --crate-type staticlib -C lto \
-        --extern lockstep="$work/liblockstep.rlib" $flags "$@"
+        --extern lockstep="$work/liblockstep.rlib" --emit "link,dep-info=$work/$count.d" $flags "$@"
 }
 
 # ---- link_MODE ----
@@ -287,7 +349,14 @@ link_sandbox() {
     fi
 
     ln -s ../sandbox sdk/sandbox # includes are written from the root of lockstep's tree
-    cc $shared -shared $bind_locally -I. -DNDEBUG -fno-math-errno -fno-strict-aliasing -Wno-trigraphs \
+
+    # With less optimisation, a frame may exceed the limit.
+    if [ -n "$scratch" ] && link_module 2>/dev/null; then return; fi
+    link_module -O2
+}
+
+link_module() {
+    cc $shared "$@" -shared $bind_locally -I. -DNDEBUG -fno-math-errno -fno-strict-aliasing -Wno-trigraphs \
         -Werror=frame-larger-than=4096 -ffunction-sections -Wl,--gc-sections,--as-needed \
         sandbox/runtime.c sandbox/bridge.c sdk/liblockstep-machine.a -lm -o machine.so
 }
@@ -313,9 +382,12 @@ fi
 mode=native
 if [ "$wanted" = auto ] && grep -EIiq '\<lockstep_entities\>|\<entities! *[({]' -- "$@"; then mode=sandbox; fi
 
+[ -z "$scratch" ] || trap list_inputs EXIT
+list_headers "$@" >"$work/headers.d"
+
 # The generated headers that the sources include tell us which protobuf library they use.
 if uses proto; then
-    headers=$(list_headers "$@")
+    headers=$(cat "$work/headers.d")
     case $headers in *.pb-c.h*) languages="$languages protobuf_c" ;; esac
     case $headers in *.pb.h*) languages="$languages protobuf_cxx" ;; esac
 fi
@@ -323,10 +395,11 @@ if ! uses proto && [ -f "${1%.*}.proto" ] && grep -q '"descriptors\.inc"' -- "$@
     refuse "the service's definition is missing; also name ${1%.*}.proto"
 fi
 
-check_tools
+if [ -z "$scratch" ] || [ ! -f "$scratch/tools for $mode $languages" ]; then check_tools; fi
+[ -z "$scratch" ] || touch "$scratch/tools for $mode $languages"
 
 # Only a state machine that includes lockstep/sql.h gets our SQLite; any other may bring its own.
-if [ "$mode" = native ] && ! uses typescript && list_headers "$@" | grep -q 'lockstep/sql\.h'; then
+if [ "$mode" = native ] && grep -q 'lockstep/sql\.h' "$work/headers.d"; then
     [ -f "$work/sql/liblockstep-sql.a" ] || refuse "this lockstep was built without SQL; install libsqlite3-dev, and" \
         "run './dev build' in its source directory"
     mv "$work/include/sqlite3.h" "$work"

@@ -180,7 +180,7 @@ static int machine_build_run(struct cli *cli)
     if (ending == NULL || strcmp(ending, ".so") != 0)
         return BUILD_FAIL(cli, EXIT_USAGE, "--out needs a name that ends in .so");
 
-    if (cluster_temporary(NULL, "build", folder, sizeof folder, why) != 0)
+    if (cluster_temporary(getenv(BUILD_SCRATCH_VARIABLE), "build", folder, sizeof folder, why) != 0)
         return BUILD_FAIL(cli, EXIT_FAILED, "%s cannot be created; set TMPDIR to another directory", folder);
 
     int code = build_unpack(cli, folder);

@@ -45,7 +45,8 @@ struct project {
 
 /* clang-format off */
 #define STEP_TEST  {"machine test NAME.so NAME.txt", "check for crashes and nondeterminism"}
-#define STEP_LOCAL {"local --dir NAME-data --machine ./NAME.so", "start three nodes; continue in a second terminal"}
+#define STEP_WATCH(sources) {"local --dir NAME-data --watch " sources, "start three nodes; each save upgrades them"}
+#define STEP_LOCAL STEP_WATCH("NAME.c")
 
 static const struct starter starters[] = {
     {
@@ -55,7 +56,7 @@ static const struct starter starters[] = {
             {"machine run NAME.so", "open a prompt; try `hold 7 for ada`, `? list`, `+ 10s`"},
             STEP_TEST,
             STEP_LOCAL,
-            {"propose hold 7 for ada", "send a command"},
+            {"propose hold 7 for ada", "in a second terminal: send a command"},
             {"query list", "list the seats; a hold expires after ten seconds"},
         },
     },
@@ -67,7 +68,7 @@ static const struct starter starters[] = {
             {"machine run NAME.so", "open a prompt; try `hold 7 for ada`, `? list`, `+ 10s`"},
             STEP_TEST,
             STEP_LOCAL,
-            {"propose hold 7 for ada", "send a command"},
+            {"propose hold 7 for ada", "in a second terminal: send a command"},
             {"query list", "list the seats; a hold expires after ten seconds"},
         },
     },
@@ -79,7 +80,7 @@ static const struct starter starters[] = {
             {"machine run NAME.so", "open a prompt; try `Deposit {\"name\":\"ann\",\"cents\":5}`"},
             STEP_TEST,
             {"machine check NAME.so", "list the methods"},
-            {"local --dir NAME-data --machine ./NAME.so", "start three nodes, and print a curl command to try"},
+            STEP_WATCH("NAME.c NAME.proto"),
             {"state list", "in a second terminal: list the accounts"},
         },
     },
@@ -91,7 +92,7 @@ static const struct starter starters[] = {
             {"machine run NAME.so", "open a prompt; try `add 5`, `+ 10s`, `? get`"},
             STEP_TEST,
             STEP_LOCAL,
-            {"propose add 5", "send a command"},
+            {"propose add 5", "in a second terminal: send a command"},
             {"query get", "read the total, which resets after ten seconds"},
         },
     },
@@ -103,7 +104,7 @@ static const struct starter starters[] = {
             {"machine run NAME.so", "open a prompt; try `Add {\"amount\":5}`, `Get {}`"},
             STEP_TEST,
             {"machine check NAME.so", "list the methods"},
-            {"local --dir NAME-data --machine ./NAME.so", "start three nodes, and print a curl command to try"},
+            STEP_WATCH("NAME.c NAME.proto"),
             {"tail --from 1", "in a second terminal: follow the committed calls"},
         },
     },
@@ -115,7 +116,7 @@ static const struct starter starters[] = {
             {"machine run NAME.so", "open a prompt; try `NAME/1 add amount=5`, `+ 10s`"},
             {"machine test NAME.so", "check for crashes and nondeterminism"},
             STEP_LOCAL,
-            {"ask NAME/1 add amount=5", "send a message"},
+            {"ask NAME/1 add amount=5", "in a second terminal: send a message"},
             {"show NAME/1", "show the entity, which closes after ten seconds"},
         },
     },
@@ -126,8 +127,8 @@ static const struct starter starters[] = {
             {"machine build NAME.ts", "build NAME.so"},
             {"machine run NAME.so", "open a prompt; try `hold {\"seat\":7,\"buyer\":\"ada\"}`, `+ 10s`"},
             {"machine test NAME.so NAME.txt", "check for crashes; `npm test` runs the unit tests"},
-            STEP_LOCAL,
-            {"propose hold '{\"seat\":7,\"buyer\":\"ada\"}'", "send a command"},
+            STEP_WATCH("NAME.ts"),
+            {"propose hold '{\"seat\":7,\"buyer\":\"ada\"}'", "in a second terminal: send a command"},
             {"query seatsOf '{\"buyer\":\"ada\"}'", "list the seats; a hold expires after ten seconds"},
         },
     },

@@ -4,7 +4,8 @@
  * The command creates or reuses a directory for each cluster (local_cluster.h), starts the nodes, and waits for
  * leaders. With --shards, it then joins the clusters into one application. Afterwards it supervises the nodes: one
  * that dies is restarted after 2 s, unless its exit code shows that a restart cannot help. On Ctrl-C or SIGTERM,
- * every node gets SIGTERM and time to shut down cleanly. Thread: main. */
+ * every node gets SIGTERM and time to shut down cleanly. With --watch, the same loop drives reload.h and
+ * machine_output.h. Thread: main. */
 #include <inttypes.h>
 #include <limits.h>
 #include <poll.h>
@@ -21,6 +22,8 @@
 #include "cli/common/admin.h"
 #include "cli/shards/group_client.h"
 #include "cli/local/local_cluster.h"
+#include "cli/local/machine_output.h"
+#include "cli/local/reload.h"
 #include "cli/common/output.h"
 #include "statemachine/runner/confinement.h"
 #include "statemachine/runner/plugin.h"
@@ -35,6 +38,10 @@ struct local {
     uint32_t count;  /* the clusters that are open */
     uint32_t wanted; /* --shards; 0 = as many as the directory has */
     struct local_cluster clusters[LOCAL_SHARDS_MAX];
+
+    /* NULL without --watch. */
+    struct reload *reload;
+    struct machine_output *outputs[LOCAL_SHARDS_MAX];
 };
 
 /* The name of a node for display: n2, or shard3/n2. */
@@ -50,12 +57,15 @@ static struct node_title local_title(const struct local_cluster *cluster, const 
     return title;
 }
 
-enum { NODES, SHARDS, DIR, MACHINE, SUBSTITUTE_FOR, PORT, DURABILITY, TLS, NO_RESTART };
+enum { NODES, SHARDS, DIR, MACHINE, WATCH, BUILD_FLAGS, NATIVE, SUBSTITUTE_FOR, PORT, DURABILITY, TLS, NO_RESTART };
 static const struct cli_flag flags[] = {
     [NODES] = {"nodes", "N", "the number of nodes, 1 to 16; default: 3"},
     [SHARDS] = {"shards", "N", "number of shards for entities, 1 to 16; each is a cluster, on consecutive ports"},
     [DIR] = {"dir", "DIR", "the directory for data and logs; default: ./lockstep-data"},
     [MACHINE] = {"machine", "NAME|FILE.so", "the state machine; default: kv"},
+    [WATCH] = {"watch", "SOURCE|FILE.so", "build the state machine and upgrade the cluster on every save"},
+    [BUILD_FLAGS] = {"flags", "FLAG...", "with --watch: more flags for the compiler"},
+    [NATIVE] = {"native", NULL, "with --watch: build entities without the sandbox"},
     [SUBSTITUTE_FOR] = {"substitute-for", "SHA256",
                         "run the configured plugin in place of this broken version, including for log replay"},
     [PORT] = {"port", "BASE",
@@ -243,16 +253,32 @@ static int local_restart_nodes(const struct cli *cli, struct local_cluster *clus
     return EXIT_OK;
 }
 
+/* Wait for a moment, or until a child exits. Returns false if a signal asks us to stop. */
+static bool local_pause(int signals)
+{
+    struct pollfd fd = {.fd = signals, .events = POLLIN};
+    (void)poll(&fd, 1, RELOAD_POLL_MS);
+
+    struct signalfd_siginfo info;
+    while (read(signals, &info, sizeof info) == (ssize_t)sizeof info)
+        if (info.ssi_signo != SIGCHLD) return false;
+    return true;
+}
+
+static void local_watch_step(struct local *local)
+{
+    for (uint32_t i = 0; i < local->count; i++) machine_output_print(local->outputs[i]);
+    if (!reload_step(local->reload, local->clusters)) return;
+    for (uint32_t i = 0; i < local->count; i++) machine_output_forget(local->outputs[i]);
+}
+
 /* Supervise the nodes until a signal asks us to stop, or until none is left. */
 static int local_supervise(const struct cli *cli, struct local *local, int signals)
 {
     bool is_due[LOCAL_SHARDS_MAX][CLUSTER_NODES_MAX] = {{false}}; /* to be started again */
     for (;;) {
-        struct pollfd fd = {.fd = signals, .events = POLLIN};
-        (void)poll(&fd, 1, 100);
-        struct signalfd_siginfo info;
-        while (read(signals, &info, sizeof info) == (ssize_t)sizeof info)
-            if (info.ssi_signo != SIGCHLD) return EXIT_OK;
+        if (!local_pause(signals)) return EXIT_OK;
+        if (local->reload != NULL) local_watch_step(local);
 
         uint32_t alive = 0;
         for (uint32_t i = 0; i < local->count; i++) {
@@ -380,6 +406,11 @@ static int local_start_from(const struct cli *cli, struct local *local, struct l
 {
     struct local_cluster *end = local->clusters + local->count;
     char why[CLUSTER_WHY_BYTES_MAX];
+    for (uint32_t i = 0; local->reload != NULL && i < local->count; i++) {
+        if (local->outputs[i] == NULL) local->outputs[i] = machine_output_open(cli, &local->clusters[i]);
+        if (local->outputs[i] == NULL) return cli_fail(cli, EXIT_FAILED, "local", "free some memory", "out of memory");
+    }
+
     for (struct local_cluster *cluster = first; cluster < end; cluster++)
         for (uint32_t i = 0; i < cluster->count; i++) {
             int rc = local_start_node(cli, cluster, i);
@@ -405,7 +436,8 @@ static int local_serve(const struct cli *cli, struct local *local, int signals)
     if (!cli->json && count > 1) printf("%" PRIu32 " shards of ", count);
     if (!cli->json)
         printf("%" PRIu32 " %s on this host, machine %s, in %s%s\n", first->count, first->count == 1 ? "node" : "nodes",
-               first->machine, first->directory, first->was_there ? ", reusing the existing data" : "");
+               local->reload != NULL ? cli->values[WATCH] : first->machine, first->directory,
+               first->was_there ? ", reusing the existing data" : "");
 
     const uint64_t began_ns = cli_now_ns();
     uint32_t leader = 0;
@@ -416,9 +448,65 @@ static int local_serve(const struct cli *cli, struct local *local, int signals)
     if (rc != EXIT_OK || cluster_interrupted()) return rc;
 
     uint64_t took_ns = cli_now_ns() - began_ns;
-    if (first->was_there && first->substitute_for == NULL && !cli->json) print_inactive_file(cli, first, leader);
+    if (first->was_there && first->substitute_for == NULL && local->reload == NULL && !cli->json)
+        print_inactive_file(cli, first, leader);
     print_ready(cli, first, leader, took_ns);
     return local_supervise(cli, local, signals);
+}
+
+/* Open the clusters, serve until the user stops us, and stop the nodes. */
+static int local_run_clusters(const struct cli *cli, struct local *local, int signals)
+{
+    char why[CLUSTER_WHY_BYTES_MAX];
+    int rc = cluster_open(&local->options, local->clusters, why);
+    if (rc != 0) return local_fail_open(cli, rc, why);
+
+    /* New shards for an existing cluster are created later, because only a running cluster can report its active
+     * version. */
+    rc = local_open_shards(cli, local, local->clusters[0].was_there ? NULL : local->clusters[0].machine);
+    if (rc != EXIT_OK) return rc;
+
+    rc = local_serve(cli, local, signals);
+
+    if (!cli->json) printf("stopping %s\n", local->count * local->clusters[0].count == 1 ? "the node" : "all nodes");
+    fflush(stdout);
+    bool is_late = false;
+    for (uint32_t i = 0; i < local->count; i++)
+        is_late |= cluster_stop(&local->clusters[i], LOCAL_STOP_MS) == LOCKSTEP_ETIMEDOUT;
+    if (rc == EXIT_OK && is_late)
+        rc = cli_fail(cli, EXIT_FAILED, "local", "check the logs", "a node did not stop in time and was killed");
+    return rc;
+}
+
+static int local_watch_open(const struct cli *cli, struct local *local)
+{
+    const struct reload_options options = {.directory = local->options.directory,
+                                           .cluster = local->options.name,
+                                           .source = cli->values[WATCH],
+                                           .flags = cli->values[BUILD_FLAGS],
+                                           .is_native = cli->values[NATIVE] != NULL};
+    if (options.source == NULL && cli->word_count > 0)
+        return cli_fail(cli, EXIT_USAGE, "local", "put --watch before a source, or --machine before a plugin",
+                        "'%.60s' is one argument too many", cli->words[0]);
+    if (options.source == NULL && (options.flags != NULL || options.is_native))
+        return cli_fail(cli, EXIT_USAGE, "local", "add --watch SOURCE", "--flags and --native apply only to builds");
+    if (options.source == NULL) return EXIT_OK;
+
+    if (local->options.machine != NULL)
+        return cli_fail(cli, EXIT_USAGE, "local", "omit --machine", "--watch already names the state machine");
+    return reload_open(cli, &options, &local->reload);
+}
+
+/* A new cluster needs a plugin, however many saves that takes. An existing one starts with the version that it has.
+ * Returns false if a signal asks us to stop. */
+static bool local_await_first_build(struct local *local, int signals)
+{
+    if (local->reload == NULL || cluster_exists(local->options.directory)) return true;
+
+    local->options.machine = reload_plugin(local->reload);
+    while (!reload_step(local->reload, NULL))
+        if (!local_pause(signals)) return false;
+    return true;
 }
 
 static int local_run(struct cli *cli)
@@ -443,41 +531,36 @@ static int local_run(struct cli *cli)
         .tls = cli->values[TLS] != NULL,
     };
 
-    char why[CLUSTER_WHY_BYTES_MAX];
-    rc = cluster_open(&local.options, local.clusters, why);
-    if (rc != 0) return local_fail_open(cli, rc, why);
-
-    /* New shards for an existing cluster are created later, because only a running cluster can report its active
-     * version. */
-    rc = local_open_shards(cli, &local, local.clusters[0].was_there ? NULL : local.clusters[0].machine);
-    if (rc != EXIT_OK) return rc;
-
     int signals = cli_signals_open();
     if (signals < 0) return cli_fail(cli, EXIT_FAILED, "local", "", "signalfd() failed");
-    rc = local_serve(cli, &local, signals);
 
-    if (!cli->json) printf("stopping %s\n", local.count * local.clusters[0].count == 1 ? "the node" : "all nodes");
-    fflush(stdout);
-    bool is_late = false;
-    for (uint32_t i = 0; i < local.count; i++)
-        is_late |= cluster_stop(&local.clusters[i], LOCAL_STOP_MS) == LOCKSTEP_ETIMEDOUT;
+    rc = local_watch_open(cli, &local);
+    if (rc == EXIT_OK && local_await_first_build(&local, signals)) rc = local_run_clusters(cli, &local, signals);
+
+    reload_close(local.reload);
+    for (uint32_t i = 0; i < local.count; i++) free(local.outputs[i]);
     close(signals);
-    if (rc == EXIT_OK && is_late)
-        rc = cli_fail(cli, EXIT_FAILED, "local", "check the logs", "a node did not stop in time and was killed");
     return rc;
 }
 
 const struct command command_local = {
     .name = "local",
+    .words = "[SOURCE...]",
+    .words_max = RELOAD_SOURCES_MAX - 1,
     .text = "start a cluster on this host, for development and tests",
     .details = "Runs each node as a separate process until you press Ctrl-C. A node that crashes is restarted after "
                "2 s.\n"
                "  lockstep local\n"
                "  lockstep local --machine ./bank.so --dir ./bank-data\n"
+               "  lockstep local --watch bank.c bank.proto --dir ./bank-data\n"
+               "With --watch, name the sources as for 'lockstep machine build', or the .so file that your own build "
+               "writes. Each save upgrades the cluster and keeps its data. If the build or the upgrade fails, the old "
+               "version keeps running. The state machine's log and faults are printed once.\n"
                "If the directory already holds a cluster, its data is reused. The generated lockstep.toml is an "
                "ordinary configuration file. Restart with a higher --shards to add shards and rebalance the "
                "buckets.\n"
-               "If you rebuild your plugin and restart, run 'lockstep machine upgrade --configured' to activate the "
+               "Without --watch, if you rebuild your plugin and restart, run 'lockstep machine upgrade --configured' "
+               "to activate the "
                "new build. Earlier commands keep their effects.\n"
                "Exit status: 2 if a port is in use, or the flags do not match the existing cluster.\n",
     .flags = flags,

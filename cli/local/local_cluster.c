@@ -297,6 +297,13 @@ static int check_agrees(const struct local_cluster *cluster, const struct cluste
                         cluster->directory, cluster->machine, asked);
 }
 
+bool cluster_exists(const char *directory)
+{
+    char path[PATH_MAX];
+    snprintf(path, sizeof path, "%.4000s/lockstep.toml", directory);
+    return access(path, F_OK) == 0;
+}
+
 int cluster_open(const struct cluster_options *options, struct local_cluster *ret, char why[CLUSTER_WHY_BYTES_MAX])
 {
     memset(ret, 0, sizeof *ret);
@@ -310,7 +317,7 @@ int cluster_open(const struct cluster_options *options, struct local_cluster *re
 
     snprintf(ret->directory, sizeof ret->directory, "%.4000s", options->directory);
     text_append(ret->config, sizeof ret->config, "%s/lockstep.toml", ret->directory);
-    ret->was_there = access(ret->config, F_OK) == 0;
+    ret->was_there = cluster_exists(ret->directory);
 
     int rc;
     if (ret->was_there) {
@@ -345,9 +352,7 @@ struct cluster_page cluster_page_of(const struct local_cluster *cluster, uint32_
 
 /* --- processes --- */
 
-/* Return whether no node has a log. Only then is it safe to bootstrap, because a single empty directory may mean
- * lost data. */
-static bool cluster_has_no_data(const struct local_cluster *cluster)
+bool cluster_has_no_data(const struct local_cluster *cluster)
 {
     char path[sizeof cluster->directory + 32];
     for (uint32_t i = 0; i < cluster->count; i++) {
@@ -357,12 +362,14 @@ static bool cluster_has_no_data(const struct local_cluster *cluster)
     return true;
 }
 
-/* In a forked child, execute lockstep with these arguments, and append its output to `log`. Never returns. */
-static void become_program(const struct local_cluster *cluster, const char *const *words, const char *log, pid_t parent)
+/* In a forked child, execute lockstep with these arguments, and append its output to `log`. Never returns.
+ * executable  NULL = this program
+ * errors      a descriptor for standard error; -1 = `log` */
+static void become_program(const char *executable, const char *const *words, const char *log, int errors, pid_t parent)
 {
     char own[4096] = "";
     if (readlink("/proc/self/exe", own, sizeof own - 1) <= 0) _exit(EXIT_CANNOT_EXEC);
-    const char *program = cluster->executable != NULL ? cluster->executable : own;
+    const char *program = executable != NULL ? executable : own;
 
     /* A separate process group keeps the terminal's Ctrl-C away from the child, so that only the parent decides when
      * it stops. */
@@ -378,7 +385,7 @@ static void become_program(const struct local_cluster *cluster, const char *cons
     if (in < 0 || out < 0) _exit(EXIT_CANNOT_EXEC);
     dup2(in, STDIN_FILENO);
     dup2(out, STDOUT_FILENO);
-    dup2(out, STDERR_FILENO);
+    dup2(errors >= 0 ? errors : out, STDERR_FILENO);
     if (in > STDERR_FILENO) close(in);
     if (out > STDERR_FILENO) close(out);
 
@@ -386,6 +393,17 @@ static void become_program(const struct local_cluster *cluster, const char *cons
     dprintf(2, "lockstep: %s: cannot be run: %s" TEXT_ADVICE_BREAK "was it replaced since 'local' began?\n", program,
             strerror(errno));
     _exit(EXIT_CANNOT_EXEC);
+}
+
+pid_t cluster_spawn(const char *const *words, int errors)
+{
+    const pid_t parent = getpid();
+    const pid_t pid = fork();
+    if (pid < 0) return 0;
+    if (pid == 0) become_program(NULL, words, "/dev/null", errors, parent);
+
+    (void)setpgid(pid, pid); /* the caller may signal the group before the child has run */
+    return pid;
 }
 
 /* Stop the background `cluster init`, if it is still running. */
@@ -414,7 +432,7 @@ static void cluster_init_begin(struct local_cluster *cluster)
     pid_t parent = getpid();
     cluster_init_end(cluster);
     cluster->init_pid = fork();
-    if (cluster->init_pid == 0) become_program(cluster, words, "/dev/null", parent);
+    if (cluster->init_pid == 0) become_program(cluster->executable, words, "/dev/null", -1, parent);
 }
 
 int cluster_start(struct local_cluster *cluster, uint32_t at)
@@ -436,7 +454,7 @@ int cluster_start(struct local_cluster *cluster, uint32_t at)
                            cluster->substitute_for != NULL ? "--substitute-for" : NULL,
                            cluster->substitute_for,
                            NULL};
-    if (pid == 0) become_program(cluster, words, node->log, parent);
+    if (pid == 0) become_program(cluster->executable, words, node->log, -1, parent);
 
     if (at == 0 && is_first_start) cluster_init_begin(cluster);
     node->pid = pid;

@@ -21,6 +21,9 @@ enum {
     CLUSTER_WHY_BYTES_MAX = 1024
 };
 
+/* `local --watch` names a directory here for the temporary files of `machine build`. sdk/build.sh describes the rest. */
+#define BUILD_SCRATCH_VARIABLE "LOCKSTEP_BUILD_SCRATCH"
+
 struct cluster_options {
     const char *directory;      /* created if missing; its parent must exist */
     const char *name;           /* the cluster's name */
@@ -67,6 +70,16 @@ struct local_cluster {
  * EINVAL: the options are wrong or differ from the existing cluster · EEXIST: a port is in use · EIO, ENOMEM */
 int cluster_open(const struct cluster_options *options, struct local_cluster *ret, char why[CLUSTER_WHY_BYTES_MAX]);
 
+/* Whether cluster_open() would find a cluster in this directory. */
+bool cluster_exists(const char *directory);
+
+/* Whether no node has a log. Only then is it safe to bootstrap, because a single empty directory may mean lost data. */
+bool cluster_has_no_data(const struct local_cluster *cluster);
+
+/* Run a command of this program in a process group of its own, with the descriptor `errors` as its only output. `words`
+ * ends with NULL. Returns the pid, for the caller to wait for; 0 = fork() failed. */
+pid_t cluster_spawn(const char *const *words, int errors);
+
 /* Start a node that is not running. LOCKSTEP_EIO: fork or exec failed */
 int cluster_start(struct local_cluster *cluster, uint32_t node);
 
@@ -106,7 +119,7 @@ struct cluster_use cluster_use_read(const struct local_cluster *cluster);
  * Returns 0, EIO. */
 int cluster_temporary(const char *parent, const char *what, char *ret, size_t capacity,
                       char why[CLUSTER_WHY_BYTES_MAX]);
-/* Remove a directory with all content. Only for directories made by cluster_temporary(). */
+/* Remove a directory with all content. Only for our own directories, whose names begin with "lockstep-". */
 void cluster_remove(const char *directory);
 
 /* Whether SIGINT, SIGTERM or SIGHUP is pending, after cli_signals_open() has blocked them. The caller then cleans

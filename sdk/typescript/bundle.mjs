@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // bundle.mjs DIRECTORY SOURCE - bundles a state machine with its project's esbuild, and writes DIRECTORY/script.c,
 // which defines a struct script. Like build.sh, it reports a usage error in DIRECTORY/why, and exits with 2.
-import { readFileSync, writeFileSync } from 'node:fs';
+import { appendFileSync, readFileSync, writeFileSync } from 'node:fs';
 import { SourceMap, createRequire, isBuiltin } from 'node:module';
 import { basename, dirname, extname, join, resolve } from 'node:path';
 
@@ -13,6 +13,11 @@ const require = createRequire(source);
 function refuse(why) {
   writeFileSync(join(directory, 'why'), why);
   process.exit(2);
+}
+
+/** Lists a file for `lockstep local --watch`, which needs to know it even if the build fails. */
+function noteInput(path) {
+  appendFileSync(join(directory, 'inputs'), `${path}\n`);
 }
 
 function locate(dependency) {
@@ -34,6 +39,9 @@ const plugin = {
     build.onLoad({ filter: /^/, namespace: OWN }, () => ({
       contents: readFileSync(new URL('globals.js', import.meta.url)),
     }));
+    build.onLoad({ filter: /^/, namespace: 'file' }, ({ path }) => {
+      if (!path.includes('/node_modules/')) noteInput(path);
+    });
   },
 };
 
@@ -133,6 +141,10 @@ function literal(text) {
 
 if (!/^[a-z0-9_-]{1,63}$/.test(name))
   refuse(`the file's name is the machine's name, so it must have 1 to 63 of a-z 0-9 - _`);
+
+// npm rewrites .package-lock.json whenever it changes a package.
+for (const root of [dirname(source), process.cwd()])
+  for (const file of ['tsconfig.json', 'package.json', 'node_modules/.package-lock.json']) noteInput(join(root, file));
 
 const { outputFiles } = await bundle();
 const map = JSON.parse(outputFiles[0].text);

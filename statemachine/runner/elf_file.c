@@ -84,6 +84,13 @@ struct elf_name elf_host_architecture(void)
     return elf_header_architecture(&__ehdr_start);
 }
 
+bool elf_is_truncated(const struct version_file *file)
+{
+    Elf64_Ehdr header;
+    elf_copy(file, 0, &header, sizeof header);
+    return header.e_shoff + (uint64_t)header.e_shnum * header.e_shentsize > file->count;
+}
+
 bool elf_is_foreign(const struct version_file *file)
 {
     struct elf_name architecture = elf_architecture(file);

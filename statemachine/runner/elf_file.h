@@ -28,6 +28,9 @@ struct elf_name elf_host_architecture(void);
 /* Whether this is an ELF file for another architecture than that of the running binary. */
 bool elf_is_foreign(const struct version_file *file);
 
+/* Whether the file ends before its section headers do. It may load all the same. */
+bool elf_is_truncated(const struct version_file *file);
+
 /* The name of a shared library that the file needs, counted from 0. Returns false after the last library. */
 bool elf_needed_library(const struct version_file *file, unsigned index, struct elf_name *ret);
 

@@ -97,6 +97,7 @@ system_tests = {
   'levels': ['levels'],
   'limits': ['limits'],
   'links': ['links'],
+  'local_watch': ['local_watch'],
   'machine_crash': ['machine', 'Crash'],
   'machine_faults': ['machine', 'FaultyCommands', 'BadRelease'],
   'machine_replica': ['machine', 'OneReplica'],

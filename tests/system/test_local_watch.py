@@ -1,0 +1,137 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`lockstep local --watch`, as a developer uses it."""
+
+import pathlib
+
+from harness import node, ports, process, settings
+from harness.case import Case, main
+from harness.watched import Watched
+
+SOURCE = """#include <lockstep/state.h>
+#include "my parts/word.h"
+static int apply(struct lockstep_state *state, struct lockstep_bytes command)
+{
+    const char *text = lockstep_string(state, command);
+    state->host->log(state->host->context, text);
+    if (text[0] == '!') *(volatile int *)8 = 1;
+    lockstep_put(state, command, command);
+    return 0;
+}
+static int query(struct lockstep_state *state, struct lockstep_bytes text)
+{
+    state->host->log(state->host->context, "query");
+    return lockstep_printf(state, WORD " %d", (int)lockstep_count(state, &(struct lockstep_range){0}));
+}
+static int convert(struct lockstep_state *state, const char *from) { return lockstep_reject(state, 1, "no way"); }
+LOCKSTEP_MANAGED("words", "1", .apply = apply, .query = query, .convert = convert);
+"""
+
+
+class Watch(Case):
+    def setUp(self):
+        super().setUp()
+        self.root = pathlib.Path(self.directory)
+        self.port = ports.free_base()
+
+    def watch(self, *words):
+        local = Watched(self.root, self.port, *words)
+        self.addCleanup(local.stop)
+        return local
+
+    def save(self, name, text):
+        """Replace the file by a rename, as many editors do."""
+        (self.root / name).parent.mkdir(exist_ok=True)
+        (self.root / ".saving").write_text(text)
+        (self.root / ".saving").rename(self.root / name)
+
+    def save_word(self, word):
+        self.save("my parts/word.h", f'#define WORD "{word}"\n')
+
+    def test_saves_upgrade_the_cluster_and_mistakes_leave_it_running(self):
+        self.save("words.c", SOURCE)
+        local = self.watch("words.c")
+        local.expect("failed")
+        self.save_word("one")
+        local.expect("writable")
+
+        # Three replicas apply these, and replay them after the crash.
+        for command in ("a", "a", "!", "b"):
+            local.call("propose", command)
+        local.wait(lambda: "words.c:7" in "".join(local.texts("fault")))
+
+        for word in ("two", "one"):  # an edit, and its undoing
+            self.save_word(word)
+            local.expect("active")
+            self.assertEqual(local.call("query", "get"), f"{word} 2")
+
+        self.save("words.c", SOURCE.replace('"1"', '"2"'))
+        local.expect("rejected")
+        self.assertIn("no way", local.output.read_text())
+        self.save("words.c", "mistake")
+        local.expect("failed")
+
+        self.assertEqual(local.texts("log"), ["a", "a", "!", "b", "query", "query"])
+        for part in ("failed at command", "words.c:7"):
+            self.assertEqual("".join(local.texts("fault")).count(part), 1, local.texts("fault"))
+
+        local.call("propose", "c")
+        local.stop()
+        local = self.watch("words.c")
+        local.expect("writable")
+        local.expect("failed")
+        self.assertEqual(local.call("query", "get"), "one 3")
+        self.assertEqual(local.wait(lambda: local.texts("log")), ["query"])
+
+    def test_a_save_cancels_the_build_that_it_has_outdated(self):
+        self.save("words.c", SOURCE)
+        self.save_word("one")
+        self.save("hang", "")
+        self.save("slow.sh", 'if [ -e hang ]; then touch hangs; exec sleep 1000; fi; exec "$@"')
+        local = self.watch("words.c", "--nodes", 1, "--flags", "-wrapper sh,slow.sh")
+        local.wait((self.root / "hangs").exists)
+
+        (self.root / "hang").unlink()
+        self.save("words.c", SOURCE.replace("WORD", '"newer"'))
+        local.expect("writable")
+        self.assertEqual(local.call("query", "get"), "newer 0")
+
+    def test_a_plugin_is_loaded_only_when_it_is_complete(self):
+        self.save("words.c", SOURCE)
+        self.save_word("first")
+        self.assertEqual(process.run([settings.PROGRAM, "machine", "build", "words.c"], directory=self.root)[0], 0)
+        plugin = self.root / "words.so"
+        content = plugin.read_bytes().replace(b"first %d", b"later %d")
+        local = self.watch("words.so", "--nodes", 1)
+        local.expect("writable")
+
+        plugin.write_bytes(content[:-100])
+        local.expect("failed")
+
+        with plugin.open("wb", buffering=0) as file:  # a linker that sets the size first
+            file.truncate(len(content))
+            for count in range(1, 5):  # each line shows that `local` has looked again
+                self.assertEqual(local.call("query", "get"), "first 0")
+                local.wait(lambda count=count: len(local.texts("log")) == count)
+            file.write(content)
+        local.expect("active")
+        self.assertEqual(local.call("query", "get"), "later 0")
+
+    def test_typescript_follows_imports_and_shows_an_exception_with_its_line(self):
+        node.npm_install(self.root)
+        head = "import { command } from 'lockstep-machine';\nimport { work } from './lib/work';\n"
+        self.save("app.ts", head + "export const run = command(() => work());\n")
+        local = self.watch("app.ts", "--nodes", 1)
+        local.expect("failed")
+        self.save("lib/work.ts", "export function work() {\n  throw new Error('planted');\n}\n")
+        local.expect("writable")
+
+        local.call("propose", "run")
+        local.wait(lambda: "lib/work.ts:2" in "".join(local.texts("log")))
+
+        self.save("lib/work.ts", "export const work = () => 42;\n")
+        local.expect("active")
+        self.assertEqual(local.call("propose", "run"), "42")
+
+
+if __name__ == "__main__":
+    main()
