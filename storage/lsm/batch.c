@@ -35,7 +35,8 @@ static struct lsm_key lsm_cursor_key(struct lockstep_bytes cursor)
 struct lsm_export {
     struct lsm_merge *merge;
     struct buffer records, batch;
-    struct lsm_key last_key; /* in `records` */
+    struct lsm_key last_key;      /* in `records` */
+    struct lsm_bound asked, next; /* the keys of the newest batch's cursors */
 };
 
 int lsm_export_open(const struct lsm_tables *tables, struct lsm_export **ret)
@@ -138,7 +139,32 @@ int lsm_export_batch(struct lsm_export *export, struct lockstep_bytes cursor, si
         if (rc != 0) return rc;
     } while (merged.key.bytes > 0 && lsm_merge_read_bytes(export->merge) < end_bytes);
 
+    lsm_bound_set(&export->asked, lsm_cursor_key(cursor));
+    lsm_bound_set(&export->next, merged.key);
     return lsm_export_pack(export, crc32c(cursor.at, cursor.count), merged.key, ret);
+}
+
+int lsm_export_verify(const struct lsm_export *export, const struct lsm_totals *expected,
+                      struct lsm_export_tally *tally)
+{
+    const struct lsm_key asked = lsm_bound_key(&export->asked);
+    if (asked.space == 0 && asked.bytes == 0) *tally = (struct lsm_export_tally){.expected = *expected};
+
+    const bool is_same_state = memcmp(&tally->expected, expected, sizeof *expected) == 0;
+    if (!is_same_state || lsm_key_compare(asked, lsm_bound_key(&tally->next)) != 0) return 0;
+
+    for (size_t at = 0; at < buffer_count(&export->records);) {
+        const struct lsm_record *record = (const void *)(buffer_bytes(&export->records) + at);
+        lsm_totals_add(&tally->found.spaces[record->space], lsm_pair_totals(lsm_record_pair(record)));
+        at += lsm_record_bytes(lsm_record_pair(record));
+    }
+    tally->next = export->next;
+
+    /* A receiver gives up as soon as it has too many bytes, and then never asks for the last batch. */
+    if (lsm_totals_sum(&tally->found).bytes > lsm_totals_sum(expected).bytes) return LOCKSTEP_EMACHINE;
+
+    const bool is_last = export->next.bytes == 0;
+    return is_last && memcmp(&tally->found, expected, sizeof *expected) != 0 ? LOCKSTEP_EMACHINE : 0;
 }
 
 struct lockstep_bytes lsm_batch_next_cursor(struct lockstep_bytes batch)

@@ -33,6 +33,17 @@ void lsm_export_close(struct lsm_export *export); /* takes NULL */
 int lsm_export_batch(struct lsm_export *export, struct lockstep_bytes cursor, size_t budget_bytes,
                      struct lockstep_bytes *ret);
 
+/* The totals of consecutive batches, from the first one on. It may outlive an export. Zero it at first. */
+struct lsm_export_tally {
+    struct lsm_totals expected, found;
+    struct lsm_bound next; /* the key of the cursor that continues the tally */
+};
+
+/* Add the batch that was just made. The first batch restarts the tally. One that does not continue it is ignored.
+ * EMACHINE: the pairs do not have the expected totals, so a receiver would reject this batch. */
+int lsm_export_verify(const struct lsm_export *export, const struct lsm_totals *expected,
+                      struct lsm_export_tally *tally);
+
 /* The cursor of the batch that follows one from lsm_export_batch(); empty = none follows. Points into the batch. */
 struct lockstep_bytes lsm_batch_next_cursor(struct lockstep_bytes batch);
 

@@ -27,6 +27,7 @@ struct transfer_frame {
 struct storage_export {
     struct storage *storage;
     struct manifest manifest;
+    struct lsm_export_tally tally;
     struct lsm_export *batches; /* NULL = the last batch has been made */
     struct buffer cursor;       /* of the next batch */
     struct buffer pending;      /* the stream from `end` on, as far as it is made */
@@ -57,7 +58,7 @@ bool storage_needs_pinned_space(struct storage *s)
 
 int storage_export_failed(struct storage *s, const struct manifest *manifest, int rc)
 {
-    /* With wrong weights, all checksums are right, so the files would pass a check. */
+    /* With wrong weights or totals, all checksums are right, so the files would pass a check. */
     if (rc == LOCKSTEP_EMACHINE)
         for (size_t i = 0; i < manifest->count; i++) storage_table_set_health(s, manifest->tables[i].id, TABLE_CORRUPT);
     else if (rc != LOCKSTEP_ENOMEM)
@@ -119,6 +120,7 @@ static int export_batch_add(struct storage_export *export)
     struct lockstep_bytes batch;
 
     int rc = lsm_export_batch(export->batches, cursor, input_bytes, &batch);
+    if (rc == 0) rc = lsm_export_verify(export->batches, &export->manifest.state, &export->tally);
     if (rc == 0) rc = export_frame_add(export, batch, input_bytes / INPUT_PER_OUTPUT_MAX);
     if (rc != 0) return rc;
 

@@ -52,7 +52,8 @@ struct node_backups {
     _Atomic int state; /* enum node_load_state. In state READING, job and buffer belong to the control thread. */
     struct backup_job job;
     struct backup_head head;
-    uint8_t *buffer; /* allocated at the first request */
+    uint8_t *buffer;               /* allocated at the first request */
+    struct lsm_export_tally tally; /* of the backup that began to read pairs last; thread: control */
     uint64_t keep_until_ns, mark_again_ns;
     bool has_read_mark;
     struct backup_age own[AGE_KINDS];   /* reported to this node */
@@ -225,9 +226,10 @@ static int backup_read_pairs(struct requests *requests, struct backup_job *job, 
     struct lsm_export *export = NULL;
     struct lockstep_bytes batch = {0};
 
-    /* Opening the files takes much less time than making a batch, so nothing is kept between requests. */
+    /* Opening the files takes much less time than making a batch, so none stays open between requests. */
     int rc = lsm_export_open(&tables, &export);
     if (rc == 0) rc = lsm_export_batch(export, cursor, BACKUP_ANSWER_BYTES, &batch);
+    if (rc == 0) rc = lsm_export_verify(export, &pin->manifest.state, &requests->backups->tally);
     if (rc == 0) memcpy(buffer, batch.at, batch.count);
     job->answer.count = batch.count;
     lsm_export_close(export);

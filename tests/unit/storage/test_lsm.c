@@ -128,6 +128,35 @@ TEST(an_import_with_other_totals_fails)
     ck_assert_int_eq(transfer(), LOCKSTEP_ECORRUPT);
 }
 
+static int export_one_pair(struct lsm_export *export, struct lockstep_bytes cursor, struct lsm_export_tally *tally,
+                           struct lockstep_bytes *ret)
+{
+    OK(lsm_export_batch(export, cursor, 1, ret));
+    return lsm_export_verify(export, &written, tally);
+}
+
+TEST(an_export_counts_a_repeated_batch_once_and_notices_surplus_bytes_early)
+{
+    static struct lsm_export_tally tally;
+    struct lsm_export *export;
+    OK(write_table(10, 16, 100, LSM_ADDED));
+    OK(lsm_export_open(&tables, &export));
+
+    uint8_t copy[LSM_CURSOR_BYTES_MAX] = {0};
+    struct lockstep_bytes cursor = {copy, 0}, batch;
+    do {
+        OK(export_one_pair(export, cursor, &tally, &batch));
+        OK(export_one_pair(export, cursor, &tally, &batch));
+        cursor.count = lsm_batch_next_cursor(batch).count;
+        memcpy(copy, lsm_batch_next_cursor(batch).at, cursor.count);
+    } while (cursor.count > 0);
+    ck_assert_uint_eq(tally.found.spaces[0].count, 10);
+
+    written.spaces[0].bytes = 1;
+    ck_assert_int_eq(export_one_pair(export, cursor, &tally, &batch), LOCKSTEP_EMACHINE);
+    lsm_export_close(export);
+}
+
 TEST(opening_and_searching_a_table_reads_no_large_value)
 {
     struct sstable *table;

@@ -289,6 +289,22 @@ TEST(a_donor_whose_sstables_have_wrong_weights_is_repaired_itself) /* DK7 */
     expect_caught_up(1);
 }
 
+TEST_LOOP(a_donor_whose_sstables_have_wrong_totals_is_repaired_itself, 0, 2) /* DK30 */
+{
+    miss_commands(LONG_ABSENCE);
+
+    struct tree_totals *totals = &cluster_node(cluster, leader)->storage->tables.newest.state.spaces[0];
+    if (_i == 0) totals->hash++;
+    if (_i == 1) totals->bytes -= totals->bytes / 10;
+    cluster_run(cluster, 2 * SECOND);
+    ck_assert_uint_eq(status_of(cluster, leader).storage.installs, 0);
+
+    ck_assert(cluster_start(cluster, far));
+    cluster_run(cluster, 20 * SECOND);
+    ck_assert_uint_eq(status_of(cluster, leader).storage.installs, 1);
+    expect_caught_up(1);
+}
+
 static void return_with_a_corrupt_snapshot(void)
 {
     char name[SNAPSHOT_NAME_BYTES];

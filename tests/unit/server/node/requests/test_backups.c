@@ -324,6 +324,17 @@ static void expect_restored_on_disk(const char *path, log_position last)
     cluster_close(again);
 }
 
+TEST(a_member_with_wrong_totals_leaves_the_backup_to_another_and_is_repaired) /* DK30 */
+{
+    begin_on_disk();
+    const unsigned donor = asked[0];
+    cluster_node(cluster, donor)->storage->tables.newest.state.spaces[0].hash++;
+
+    expect_ok(create("f/one", false));
+    run_until(status_of(cluster, donor).counters.state_transfers == 1, 20 * SECOND);
+    expect_restored_on_disk("f/one", last_position());
+}
+
 static void compact_during_backup(const struct backup_request *request, bool for_bases)
 {
     (void)for_bases;
