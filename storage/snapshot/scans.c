@@ -4,7 +4,27 @@
 #include "lockstep/errors.h"
 #include "storage/state.h"
 
+#define SCRUB_INTERVAL_NS (UINT64_C(7) * 24 * 3600 * 1000000000)
+
 /* --- checking --- */
+
+/* A cluster without writes or without spare disk space never compacts fully. Corruption in unread values would then
+ * accumulate, until no member has an intact copy to transfer. */
+void storage_tables_scrub_if_due(struct storage *s, uint64_t now_ns)
+{
+    struct storage_tables *t = &s->tables;
+
+    pthread_mutex_lock(&s->newest_lock);
+    const uint64_t oldest_id = t->newest.tables[0].id;
+    pthread_mutex_unlock(&s->newest_lock);
+
+    const bool is_rewritten = oldest_id != t->oldest_id;
+    if (oldest_id == 0 || (!is_rewritten && now_ns < t->scrub_ns)) return;
+
+    if (!is_rewritten) storage_tables_suspect(s, 0);
+    t->oldest_id = oldest_id;
+    t->scrub_ns = now_ns + SCRUB_INTERVAL_NS;
+}
 
 /* The id is 0 if no file is suspect. */
 static struct sstable_info scan_find_suspect(struct storage *s)

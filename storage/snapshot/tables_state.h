@@ -60,6 +60,7 @@ struct storage_tables {
         struct sstable *table; /* NULL = no check runs */
         uint64_t position;
     } check;
+    uint64_t oldest_id, scrub_ns; /* if this table is still the oldest at that time, all tables are checked */
 
     struct table_read_ahead {
         struct manifest manifest; /* as of the start; not pinned */
@@ -110,7 +111,12 @@ bool storage_compaction_apply(const struct table_compaction *compaction, struct 
 /* Whether a full compaction is under way. Any thread. */
 bool storage_compacts_fully(const struct storage *storage);
 
-/* scans.c: each returns false if it has nothing to do. */
+/* scans.c */
+
+/* Have all tables checked if no full compaction has read them for a long time. */
+void storage_tables_scrub_if_due(struct storage *storage, uint64_t now_ns);
+
+/* Each returns false if it has nothing to do. */
 bool storage_tables_check_step(struct storage *storage);
 bool storage_tables_read_ahead_step(struct storage *storage, uint64_t cache_bytes);
 

@@ -455,6 +455,18 @@ TEST(a_table_that_passes_its_check_stays_in_use) /* DK30 */
     ck_assert_uint_lt(tables_of(leader).count, 8);
 }
 
+TEST(a_cluster_without_writes_finds_a_corrupt_table_within_a_week)
+{
+    begin_on_disk(1);
+    corrupt_table(0);
+    sleep_through(6 * 24 * HOUR);
+    cluster_run(cluster, 3 * SECOND);
+    ck_assert_uint_eq(tables_of(0).corrupt_id, 0);
+
+    sleep_through(24 * HOUR);
+    run_until(tables_of(0).corrupt_id != 0, 5 * SECOND);
+}
+
 enum { FOUND_BY_COMMAND, FOUND_AT_START, FILE_IS_MISSING, TOTALS_ARE_WRONG, CORRUPTIONS };
 
 TEST_LOOP(a_state_transfer_replaces_a_corrupt_table, 0, CORRUPTIONS) /* DK30 */
