@@ -25,6 +25,7 @@ lib_node = static_library(
   'apply/children.c',
   'apply/divergence.c',
   'apply/dry_run.c',
+  'apply/evidence.c',
   'apply/flushes.c',
   'apply/handover.c',
   'apply/install.c',

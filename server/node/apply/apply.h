@@ -289,7 +289,7 @@ enum flush_result child_tables_step(struct apply *apply, struct child *child, bo
 void child_tables_release(struct apply *apply, struct child *child);
 
 /* --- divergence.c: stops a replica whose hashes differ from those of a majority, and keeps the evidence (D2, D4).
- * Thread: loop, except node_evidence_open(). */
+ * Thread: loop, except the functions for the evidence. */
 /* Compare the members' hashes, and stop this replica if it is in the minority. */
 void node_divergence_check(struct apply *apply);
 /* Keep the replica stopped if it was outvoted before the restart (D8). Call it before the node serves anything. */
@@ -300,9 +300,23 @@ void node_divergence_end(struct apply *apply);
 bool node_divergence_wants_state(const struct apply *apply);
 
 /* Create the evidence directory, and the file for the state at entry `index`. The caller closes *ret, and calls
- * node_evidence_done() in any case. Returns an error of the disk. Thread: snapshots. */
-int node_evidence_open(struct apply *apply, raft_index index, struct disk_file **ret);
+ * node_evidence_done() in any case. Returns an error of the disk. Thread: snapshots.
+ * tables  the SSTables below that state's memtable; pinned during this call */
+int node_evidence_open(struct apply *apply, raft_index index, const struct manifest *tables, struct disk_file **ret);
 void node_evidence_done(struct apply *apply);
+/* Copy some pairs of those SSTables. false = there is nothing to do. Thread: snapshots. */
+bool node_evidence_work(struct apply *apply);
+
+/* --- evidence.c: the files in divergence-INDEX/. Thread: snapshots. */
+/* Create the directory with this text in hashes.txt, and open the file for the state. Returns an error of the disk. */
+int node_evidence_create(struct apply *apply, raft_index index, const char *text, struct disk_file **ret);
+
+/* Pin the manifest, to copy its pairs into that directory. NULL = out of memory. */
+struct evidence_copy *node_evidence_copy_open(struct apply *apply, raft_index index, const struct manifest *manifest);
+/* Copy the next pairs. After the last ones, or after an error, this closes the copy. */
+void node_evidence_copy_step(struct apply *apply, struct evidence_copy **place);
+/* Remove an unfinished file, and set *place to NULL, which it may be already. */
+void node_evidence_copy_close(struct apply *apply, struct evidence_copy **place);
 
 /* --- dry_run.c: tries another version beside the running state machine (U6). No client sees the dry run's state or
  * answers. */

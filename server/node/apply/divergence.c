@@ -3,18 +3,14 @@
  *
  *   differs ──> answers nothing ──> writes divergence-INDEX/ ──> its machine ends ──> install.c brings another state
  *
- * That directory holds `hashes.txt`, and `state`, an uncompressed snapshot of the diverged state. On a full disk only
- * the evidence is lost. */
+ * evidence.c writes that directory. On a full disk only the evidence is lost. */
 #include <inttypes.h>
 #include <stdio.h>
-#include <stdlib.h>
-#include <string.h>
 
 #include "server/node/apply/apply.h"
 
 #define DIVERGENCE_AGAIN_NS (3600 * 1000 * NODE_MS) /* a second divergence within this time is not repaired (D4) */
 #define DIVERGENCE_DONOR_NS (5000 * NODE_MS)        /* how long to wait for a member with the original state (D5) */
-enum { EVIDENCE_FOLDERS_MAX = 3 };
 
 struct node_divergence {
     uint64_t repaired_ns; /* when the last divergence ended; 0 = there was none */
@@ -27,6 +23,7 @@ struct node_divergence {
     raft_index evidence_index;
     char hashes[DIVERGENCE_TEXT_BYTES];
     struct problem_text why;
+    struct evidence_copy *copy; /* belongs to the thread "snapshots"; NULL = none */
 };
 
 bool node_divergence_wants_state(const struct apply *apply)
@@ -118,71 +115,26 @@ void node_divergence_end(struct apply *apply)
     apply->changed = true;
 }
 
-struct evidence_search {
-    raft_index after, oldest; /* only directories after this index count; the oldest of them */
-    unsigned count;
-};
-
-static void evidence_found(void *context, const char *name)
-{
-    struct evidence_search *search = context;
-    static const char prefix[] = "divergence-";
-    if (strncmp(name, prefix, strlen(prefix)) != 0) return;
-
-    raft_index index = strtoull(name + strlen(prefix), NULL, 10);
-    if (index <= search->after) return;
-
-    if (search->count == 0 || index < search->oldest) search->oldest = index;
-    search->count++;
-}
-
-/* Deletes the oldest evidence, to make space for more. Files that the operator has added are kept. */
-static void evidence_delete_old(const struct disk *disk, const char *directory)
-{
-    static const char *const names[] = {"/hashes.txt", "/state", ""};
-    char path[4096 + 64];
-    struct evidence_search search = {0};
-
-    while (disk->list(disk->context, directory, evidence_found, &search) == 0 && search.count >= EVIDENCE_FOLDERS_MAX) {
-        for (size_t i = 0; i < sizeof names / sizeof names[0]; i++) {
-            snprintf(path, sizeof path, "%s/divergence-%" PRIu64 "%s", directory, search.oldest, names[i]);
-            (void)disk->unlink(disk->context, path);
-        }
-
-        /* Continue after this directory, even if it could not be removed. */
-        search = (struct evidence_search){.after = search.oldest};
-    }
-}
-
-static int evidence_create(const struct disk *disk, const char *folder, const char *name, struct disk_file **ret)
-{
-    char path[4096 + 128];
-    snprintf(path, sizeof path, "%s/%s", folder, name);
-    (void)disk->unlink(disk->context, path);
-    return disk->open(disk->context, path, DISK_CREATE, ret);
-}
-
-int node_evidence_open(struct apply *apply, raft_index index, struct disk_file **ret)
+int node_evidence_open(struct apply *apply, raft_index index, const struct manifest *tables, struct disk_file **ret)
 {
     struct node_divergence *d = apply->divergence;
-    const struct disk *disk = apply->options.disk;
-    struct disk_file *file = NULL;
-    char folder[4096 + 64], line[160];
-    snprintf(folder, sizeof folder, "%s/divergence-%" PRIu64, apply->options.data_directory, d->evidence_index);
+    const char *note =
+        "note: 'state' has only the memtable; the SSTables below it follow as 'pairs', if there is space\n";
+    char text[DIVERGENCE_TEXT_BYTES + 160];
+    snprintf(text, sizeof text, "%sstate: index=%" PRIu64 "\n%s", d->hashes, index, tables->count != 0 ? note : "");
 
-    /* A copy of the SSTables would delay the repair, and take the disk space that it needs. */
-    struct storage_status status;
-    storage_status_read(apply->storage, &status);
-    const char *note = "note: the file 'state' has only the memtable and the totals of the map, not its SSTables\n";
-    snprintf(line, sizeof line, "state: index=%" PRIu64 "\n%s", index, status.tables.count != 0 ? note : "");
+    node_evidence_copy_close(apply, &d->copy);
+    int rc = node_evidence_create(apply, d->evidence_index, text, ret);
+    if (rc == 0 && tables->count != 0) d->copy = node_evidence_copy_open(apply, d->evidence_index, tables);
+    return rc;
+}
 
-    evidence_delete_old(disk, apply->options.data_directory);
-    const struct iovec parts[] = {{d->hashes, strlen(d->hashes)}, {line, strlen(line)}};
-    int rc = disk->make_directory(disk->context, folder);
-    if (rc == 0) rc = evidence_create(disk, folder, "hashes.txt", &file);
-    if (rc == 0) rc = disk->pwritev(file, parts, 2, 0);
-    disk->close(file);
-    return rc == 0 ? evidence_create(disk, folder, "state", ret) : rc;
+bool node_evidence_work(struct apply *apply)
+{
+    if (apply->divergence->copy == NULL) return false;
+
+    node_evidence_copy_step(apply, &apply->divergence->copy);
+    return true;
 }
 
 void node_evidence_done(struct apply *apply)
@@ -235,4 +187,10 @@ static void divergence_status(const struct apply *apply, struct node_status *ret
     if (ret->state_differs) node_warn_about(ret, NODE_WARNING_OWN, PROBLEM_STATE_DIVERGED, &apply->divergence->why);
 }
 
-const struct apply_module node_divergence_module = {NODE_STATE(divergence), .status = divergence_status};
+static void divergence_close(struct apply *apply)
+{
+    node_evidence_copy_close(apply, &apply->divergence->copy);
+}
+
+const struct apply_module node_divergence_module = {NODE_STATE(divergence), .close = divergence_close,
+                                                    .status = divergence_status};

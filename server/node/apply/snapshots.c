@@ -64,7 +64,7 @@ struct node_logged {
 struct node_taking {
     struct mailbox records;
     struct state_begin begin;
-    struct manifest base;       /* of a flush; the loop pins it before it sends BEGIN */
+    struct manifest base;       /* below the memtable; the loop pins it before it sends BEGIN */
     uint64_t generation;        /* of a flush; set with `base` */
     bool is_open;               /* the storage has begun a snapshot */
     bool is_finished;           /* the next record says whether the snapshot is kept */
@@ -199,7 +199,8 @@ bool node_snapshots_begin(struct apply *apply, const struct state_begin *begin, 
     s->step = TAKING_WRITING;
     s->began_ns = apply->now_ns - begin->spool_ns;
     logged_read_ring(apply, begin->base.index, &s->logged);
-    if (begin->flushes) storage_manifest_replace(apply->storage, &s->taking.base, &tables->manifest);
+    if (begin->flushes || begin->purpose == STATE_FOR_EVIDENCE)
+        storage_manifest_replace(apply->storage, &s->taking.base, &tables->manifest);
     s->taking.generation = tables->flush_generation;
 
     bool fits = mailbox_put(&s->sink, RECORD_STATE_BEGIN, begin, sizeof *begin);
@@ -271,7 +272,7 @@ static void taking_begin(struct apply *apply, struct node_taking *t, const struc
 {
     memcpy(&t->begin, record->bytes, sizeof t->begin);
     bool is_evidence = t->begin.purpose == STATE_FOR_EVIDENCE;
-    t->error = is_evidence ? node_evidence_open(apply, t->begin.base.index, &t->evidence)
+    t->error = is_evidence ? node_evidence_open(apply, t->begin.base.index, &t->base, &t->evidence)
                            : storage_snapshot_begin(apply->storage, &t->begin.base);
     if (t->error == LOCKSTEP_EFULL)
         t->error = LOCKSTEP_ECLOSED; /* superfluous: the last snapshot is still being stored */
@@ -647,11 +648,12 @@ static uint64_t snapshots_scrub(struct apply *apply)
     return interval_ns;
 }
 
-/* Compaction rests as a snapshot does (N8). Returns the ns until its next step. */
+/* Work on SSTables rests as a snapshot does (N8). Returns the ns until its next step. */
 static uint64_t snapshots_maintain_tables(struct apply *apply)
 {
     uint64_t began_ns = node_clock_ns(apply);
     uint64_t wait_ns = storage_tables_work(apply->storage, apply->snapshots->cache_bytes, began_ns);
+    if (node_evidence_work(apply)) wait_ns = 0;
     if (wait_ns != 0 || apply->snapshots->hurries) return wait_ns;
 
     return pace_rest_ns(node_clock_ns(apply) - began_ns);

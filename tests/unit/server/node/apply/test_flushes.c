@@ -284,23 +284,50 @@ TEST(a_pin_ends_if_a_compaction_would_fit_into_its_space) /* J11 */
     cluster_files_full(cluster, 0, false);
 }
 
-TEST(the_evidence_of_a_divergence_says_that_it_lacks_the_sstables) /* D2 */
+static int report_tight_disk(void *context, const char *path, uint64_t *ret_free_bytes, uint64_t *ret_size_bytes)
 {
-    static const char note[] = "only the memtable";
-    char name[64];
-    uint64_t bytes;
-    begin_on_disk(3);
-    cluster_run(cluster, 3 * SECOND);
-    snprintf(name, sizeof name, "divergence-%" PRIu64 "/hashes.txt", status_of(cluster, leader).raft.last_index + 1);
+    (void)context, (void)path;
+    *ret_free_bytes = 4 * lsm_totals_sum(&manifest_of(leader)->state).bytes;
+    *ret_size_bytes = UINT64_C(1) << 30;
+    return 0;
+}
 
+TEST_LOOP(the_evidence_of_a_divergence_has_the_pairs_of_the_sstables_if_there_is_space, 0, 2) /* D2 */
+{
+    static struct disk disk;
+    const bool has_space = _i;
+    begin_on_disk(3);
+    write_some(5);
+    flush_now(follower);
+    cluster_run(cluster, 3 * SECOND);
+
+    disk = *cluster_node(cluster, follower)->options.disk;
+    if (!has_space) disk.space = report_tight_disk;
+    cluster_node(cluster, follower)->options.disk = &disk;
+
+    char name[64];
+    snprintf(name, sizeof name, "divergence-%" PRIu64 "/pairs", status_of(cluster, leader).raft.last_index + 1);
+    const struct lsm_totals flushed = manifest_of(follower)->state;
     cluster_machine_skew(cluster, follower, 1);
     propose_to(0);
-    cluster_run(cluster, 4 * SECOND);
-
-    const uint8_t *text = cluster_file(cluster, follower, name, &bytes);
-    ck_assert_ptr_nonnull(text);
-    ck_assert_ptr_nonnull(memmem(text, bytes, note, strlen(note)));
+    run_until(status_of(cluster, follower).counters.state_transfers == 1, 10 * SECOND);
+    run_until(files_of(follower) == tables_of(follower).count, SECOND);
     expect_healthy(CLUSTER_V1);
+
+    char path[128];
+    uint64_t bytes;
+    snprintf(path, sizeof path, "%.60s/%s", cluster_node(cluster, follower)->options.data_directory, name);
+    const uint8_t *records = sim_disk_bytes(host_of(follower)->disk, path, &bytes);
+    ck_assert_int_eq(records != NULL, has_space);
+    if (records == NULL) return;
+
+    struct lsm_totals found = {0};
+    for (uint64_t at = 0; at < bytes;) {
+        const struct lsm_record *record = (const void *)(records + at);
+        lsm_totals_add(&found.spaces[record->space], lsm_pair_totals(lsm_record_pair(record)));
+        at += lsm_record_bytes(lsm_record_pair(record));
+    }
+    ck_assert_mem_eq(&found, &flushed, sizeof found);
 }
 
 TEST(the_log_reserves_no_space_for_what_a_compaction_has_already_written) /* J11 */
