@@ -11,6 +11,7 @@
  * only read-only mappings of the log and the SSTables, and none of the node's other files or sockets. */
 #include "server/machine_process.h"
 
+#include <errno.h>
 #include <fcntl.h>
 #include <limits.h>
 #include <signal.h>
@@ -226,27 +227,36 @@ static void machine_process_snapshotting(void *context, bool active, uint64_t se
     machine_process_limit(memory, quarters, sessions_bytes);
 }
 
-/* Whether plenty of memory is still available: twice the state, which is enough for a table to double. */
-static bool machine_process_has_memory(void *context)
+/* Whether plenty of memory would be available if the state were larger by added_bytes: twice the state, which is
+ * enough for a table to double. */
+static bool machine_process_has_memory(const struct memory_limit *memory, struct process_memory used,
+                                       uint64_t added_bytes)
 {
     enum { SPARE_BYTES = 8 << 20 };
-    const struct memory_limit *memory = context;
-    struct process_memory used = process_memory_read(getpid());
-    uint64_t data_bytes = used.data_bytes;
-
-    /* The pairs in SSTables count as if they were in memory, because a legitimate command may change all of them. */
-    const struct tree_totals stored = lsm_totals_sum(&page_board()->manifest.state);
-    const uint64_t stored_bytes = stored.bytes + stored.count * LOCKSTEP_STATE_OVERHEAD_BYTES;
-
-    /* With overcommit, the probe below would succeed even if the host lacks the memory. Zero means that /proc was
-     * unreadable. */
-    if (data_bytes == 0 || used.resident_bytes + stored_bytes > system_memory_bytes() / 4) return false;
+    const uint64_t state_bytes = used.data_bytes - MIN(memory->runner_bytes, used.data_bytes);
 
     /* Probe with mmap(), because the kernel knows every limit that can make malloc() fail. */
-    const uint64_t state_bytes = data_bytes > memory->runner_bytes ? data_bytes - memory->runner_bytes : 0;
-    size_t bytes = SPARE_BYTES + 2 * (state_bytes + stored_bytes);
+    size_t bytes = SPARE_BYTES + 2 * (state_bytes + added_bytes);
     void *probe = mmap(NULL, bytes, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
     return probe != MAP_FAILED && munmap(probe, bytes) == 0;
+}
+
+static uint64_t machine_process_memory_margin_bytes(void *context)
+{
+    const struct process_memory used = process_memory_read(getpid());
+    const uint64_t resident_bytes_max = system_memory_bytes() / 4;
+
+    /* With overcommit, a probe would succeed even if the host lacks the memory. Zero means that /proc was
+     * unreadable. */
+    if (used.data_bytes == 0 || used.resident_bytes > resident_bytes_max) return 0;
+
+    uint64_t margin_bytes = 0;
+    for (uint64_t step = (resident_bytes_max - used.resident_bytes) / 2; step > 0; step /= 2)
+        if (machine_process_has_memory(context, used, margin_bytes + step)) margin_bytes += step;
+
+    /* A failed probe must not make the command's crash look like a lack of memory. */
+    errno = 0;
+    return margin_bytes;
 }
 
 /* Whether the process has grown by half of the reserve since the first call. The other half is left for a command
@@ -287,7 +297,7 @@ void machine_process_main(int argc, char **argv)
                              .wait = page_wait,
                              .snapshotting = machine_process_snapshotting,
                              .now_ns = page_now_ns,
-                             .has_memory = machine_process_has_memory,
+                             .memory_margin_bytes = machine_process_memory_margin_bytes,
                              .has_grown = machine_process_has_grown,
                              .disk = disk_posix(),
                              .state_directory = state_directory,

@@ -1,22 +1,37 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* hungry.c - a managed state machine. The command "rewrite" needs as much memory as the whole state has; any other
- * command is a key, which gets a value of 1 MiB. */
+/* hungry.c - a managed state machine whose commands need much memory or much reading:
+ *
+ *   rewrite  changes every value
+ *   devour   overwrites the key "0" without end
+ *   scan     reads every value
+ *
+ * Any other command is a key, which gets a value of 1 MiB. Each command replies with the number of keys. */
 #include "lockstep/state.h"
+
+static bool hungry_is(struct lockstep_bytes command, const char *word)
+{
+    return command.count == strlen(word) && memcmp(command.at, word, command.count) == 0;
+}
 
 static int hungry_apply(struct lockstep_state *state, struct lockstep_bytes command)
 {
     static char filling[1 << 20];
     const struct lockstep_bytes value = {filling, sizeof filling};
-    const bool rewrites = command.count == strlen("rewrite") && memcmp(command.at, "rewrite", command.count) == 0;
-    filling[0] = rewrites;
+    struct lockstep_range all = {0};
+    filling[0] = hungry_is(command, "rewrite");
 
-    if (!rewrites) {
+    if (hungry_is(command, "rewrite")) {
+        while (lockstep_next(state, &all)) lockstep_put(state, all.key, value);
+    } else if (hungry_is(command, "devour")) {
+        /* Puts do nothing once memory has run out, and the loop should not last until the call timeout. */
+        for (unsigned i = 0; i < 1000000; i++) lockstep_put(state, lockstep_text("0"), value);
+    } else if (hungry_is(command, "scan")) {
+        while (lockstep_next(state, &all)) continue;
+    } else {
         lockstep_put(state, command, value);
-        return 0;
     }
 
-    struct lockstep_range all = {0};
-    while (lockstep_next(state, &all)) lockstep_put(state, all.key, value);
+    lockstep_reply(state, lockstep_format(state, "%u", (unsigned)lockstep_count(state, &(struct lockstep_range){0})));
     return 0;
 }
 

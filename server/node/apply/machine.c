@@ -122,7 +122,7 @@ static void machine_advise_memory(struct apply *apply)
     static const char *const facts[] = {
         [MEMORY_FAULT_FULL] = "has run out of memory",
         [MEMORY_FAULT_KILLED] = "was killed twice, probably for a lack of memory,",
-        [MEMORY_FAULT_COMMAND] = "needs far more memory than its whole state",
+        [MEMORY_FAULT_COMMAND] = "needs far more memory than its state explains",
     };
     struct node_machine *m = apply->machine;
     const struct machine_halt *halt = &m->halt;
