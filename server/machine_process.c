@@ -189,10 +189,10 @@ static void log_mapping_drop_pages(void)
 
 struct memory_limit {
     struct rlimit inherited;
-    uint64_t runner_bytes;  /* in use before the state machine was opened */
-    uint64_t machine_bytes; /* 0 = no limit */
-    uint64_t entry_bytes;   /* in use before the first command of a leaking entry (X14); 0 = not known yet */
-    bool has_reserve;       /* the state machine may use a quarter more than its limit */
+    uint64_t runner_bytes;    /* in use before the state machine was opened */
+    uint64_t machine_bytes;   /* 0 = no limit */
+    uint64_t entry_bytes_max; /* at which this process stops in a leaking entry (X14); 0 = not known yet */
+    bool has_reserve;         /* the state machine may use a quarter more than its limit */
 };
 
 /* The limit at which malloc() fails, in quarters of runner.memory (X3). A leaking state machine needs a reserve to
@@ -265,10 +265,15 @@ static bool machine_process_has_grown(void *context)
 {
     struct memory_limit *memory = context;
     const uint64_t bytes = process_memory_read(getpid()).data_bytes;
-    if (memory->entry_bytes == 0) memory->entry_bytes = bytes;
 
-    const uint64_t limit_bytes = memory->machine_bytes != 0 ? memory->machine_bytes : system_memory_bytes();
-    return bytes > memory->entry_bytes + limit_bytes / 8;
+    /* By default, runner.memory is far more than the host has. */
+    if (memory->entry_bytes_max == 0) {
+        uint64_t limit_bytes = system_memory_bytes();
+        if (memory->machine_bytes != 0) limit_bytes = MIN(limit_bytes, memory->machine_bytes);
+        memory->entry_bytes_max = bytes + limit_bytes / 8;
+    }
+
+    return bytes > memory->entry_bytes_max;
 }
 
 /* Some kernels and file systems count no blocks, but all count major page faults. */

@@ -122,7 +122,19 @@ enum runner_flag {
 };
 
 /* The use of a snapshot, from the least urgent to the most urgent. */
-enum state_purpose { STATE_UNWANTED, STATE_FOR_STORAGE, STATE_FOR_EVIDENCE, STATE_FOR_DRY_RUN, STATE_FOR_SUCCESSOR };
+enum state_purpose {
+    STATE_UNWANTED,
+    STATE_FOR_STORAGE,
+    STATE_FOR_EVIDENCE,
+    STATE_FOR_SPILL, /* a flush within an entry, of which the node keeps only the SSTable (DK32) */
+    STATE_FOR_DRY_RUN,
+    STATE_FOR_SUCCESSOR,
+};
+
+static inline bool state_purpose_may_flush(uint32_t purpose)
+{
+    return purpose == STATE_FOR_STORAGE || purpose == STATE_FOR_SPILL;
+}
 
 /* The node sets WANTED; the runner fills channel.application and sets READY; the node copies that and sets TAKEN
  * (O8). */

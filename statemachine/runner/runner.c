@@ -870,7 +870,10 @@ static void apply_run(struct runner *runner)
     board_set(&runner->board->apply_ns, runner->board->apply_ns + run->spent_ns);
 
     if (runner->parked) board_flag(runner, RUNNER_PARKED);
-    if (runner->at_end) board_flag(runner, RUNNER_AT_END);
+    if (runner->at_end) {
+        runner_memtable_publish(runner); /* the node decides on a spill as soon as it sees the flag (DK32) */
+        board_flag(runner, RUNNER_AT_END);
+    }
 }
 
 /* Implements lockstep_replies.answer during a query. A query changes no state, so an invalid answer fails only the

@@ -179,11 +179,11 @@ bool runner_snapshot_after(struct runner *runner, const struct entry_header *hea
  * priority over a periodic snapshot, and is consumed here.
  *
  * A request normally waits until the current entry is complete. The exception is a snapshot for the runner that
- * replaces this one, because that runner is told at which command to continue. */
+ * replaces this one, because that runner is told at which command to continue. A spill precedes that one. */
 static enum state_purpose purpose_take(struct runner *runner)
 {
     uint32_t wanted = runner->board->snapshot_wanted;
-    bool possible = wanted == STATE_FOR_SUCCESSOR || runner_is_between_entries(runner);
+    bool possible = wanted == STATE_FOR_SUCCESSOR || wanted == STATE_FOR_SPILL || runner_is_between_entries(runner);
 
     /* The node may replace its request concurrently. Clear only the request that was read. */
     if (wanted != STATE_UNWANTED && possible &&
@@ -260,7 +260,7 @@ static const char *freeze_machine(struct runner *runner)
 static const char *freeze_map(struct runner *runner)
 {
     struct state_begin *begin = &runner->frozen_info.begin;
-    const bool flushes = begin->purpose == STATE_FOR_STORAGE && runner_memtable_is_flushed(runner);
+    const bool flushes = state_purpose_may_flush(begin->purpose) && runner_memtable_is_flushed(runner);
     runner->tables.retried_bytes = runner->tables.was_dropped ? map_memtable_bytes(runner->map) : 0;
     if (map_freeze(runner->map, flushes) != 0) return "out of memory while freezing the map";
 

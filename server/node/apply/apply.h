@@ -182,6 +182,7 @@ struct child_tables {
     uint64_t flush_generation;          /* of the flush whose result the runner awaits; 0 = none */
     uint64_t dropped_ns;                /* when the last flush was dropped; 0 = it came into force */
     bool is_superseded;                 /* the manifest in force holds other pairs */
+    bool has_spilled;                   /* a spill has begun, whatever its result (DK32) */
 };
 
 /* The owner may read these fields, and change plan.applies, marked_ns and writes_history. */
@@ -287,6 +288,11 @@ void child_tables_start(struct child *child);
  * what the runner was told; FLUSH_NONE = nothing yet. */
 enum flush_result child_tables_step(struct apply *apply, struct child *child, bool is_flush_over);
 void child_tables_release(struct apply *apply, struct child *child);
+
+/* --- flushes.c: schedules flushes, spills and write stalls. */
+/* Have a child that has stopped within an entry spill its memtable, if that is large (DK32). Returns whether its
+ * successor must still wait for that. */
+bool node_spill_if_due(struct apply *apply, struct child *child);
 
 /* --- divergence.c: stops a replica whose hashes differ from those of a majority, and keeps the evidence (D2, D4).
  * Thread: loop, except the functions for the evidence. */
@@ -704,6 +710,8 @@ bool node_snapshots_begin(struct apply *apply, const struct state_begin *begin, 
                           struct mailbox **ret_sink);
 /* The generation of the last flush whose records were malformed, or did not add up (DK4); 0 = none. */
 uint64_t node_flush_rejected(const struct apply *apply);
+/* The manifest that the spill of this generation has produced; NULL = there is none. Pinned until the next step. */
+const struct manifest *node_spill_result(const struct apply *apply, uint64_t generation);
 /* The rest of that snapshot will not come. */
 void node_snapshots_abort(struct apply *apply);
 

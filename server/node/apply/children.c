@@ -613,7 +613,7 @@ static bool stream_begin(struct apply *apply, struct child_private *c, const str
     /* Only a snapshot for the disk can be a flush, and the next snapshot waits for its result. */
     struct child_tables *tables = &c->child.tables;
     c->child.channel.state.broken |=
-        tables->flush_generation != 0 || (begin.flushes && begin.purpose != STATE_FOR_STORAGE);
+        tables->flush_generation != 0 || (begin.flushes && !state_purpose_may_flush(begin.purpose));
     if (c->child.channel.state.broken) return false;
 
     /* The receiver is either the disk, or a child that is waiting for this child's state. */
@@ -642,6 +642,7 @@ static bool stream_begin(struct apply *apply, struct child_private *c, const str
 
     c->streaming = (enum state_purpose)begin.purpose;
     c->streaming_index = begin.base.index;
+    tables->has_spilled |= c->streaming == STATE_FOR_SPILL;
     if (c->streaming == STATE_FOR_STORAGE) c->child.saved_ns = c->child.status.apply_ns;
     if (c->wanted == c->streaming) c->wanted = STATE_UNWANTED;
     return true;

@@ -302,7 +302,8 @@ static void machine_switch_to_successor(struct apply *apply)
         node_child_close(apply, &m->successor);
         if (m->halt.at.index != 0) node_machine_end(apply);
     } else if (m->successor == NULL) {
-        m->successor = machine_open_child(apply, m->child);
+        const bool spills = m->child->end.index == m->leaky_index && node_spill_if_due(apply, m->child);
+        if (!spills) m->successor = machine_open_child(apply, m->child);
     } else if (child_runs(m->successor) && !node_answers_wait(apply) && !machine_has_events(apply)) {
         /* The old child's answers and events are all delivered, so closing it loses nothing. */
         node_log(apply, NODE_LOG_INFO, "machine %s %s has taken over: state_bytes=%" PRIu64 " after_ms=%" PRIu64,

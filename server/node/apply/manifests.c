@@ -3,7 +3,7 @@
  * Thread: loop. Owns: struct child_tables.
  *
  * A child's pairs must never change behind its back. So it gets another manifest in only two cases: a compaction has
- * put the same pairs into other files, or the child's own flush has come into force. The node "offers" one manifest at
+ * put the same pairs into other files, or the child's own flush or spill is stored. The node "offers" one manifest at
  * a time on the board, and the previous one stays pinned until the runner has taken the offer. */
 #include "base/crc32c.h"
 #include "server/node/apply/apply.h"
@@ -48,6 +48,9 @@ enum flush_result child_tables_step(struct apply *apply, struct child *child, bo
 
     struct manifest newest;
     storage_manifest_newest(apply->storage, &newest);
+
+    const struct manifest *spilled = is_flush_over ? node_spill_result(apply, t->flush_generation) : NULL;
+    if (spilled != NULL) storage_manifest_replace(apply->storage, &newest, spilled);
 
     enum flush_result result = FLUSH_NONE;
     if (is_flush_over) {

@@ -66,6 +66,7 @@ struct node_taking {
     struct state_begin begin;
     struct manifest base;       /* below the memtable; the loop pins it before it sends BEGIN */
     uint64_t generation;        /* of a flush; set with `base` */
+    struct manifest spilled;    /* pinned; belongs to the loop in step TAKING_NONE */
     bool is_open;               /* the storage has begun a snapshot */
     bool is_finished;           /* the next record says whether the snapshot is kept */
     struct storage_snapshot is; /* the loop reads this in step TAKING_WRITTEN */
@@ -189,7 +190,10 @@ bool node_snapshots_begin(struct apply *apply, const struct state_begin *begin, 
     /* A diverged state must only be written as evidence. And the header comes from the child, so check it. */
     if (node_state_differs(apply) != (begin->purpose == STATE_FOR_EVIDENCE)) return true;
     if (begin->base.index == 0 || begin->base.index > raft_commit_index(apply->raft)) return true;
-    if (begin->flushes && tables->manifest.count == MANIFEST_TABLES_MAX) return true;
+
+    /* A spill must leave a place in the manifest for the flush after its entry. */
+    const uint64_t tables_max = MANIFEST_TABLES_MAX - (begin->purpose == STATE_FOR_SPILL ? 1 : 0);
+    if (begin->flushes && tables->manifest.count >= tables_max) return true;
 
     /* Make the child wait while the previous snapshot is being written, but not for a verification: drop the
      * snapshot then. */
@@ -212,6 +216,23 @@ bool node_snapshots_begin(struct apply *apply, const struct state_begin *begin, 
 uint64_t node_flush_rejected(const struct apply *apply)
 {
     return apply->snapshots->rejected_generation;
+}
+
+const struct manifest *node_spill_result(const struct apply *apply, uint64_t generation)
+{
+    const struct node_snapshots *s = apply->snapshots;
+    return s->step == TAKING_NONE && s->taking.spilled.generation == generation ? &s->taking.spilled : NULL;
+}
+
+/* Releases the result of a spill when its child has taken it, or has ended. */
+static void snapshots_release_spill(struct apply *apply)
+{
+    struct manifest *spilled = &apply->snapshots->taking.spilled;
+    if (apply->snapshots->step != TAKING_NONE || spilled->count == 0) return;
+
+    const struct child *child = apply->machine->child;
+    if (child == NULL || child->tables.flush_generation != spilled->generation)
+        storage_manifest_replace(apply->storage, spilled, NULL);
 }
 
 void node_snapshots_abort(struct apply *apply)
@@ -387,6 +408,15 @@ static void taking_end(struct apply *apply, struct node_taking *t, bool is_whole
                  (unsigned long long)t->begin.base.index, lockstep_error_text(rc));
 }
 
+/* Keeps the SSTable of a spill, and drops its snapshot, which contains a part of an entry (DK32). */
+static void taking_end_spill(struct apply *apply, struct node_taking *t)
+{
+    storage_manifest_replace(apply->storage, &t->spilled, NULL);
+    t->error = taking_finish_flush(apply, t);
+    if (t->error == 0) t->error = storage_manifest_of(apply->storage, STORAGE_SNAPSHOT_WRITTEN, NULL, &t->spilled);
+    taking_end(apply, t, false);
+}
+
 /* Processes the records from the loop. A snapshot is BEGIN, any number of STATE and MEMTABLE, and END or ABORT.
  * After the END, the file stays open during verification; a second END then keeps the file, and ABORT deletes it. */
 static void snapshots_take(struct apply *apply)
@@ -399,6 +429,8 @@ static void snapshots_take(struct apply *apply)
         if (record.type == RECORD_STATE_BEGIN) taking_begin(apply, t, &record);
         bool has_bytes = record.type == RECORD_STATE || record.type == RECORD_MEMTABLE;
         if (has_bytes && t->error == 0) t->error = taking_write(apply, t, &record);
+        if (record.type == RECORD_STATE_END && t->is_open && t->begin.purpose == STATE_FOR_SPILL)
+            taking_end_spill(apply, t);
 
         bool finishes = record.type == RECORD_STATE_END && t->is_open && !t->is_finished;
         if (finishes) t->error = taking_compare_with_log(apply, t);
@@ -562,6 +594,7 @@ static bool snapshot_must_hurry(const struct apply *apply, const struct child *c
 {
     if (!child_runs(child)) return false;
     if (child->channel.board->paused_index != 0 || child_is_stalled(child) || apply->delays_flushes) return true;
+    if (child->tables.has_spilled) return true;
 
     uint64_t worked_ns = child->status.apply_ns - child->saved_ns;
     return worked_ns > (apply->now_ns - apply->snapshots->began_ns) / TIME_PER_BUSY_WORK;
@@ -575,6 +608,7 @@ void node_snapshots_step(struct apply *apply)
     space_step(apply, &status);
     snapshots_tell_base(apply, &status);
     snapshots_log(apply, &status);
+    snapshots_release_spill(apply);
 
     apply->snapshots->hurries = status.log_over_budget || snapshot_must_hurry(apply, apply->machine->child);
     apply->snapshots->cache_bytes = apply->host.memory_bytes_max / 2;
