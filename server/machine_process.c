@@ -32,6 +32,7 @@
 #include "server/system.h"
 #include "statemachine/runner/confinement.h"
 #include "statemachine/runner/crash.h"
+#include "statemachine/runner/disk_reads.h"
 
 static struct machine_page *page;
 static char state_directory[PATH_MAX];
@@ -276,17 +277,6 @@ static bool machine_process_has_grown(void *context)
     return bytes > memory->entry_bytes_max;
 }
 
-/* Some kernels and file systems count no blocks, but all count major page faults. */
-static uint64_t machine_process_disk_read_bytes(void *context)
-{
-    enum { BLOCK_BYTES = 512 };
-    struct rusage usage;
-    (void)context;
-
-    if (getrusage(RUSAGE_THREAD, &usage) != 0) return 0;
-    return MAX((uint64_t)usage.ru_inblock * BLOCK_BYTES, (uint64_t)usage.ru_majflt * (uint64_t)getpagesize());
-}
-
 static void machine_process_exit(void *context)
 {
     (void)context;
@@ -306,7 +296,7 @@ void machine_process_main(int argc, char **argv)
                              .has_grown = machine_process_has_grown,
                              .disk = disk_posix(),
                              .state_directory = state_directory,
-                             .disk_read_bytes = machine_process_disk_read_bytes,
+                             .disk_read_bytes = disk_reads_bytes,
                              .exit = machine_process_exit};
     struct stat memory;
     static struct plugin plugin;

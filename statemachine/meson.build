@@ -40,6 +40,7 @@ lib_statemachine = static_library(
   'runner/channel.c',
   'runner/confinement.c',
   'runner/crash.c',
+  'runner/disk_reads.c',
   'runner/elf_file.c',
   'runner/events.c',
   'runner/linkage.c',

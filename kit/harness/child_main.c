@@ -28,6 +28,7 @@
 #include "server/processes.h"
 #include "statemachine/runner/confinement.h"
 #include "statemachine/runner/crash.h"
+#include "statemachine/runner/disk_reads.h"
 
 #define CHILD_MEMORY_BYTES (2ull << 30)
 
@@ -404,6 +405,7 @@ static void child_main_do_work(void)
                                        .wait = child_main_on_wait,
                                        .disk = disk_posix(),
                                        .state_directory = self.page->state_directory,
+                                       .disk_read_bytes = disk_reads_bytes,
                                        .exit = child_main_on_exit};
         int rc = runner_open(self.board, &self.wrapped, &env, &self.runner);
         if (rc != 0) child_main_fail(CAUSE_PROCESS, rc, "");

@@ -76,7 +76,7 @@ static void runner_tables_note_progress(struct runner *runner)
     if (runner->env.disk_read_bytes == NULL) return;
 
     const uint64_t now_ns = runner_clock_ns(runner);
-    if (now_ns - tables->checked_ns < DISK_CHECK_NS) return;
+    if (runner->env.now_ns != NULL && now_ns - tables->checked_ns < DISK_CHECK_NS) return;
     tables->checked_ns = now_ns;
 
     /* Each command of a batch counts as a call of its own. */
