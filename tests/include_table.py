@@ -114,6 +114,7 @@ FOLDERS = {
         "storage/snapshot/manifest.h",
         "statemachine/map/map.h",
         "statemachine/runtime.h",
+        "statemachine/runtime/managed/managed.h",
         "statemachine/records/record.h",
     ],
     "statemachine/runtime/managed": [

@@ -39,6 +39,7 @@
 #include "base/formats.h"
 #include "base/tsan.h"
 #include "statemachine/runner/internal.h"
+#include "statemachine/runtime/managed/managed.h"
 
 enum {
     MAGIC = 0x4e53534c, /* "LSSN" */
@@ -799,6 +800,19 @@ static int read_map(struct runner *runner, struct source *source, const struct h
     return map_read(runner->map, &source->face, totals);
 }
 
+/* A plugin that keeps its pairs itself ignores checks_pending_work, so reject the state in its place (MS15). */
+static int read_check_old_plugin(struct runner *runner, struct source *source)
+{
+    const struct lockstep_managed *old = runtime_definition(&runner->table, RUNTIME_MANAGED);
+    if (old == NULL || !runner->setup.checks_work) return 0;
+
+    const char *why = managed_old_plugin_check(old, map_face(runner->map));
+    if (why == NULL) return 0;
+
+    source_explain(&source->face, why);
+    return LOCKSTEP_EINVAL;
+}
+
 /* Let the state machine restore itself from its section. An error from restore() is blamed on the state machine only
  * if all reads succeeded; otherwise the snapshot is at fault. */
 static bool read_machine(struct runner *runner, struct source *source)
@@ -809,6 +823,7 @@ static bool read_machine(struct runner *runner, struct source *source)
     if (takes_pairs) source->face.read = source_read_with_pairs;
 
     int rc = runner->table.restore(runner->machine, &source->face);
+    if (rc == 0 && takes_pairs) rc = read_check_old_plugin(runner, source);
     if (source->error == 0 && rc != 0) {
         runner_stop(runner, CAUSE_RETURNED, rc, source->why);
         source->error = LOCKSTEP_ECORRUPT;

@@ -311,6 +311,24 @@ class Kv(Upgrade):
         del values[0]
         upgrade(old_plugin, has_sstables=old_uses_map)
 
+    def test_going_back_to_an_old_plugin_loses_no_pending_work(self):  # MS15
+        old, self.old = self.old, self.new
+        source = (settings.SOURCE / "tests/system/pending.c").read_text()
+        for program, name, text in ((old, "old.c", "#define FORGETFUL\n" + source), (self.new, "new.c", source)):
+            (self.folder / name).write_text(text)
+            programs.run(program.path, "machine", "build", name, directory=self.folder)
+        node = self.cluster(nodes=1, machine=str(self.folder / "old.so")).start().ready()
+        self.ask("machine", "upgrade", self.folder / "new.so")
+        back = ("machine", "upgrade", self.folder / "old.so")
+
+        self.assertEqual(node.write(b"timer").code, 0)
+        self.assertIn("no handler for the pending timer", self.ask(*back, code=5))
+
+        self.assertEqual(node.write(b"cancel").code, 0)
+        self.assertEqual(node.write(b"job").code, 0)
+        self.assertIn("the answers", self.ask(*back, code=5))
+        self.ask(*back, "--force")
+
     def test_a_development_build_refuses_another_commit(self):
         self.old = programs.TODAY
         cluster = self.cluster(nodes=2)
