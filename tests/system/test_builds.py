@@ -281,7 +281,7 @@ class Kv(Upgrade):
         self.ask("cluster", "finalize-upgrade")
         self.ask("machine", "upgrade", "--configured")
 
-    def test_an_old_plugins_state_goes_into_sstables_and_back(self):
+    def test_an_old_plugins_state_goes_into_sstables_and_back_also_in_a_replay(self):
         old_uses_map = self.old.facts["format_level"] >= 400
         old_plugin, self.old = self.old.build / "kv.so", self.new
         cluster = self.cluster(nodes=1, machine=str(old_plugin))
@@ -303,13 +303,58 @@ class Kv(Upgrade):
             self.assertEqual(cluster.wait_hashes()[0].state_hash, before)
             self.assertTrue({key: node.read(b"get %d" % key).reply for key in values} == values)
 
+        def follow(name):
+            """Start a continuous backup, whose only base is of the present version."""
+            folder = self.folder / name
+            command = [self.new.path, "backup", "follow", folder, "--from", node.client_endpoint, "--every", "100ms"]
+            self.addCleanup(process.end, process.start(command, self.folder / f"{name}.log"))
+            until(lambda: any(folder.glob("*/base-*[0-9]")), settings.timeout(60), "a base")
+            return folder
+
+        def mark():
+            counts[node.write(b"put mark here").position] = len(values) + 1
+
+        counts = {}  # of the keys, by position
+        from_old = follow("from-old")
         put(range(80))
+        mark()
         upgrade(self.new.build / "kv.so", has_sstables=True)
+        from_new = follow("from-new")
 
         put(range(70, 90))
         self.assertEqual(node.write(b"del 0").code, 0)
         del values[0]
+        mark()
         upgrade(old_plugin, has_sstables=old_uses_map)
+
+        put(range(90, 92))
+        mark()
+        upgrade(self.new.build / "kv.so", has_sstables=True)
+        mark()
+
+        state_hash = cluster.wait_hashes()[0].state_hash
+        self.check_replay(from_old, counts, state_hash)
+        del counts[min(counts)]
+        self.check_replay(from_new, counts, state_hash)
+
+    def check_replay(self, backup, counts, state_hash):
+        """The replay passes every upgrade, and goes back to each of these positions."""
+        environment = process.clean_environment({"TMPDIR": str(self.folder), "LOCKSTEP_STORAGE_MEMTABLE": "256KiB"})
+
+        def run(*words, **options):
+            return programs.run(self.new.path, *words, backup, env=environment, **options)
+
+        def verify(*words):
+            return json.loads(run("backup", "verify", "-o", "json", *words))
+
+        until(lambda: verify()["last_position"] >= max(counts), settings.timeout(60), "a whole backup", pause=0.2)
+        restored = verify("--restore")["restored"]
+        self.assertEqual((restored["versions"], restored["state_hash"]), (len(counts), state_hash))
+
+        positions = sorted(counts, reverse=True)
+        lines = "".join(f'.goto {position + 1}\n? count ""\n' for position in positions)
+        said = run("machine", "replay", "--until", "end", input=lines)
+        self.assertEqual(re.findall(r"(?m)^\W*(\d+)$", said), [str(counts[position]) for position in positions], said)
 
     def test_going_back_to_an_old_plugin_loses_no_pending_work(self):  # MS15
         old, self.old = self.old, self.new
