@@ -138,6 +138,7 @@ system_tests = {
   'shell': ['shell'],
   'snapshot': ['snapshot'],
   'start_guide': ['guide', 'GettingStarted'],
+  'state_faults': ['state_faults', 'Memory'],
   'status': ['status', 'RealNodes'],
   'status_output': ['status', 'FakeNode'],
   'support': ['support'],

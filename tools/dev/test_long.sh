@@ -117,6 +117,7 @@ long_state() {
     local -x LOCKSTEP_FULL=1
     has_root state || return 0
     ensure build test
+    built && check "little memory and a slow disk" system_python tests/system/test_state_faults.py
     built && check "a state of four times the memory" system_python tests/system/test_large_state.py
 }
 

@@ -72,6 +72,7 @@ static struct {
     char base[PATH_BYTES / 4];
     uint64_t images, images_in_recovery, processes, failures;
     uint64_t acknowledged, installs, bases_moved, flushes, compactions; /* totals over all processes */
+    uint64_t worlds, compacting_worlds;                                 /* without world 0 */
 } run = {.world_first = 1};
 
 static struct store store;
@@ -487,6 +488,7 @@ static void run_world(uint64_t world)
     lk_assert(promised != NULL);
     new_directory(root, "live", place);
     struct medium *medium = medium_open(root, run.lie);
+    const uint64_t compactions_before = run.compactions;
     for (int process = 0;
          process < processes_max && run.failures == 0 && (run.replay.count != 0 || run.images < run.images_wanted);
          process++) {
@@ -504,6 +506,9 @@ static void run_world(uint64_t world)
     }
     medium_close(medium);
     free(promised);
+
+    run.worlds += world != 0;
+    run.compacting_worlds += run.compactions > compactions_before;
 }
 
 static void run_worlds(void)
@@ -642,7 +647,8 @@ int main(int count, char **words)
                " times\n%" PRIu64 " images, %" PRIu64 " of them in a recovery; %" PRIu64 " failed\n",
                run.processes, run.acknowledged, run.installs, run.bases_moved, run.images, run.images_in_recovery,
                run.failures);
-        printf("%" PRIu64 " memtable flushes, %" PRIu64 " compactions\n", run.flushes, run.compactions);
+        printf("%" PRIu64 " memtable flushes, %" PRIu64 " compactions, in %" PRIu64 " of %" PRIu64 " worlds\n",
+               run.flushes, run.compactions, run.compacting_worlds, run.worlds);
         bool enough = run.images < 5000 || (run.installs > 0 && run.bases_moved > 0);
         enough &= run.images < 250 || run.compactions >= 10;
         if (!enough) printf("the processes reached too little to say anything\n");

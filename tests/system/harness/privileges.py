@@ -92,19 +92,39 @@ def with_mounts(script):
 
 
 @contextlib.contextmanager
-def memory_limit(limit_bytes):
-    """Yield a command prefix that enters a new cgroup. Its limit includes the page cache."""
-    require_root("to limit memory")
-    parent, setting = "/sys/fs/cgroup", "memory.max"
+def _cgroup(controller, old_setting, setting):
+    """Yield a command prefix that enters a new cgroup. A setting is a file's name and its text. The first two
+    arguments are for version 1 of cgroups."""
+    parent = "/sys/fs/cgroup"
     for line in pathlib.Path("/proc/self/cgroup").read_text().splitlines():
         _, controllers, path = line.split(":", 2)
-        if "memory" in controllers.split(","):  # version 1
-            parent, setting = f"/sys/fs/cgroup/memory{path}", "memory.limit_in_bytes"
+        if controller in controllers.split(","):
+            parent, setting = f"/sys/fs/cgroup/{controller}{path}", old_setting
 
+    name, text = setting
     group = pathlib.Path(tempfile.mkdtemp(prefix="lockstep-", dir=parent))
     try:
-        (group / setting).write_text(str(limit_bytes))
+        (group / name).write_text(text)
         yield ["sh", "-c", f'echo $$ >{group}/cgroup.procs && exec "$@"', "sh"]
     finally:
         until(lambda: not (group / "cgroup.procs").read_text(), 60, f"{group} is empty")
         group.rmdir()
+
+
+def memory_limit(limit_bytes):
+    """A cgroup whose limit includes the page cache."""
+    require_root("to limit memory")
+    return _cgroup("memory", ("memory.limit_in_bytes", str(limit_bytes)), ("memory.max", str(limit_bytes)))
+
+
+def read_limit(path, bytes_per_second):
+    """A cgroup that reads slowly from the disk on which this path is."""
+    require_root("to slow a disk down")
+    number = path.stat().st_dev
+    device = pathlib.Path(f"/sys/dev/block/{os.major(number)}:{os.minor(number)}").resolve()
+    if (device / "partition").exists():
+        device = device.parent
+
+    disk = (device / "dev").read_text().strip()
+    old_setting = ("blkio.throttle.read_bps_device", f"{disk} {bytes_per_second}")
+    return _cgroup("blkio", old_setting, ("io.max", f"{disk} rbps={bytes_per_second}"))

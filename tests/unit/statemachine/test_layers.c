@@ -32,6 +32,8 @@ static struct world {
     uint64_t last_id;
     struct lsm_totals stored;
 
+    unsigned flushes, compactions;
+
     bool is_sealed;
     struct lsm_sums sealed_sums;
     struct lsm_totals sealed_state;
@@ -263,6 +265,7 @@ static bool flush_sealed(void)
 
     publish(w.table_count, info, true);
     w.stored = w.sealed_state;
+    w.flushes++;
     w.is_sealed = false;
     return is_intact;
 }
@@ -384,6 +387,7 @@ static void random_history(unsigned calls)
         if (first < w.table_count && below(20) == 0) {
             OK(compact(first, &output));
             publish(first, output, false);
+            w.compactions++;
         }
 
         if (below(150) == 0) transfer();
@@ -401,6 +405,10 @@ TEST_LOOP(every_answer_count_and_hash_equals_that_of_a_plain_tree, 0, 4)
     random_seed(&w.random, unit_seed(1) * 4 + (uint64_t)_i);
     random_history((unsigned)unit_rounds(1000));
     OK(compare_everything());
+
+    printf("%u flushes, %u compactions\n", w.flushes, w.compactions);
+    ck_assert_uint_gt(w.flushes, 0);
+    ck_assert_uint_gt(w.compactions, 0);
 }
 
 TEST(a_flipped_bit_never_gives_a_wrong_answer)

@@ -8,12 +8,14 @@
 #include <fcntl.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <sys/resource.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
 #include "base/crc32c.h"
 #include "statemachine/runner/confinement.h"
 #include "statemachine/runner/crash.h"
+#include "statemachine/runtime/managed/managed.h"
 
 enum { MEMTABLE_BYTES = 1000, RUNTIME_HEAD_BYTES = 200 };
 
@@ -439,6 +441,37 @@ TEST(a_bus_error_in_an_sstable_is_blamed_on_the_file)
     rig_commit(&rig);
     run_confined();
     expect_first_table_blamed(LOCKSTEP_EIO);
+}
+
+static int scribbler_apply(struct lockstep_state *state, struct lockstep_bytes command)
+{
+    struct lockstep_bytes value;
+    if (lockstep_get(state, command, &value)) *(volatile char *)(uintptr_t)value.at = 'X';
+
+    lockstep_put(state, command, command);
+    return 0;
+}
+
+TEST(a_write_into_an_sstable_crashes_that_command)
+{
+    static const struct lockstep_managed scribbler = {
+        .size = sizeof scribbler, .name = "kv", .version = "1", .apply = scribbler_apply};
+    rig.machine = managed_machine(&scribbler);
+    rig_start(&rig);
+    fill(20);
+    flush();
+
+    const pid_t child = fork();
+    if (child == 0) {
+        (void)setrlimit(RLIMIT_CORE, &(struct rlimit){0, 0});
+        (void)signal(SIGSEGV, SIG_DFL); /* in place of a sanitizer's handler */
+        fill(1);
+        _exit(0);
+    }
+
+    int status;
+    ck_assert_int_eq(waitpid(child, &status, 0), child);
+    ck_assert(WIFSIGNALED(status) && WTERMSIG(status) == SIGSEGV);
 }
 
 /* --- DK15: slow SSTables --- */

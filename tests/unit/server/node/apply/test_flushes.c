@@ -219,6 +219,36 @@ TEST(a_compaction_that_runs_out_of_space_is_dropped_and_repeated)
     expect_healthy(CLUSTER_V1);
 }
 
+TEST(a_member_without_space_for_a_flush_still_votes)
+{
+    begin_on_disk(3);
+    cluster_files_full(cluster, follower, true);
+    write_some(150);
+    expect_words(warnings_of(follower), "no disk space to flush");
+
+    cluster_kill(cluster, leader);
+    cluster_run(cluster, 30 * SECOND);
+    leader = leader_of(cluster);
+    ck_assert_int_eq(outcome_of(propose_to(0)).state, PROPOSAL_APPLIED);
+}
+
+TEST(a_compaction_outlives_the_state_machines_process)
+{
+    begin_on_disk(1);
+    struct storage *storage = cluster_node(cluster, 0)->storage;
+    sim_host_block(host_of(0), NODE_SNAPSHOTS, 3 * SECOND);
+    manifest_of(0)->oldest_ns = 0;
+    storage->keep_ns = HOUR;
+    ck_assert_uint_eq(storage_tables_work(storage, 0, 0), 0);
+    ck_assert_uint_eq(storage->tables.compaction_count, 1);
+    const uint64_t output_id = storage->tables.compactions[0].output_id;
+
+    cluster_machine_kill(cluster, 0);
+    run_until(manifest_of(0)->tables[0].id == output_id, 10 * SECOND);
+    ck_assert_uint_eq(status_of(cluster, 0).counters.machine_faults, 1);
+    expect_healthy(CLUSTER_V1);
+}
+
 static uint64_t reserved_bytes;
 
 static int note_reserve(struct kv_map *map, uint64_t bytes, uint64_t left_bytes)

@@ -353,6 +353,20 @@ TEST_LOOP(a_corrupt_snapshot_is_replaced_together_with_its_pairs_at_a_start, 0, 
     expect_caught_up(0);
 }
 
+TEST(the_log_that_is_kept_for_an_absent_member_survives_restarts) /* DK11 */
+{
+    miss_commands(SHORT_ABSENCE);
+    for (unsigned i = 0; i < 3; i++) {
+        if (i == far) continue;
+        cluster_kill(cluster, i);
+        ck_assert(cluster_start(cluster, i));
+    }
+    cluster_run(cluster, 5 * SECOND);
+
+    ck_assert(cluster_start(cluster, far));
+    expect_caught_up(0);
+}
+
 TEST(every_member_keeps_the_log_for_one_that_is_down) /* DK11 */
 {
     const unsigned third = (far + 1) % 3;

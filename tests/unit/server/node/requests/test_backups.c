@@ -324,14 +324,28 @@ static void expect_restored_on_disk(const char *path, log_position last)
     cluster_close(again);
 }
 
-TEST(a_member_with_wrong_totals_leaves_the_backup_to_another_and_is_repaired) /* DK30 */
+TEST(a_member_with_wrong_totals_is_repaired_after_it_has_spoiled_one_backup) /* DK30 */
 {
     begin_on_disk();
     const unsigned donor = asked[0];
     cluster_node(cluster, donor)->storage->tables.newest.state.spaces[0].hash++;
 
-    expect_ok(create("f/one", false));
+    ck_assert_int_ne(create("f/one", false), 0);
     run_until(status_of(cluster, donor).counters.state_transfers == 1, 20 * SECOND);
+
+    asked[0] = donor;
+    expect_ok(create("f/one", false));
+    expect_restored_on_disk("f/one", last_position());
+}
+
+TEST(a_member_without_space_for_a_flush_still_gives_a_backup)
+{
+    begin_on_disk();
+    for (unsigned i = 0; i < 3; i++) cluster_files_full(cluster, i, true);
+    write_pairs(25);
+    ck_assert(status_of(cluster, asked[0]).storage.snapshot_failed);
+
+    expect_ok(create("f/one", false));
     expect_restored_on_disk("f/one", last_position());
 }
 

@@ -1,0 +1,87 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A state in SSTables on a host that is too small or too slow for a command. Cgroups needs root."""
+
+import os
+
+from harness import privileges, settings
+from harness.api import pb
+from harness.case import main
+from test_machine import MachineCase, build, metric
+
+MIB = 1 << 20
+
+
+class HungryCase(MachineCase):
+    def start(self, keys, wrapper=(), **runner):
+        """Start one node, and give each key a value of 1 MiB."""
+        sections = {"runner": runner, "storage": {"memtable": "2MiB", "snapshot_work": "1h"}}
+        self.nodes = self.cluster(nodes=1, machine="./hungry.so", ring=8 * MIB, sections=sections)
+        self.nodes.machine_may_fail = True
+        self.nodes["n1"].wrapper = wrapper
+        build(settings.SOURCE / "tests/system/hungry.c", self.nodes.directory / self.nodes.machine)
+
+        node = self.nodes.start().settled()
+        self.lockstep("state", "quota", "1GiB")
+        for key in range(keys):
+            self.assertEqual(node.write(b"%d" % key).code, 0)
+        return node
+
+    def check_runaway_is_skipped(self, node):  # X11
+        self.assertEqual(self.json("propose", "devour", "--timeout", "100s", code=5)["outcome"], "skipped")
+        self.assertEqual(node.write(b"0").code, 0)
+
+    def check_large_entry_is_applied(self, node, keys):  # DK32
+        """One request puts all these keys, so they share a log entry."""
+        request = pb.ProposeStreamRequest(commands=[pb.ProposeRequest(command=b"%d" % key) for key in range(keys)])
+        (response,) = node.client.lockstep.ProposeStream(iter([request]), timeout=settings.timeout(200))
+        self.assertEqual([result.outcome for result in response.results], [pb.OUTCOME_APPLIED] * keys)
+        self.assertGreater(metric(node, "machine_faults_total"), 0)
+        self.assertEqual(metric(node, "commands_skipped_total"), 0)
+
+        applied = node.status_now().last_index
+        self.assertEqual(node.write(b"0").code, 0)
+        self.assertEqual(node.write(b"1").code, 0)
+        self.wait(lambda: metric(node, "snapshot_index") >= applied, 60)
+        self.wait(lambda: len(list(node.data.glob("state/*.sst"))) == metric(node, "sstables"), 60)
+
+        node.kill()
+        self.assertEqual(int(self.nodes.start().settled().write(b"scan").reply), keys)
+
+
+class Memory(HungryCase):
+    def test_a_large_entry_is_applied_and_a_runaway_command_is_skipped(self):
+        node = self.start(2, memory="24MiB")
+        self.check_large_entry_is_applied(node, 56)
+        self.check_runaway_is_skipped(node)
+
+
+class Cgroups(HungryCase):
+    def test_a_large_entry_and_a_runaway_command_meet_the_oom_killer(self):
+        limit = self.enterClassContext(privileges.memory_limit(256 * MIB))
+        node = self.start(0, limit)
+        self.check_large_entry_is_applied(node, 400)
+        self.check_runaway_is_skipped(node)
+
+    def test_a_cold_scan_outlasts_the_call_timeout(self):  # DK15
+        node = self.start(32, call_timeout="1s")
+        self.wait(lambda: metric(node, "memtable_bytes") < 2 * MIB)
+        self.assertEqual(node.write(b"scan").reply, b"32")
+        node.kill()
+
+        # The replay of the scan now competes with the node's read-ahead.
+        self.drop_cache(node)
+        node.wrapper = self.enterClassContext(privileges.read_limit(node.data, 2 * MIB))
+        node.start()
+        self.wait_warning(node, "mostly waits for the disk")
+        self.wait(lambda: node.readyz()[0] == 200, 120)
+        self.assertEqual(metric(node, "machine_faults_total"), 0)
+
+    @staticmethod
+    def drop_cache(node):
+        for path in node.data.glob("state/*.sst"):
+            with path.open("rb") as file:
+                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+
+if __name__ == "__main__":
+    main()
