@@ -13,6 +13,8 @@
 #include <stdlib.h>
 #include <unwind.h>
 
+#include "statemachine/runner/internal.h"
+
 enum { SIGNAL_STACK_BYTES = 64 << 10, UNWOUND_FRAMES_MAX = 1 << 20 /* a corrupt stack may have a cycle */ };
 
 static struct {
@@ -103,7 +105,9 @@ static void crash_on_hang(int number)
 {
     (void)number;
     crash_record_backtrace();
-    watched.board->hung_call = watched.board->call_number + 1;
+
+    const bool is_reading = watched.runner != NULL && !is_writer && runner_on_timeout(watched.runner);
+    if (!is_reading) watched.board->hung_call = watched.board->call_number + 1;
 }
 
 /* The handlers need a stack of their own when the thread's stack has overflowed. */

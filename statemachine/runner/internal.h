@@ -304,6 +304,10 @@ void runner_tables_take_offer(struct runner *runner);
 /* Whether a snapshot for the disk would flush the memtable now. */
 bool runner_memtable_is_flushed(const struct runner *runner);
 
+/* The current call has timed out. The map reports its reads only between operations, of which a few can take that long
+ * on a slow disk. So check now, and return whether that was progress (DK15). Async-signal-safe. */
+bool runner_on_timeout(struct runner *runner);
+
 /* Show the node whether memory is plentiful for the command that begins now (X11). */
 void runner_memory_publish(struct runner *runner);
 

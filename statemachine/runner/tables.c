@@ -89,6 +89,14 @@ static void runner_tables_note_progress(struct runner *runner)
     tables->read_bytes = read_bytes;
 }
 
+bool runner_on_timeout(struct runner *runner)
+{
+    const uint64_t progress = runner->board->call_progress;
+    if (runner->tables.file_bytes != 0) runner_tables_note_progress(runner);
+
+    return runner->board->call_progress != progress;
+}
+
 static void runner_tables_on_reads(void *runner)
 {
     runner_memory_review(runner);
