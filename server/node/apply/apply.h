@@ -285,14 +285,11 @@ void node_children_work(struct apply *apply);
 /* Show the process child->tables.manifest, before it restores its snapshot. */
 void child_tables_start(struct child *child);
 /* Keep the child's manifest up to date. With is_flush_over, also tell the runner whether its flush is in force. Returns
- * what the runner was told; FLUSH_NONE = nothing yet. */
-enum flush_result child_tables_step(struct apply *apply, struct child *child, bool is_flush_over);
+ * what the runner was told; FLUSH_NONE = nothing yet.
+ * spilled  the result of that flush if it was a spill, or NULL */
+enum flush_result child_tables_step(struct apply *apply, struct child *child, bool is_flush_over,
+                                    const struct manifest *spilled);
 void child_tables_release(struct apply *apply, struct child *child);
-
-/* --- flushes.c: schedules flushes, spills and write stalls. */
-/* Have a child that has stopped within an entry spill its memtable, if that is large (DK32). Returns whether its
- * successor must still wait for that. */
-bool node_spill_if_due(struct apply *apply, struct child *child);
 
 /* --- divergence.c: stops a replica whose hashes differ from those of a majority, and keeps the evidence (D2, D4).
  * Thread: loop, except the functions for the evidence. */

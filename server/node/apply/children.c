@@ -725,12 +725,13 @@ static void child_follow_tables(struct apply *apply, struct child_private *c)
     /* A successor does not wait for the disk. The runner then keeps its memtable, which is always safe. */
     const bool is_streamed = generation != 0 && c->streaming == STATE_UNWANTED;
     const bool is_over = is_streamed && (!node_snapshots_busy(apply) || c->wanted == STATE_FOR_SUCCESSOR);
+    const struct manifest *spilled = is_over ? node_spill_result(apply, generation) : NULL;
 
     if (is_over && node_flush_rejected(apply) == generation)
         child_blame(apply, child, (struct machine_fault){CALL_SNAPSHOT, CAUSE_GARBAGE, 0},
                     "the map in memory is corrupt: a state machine must not write to the bytes that lockstep_get() and "
                     "lockstep_next() return");
-    else if (child_tables_step(apply, child, is_over) == FLUSH_STORED)
+    else if (child_tables_step(apply, child, is_over, spilled) == FLUSH_STORED)
         c->has_written = true;
 }
 

@@ -63,22 +63,6 @@ static void flushes_control(struct apply *apply, struct child *child, raft_index
     child_stall_at(child, must_grow ? 0 : MEMTABLES_PER_STALL * full_bytes);
 }
 
-bool node_spill_if_due(struct apply *apply, struct child *child)
-{
-    const struct child_tables *t = &child->tables;
-    if (t->has_spilled) return t->flush_generation != 0;
-
-    /* Spills are not compacted until the entry ends, so each must be large. A smaller memtable fits into memory twice,
-     * as the successor needs it. */
-    uint64_t memory_bytes = apply->options.memory_bytes;
-    if (apply->host.memory_bytes_max != 0) memory_bytes = MIN(memory_bytes, apply->host.memory_bytes_max);
-    const uint64_t full_bytes = node_memtable_bytes(apply);
-    if (full_bytes == 0 || child->channel.board->memtable_bytes < MAX(full_bytes, memory_bytes / 4)) return false;
-
-    if (!node_snapshots_busy(apply)) child_want_state(child, STATE_FOR_SPILL);
-    return true;
-}
-
 static void flushes_count_stall(struct apply *apply)
 {
     struct node_flushes *f = apply->flushes;

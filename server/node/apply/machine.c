@@ -17,6 +17,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/text.h"
 #include "server/node/apply/apply.h"
@@ -291,6 +292,24 @@ static bool machine_has_events(struct apply *apply)
     return child_runs(child) && mailbox_peek(&child->channel.events, &record);
 }
 
+/* Has a child that has stopped within an entry spill its memtable, if that is large (DK32). Returns whether its
+ * successor must still wait for that. */
+static bool machine_spill_if_due(struct apply *apply, struct child *child)
+{
+    const struct child_tables *t = &child->tables;
+    if (t->has_spilled) return t->flush_generation != 0;
+
+    /* Spills are not compacted until the entry ends, so each must be large. A smaller memtable fits into memory twice,
+     * as the successor needs it. */
+    uint64_t memory_bytes = apply->options.memory_bytes;
+    if (apply->host.memory_bytes_max != 0) memory_bytes = MIN(memory_bytes, apply->host.memory_bytes_max);
+    const uint64_t full_bytes = node_memtable_bytes(apply);
+    if (full_bytes == 0 || child->channel.board->memtable_bytes < MAX(full_bytes, memory_bytes / 4)) return false;
+
+    if (!node_snapshots_busy(apply)) child_want_state(child, STATE_FOR_SPILL);
+    return true;
+}
+
 /* Advances the switch to a successor, after the child has reached the end of its part of the log. The old child
  * stays until the successor has restored its state. It never continues past its end, even if the successor fails:
  * other members may have switched, and the replicas would diverge (U3, U4). */
@@ -302,7 +321,7 @@ static void machine_switch_to_successor(struct apply *apply)
         node_child_close(apply, &m->successor);
         if (m->halt.at.index != 0) node_machine_end(apply);
     } else if (m->successor == NULL) {
-        const bool spills = m->child->end.index == m->leaky_index && node_spill_if_due(apply, m->child);
+        const bool spills = m->child->end.index == m->leaky_index && machine_spill_if_due(apply, m->child);
         if (!spills) m->successor = machine_open_child(apply, m->child);
     } else if (child_runs(m->successor) && !node_answers_wait(apply) && !machine_has_events(apply)) {
         /* The old child's answers and events are all delivered, so closing it loses nothing. */

@@ -30,7 +30,8 @@ void child_tables_release(struct apply *apply, struct child *child)
     storage_manifest_replace(apply->storage, &child->tables.previous, NULL);
 }
 
-enum flush_result child_tables_step(struct apply *apply, struct child *child, bool is_flush_over)
+enum flush_result child_tables_step(struct apply *apply, struct child *child, bool is_flush_over,
+                                    const struct manifest *spilled)
 {
     struct child_tables *t = &child->tables;
     if (!child->status.started) return FLUSH_NONE;
@@ -48,8 +49,6 @@ enum flush_result child_tables_step(struct apply *apply, struct child *child, bo
 
     struct manifest newest;
     storage_manifest_newest(apply->storage, &newest);
-
-    const struct manifest *spilled = is_flush_over ? node_spill_result(apply, t->flush_generation) : NULL;
     if (spilled != NULL) storage_manifest_replace(apply->storage, &newest, spilled);
 
     enum flush_result result = FLUSH_NONE;
