@@ -2,7 +2,7 @@
 /* hungry.c - a managed state machine whose commands need much memory or much reading:
  *
  *   rewrite  changes every value
- *   devour   overwrites the key "0" without end
+ *   devour   overwrites the key "0" again and again
  *   scan     reads every value
  *
  * Any other command is a key, which gets a value of 1 MiB. Each command replies with the number of keys. */
@@ -23,8 +23,8 @@ static int hungry_apply(struct lockstep_state *state, struct lockstep_bytes comm
     if (hungry_is(command, "rewrite")) {
         while (lockstep_next(state, &all)) lockstep_put(state, all.key, value);
     } else if (hungry_is(command, "devour")) {
-        /* Puts do nothing once memory has run out, and the loop should not last until the call timeout. */
-        for (unsigned i = 0; i < 1000000; i++) lockstep_put(state, lockstep_text("0"), value);
+        /* The loop ends, so that the fault is the lack of memory and not the call timeout. */
+        for (unsigned i = 0; i < 1000; i++) lockstep_put(state, lockstep_text("0"), value);
     } else if (hungry_is(command, "scan")) {
         while (lockstep_next(state, &all)) continue;
     } else {

@@ -27,7 +27,9 @@ class HungryCase(MachineCase):
         return node
 
     def check_runaway_is_skipped(self, node):  # X11
-        self.assertEqual(self.json("propose", "devour", "--timeout", "100s", code=5)["outcome"], "skipped")
+        result = self.json("propose", "devour", "--timeout", "100s", code=5)
+        self.assertEqual(result["outcome"], "skipped")
+        self.assertNotIn("call_timeout", result["text"])
         self.assertEqual(node.write(b"0").code, 0)
 
     def check_large_entry_is_applied(self, node, keys):  # DK32
