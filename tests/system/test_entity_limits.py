@@ -2,15 +2,14 @@
 """What an operator does when entities reach a limit, with the commands of docs/limits.md; and the cluster's secret."""
 
 import base64
-import itertools
 import json
 import pathlib
 import shutil
 import tarfile
 
 from harness import process, settings
+from harness.api import CALL_SECONDS, again, entities_pb2
 from harness.case import main
-from harness.shards import bucket_of
 from test_entities import ABSENT, FAULT, NO_RULE, OVER_QUOTA, REFUSED, STOP, EntityCase, pumps
 
 
@@ -193,16 +192,11 @@ class Operator(LimitCase):
 
 
 class Secret(LimitCase):
-    def fill(self):
-        """The secret orders the entities within a bucket, so all are in one."""
-        addresses = (f"pump/{key}" for key in itertools.count())
-        self.propose_all(
-            f"{address} set" for address in itertools.islice((a for a in addresses if bucket_of(a) == 0), 100)
-        )
-
-    def first_page(self):
-        """The order of the entities, and the cursor, depend on the secret."""
-        return self.lockstep("query", '.list {"count":50}')
+    def derived_secret(self):
+        """The runtime derives the secret that shards share from the cluster's own."""
+        return again(
+            lambda: self.nodes.leader().client.shards.GetSecret(entities_pb2.Empty(), timeout=CALL_SECONDS)
+        ).secret
 
     def offline(self, *words):
         code, out, errors = process.run([settings.PROGRAM, *words], seconds=settings.timeout(60))
@@ -211,13 +205,12 @@ class Secret(LimitCase):
 
     def test_the_secret_outlives_restore_and_recover_and_is_never_shown(self):  # M10
         self.start(directory=f"{self.directory}/other")
-        self.fill()
-        other = self.first_page()
+        other = self.derived_secret()
         self.nodes.stop()
         node, backup, bundle = self.start(), f"{self.directory}/backup", pathlib.Path(self.directory, "bundle.tar")
-        self.fill()
-        page, quota = self.first_page(), self.json("state", "quota")["quota"]
-        self.assertNotEqual(page.splitlines()[:-1], other.splitlines()[:-1])
+        self.lockstep("ask", "pump/1", "set")
+        derived, quota = self.derived_secret(), self.json("state", "quota")["quota"]
+        self.assertNotEqual(derived, other)
 
         identity = (node.data / "identity").read_bytes()
         secret = identity[identity.index(b"LSCG") + 72 :][:32]  # storage/configuration.c
@@ -233,7 +226,7 @@ class Secret(LimitCase):
         for words in (("backup", "restore", backup), ("recover", "--confirm", self.nodes.name)):
             shown += self.offline(*words, "--config", self.nodes.config, "--node", node.name)
             self.nodes.start().leader()
-            self.assertEqual((self.first_page(), self.json("state", "quota")["quota"]), (page, quota))
+            self.assertEqual((self.derived_secret(), self.json("state", "quota")["quota"]), (derived, quota))
             self.nodes.stop()
         shown += node.output.read_text()
         for word in (secret[at : at + 8] for at in range(0, 32, 8)):
