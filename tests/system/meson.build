@@ -54,6 +54,7 @@ system_tests = {
   'entities_guide': ['guide', 'Guide'],
   'entities_http': ['http_entities', 'Paths'],
   'entities_limits': ['entity_limits'],
+  'entities_migrations': ['entity_migrations'],
   'entities_openapi': ['http_entities', 'Generated'],
   'entities_replies': ['replies'],
   'entities_shop': ['shop'],

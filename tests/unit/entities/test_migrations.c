@@ -13,7 +13,7 @@ enum { SEATS = 40, STEP = 4 };
 /* clang-format off */
 struct first { uint32_t price, note; };                 LOCKSTEP_LAYOUT(first, price, note);
 struct wider { uint64_t price, note, added; };          LOCKSTEP_LAYOUT(wider, price, note, added);
-struct renamed { uint32_t cost; };                      LOCKSTEP_LAYOUT(renamed, cost);
+struct renamed { uint32_t added, cost; };               LOCKSTEP_LAYOUT(renamed, added, cost);
 struct again { uint32_t fee, note; };                   LOCKSTEP_LAYOUT(again, fee, note);
 struct real { double price; uint32_t note; };           LOCKSTEP_LAYOUT(real, price, note);
 /* clang-format on */
