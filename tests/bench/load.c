@@ -51,13 +51,14 @@ static const struct {
 static const char *prefix = "small";
 static uint64_t key_count = 10000, value_bytes = 64, width = 1, batch = 1, connections_per_port = 1, stride = 1;
 static uint64_t requests_max = UINT64_MAX, duration_ms = 3600000, rate, victim, victim_signal;
-static uint64_t watchers, event_count;
+static uint64_t first_key, watchers, event_count;
 
 static const struct {
     const char *name;
     uint64_t *value;
 } settings[] = {
     {"keys", &key_count},
+    {"first", &first_key},
     {"stride", &stride}, /* from one key to the next; a large prime scatters the keys */
     {"bytes", &value_bytes},
     {"width", &width},
@@ -129,7 +130,7 @@ static void need_success(int rc)
 
 static uint8_t *key_put(uint8_t *to)
 {
-    uint64_t number = key_number++ * stride % key_count;
+    uint64_t number = (first_key + key_number++ * stride) % key_count;
     to = mempcpy(to, prefix, key_bytes - 1 - KEY_DIGITS);
     *to++ = '/';
     for (int i = KEY_DIGITS - 1; i >= 0; i--, number /= 10) to[i] = (uint8_t)('0' + number % 10);

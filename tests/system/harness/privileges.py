@@ -11,7 +11,7 @@ import subprocess
 import tempfile
 import unittest
 
-from .waiting import until
+from harness.waiting import until
 
 os.environ["PATH"] = os.environ.get("PATH", "/usr/bin:/bin") + ":/usr/sbin:/sbin"  # for ip, iptables and mkfs
 CLONE_NEWNS, CLONE_NEWUSER, CLONE_NEWNET = 0x00020000, 0x10000000, 0x40000000
