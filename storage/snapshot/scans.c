@@ -86,11 +86,37 @@ static bool scan_open_extent(struct storage *s, struct table_read_ahead *ahead)
     return s->disk->open(s->disk->context, path, DISK_READ_ONLY, &ahead->file) == 0;
 }
 
+void storage_tables_cache_is_cold(struct storage *s)
+{
+    s->tables.is_cache_cold = true;
+    s->wake(s->wake_context, STORAGE_SNAPSHOTS);
+}
+
+/* Another program, or a kernel that reclaims idle memory, can evict the SSTables at any time. One sequential pass
+ * brings them back much sooner than a page fault for every key. If they do not all fit, it would only evict the pages
+ * that are in use. */
+static void scan_begin_again(struct storage *s, uint64_t cache_bytes)
+{
+    pthread_mutex_lock(&s->newest_lock);
+    const struct manifest manifest = s->tables.newest;
+    pthread_mutex_unlock(&s->newest_lock);
+
+    uint64_t bytes = 0;
+    for (size_t i = 0; i < manifest.count; i++) bytes += manifest.tables[i].file_bytes;
+    if (bytes <= cache_bytes) s->tables.ahead = (struct table_read_ahead){.manifest = manifest};
+}
+
 bool storage_tables_read_ahead_step(struct storage *s, uint64_t cache_bytes)
 {
     struct table_read_ahead *ahead = &s->tables.ahead;
     if (ahead->file == NULL) {
-        if (ahead->visit == 2 * ahead->manifest.count || ahead->read_bytes >= cache_bytes) return false;
+        const bool is_over = ahead->visit == 2 * ahead->manifest.count || ahead->read_bytes >= cache_bytes;
+        if (is_over) {
+            if (!atomic_exchange(&s->tables.is_cache_cold, false)) return false;
+
+            scan_begin_again(s, cache_bytes);
+            return true;
+        }
         if (scan_open_extent(s, ahead)) return true;
 
         ahead->visit++;

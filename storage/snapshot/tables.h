@@ -83,4 +83,8 @@ int storage_flush_finish(struct storage *storage, const struct lsm_sums *sums, c
  * cache_bytes  how much to read ahead after the start (DK15); may rise from call to call */
 uint64_t storage_tables_work(struct storage *storage, uint64_t cache_bytes, uint64_t now_ns);
 
+/* Report that reads of the SSTables miss the page cache. If all of them fit in `cache_bytes`, they are read ahead
+ * again. Thread: any. */
+void storage_tables_cache_is_cold(struct storage *storage);
+
 #endif

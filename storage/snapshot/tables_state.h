@@ -63,13 +63,14 @@ struct storage_tables {
     uint64_t oldest_id, scrub_ns; /* if this table is still the oldest at that time, all tables are checked */
 
     struct table_read_ahead {
-        struct manifest manifest; /* as of the start; not pinned */
+        struct manifest manifest; /* as of the beginning of this pass; not pinned */
         uint64_t visit;           /* each table is visited twice: for its hash indexes, and for the rest */
         size_t extent;            /* the next one in this visit */
         struct disk_file *file;
         uint64_t offset, end; /* the rest of the current extent */
         uint64_t read_bytes;
     } ahead;
+    _Atomic bool is_cache_cold; /* set by any thread, to ask for another pass */
 };
 
 /* tables.c */

@@ -75,6 +75,11 @@ static void flushes_count_stall(struct apply *apply)
     f->stalled_ns = is_stalled ? apply->now_ns : 0;
 }
 
+static bool flushes_see_cold_cache(const struct node_flushes *f)
+{
+    return __builtin_popcountll(f->disk_samples) > DISK_SAMPLES / 2;
+}
+
 static void flushes_sample_disk_wait(struct apply *apply, const struct child *child)
 {
     struct node_flushes *f = apply->flushes;
@@ -82,8 +87,11 @@ static void flushes_sample_disk_wait(struct apply *apply, const struct child *ch
 
     const bool may_wait = child_runs(child) && child->tables.manifest.count != 0;
     const bool waits = may_wait && child->process->waits_for_disk(child->process);
+    const bool was_cold = flushes_see_cold_cache(f);
     f->disk_samples = f->disk_samples << 1 | waits;
     f->sampled_ns = apply->now_ns;
+
+    if (!was_cold && flushes_see_cold_cache(f)) storage_tables_cache_is_cold(apply->storage);
 }
 
 /* --- corrupt SSTables --- */
@@ -164,7 +172,7 @@ static void flushes_status(const struct apply *apply, struct node_status *ret)
         node_warn_advising(ret, PROBLEM_DISK_LOW, "free some space, or delete data",
                            "there is no disk space to compact the SSTables, so they keep old and deleted values");
 
-    if (__builtin_popcountll(f->disk_samples) > DISK_SAMPLES / 2)
+    if (flushes_see_cold_cache(f))
         node_warn_advising(ret, PROBLEM_DISK_SLOW, "if that persists, give the host more memory or a faster disk",
                            "the state machine mostly waits for the disk, because its keys are not in the page cache");
 }

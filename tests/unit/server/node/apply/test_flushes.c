@@ -565,6 +565,23 @@ TEST_LOOP(a_start_reads_the_tables_ahead_up_to_half_of_the_memory, 0, 2) /* DK15
     ck_assert_int_eq(read_bytes >= tables_of(0).bytes, _i == 0);
 }
 
+TEST_LOOP(evicted_tables_are_read_ahead_again_if_they_all_fit, 0, 2)
+{
+    begin_on_disk(1);
+    node_host_set(cluster_node(cluster, 0), &(struct node_host){.memory_bytes_max = _i == 0 ? 1 << 30 : 512});
+    cluster_run(cluster, 3 * SECOND);
+    const struct table_read_ahead *ahead = &cluster_node(cluster, 0)->storage->tables.ahead;
+    ck_assert_uint_eq(ahead->read_bytes, 0);
+
+    host_of(0)->has_cold_cache = true;
+    cluster_run(cluster, 20 * SECOND);
+
+    if (_i == 0)
+        ck_assert_uint_ge(ahead->read_bytes, tables_of(0).bytes);
+    else
+        ck_assert_uint_eq(ahead->read_bytes, 0);
+}
+
 TEST(the_status_says_when_the_state_machine_mostly_waits_for_the_disk) /* DK15 */
 {
     begin_on_disk(1);
