@@ -78,8 +78,12 @@ static struct lsm_key layers_lookup_key(unsigned space, struct lockstep_bytes ke
 /* Search the active memtable. The hash indexes are fetched into the CPU cache meanwhile, for layers_find_below(). */
 static struct layers_record layers_find_active(struct layers *layers, unsigned space, struct lockstep_bytes key)
 {
-    for (size_t i = 0; i < layers->table_count; i++)
-        sstable_find_begin(layers->tables[i], layers_lookup_key(space, key));
+    const size_t count = layers->table_count;
+    const void *lines[LSM_TABLES_MAX];
+    for (size_t i = 0; i < count; i++) lines[i] = sstable_find_begin(layers->tables[i], layers_lookup_key(space, key));
+
+    /* A prefetch waits for its page table walk. The walks overlap only if the prefetches follow each other closely. */
+    for (size_t i = 0; i < count; i++) __builtin_prefetch(lines[i]);
 
     return memtable_find(layers->active, space, key);
 }

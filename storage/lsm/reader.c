@@ -156,7 +156,7 @@ static uint64_t reader_line_offset(const struct sstable_index *index, uint64_t n
     return index->offset + number * sizeof(struct sstable_line);
 }
 
-void sstable_find_begin(struct sstable *table, struct lsm_key key)
+const void *sstable_find_begin(struct sstable *table, struct lsm_key key)
 {
     lk_assert(table->mapping != NULL);
 
@@ -171,11 +171,11 @@ void sstable_find_begin(struct sstable *table, struct lsm_key key)
     }
 
     table->find_index = low > 0 ? &table->indexes[low - 1].place : NULL;
-    if (table->find_index == NULL) return;
+    if (table->find_index == NULL) return table;
 
     table->find_hash = sstable_key_hash(table->footer.seed, key);
     const uint64_t home = sstable_home_line(table->find_hash, table->find_index->line_count);
-    __builtin_prefetch(table->mapping + reader_line_offset(table->find_index, home));
+    return table->mapping + reader_line_offset(table->find_index, home);
 }
 
 int sstable_find(struct sstable *table, struct lsm_key key, struct sstable_entry *ret)

@@ -89,8 +89,9 @@ struct sstable_entry {
 };
 
 /* Look a key up in the hash index of a mapped table. The lookup has two steps, so that the cache misses of several
- * tables overlap: sstable_find() must follow sstable_find_begin() with the same key. */
-void sstable_find_begin(struct sstable *table, struct lsm_key key);
+ * tables overlap: sstable_find() must follow sstable_find_begin() with the same key. The first step returns an address
+ * that the caller should prefetch. */
+const void *sstable_find_begin(struct sstable *table, struct lsm_key key);
 int sstable_find(struct sstable *table, struct lsm_key key, struct sstable_entry *ret);
 
 /* The records before a bound: how many there are, and the sum of their weights. */
