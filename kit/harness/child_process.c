@@ -682,6 +682,7 @@ bool child_process_restore(struct child_process *child, const struct machine_und
     struct runner_setup setup = test_setup;
     setup.restores = true;
     setup.converts = writer != child->machine;
+    setup.checks_work = setup.converts;
     memcpy(setup.written_by, writer->info.version, sizeof setup.written_by);
 
     /* Take the log position from the snapshot, so that the next generated entry directly follows the restored state. */

@@ -383,6 +383,20 @@ class Mistakes(KitCase):
         self.finds("command.so -", "", "quota", "line 1 ran with the quota exhausted", 2, rounds=20, lines="add\n")
         self.finds("timer.so -", "", "quota", "rolled back", 4, rounds=20, lines="add\n+ 1m\n")
 
+    def test_the_new_version_checks_the_rows_of_the_old_one(self):  # DK17
+        check = """static int check(struct lockstep_state *state, struct lockstep_check *pass)
+            {
+                struct lockstep_range rest = {.key = pass->cursor};
+                pass->cursor = lockstep_next(state, &rest) ? rest.key : lockstep_text("");
+                return pass->cursor.count > 3 ? lockstep_reject(state, 1, "a key is too long") : 0;
+            }"""
+        put = "lockstep_put(state, command, command); return 0;"
+        self.build_tiny("old", put)
+        self.build_tiny("new", put, version="2", table=".check = check", more=check)
+
+        self.machine("test new.so - --from old.so --rounds 1", 0, "a\nb\n")
+        self.finds("new.so - --from old.so", "", "upgrade", "a key is too long", 2, rounds=5, lines="a\nlong\nlonger\n")
+
     def test_each_mistake_of_a_conversion_is_found_and_named(self):
         self.build("managed", "old", "-DSPOILS_CONVERT=1")
         self.build("managed", "new", '-DSPOILS_CONVERT=1 -DVERSION="2"')
