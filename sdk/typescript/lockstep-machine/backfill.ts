@@ -46,16 +46,29 @@ export class Budget {
     return this.#rows;
   }
 
+  get hasSteps(): boolean {
+    return (native?.stepsLeft() ?? 0) >= this.#stepsMin;
+  }
+
   /** Returns whether another row may begin. */
   take(): boolean {
-    return this.#rows-- > 0 && (native?.stepsLeft() ?? 0) >= this.#stepsMin;
+    return this.#rows-- > 0 && this.hasSteps;
   }
+}
+
+/** The rows in after < key <= last need this migration, unless their stamp says otherwise. */
+export interface PendingMigration {
+  number: number;
+  after: string;
+  last: string;
+  /** The incomplete indexes of earlier upgrades, whose fields the migration may not change. */
+  olderIndexes: string[];
 }
 
 /** The public fields are stored as JSON in users' clusters. Indexes have their full names. */
 export class Backfill {
-  /** In ascending order. The rows in after < key <= last need the migration, unless their stamp says otherwise. */
-  migrations: { number: number; after: string; last: string }[] = [];
+  /** In ascending order. */
+  migrations: PendingMigration[] = [];
   /** Indexes that still have obsolete entries after a key. Such an index may also be in `building`. */
   dropping: { index: string; after: string }[] = [];
   /** Indexes that lack entries, and so cannot be read. */
@@ -119,28 +132,30 @@ export class Backfill {
     }
   }
 
-  /** The numbers of the migrations that a stored row still needs. */
-  migrationsOf(key: string, text: string): number[] {
+  /** The migrations that a stored row still needs. */
+  migrationsOf(key: string, text: string): PendingMigration[] {
     const stamp = text[0] === '{' ? 0 : parseInt(text);
-    const numbers = [];
+    const needed = [];
     for (let at = 0; at < this.migrations.length; at++) {
-      const { number, after, last } = this.migrations[at]!;
-      if (number > stamp && key > after && key <= last) numbers.push(number);
+      const migration = this.migrations[at]!;
+      if (migration.number > stamp && key > migration.after && key <= migration.last) needed.push(migration);
     }
-    return numbers;
+    return needed;
   }
 
   /** The text to store for a row that is up to date. */
   stamp(key: string, json: string): string {
-    return `${this.migrationsOf(key, json).at(-1) ?? ''}${json}`;
+    return `${this.migrationsOf(key, json).at(-1)?.number ?? ''}${json}`;
   }
 
-  addMigration(number: number): void {
+  /** @param oldIndexes those that the table had before this upgrade */
+  addMigration(number: number, oldIndexes: string[]): void {
+    const olderIndexes = this.building.filter((index) => oldIndexes.includes(index));
     this.#restart();
-    this.migrations.push({ number, after: '', last: this.last });
+    this.migrations.push({ number, after: '', last: this.last, olderIndexes });
 
-    // The migration may change the fields of an incomplete index, whose entries would then be wrong.
-    for (const index of this.building) this.#clear(index);
+    // The migration may change the fields of a new index, whose entries would then be wrong.
+    for (const index of this.building) if (!olderIndexes.includes(index)) this.#clear(index);
   }
 
   addIndex(index: string): void {
@@ -158,6 +173,9 @@ export class Backfill {
 
   dropIndex(index: string): void {
     this.building = this.building.filter((other) => other !== index);
+    for (const migration of this.migrations)
+      migration.olderIndexes = migration.olderIndexes.filter((other) => other !== index);
+
     this.setUnique(index, false);
     this.#clear(index);
   }

@@ -15,7 +15,10 @@ function warningOf(host: Host, growthBytes: number): string {
 
   const indexes = Backfill.all(host).flatMap(({ building }) => building);
   if (indexes.length > 0)
-    warnings.push(`calls that read a new index are rejected until its backfill is complete: ${indexes.join(' ')}`);
+    warnings.push(
+      `calls that read a new index are rejected until its backfill is complete: ${indexes.join(' ')}. ` +
+        'Such timers and answers become dead letters',
+    );
   return warnings.join('. Also, ');
 }
 
@@ -33,6 +36,7 @@ export function checkRows(host: Host, tables: Table<any>[], cursor: string): str
   let after = cursor.slice(cursor.indexOf(' ') + 1);
   for (const table of chosen) {
     const backfill = Backfill.load(host, table.name);
+    let hasSample = false;
 
     for (const [key, text] of pairsOf(host, table.name, after)) {
       if (native && !budget.take()) {
@@ -43,6 +47,10 @@ export function checkRows(host: Host, tables: Table<any>[], cursor: string): str
 
       growthBytes += table.checkRow(backfill, key, text);
       after = key;
+
+      // One sample in each call is enough, and an expensive row must not use up the steps.
+      if (backfill && !hasSample && budget.hasSteps) table.checkRepeatable(backfill, key, text);
+      hasSample = true;
     }
   }
   return warningOf(host, growthBytes);

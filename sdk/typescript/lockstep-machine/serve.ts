@@ -11,6 +11,7 @@ import type { Context, Method, Queue, Schema, Table, Timer } from './index.js';
 import { decode, encode } from './json.js';
 import { pathOf, runSchema } from './schema.js';
 import type { Issue } from './schema.js';
+import { IncompleteIndex } from './table.js';
 import { Upgrade } from './upgrade.js';
 
 const ISSUES_MAX = 10;
@@ -208,6 +209,8 @@ export function serve(exports: Record<string, any>, host: Host): Served {
       try {
         return [0, dispatch(kind, client, first, second, third, fourth) ?? ''];
       } catch (error) {
+        // An invariant that cannot be evaluated yet is not violated.
+        if (kind === 'invariant' && error instanceof IncompleteIndex) return [0, ''];
         if (error instanceof Refused) return [error.code, error.message];
         throw error;
       } finally {

@@ -65,6 +65,13 @@ const BY_ID = { ...indexOf([], false), suffix: '' };
 
 type Fields = Record<string, unknown>;
 
+/** @internal Rejects a call that reads an index before the end of its backfill. */
+export class IncompleteIndex extends Refused {
+  constructor(index: string) {
+    super(FAULTED, `the index ${index} is still being built; 'lockstep status' shows the progress`);
+  }
+}
+
 /** The result of Table.migrate(), for the export `migrations`. */
 export class RowMigration {
   /** @internal Its key in `migrations`. */
@@ -87,6 +94,7 @@ export class RowMigration {
     present.host = undefined;
     try {
       const converted = this.convert(row);
+      if (converted === undefined) throw new TypeError('a row migration must return the new row');
       if (native?.volatileReads() === reads) return converted;
       throw new TypeError('a row migration cannot use the current time or random numbers');
     } finally {
@@ -271,6 +279,14 @@ export class Table<Row extends { id: Id }> extends Part {
     return bytes;
   }
 
+  /** @internal Variables are reset after each call, so a migration with a counter would give many rows one number. */
+  checkRepeatable(backfill: Backfill, key: string, storedText: string): void {
+    const first = this.#convert(backfill, key, storedText);
+    const second = this.#convert(backfill, key, storedText);
+    if (first.text !== second.text)
+      throw this.#blame(first.row.id, 'migrated', 'a row migration must depend only on the row, but two runs differ');
+  }
+
   // Read the row back. The keys must be those that delete() will compute, whatever the row's getters do. And a
   // migration, which has more steps, must not write a row that no command can read.
   #encode(row: Row): { stored: Row; text: string } {
@@ -308,24 +324,25 @@ export class Table<Row extends { id: Id }> extends Part {
     key: string,
     storedText: string,
   ): { row: Row; text: string; isChecked: boolean } {
-    const numbers = backfill?.migrationsOf(key, storedText) ?? [];
+    const needed = backfill?.migrationsOf(key, storedText) ?? [];
     let text = withoutStamp(storedText);
     let row: Row = decode(text);
-    if (!backfill || numbers.length === 0) return { row, text, isChecked: false };
+    if (!backfill || needed.length === 0) return { row, text, isChecked: false };
 
     const { id } = row;
-    const fixed = this.#fixedFields(backfill);
-    const before = fixed.map((field) => keyOf((row as Fields)[field], field));
     try {
       // Each migration gets the row as it would have been stored, however far the backfill was at the next upgrade.
-      for (const number of numbers) {
+      for (const { number, olderIndexes } of needed) {
         const migration = this.migrations.find((other) => other.number === number)!;
+        const fixed = this.#fixedFields(backfill, olderIndexes);
+        const before = fixed.map((field) => keyOf((row as Fields)[field], field));
         ({ stored: row, text } = this.#encode(migration.run(row)));
+
+        const changed = fixed.find((field, at) => keyOf((row as Fields)[field], field) !== before[at]);
+        if (changed !== undefined)
+          throw new TypeError(`a row migration cannot change the id or an indexed field, but changes ${changed}`);
       }
 
-      const changed = fixed.find((field, at) => keyOf((row as Fields)[field], field) !== before[at]);
-      if (changed !== undefined)
-        throw new TypeError(`a row migration cannot change the id or an indexed field, but changes ${changed}`);
       if (exceeds(text, VALUE_BYTES_MAX)) throw new RangeError('the new row is larger than 2 MiB');
       this.#checkSchema(row);
     } catch (error) {
@@ -334,10 +351,14 @@ export class Table<Row extends { id: Id }> extends Part {
     return { row, text, isChecked: true };
   }
 
-  /** The fields by which calls can already find a row (DK19). */
-  #fixedFields(backfill: Backfill): string[] {
+  // The fields that a migration must keep (DK19). An older index counts even while it is incomplete. It may become
+  // complete between the dry run and the switch, and the migration would then fail on every row.
+  #fixedFields(backfill: Backfill, olderIndexes: string[]): string[] {
     const fields = ['id'];
-    for (const index of this.indexes) if (!backfill.building.includes(this.nameOf(index))) fields.push(...index.fields);
+    for (const index of this.indexes) {
+      const name = this.nameOf(index);
+      if (!backfill.building.includes(name) || olderIndexes.includes(name)) fields.push(...index.fields);
+    }
     return fields;
   }
 
@@ -366,8 +387,7 @@ export class Table<Row extends { id: Id }> extends Part {
   #requireComplete(index: string): void {
     const backfill = Backfill.load(this.reader, this.name);
     if (!backfill?.building.includes(index)) return;
-    if (!present.isMigrating)
-      throw new Refused(FAULTED, `the index ${index} is still being built; 'lockstep status' shows the progress`);
+    if (!present.isMigrating) throw new IncompleteIndex(index);
 
     const { unverified } = backfill;
     backfill.unverified = [];

@@ -11,8 +11,9 @@ import type { Table } from './table.js';
 const KEY = '.catalog';
 
 // This precedes the catalog while a backfill runs. The library of release 0.3 would trust incomplete indexes, but
-// cannot parse such a catalog, and so rejects the state.
-const UNFINISHED = 'backfilling ';
+// cannot parse such a catalog, and so rejects the state. Its SyntaxError quotes the first word, which is our only way
+// to make a released plugin tell the operator what to do.
+const UNFINISHED = 'wait_until_the_backfill_is_complete_or_rebuild_this_plugin_with_the_new_library ';
 
 // The backfills of small tables end within the upgrade, up to this many rows and this many times a command's steps.
 const IMMEDIATE_ROWS_MAX = 10_000;
@@ -85,7 +86,7 @@ export class Upgrade {
     if (text === this.#text) return;
 
     this.#changeIndexes(host, old);
-    for (let number = old.version + 1; number <= version; number++) this.#migrate(host, number);
+    for (let number = old.version + 1; number <= version; number++) this.#migrate(host, old, number);
 
     this.#startBackfills(host);
     this.#checkNames(host, old);
@@ -153,14 +154,15 @@ export class Upgrade {
     }
   }
 
-  #migrate(host: Host, number: number): void {
+  #migrate(host: Host, old: Catalog, number: number): void {
     const migration =
       this.#migrations[number] ?? refuse(`the data needs migration ${number}, which this file no longer has`);
 
     if (migration instanceof RowMigration) {
       const { name } = migration.table;
       const backfill = Backfill.load(host, name) ?? new Backfill(host, name);
-      backfill.addMigration(number);
+      const oldIndexes = new Map(old.tables).get(name) ?? {};
+      backfill.addMigration(number, Object.keys(oldIndexes));
       backfill.save();
     } else {
       present.isMigrating = true;

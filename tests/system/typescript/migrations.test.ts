@@ -49,6 +49,10 @@ class Replica {
     return result;
   }
 
+  check(kind: 'check' | 'invariant'): void {
+    this.#call(this.#served, kind, '');
+  }
+
   step(rows = 1000): void {
     rowsLeft = rows;
     this.#call(this.#served, 'timer', '.backfill/rows');
@@ -141,11 +145,11 @@ class Scenario {
   }
 
   #upgrade(): void {
-    const readable = this.#indexes.filter((field) => this.#list(field));
+    const old = this.#indexes;
     this.#indexes = (['a', 'b'] as const).filter(() => this.#random(3) > 0);
 
     // A blocking migration completes the indexes, after which no row migration may change their fields.
-    let mayChangeB = !readable.includes('b');
+    let mayChangeB = !old.includes('b');
     for (let count = this.#random(3); count > 0; count--) {
       const number = this.#changes.length + 2;
       const blocks = this.#random(8) === 0;
@@ -234,7 +238,8 @@ test('a row migration keeps the id and the indexed fields, and uses no table', (
   for (const [convert, reason] of [
     [(row: any) => ({ ...row, id: 7 }), /but changes id/],
     [(row: any) => Object.assign(row, { kind: 2 }), /but changes kind/],
-    [() => undefined, /needs an id/],
+    [() => ({}), /needs an id/],
+    [() => undefined, /must return the new row/],
     [() => table().get(1), /only a handler can use a table/],
   ] as const) {
     const replica = replicaWith(1);
@@ -242,6 +247,43 @@ test('a row migration keeps the id and the indexed fields, and uses no table', (
     replica.upgrade({ rows, migrations: { 2: rows.migrate(convert) } });
     assert.throws(() => replica.step(), reason);
   }
+});
+
+test('whether a migration may change a field does not depend on the progress of an older index', () => {
+  for (const indexedRows of [1, 2]) {
+    const replica = replicaWith(1, 2);
+    replica.upgrade({ rows: table<any>().index('kind').index('size') });
+    replica.step(indexedRows);
+
+    const upgradeTo = (rows = table<any>()) =>
+      replica.upgrade({ rows, migrations: { 2: rows.migrate((row) => ({ ...row, size: 7 })) } });
+    upgradeTo(table<any>().index('size'));
+    assert.throws(() => replica.check('check'), /but changes size/);
+
+    // An index that is removed and added again is new.
+    upgradeTo();
+    upgradeTo(table<any>().index('size'));
+    replica.check('check');
+  }
+});
+
+test('the dry run rejects a row migration that counts in a variable', () => {
+  const replica = replicaWith(1, 2);
+  const rows = table<any>();
+  let count = 0;
+
+  replica.upgrade({ rows, migrations: { 2: rows.migrate((row) => ({ ...row, number: ++count })) } });
+  assert.throws(() => replica.check('check'), /must depend only on the row/);
+});
+
+test('an invariant that reads a new index counts only when that index is complete', () => {
+  const replica = replicaWith(1, 2);
+  const rows = table<any>().index('value');
+  replica.upgrade({ rows, invariant: () => assert.equal(rows.count({ orderBy: 'value' }), 0, 'violated') });
+  replica.check('invariant');
+
+  replica.step();
+  assert.throws(() => replica.check('invariant'), /violated/);
 });
 
 test('a row migration can be removed only after its backfill, which inserts do not prolong', () => {
