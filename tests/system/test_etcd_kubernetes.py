@@ -382,7 +382,7 @@ class Kubernetes(GuideCluster):
 
     def upgrade(self, _):
         (self.nodes.directory / "next.so").write_bytes((settings.BUILD / "etcd-api.so").read_bytes() + b"another build")
-        say(self.shell(f"lockstep machine upgrade ./next.so --timeout {SECONDS}s"))
+        say(self.shell(f"lockstep machine upgrade ./next.so --confirm {self.nodes.name} --timeout {SECONDS}s"))
 
     def replace_the_leader(self, writer):
         lost = self.nodes.settled()

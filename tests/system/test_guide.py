@@ -22,7 +22,9 @@ VARYING_WITH_UPGRADES = re.compile(
     r"|(seed|position|command|--from|--cluster-id) \w*\d\w*|n[123]\b|[\d,.]+ (m?s|[KM]iB)\b"
 )
 PROGRESS = re.compile(  # of a command that takes over a second
-    r"^(([\d.]+ m?s|lockstep: [\w ]+: still trying): .*|lockstep: \w+ etcd: [\d,]+ of [\d,]+ keys)\n", re.MULTILINE
+    r"^(([\d.]+ m?s|lockstep: [\w ]+: still trying): .*|lockstep: \w+ etcd: [\d,]+ of [\d,]+ keys)\n"
+    r"|pauses commands for about [\d.]+ s; ",
+    re.MULTILINE,
 )
 REFUSAL = re.compile(r"code \d+[):]|the dry run failed|was skipped:")
 

@@ -264,7 +264,7 @@ class Crash(SharedFaulty):
         self.leader.write(f"grow {mib}".encode())
         self.wait_level()
         with self.under_load(f"an upgrade with {mib} MiB of state"):
-            say(self.lockstep("machine", "upgrade", second))
+            say(self.lockstep("machine", "upgrade", second, "--confirm", self.nodes.name))
         self.wait_level()
         for node in self.nodes.nodes:
             self.assertEqual(metric(node, f'machine_info{{name="faulty",version="2",sha256="{sha256(second)}"}}'), 1)
@@ -552,12 +552,13 @@ class OneReplica(SharedFaulty):
 
     def test_an_upgrade_goes_on_with_the_next_leader(self):
         second = build(FAULTY, f"{self.directory}/second.so", '-DVERSION="2"')
+        command = self.command("machine", "upgrade", second, "--confirm", self.nodes.name)
         with switched_on("wait-2", self.leader):
-            interrupted = self.background(self.command("machine", "upgrade", second), stderr=subprocess.STDOUT)
+            interrupted = self.background(command, stderr=subprocess.STDOUT)
             self.wait(lambda: len(machines_of(self.leader)) == 2)
             interrupted.send_signal(signal.SIGINT)
             self.assertIn("an upgrade that has started continues", interrupted.stdout.read())
-            upgrade = self.background(self.command("machine", "upgrade", second), stderr=subprocess.STDOUT)
+            upgrade = self.background(command, stderr=subprocess.STDOUT)
             say(upgrade.stdout.readline())  # a line of progress: this leader has the request
             if settings.FULL:
                 time.sleep(11)  # longer than the default deadline of a call

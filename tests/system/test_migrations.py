@@ -6,7 +6,7 @@ import pathlib
 import shutil
 
 import test_languages
-from harness import settings
+from harness import process, settings
 from harness.case import main
 from harness.cluster import until
 from test_guide import code_blocks
@@ -190,8 +190,9 @@ class Native(test_languages.LanguageCase):
 
     def test_a_long_pause_needs_confirmation_and_watchers_get_the_changes(self):
         upgrade = ("machine", "upgrade", self.build_c("slow", PRICES, "-DSLOW"))
-        out = self.lockstep(*upgrade, code=5)
-        self.assertRegex(out, r"(?s)pauses all commands for about \d+\.\d s.*confirmation is required")
+        code, out, errors = process.run_once(self.command(*upgrade))
+        self.assertEqual(code, 5)
+        self.assertRegex(out + errors, r"(?s)pauses all commands for about \d+\.\d s.*confirmation is required")
 
         self.assertIn("active from", self.lockstep(*upgrade, "--confirm", self.nodes.name))
         self.assertIn(f"{7:0100000}", self.lockstep("watch", "converted", "--from", "1", "--count", "1"))

@@ -19,6 +19,8 @@ REPORTS = (
     b"lk_assert",
 )
 
+UPGRADE_ATTEMPTS_MAX = 5
+
 
 def clean_environment(extra=None):
     """The test's own environment without the variables that would configure a node or a client by accident."""
@@ -56,7 +58,7 @@ def start_on(command, descriptor, environment=None):
     )
 
 
-def run(command, seconds=settings.timeout(30), environment=None, directory=None, prefix=(), stdin=b""):
+def run_once(command, seconds=settings.timeout(30), environment=None, directory=None, prefix=(), stdin=b""):
     """Run the command with a time limit. Returns (exit code, stdout text, stderr text)."""
     done = subprocess.run(
         [*map(str, prefix), *dies_with_us(command)],
@@ -68,6 +70,16 @@ def run(command, seconds=settings.timeout(30), environment=None, directory=None,
         check=False,
     )
     return done.returncode, done.stdout.decode("utf-8", "replace"), done.stderr.decode("utf-8", "replace")
+
+
+def run(command, *arguments, **options):
+    """Like run_once(), but repeats an upgrade whose dry run has taken a stall of the host for a long pause. --confirm
+    would also accept other plans, and the commands of the guides do not have it."""
+    for _ in range(UPGRADE_ATTEMPTS_MAX):
+        code, out, errors = run_once(command, *arguments, **options)
+        if code == 0 or "this upgrade pauses all commands" not in out + errors:
+            break
+    return code, out, errors
 
 
 def run_through_stalls(command, *arguments, **options):
