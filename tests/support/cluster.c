@@ -863,8 +863,10 @@ static uint32_t propose(struct cluster *cluster, struct cluster_proposal *p, uns
     uint8_t *payload = calloc(1, cluster->options.payload_bytes);
     lk_assert(payload != NULL);
     memcpy(payload, &wide, sizeof wide);
-    command.payload = payload;
-    command.payload_bytes = command.kind == COMMAND_MACHINE ? cluster->options.payload_bytes : 0;
+    if (command.payload == NULL) {
+        command.payload = payload;
+        command.payload_bytes = command.kind == COMMAND_MACHINE ? cluster->options.payload_bytes : 0;
+    }
     p->state = PROPOSAL_WAITING;
     p->node = (uint8_t)i;
     int rc = LOCKSTEP_EUNAVAILABLE;

@@ -68,6 +68,10 @@ struct cluster_options {
     bool stops_on_fault;              /* X5 */
     bool trusts_file_only; /* I4: else raft.trusted_peers names all nodes, in place of files that are kept current */
     bool files_stay;       /* U8: versions' files do not travel */
+
+    /* Not NULL: the table of each enum cluster_version, in place of the usual machine. It must reply to a command with
+     * the proposal's number, and to a query with any number, each as a uint64_t. cluster_applied() knows nothing. */
+    const struct lockstep_machine *machines;
 };
 
 enum cluster_proposal_state {
@@ -283,7 +287,7 @@ uint32_t cluster_propose_again(struct cluster *cluster, uint32_t number, unsigne
 uint32_t cluster_propose_again_as(struct cluster *cluster, uint32_t number, unsigned i, const char *client);
 /* Propose a command with this meaning as this client. */
 uint32_t cluster_propose_by(struct cluster *cluster, unsigned i, uint32_t meaning, const char *client);
-/* Propose this command with the default payload. A follower forwards it. */
+/* Propose this command with the default payload, unless it has one. A follower forwards it. */
 uint32_t cluster_propose_as(struct cluster *cluster, unsigned i, struct node_command command);
 uint32_t cluster_proposal_count(const struct cluster *cluster);
 const struct cluster_proposal *cluster_proposal(const struct cluster *cluster, uint32_t number);

@@ -383,6 +383,7 @@ void cluster_versions_make(struct cluster *cluster)
         table->snapshot_end = spools ? NULL : machine_snapshot_end;
         table->restore = machine_restore;
         if (cluster->options.memtable_bytes != 0) table->runtime = &on_map;
+        if (cluster->options.machines != NULL) *table = cluster->options.machines[version];
         cluster->files[version] = sim_plugin_file(version == CLUSTER_V2 ? long_file : texts[version], table);
     }
 }

@@ -51,6 +51,7 @@ node_tests = {'node': 'node/test_node.c'}
 foreach layer, names : {
   'replication': ['catch_up', 'disk', 'fetch', 'leases', 'limits', 'provisional_peers', 'transfer', 'wakeups'],
   'apply': [
+    'backfills',
     'events',
     'faults',
     'flushes',

@@ -4,9 +4,10 @@
 #include "lockstep/state.h"
 
 enum { STEP_NS = 100000000 }; /* one row at a time, so that faults and further upgrades meet the backfill */
+enum { GROWTH_BYTES = 200 };  /* of a row's index entry in each migration, so that a quota can stop the backfill */
 
-#define ROWS     lockstep_text("row/")
-#define BACKFILL lockstep_text("backfill") /* the timer, and the key of its cursor */
+#define ROW_PREFIX lockstep_text("row/")
+#define BACKFILL   lockstep_text("backfill") /* the timer, and the key of its cursor */
 
 struct row {
     int migrations, value;
@@ -55,8 +56,9 @@ static void migrated_row_add(struct lockstep_state *state, struct lockstep_bytes
         (void)lockstep_delete(state, index_key_of(state, key, stored_row_of(old).value));
     }
 
+    const int padding_bytes = row.migrations * GROWTH_BYTES;
     lockstep_put(state, key, (struct lockstep_bytes){&row, sizeof row});
-    lockstep_put(state, index_key_of(state, key, row.value), key);
+    lockstep_put(state, index_key_of(state, key, row.value), lockstep_format(state, "%*s", padding_bytes, ""));
     lockstep_emit(state, key, lockstep_format(state, "%d", row.value));
     totals_add(state, 0, amount);
 }
@@ -77,14 +79,14 @@ static int backfill_continue_after(struct lockstep_state *state, struct lockstep
 
 static int backfill_convert(struct lockstep_state *state, const char *from_version)
 {
-    totals_add(state, 1, (int)lockstep_count(state, &(struct lockstep_range){.prefix = ROWS}));
+    totals_add(state, 1, (int)lockstep_count(state, &(struct lockstep_range){.prefix = ROW_PREFIX}));
     lockstep_emit(state, lockstep_text("converted"), lockstep_text(from_version));
     return backfill_continue_after(state, lockstep_text(""));
 }
 
 static int backfill_on_timer(struct lockstep_state *state, struct lockstep_bytes name, struct lockstep_bytes bytes)
 {
-    struct lockstep_range rest = {.prefix = ROWS};
+    struct lockstep_range rest = {.prefix = ROW_PREFIX};
     (void)name, (void)bytes;
 
     (void)lockstep_get(state, BACKFILL, &rest.key);
@@ -97,7 +99,7 @@ static int backfill_on_timer(struct lockstep_state *state, struct lockstep_bytes
 
 static int backfill_check(struct lockstep_state *state, struct lockstep_check *check)
 {
-    struct lockstep_range rest = {.prefix = ROWS, .key = check->cursor};
+    struct lockstep_range rest = {.prefix = ROW_PREFIX, .key = check->cursor};
     check->cursor = lockstep_next(state, &rest) ? rest.key : lockstep_text("");
     return 0;
 }
@@ -108,7 +110,7 @@ static int backfill_invariant(struct lockstep_state *state)
     uint64_t entries = lockstep_count(state, &(struct lockstep_range){.prefix = lockstep_text("index/")});
     int sum = 0;
 
-    for (struct lockstep_range rows = {.prefix = ROWS}; lockstep_next(state, &rows); entries--) {
+    for (struct lockstep_range rows = {.prefix = ROW_PREFIX}; lockstep_next(state, &rows); entries--) {
         const int value = converted_value_of(state, rows.value);
         sum += value;
         if (is_complete && !lockstep_get(state, index_key_of(state, rows.key, value), NULL))
