@@ -121,6 +121,7 @@ FOLDERS = {
         "base/",
         "lockstep/",
         "proto/api/",
+        "statemachine/rejection.h",
         "statemachine/runtime.h",
         "statemachine/host_map.h",
         "statemachine/runtime/background/",

@@ -17,6 +17,7 @@
 #include "base/text.h"
 #include "cli/kit/check.h"
 #include "kit/harness/debugger.h"
+#include "statemachine/rejection.h"
 
 enum { FLAG_CALL_TIMEOUT, FLAG_GDB };
 enum { TICKS_PER_LINE = 100000 };
@@ -206,7 +207,7 @@ static void prompt_print_json(const struct interaction *interaction, struct kit_
     Output__Interaction *output =
         OUTPUT(Interaction, .line = line_number, .kind = kind, .position = interaction->stamp.position,
                .command_position = deferring != NULL ? deferring->stamp.position : 0,
-               .time_ns = interaction->stamp.time_ns, .code = result.number);
+               .time_ns = interaction->stamp.time_ns, .code = rejection_of(result.number).status);
 
     if (responses == NULL || result.number != 0) output->reply = output_word(result.head);
     if (responses != NULL)

@@ -205,7 +205,12 @@ void call_result_write(const struct machine_under_test *machine, const struct se
 {
     char why[WHY_BYTES];
     (void)call_responses_write(machine, method, result, to, why);
-    if (result.number > 0 && result.number <= LOCKSTEP_GRPC_UNAUTHENTICATED)
+
+    const struct rejection rejection = rejection_of(result.number);
+    if (rejection.has_code)
+        kit_print(to, "refused (%s, code %d): %.*s\n", grpc_status_name(rejection.status), rejection.code,
+                  WORD_WHOLE(result.head));
+    else if (result.number > 0 && result.number <= LOCKSTEP_GRPC_UNAUTHENTICATED)
         kit_print(to, "refused (%s): %.*s\n", grpc_status_name(result.number), WORD_WHOLE(result.head));
     else if (result.number > 0)
         kit_print(to, "refused (code %d): %.*s\n", result.number, WORD_WHOLE(result.head));

@@ -42,7 +42,7 @@ sqlite3 *lockstep_sql(struct lockstep_state *state)
 
 /* --- errors --- */
 
-static int sql_grpc_status(int code)
+static enum lockstep_grpc_status sql_grpc_status(int code)
 {
     if (code == SQLITE_CONSTRAINT_PRIMARYKEY || code == SQLITE_CONSTRAINT_UNIQUE || code == SQLITE_CONSTRAINT_ROWID)
         return LOCKSTEP_GRPC_ALREADY_EXISTS;
@@ -63,7 +63,8 @@ int lockstep_sql_reject(struct lockstep_state *state, int sqlite_code, const cha
 {
     /* The author wants a rejection, even if the connection has forgotten its error. */
     const int code = (sqlite_code & 0xff) != SQLITE_OK ? sqlite_code : SQLITE_ERROR;
-    const int result = state->command->kind == LOCKSTEP_CALL ? sql_grpc_status(code) : code & 0xff;
+    const bool is_method = state->command->kind == LOCKSTEP_CALL;
+    const int result = is_method ? lockstep_status_with_code(sql_grpc_status(code), (uint16_t)code) : code & 0xff;
 
     return lockstep_reject(state, result, lockstep_format(state, "%.200s (SQLite code %d)", message, code).at);
 }

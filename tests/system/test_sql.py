@@ -2,11 +2,13 @@
 """SQL in state machines: the runtime beside plain SQLite, its limits, and the state machine `sql` in a cluster."""
 
 import contextlib
+import http.client
 import json
 import pathlib
 import sqlite3
 import subprocess
 
+import grpc
 from harness import process, settings
 from harness.case import main
 from test_guide import VARYING_WITH_UPGRADES, GuideCase, code_blocks, steps
@@ -312,6 +314,28 @@ class InACluster(SqlCase):
             self.assertEqual(
                 self.lockstep("query", "--local", query, to=node.client_endpoint), f"{kills * inserts}\nok\n"
             )
+
+    def test_a_client_gets_the_code_of_sqlite_as_a_trailer(self):
+        self.nodes = self.cluster(nodes=1, machine="sql")
+        self.nodes.start().settled()
+        self.lockstep("propose", "CREATE TABLE t(a UNIQUE)")
+        endpoint = self.nodes.endpoints()[0]
+
+        def post(method, sql, headers):
+            with contextlib.closing(http.client.HTTPConnection(endpoint, timeout=settings.timeout(60))) as connection:
+                connection.request("POST", f"/sql.v1.Sql/{method}", json.dumps({"statements": [{"sql": sql}]}), headers)
+                response = connection.getresponse()
+                return response.status, response.getheader("lockstep-code")
+
+        for _ in range(2):
+            self.assertEqual(post("Execute", "INSERT INTO t VALUES(1), (1)", {"Idempotency-Key": "a"}), (409, "2067"))
+        self.assertEqual(post("Query", "DELETE FROM t", {}), (400, str(READONLY)))
+
+        one_empty_statement = b"\n\0"
+        with grpc.insecure_channel(endpoint) as channel, self.assertRaises(grpc.RpcError) as caught:
+            channel.unary_unary("/sql.v1.Sql/Execute")(one_empty_statement, timeout=settings.timeout(60))
+        self.assertEqual(caught.exception.code(), grpc.StatusCode.INVALID_ARGUMENT)
+        self.assertIn(("lockstep-code", str(MISUSE)), caught.exception.trailing_metadata())
 
     def dump(self, name):
         return subprocess.check_output(["sqlite3", self.file(name), ".dump"], text=True)

@@ -63,6 +63,14 @@ enum lockstep_grpc_status {
     LOCKSTEP_GRPC_UNAUTHENTICATED = 16
 };
 
+/* Combine a status with your own error code, which the client gets in the trailer `lockstep-code`. Use the result in
+ * place of the status, and only in a method:
+ *     return lockstep_reject(state, lockstep_status_with_code(LOCKSTEP_GRPC_NOT_FOUND, NO_ACCOUNT), "no account"); */
+static inline int lockstep_status_with_code(enum lockstep_grpc_status status, uint16_t code)
+{
+    return 1 << 24 | code << 8 | (int)status;
+}
+
 enum lockstep_method_kind {
     /* May change the state, and needs the permission `write`. */
     LOCKSTEP_METHOD_COMMAND = 1,

@@ -48,7 +48,8 @@ sqlite3 *lockstep_sql(struct lockstep_state *state);
 int lockstep_sql_error(struct lockstep_state *state);
 
 /* Replace the reply by a message and one of SQLite's error codes, which may be an extended one. Returns the primary
- * code, such as SQLITE_CONSTRAINT; in a method of a service, returns the closest gRPC status instead. */
+ * code, such as SQLITE_CONSTRAINT. In a method of a service, returns the closest gRPC status together with the whole
+ * code, as lockstep_status_with_code() does. */
 int lockstep_sql_reject(struct lockstep_state *state, int sqlite_code, const char *message);
 
 /* The `load` function of the SQL runtime in liblockstep-sql.a. LOCKSTEP_SQL refers to this function; do not call it

@@ -27,6 +27,7 @@
 
 #include "base/text.h"
 #include "server/api/grpc/handlers.h"
+#include "statemachine/rejection.h"
 #include "statemachine/runner/step.h"
 
 enum {
@@ -124,9 +125,10 @@ static void service_call_succeed(struct service_call *service_call)
 }
 
 /* End the call with the state machine's own error code and message (SV5). */
-static void service_call_refuse(struct call *call, int32_t code, struct lockstep_bytes why)
+static void service_call_refuse(struct call *call, int32_t returned, struct lockstep_bytes why)
 {
-    const struct grpc_pair pairs[] = {{grpc_text("lockstep-outcome"), grpc_text("refused")}, call_repeated};
+    const struct rejection rejection = rejection_of(returned);
+    const int32_t code = rejection.status;
     const bool is_repeated = call->service_call->is_repeated;
     char text[API_ERROR_TEXT_BYTES_MAX], number[24] = "";
 
@@ -141,7 +143,15 @@ static void service_call_refuse(struct call *call, int32_t code, struct lockstep
 
     snprintf(text, sizeof text, "%s%s%.*s", is_repeated ? CALL_REPEATED_REFUSAL : "", number,
              (int)MIN(why.count, sizeof text / 4 * 3), why.count > 0 ? (const char *)why.at : "");
-    call_finish_with(call, status, text, pairs, is_repeated ? 2 : 1);
+
+    char own_code[8];
+    snprintf(own_code, sizeof own_code, "%" PRIu16, rejection.code);
+
+    struct grpc_pair pairs[3] = {{grpc_text("lockstep-outcome"), grpc_text("refused")}};
+    size_t count = 1;
+    if (rejection.has_code) pairs[count++] = (struct grpc_pair){grpc_text("lockstep-code"), grpc_text(own_code)};
+    if (is_repeated) pairs[count++] = call_repeated;
+    call_finish_with(call, status, text, pairs, count);
 }
 
 /* End the call with an error from the node. */

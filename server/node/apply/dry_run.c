@@ -15,6 +15,7 @@
 #include "base/text.h"
 #include "server/node/apply/apply.h"
 #include "statemachine/records/notation.h"
+#include "statemachine/rejection.h"
 
 enum {
     DRY_RUN_ITERATION_BYTES_MAX = 256 << 10,
@@ -248,7 +249,7 @@ static void dry_run_describe(const struct apply *apply, const struct child *chil
     else if (dry_run_is_pending(answer))
         text_append(line, DRY_RUN_LINE_BYTES, "defers its reply");
     else if (reply->code != 0)
-        text_append(line, DRY_RUN_LINE_BYTES, "rejects it (%d: %s)", reply->code, body);
+        text_append(line, DRY_RUN_LINE_BYTES, "rejects it (%d: %s)", rejection_of(reply->code).status, body);
     else if (answer->kind == COMMAND_CALL)
         text_append(line, DRY_RUN_LINE_BYTES, "answers with the message %s%s", reply->body_bytes > 0 ? hex : "{}",
                     reply->body_bytes > sizeof body ? "..." : "");

@@ -24,7 +24,7 @@ static int dump_reject(struct lockstep_state *state, const struct dump_progress 
 {
     const uint64_t line = progress->loaded.lines + 1;
     (void)lockstep_sql_reject(state, code, lockstep_format(state, "line %" PRIu64 ": %s", line, why).at);
-    return LOCKSTEP_GRPC_INVALID_ARGUMENT;
+    return lockstep_status_with_code(LOCKSTEP_GRPC_INVALID_ARGUMENT, (uint16_t)code);
 }
 
 /* Recognize a statement that the shell writes around the data. Returns its length, or 0. */

@@ -5,6 +5,7 @@
 
 #include "lockstep/state.h"
 #include "statemachine/host_map.h"
+#include "statemachine/rejection.h"
 #include "statemachine/runtime.h"
 
 enum {
@@ -16,7 +17,7 @@ enum {
 static inline bool managed_is_result(int returned)
 {
     return (returned >= 0 && returned <= MANAGED_CODE_MAX) || returned == LOCKSTEP_MALFORMED ||
-           returned == LOCKSTEP_FAULTED;
+           returned == LOCKSTEP_FAULTED || rejection_of(returned).has_code;
 }
 
 extern const struct lockstep_runtime managed_runtime;
