@@ -363,6 +363,15 @@ class InACluster(SqlCase):
         self.assertIn("not empty", load(dump, 5))
         self.lockstep("propose", "DROP TABLE other")
 
+        self.plain("old.db").execute("CREATE VIRTUAL TABLE search USING fts4(body)")
+        self.assertIn("no such module: fts4", load(self.dump("old.db"), 5))
+
+        from_new_shell = r"CREATE TABLE t(a); INSERT INTO t VALUES(unistr('é\u000ab\\u0009'));"
+        load(from_new_shell, 0)
+        self.assertEqual(self.lockstep("propose", r"DELETE FROM t RETURNING a = 'é' || char(10) || 'b\u0009'"), "1\n")
+        self.assertIn("not empty", load(from_new_shell, 5))
+        self.lockstep("propose", "DROP TABLE t")
+
         line = dump[: dump.index("parent VALUES(50,")].count("\n") + 1
         self.assertIn(f"line {line}: UNIQUE", load(dump.replace("parent VALUES(50,", "parent VALUES(1,"), 5))
         self.assertIn("before its COMMIT", load(dump.removesuffix("COMMIT;\n"), 5))

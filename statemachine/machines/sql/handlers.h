@@ -25,4 +25,8 @@ int sql_text_run(struct lockstep_state *state, struct lockstep_bytes script);
 int sql_batch_run(struct lockstep_state *state, struct lockstep_bytes batch);
 int sql_import_chunk(struct lockstep_state *state, struct lockstep_bytes chunk);
 
+/* Call this after a client's statements. Once they have changed an imported database, a second import of the same dump
+ * must not report success. */
+void sql_import_note_writes(struct lockstep_state *state);
+
 #endif

@@ -6,6 +6,7 @@
 #include "statemachine/machines/sql/import.h"
 
 #include <inttypes.h>
+#include <stdlib.h>
 
 #include "statemachine/machines/sql/handlers.h"
 
@@ -60,6 +61,62 @@ static size_t dump_skip_blanks(const char *sql)
     return end != NULL ? (size_t)(end - sql) + strlen(closing) : strspn(sql, " \t\r\n");
 }
 
+/* Since release 3.50, the shell writes a text with control characters as unistr('a\u000ab\\'). Our SQLite is older, so
+ * this function decodes the two escapes that a dump can have. */
+static void dump_unistr(sqlite3_context *context, int count, sqlite3_value **arguments)
+{
+    enum { ESCAPE_BYTES = sizeof "\\u0000" - 1 };
+    const char *from = (const char *)sqlite3_value_text(arguments[0]);
+    char *text = sqlite3_malloc(sqlite3_value_bytes(arguments[0]) + 1);
+    int bytes = 0;
+    (void)count;
+    if (from == NULL || text == NULL) return;
+
+    while (*from != 0) {
+        if (from[0] != '\\') {
+            text[bytes++] = *from++;
+        } else if (from[1] == '\\') {
+            text[bytes++] = '\\';
+            from += 2;
+        } else if (sqlite3_strglob("\\u00[0-7][0-9a-fA-F]*", from) == 0) {
+            const char digits[] = {from[ESCAPE_BYTES - 2], from[ESCAPE_BYTES - 1], 0};
+            text[bytes++] = (char)strtol(digits, NULL, 16);
+            from += ESCAPE_BYTES;
+        } else {
+            sqlite3_result_error(context, "unistr() supports only the escapes that .dump writes", -1);
+            return;
+        }
+    }
+    sqlite3_result_text(context, text, bytes, sqlite3_free);
+}
+
+/* A dump inserts a virtual table directly into the schema. If its module or tokenizer is missing here, the table could
+ * never be read or dropped. So after such a statement, try to create the table in an empty database. */
+static int dump_check_virtual_table(struct lockstep_state *state, const struct dump_progress *progress, const char *sql)
+{
+    static const char find[] =
+        "SELECT sql FROM sqlite_schema WHERE rowid = last_insert_rowid() AND sql LIKE 'CREATE VIRTUAL TABLE %'";
+    if (sqlite3_strglob("INSERT INTO sqlite_schema*", sql) != 0 &&
+        sqlite3_strglob("INSERT INTO sqlite_master*", sql) != 0)
+        return 0;
+
+    sqlite3 *empty = NULL;
+    sqlite3_stmt *row, *create = NULL;
+    int result = 0;
+
+    sqlite3_prepare_v2(lockstep_sql(state), find, -1, &row, NULL);
+    if (sqlite3_step(row) == SQLITE_ROW && sqlite3_open(":memory:", &empty) == SQLITE_OK) {
+        sqlite3_prepare_v2(empty, (const char *)sqlite3_column_text(row, 0), -1, &create, NULL);
+        if (sqlite3_step(create) != SQLITE_DONE)
+            result = dump_reject(state, progress, sqlite3_extended_errcode(empty), sqlite3_errmsg(empty));
+    }
+
+    sqlite3_finalize(create);
+    sqlite3_finalize(row);
+    sqlite3_close(empty);
+    return result;
+}
+
 static int dump_load(struct lockstep_state *state, struct dump_progress *progress, const char *chunk, bool is_last)
 {
     sqlite3 *db = lockstep_sql(state);
@@ -69,6 +126,7 @@ static int dump_load(struct lockstep_state *state, struct dump_progress *progres
     sqlite3_db_config(db, SQLITE_DBCONFIG_ENABLE_FKEY, false, NULL);
     sqlite3_db_config(db, SQLITE_DBCONFIG_DEFENSIVE, false, NULL);
     sqlite3_db_config(db, SQLITE_DBCONFIG_WRITABLE_SCHEMA, true, NULL);
+    sqlite3_create_function(db, "unistr", 1, SQLITE_UTF8 | SQLITE_DIRECTONLY, NULL, dump_unistr, NULL, NULL);
 
     for (int instructions = 0; *sql != 0 && instructions < CHUNK_INSTRUCTIONS_MAX;) {
         const char *end = sql + dump_skip_blanks(sql) + dump_skip_frame(progress, sql);
@@ -87,6 +145,9 @@ static int dump_load(struct lockstep_state *state, struct dump_progress *progres
             rc = sqlite3_finalize(statement);
         }
         if (rc != SQLITE_OK) return dump_reject(state, progress, sqlite3_extended_errcode(db), sqlite3_errmsg(db));
+
+        const int result = dump_check_virtual_table(state, progress, sql);
+        if (result != 0) return result;
 
         dump_prefix_extend(&progress->loaded, sql, (size_t)(end - sql));
         sql = end;
@@ -111,6 +172,24 @@ static bool dump_target_is_empty(struct lockstep_state *state)
     return is_empty;
 }
 
+static bool dump_progress_get(struct lockstep_state *state, struct dump_progress *ret)
+{
+    struct lockstep_bytes stored;
+    if (!lockstep_get(state, lockstep_text(PROGRESS_KEY), &stored) || stored.count != sizeof *ret) return false;
+
+    memcpy(ret, stored.at, sizeof *ret);
+    return true;
+}
+
+void sql_import_note_writes(struct lockstep_state *state)
+{
+    if (sqlite3_txn_state(lockstep_sql(state), "main") != SQLITE_TXN_WRITE) return;
+
+    struct dump_progress progress;
+    if (dump_progress_get(state, &progress) && progress.is_complete)
+        lockstep_delete(state, lockstep_text(PROGRESS_KEY));
+}
+
 int sql_import_chunk(struct lockstep_state *state, struct lockstep_bytes chunk)
 {
     const uint64_t offset = dump_field(chunk.at, chunk.count, DUMP_OFFSET).value;
@@ -119,12 +198,10 @@ int sql_import_chunk(struct lockstep_state *state, struct lockstep_bytes chunk)
     const struct lockstep_wire_field text = dump_field(chunk.at, chunk.count, DUMP_CHUNK_TEXT);
 
     struct dump_progress progress = {0};
-    if (offset > 0 || !dump_target_is_empty(state)) {
-        struct lockstep_bytes stored;
-        if (!lockstep_get(state, lockstep_text(PROGRESS_KEY), &stored) || stored.count != sizeof progress)
-            return lockstep_reject(state, LOCKSTEP_GRPC_ALREADY_EXISTS, "the database is not empty");
-        memcpy(&progress, stored.at, sizeof progress);
-    }
+    const bool resumes = offset > 0 || !dump_target_is_empty(state);
+    if (resumes && !dump_progress_get(state, &progress))
+        return lockstep_reject(state, LOCKSTEP_GRPC_ALREADY_EXISTS,
+                               "the database is not empty; drop its tables and views first");
 
     if (!progress.is_complete && offset == progress.loaded.offset && checksum == progress.loaded.checksum) {
         const char *sql;
