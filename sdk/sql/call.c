@@ -236,7 +236,7 @@ int lockstep_sql_load(const void *definition, struct lockstep_machine *ret, char
         return LOCKSTEP_EINVAL;
     }
 
-    if (!sql_migrations_check(plugin.migrations, why, why_capacity)) return LOCKSTEP_EINVAL;
+    if (!sql_migrations_check(machine, why, why_capacity)) return LOCKSTEP_EINVAL;
 
     const int rc = lockstep_managed_load(&plugin.definition, ret, why, why_capacity);
     if (rc != 0) return rc;

@@ -30,6 +30,7 @@ static struct {
 static struct sql_transaction {
     bool has_begin; /* the author has prepared a BEGIN, and no COMMIT yet */
     bool is_committing, is_rolled_back;
+    const char *denial; /* why the authorizer last denied a statement */
 } transaction;
 
 sqlite3 *lockstep_sql(struct lockstep_state *state)
@@ -72,10 +73,22 @@ int lockstep_sql_reject(struct lockstep_state *state, int sqlite_code, const cha
 int lockstep_sql_error(struct lockstep_state *state)
 {
     sqlite3 *db = lockstep_sql(state);
-    return lockstep_sql_reject(state, sqlite3_extended_errcode(db), sqlite3_errmsg(db));
+    const int code = sqlite3_extended_errcode(db);
+    const char *message = sqlite3_errmsg(db);
+
+    /* "not authorized" alone would suggest a missing permission. */
+    if (code == SQLITE_AUTH && transaction.denial != NULL)
+        message = lockstep_format(state, "%s: %s", message, transaction.denial).at;
+    return lockstep_sql_reject(state, code, message);
 }
 
 /* --- what a statement may do --- */
+
+static int sql_deny(const char *why)
+{
+    transaction.denial = why;
+    return SQLITE_DENY;
+}
 
 /* Whether a list of words, each followed by a space, has this word in any letter case. */
 static bool sql_is_among(const char *word, const char *list)
@@ -90,7 +103,7 @@ static bool sql_is_among(const char *word, const char *list)
 static int sql_set_foreign_keys(const char *value)
 {
     const bool is_on = sql_is_among(value, "1 on true yes ");
-    if (!is_on && !sql_is_among(value, "0 off false no ")) return SQLITE_DENY;
+    if (!is_on && !sql_is_among(value, "0 off false no ")) return sql_deny("foreign_keys is ON or OFF");
 
     sqlite3_db_config(connection.db, SQLITE_DBCONFIG_ENABLE_FKEY, is_on, NULL);
     return SQLITE_IGNORE;
@@ -106,8 +119,10 @@ static int sql_authorize_pragma(const char *name, const char *value)
         "data_version encoding foreign_keys freelist_count page_count page_size schema_version ";
 
     if (sql_is_among(name, allowed)) return SQLITE_OK;
-    if (value == NULL) return sql_is_among(name, readable) ? SQLITE_OK : SQLITE_DENY;
-    return sqlite3_stricmp(name, "foreign_keys") == 0 ? sql_set_foreign_keys(value) : SQLITE_DENY;
+    if (!sql_is_among(name, readable)) return sql_deny("lockstep does not support this pragma");
+    if (value == NULL) return SQLITE_OK;
+    if (sqlite3_stricmp(name, "foreign_keys") == 0) return sql_set_foreign_keys(value);
+    return sql_deny("this pragma can only be read");
 }
 
 /* The call is already a transaction, so a pair of BEGIN and COMMIT has nothing to do. Either one alone is an error,
@@ -117,7 +132,7 @@ static int sql_authorize_transaction(const char *verb)
     if (transaction.is_committing || strcmp(verb, "ROLLBACK") == 0) return SQLITE_OK;
 
     const bool begins = strcmp(verb, "BEGIN") == 0;
-    if (begins == transaction.has_begin) return SQLITE_DENY;
+    if (begins == transaction.has_begin) return sql_deny("BEGIN and COMMIT must form a pair within one request");
 
     transaction.has_begin = begins;
     return SQLITE_IGNORE;
@@ -129,7 +144,7 @@ static int sql_authorize(void *unused, int action, const char *first, const char
     (void)unused, (void)database, (void)trigger;
 
     switch (action) {
-    case SQLITE_ATTACH: return SQLITE_DENY;
+    case SQLITE_ATTACH: return sql_deny("a state machine has only one database");
     case SQLITE_PRAGMA: return sql_authorize_pragma(first, second);
     case SQLITE_TRANSACTION: return sql_authorize_transaction(first);
     default: return SQLITE_OK;
@@ -210,6 +225,7 @@ int sql_connection_open(const char *file_name)
     sql_connection_restrict(db);
 
     if (sqlite3_exec(db, setup, NULL, NULL, NULL) != SQLITE_OK) return lockstep_sql_error(sql_call.state);
+    sql_fulltext_register(db);
     sqlite3_set_authorizer(db, sql_authorize, NULL);
 
     transaction.is_committing = true;

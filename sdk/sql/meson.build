@@ -10,6 +10,7 @@ lib_sql_runtime = static_library(
   'sql-runtime',
   'call.c',
   'connection.c',
+  'fulltext.c',
   'limits.c',
   'migrations.c',
   'pages.c',

@@ -75,7 +75,7 @@ static void *sql_empty_state_scratch(struct lockstep_state *state, size_t bytes)
     return sqlite3_malloc64(bytes);
 }
 
-bool sql_migrations_check(const char *const *scripts, char *why, size_t why_capacity)
+bool sql_migrations_check(const struct lockstep_sql_machine *machine, char *why, size_t why_capacity)
 {
     static const uint8_t secret[LOCKSTEP_SECRET_BYTES];
     static const struct lockstep_host host = {.secret = secret};
@@ -83,7 +83,16 @@ bool sql_migrations_check(const char *const *scripts, char *why, size_t why_capa
     static const struct lockstep_state_calls calls = {.get = sql_empty_state_get, .scratch = sql_empty_state_scratch};
     static struct lockstep_state state = {.calls = &calls, .command = &command, .host = &host};
     static jmp_buf stop;
+    const char *const *scripts = machine->migrations;
     if (scripts == NULL) return true;
+
+    const size_t element_count = machine->migrations_bytes / sizeof *scripts;
+    size_t count = 0;
+    while (count < element_count && scripts[count] != NULL) count++;
+    if (count + 1 != element_count) {
+        snprintf(why, why_capacity, "the array of migrations must have one NULL, after its last script");
+        return false;
+    }
 
     volatile int rc = SQLITE_OK; /* volatile, because it is read after longjmp() */
     sql_call = (struct sql_call){.state = &state, .stop = &stop};

@@ -105,6 +105,11 @@ int sql_journal_size(sqlite3_file *file, sqlite3_int64 *ret);
 /* Make the map SQLite's only file system. Returns a code of SQLite. */
 int sql_vfs_register(void);
 
+/* --- fulltext.c --- */
+
+/* Replace bm25(), highlight() and snippet() by versions that count their steps. */
+void sql_fulltext_register(sqlite3 *db);
+
 /* --- connection.c and migrations.c. An int is the result for the current call: 0, a rejection, or a fault. --- */
 
 /* Replace the heap by one with a new connection, which has loaded the schema and begun a transaction. */
@@ -122,8 +127,8 @@ void sql_connection_forget(void);
 /* Run the scripts that this database has not seen yet. `scripts` may be NULL. */
 int sql_migrate(const char *const *scripts);
 
-/* Outside a call: try the scripts on an empty database. Returns false after writing `why`. */
-bool sql_migrations_check(const char *const *scripts, char *why, size_t why_capacity);
+/* Outside a call: check the list, and try its scripts on an empty database. Returns false after writing `why`. */
+bool sql_migrations_check(const struct lockstep_sql_machine *machine, char *why, size_t why_capacity);
 
 /* --- tables.c --- */
 

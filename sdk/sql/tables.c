@@ -49,15 +49,15 @@ static bool sql_table_offer_row(struct lockstep_page *page, sqlite3_stmt *row)
     return text != NULL && lockstep_row(page, id, lockstep_text(text));
 }
 
-static int sql_table_list_rows(struct lockstep_state *state, struct lockstep_page *page)
+static int sql_table_list_rows(struct lockstep_state *state, struct lockstep_page *page, const char *rowid)
 {
     const struct lockstep_bytes start = page->id.count > 0 ? page->id : page->after;
-    const char *condition = "";
-    if (page->after.count > 0) condition = page->reverse ? "WHERE _rowid_ < ?" : "WHERE _rowid_ > ?";
-    if (page->id.count > 0) condition = "WHERE _rowid_ = ?";
+    const char *condition = "NOT NULL";
+    if (page->after.count > 0) condition = page->reverse ? "< ?" : "> ?";
+    if (page->id.count > 0) condition = "= ?";
 
-    const char *sql = sqlite3_mprintf("SELECT _rowid_, * FROM \"%w\" %s ORDER BY 1 %s", page->table, condition,
-                                      page->reverse ? "DESC" : "");
+    const char *sql = sqlite3_mprintf("SELECT %s, * FROM \"%w\" WHERE %s %s ORDER BY 1 %s", rowid, page->table, rowid,
+                                      condition, page->reverse ? "DESC" : "");
     sqlite3_stmt *rows;
     if (sqlite3_prepare_v2(lockstep_sql(state), sql, -1, &rows, NULL) != SQLITE_OK) return lockstep_sql_error(state);
     if (start.count > 0) sqlite3_bind_text(rows, 1, start.at, (int)start.count, SQLITE_TRANSIENT);
@@ -68,15 +68,20 @@ static int sql_table_list_rows(struct lockstep_state *state, struct lockstep_pag
 
 int sql_tables_describe(struct lockstep_state *state, struct lockstep_page *page)
 {
+    /* The rowid has three names, each of which a column can hide. */
     static const char sql[] =
-        "SELECT name FROM pragma_table_list WHERE type = 'table' AND NOT wr "
+        "SELECT name, (VALUES('_rowid_'), ('oid'), ('rowid') EXCEPT SELECT lower(name) FROM "
+        "pragma_table_xinfo(t.name)) "
+        "FROM pragma_table_list AS t WHERE type = 'table' AND NOT wr "
         "AND name NOT GLOB 'sqlite_*' AND length(CAST(name AS BLOB)) BETWEEN 1 AND 255 ORDER BY 1";
     sqlite3_stmt *tables;
     if (sqlite3_prepare_v2(lockstep_sql(state), sql, -1, &tables, NULL) != SQLITE_OK) return lockstep_sql_error(state);
 
     while (sqlite3_step(tables) == SQLITE_ROW) {
         const char *name = (const char *)sqlite3_column_text(tables, 0);
-        if (name != NULL && lockstep_table(page, name, LOCKSTEP_UNCOUNTED)) return sql_table_list_rows(state, page);
+        const char *rowid = (const char *)sqlite3_column_text(tables, 1);
+        if (name != NULL && rowid != NULL && lockstep_table(page, name, LOCKSTEP_UNCOUNTED))
+            return sql_table_list_rows(state, page, rowid);
     }
     return sqlite3_finalize(tables) == SQLITE_OK ? 0 : lockstep_sql_error(state);
 }

@@ -180,6 +180,23 @@ class Runtime(SqlCase):
         ]
         self.check([*script, ("? SELECT count(*) FROM sqlite_schema", 0, "0|")], self.probe())
 
+    def test_ranking_and_snippets_count_as_steps(self):  # SQ3
+        def words(word, count):
+            return f"replace({repeated('x', count)}, 'x', '{word} ')"
+
+        rows = f"({words('a', 5000)}), ({words('b', 300)}), ('c d')"
+        script = [
+            (f"CREATE VIRTUAL TABLE f USING fts5(body); INSERT INTO f VALUES {rows}", 0, ""),
+            (
+                "? SELECT snippet(f, 0, '<', '>', '', 1), highlight(f, 0, '<', '>'), rank < 0 FROM f('c')",
+                0,
+                "<c>|<c> d|1|",
+            ),
+            ("? hurry#SELECT snippet(f, 0, '', '', '', 1) FROM f('a')", INTERRUPT, "too many steps"),
+            (f"? hurry#SELECT rank FROM f({words('b', 300)})", INTERRUPT, "too many steps"),
+        ]
+        self.check(script, self.probe())
+
     def test_an_ignored_rollback_rejects_the_call_and_timers_get_their_own_numbers(self):
         lines = [
             "CREATE TABLE t(a UNIQUE)",
@@ -200,11 +217,11 @@ class Runtime(SqlCase):
             ("INSERT INTO child VALUES(9)", CONSTRAINT, "FOREIGN KEY constraint failed"),
             ("SELECT ?", RANGE, "parameters"),
             ("BEGIN", MISUSE, "same request"),
-            ("COMMIT", AUTH, "not authorized"),
+            ("COMMIT", AUTH, "not authorized: BEGIN and COMMIT must form a pair"),
             ("ROLLBACK", ABORT, "ROLLBACK"),
             ("VACUUM", ERROR, "within a transaction"),
             ("ATTACH ':memory:' AS m", AUTH, "not authorized"),
-            ("PRAGMA journal_mode = OFF", AUTH, "not authorized"),
+            ("PRAGMA journal_mode = OFF", AUTH, "not authorized: lockstep does not support this pragma"),
             ("PRAGMA hard_heap_limit = 1", AUTH, "not authorized"),
             ("EXPLAIN SELECT * FROM json_each(1)", AUTH, "QUERY PLAN"),
             ("DELETE FROM sqlite_schema", ERROR, "may not be modified"),
@@ -359,7 +376,8 @@ class InACluster(SqlCase):
             return self.lockstep("import", "sql", "-", stdin=text.encode(), code=code)
 
         self.assertIn("not a dump", self.lockstep("import", "sql", self.file("in.db"), code=2))
-        self.lockstep("propose", "CREATE TABLE other(a)")
+        self.lockstep("propose", "CREATE TABLE other(_ROWID_); INSERT INTO other VALUES(7)")
+        self.assertRegex(self.lockstep("list", "other"), "^other/1 ")
         self.assertIn("not empty", load(dump, 5))
         self.lockstep("propose", "DROP TABLE other")
 
@@ -402,6 +420,11 @@ class InACluster(SqlCase):
 
         with self.assertRaisesRegex(AssertionError, "migration 2 failed: no such table: hold"):
             version(1, "DELETE FROM hold")
+
+        for end in "", 'NULL, "DELETE FROM holds"':
+            self.file("seats.c").write_text(template.replace("    NULL,", end))
+            with self.assertRaisesRegex(AssertionError, "must have one NULL"):
+                self.kit("machine", "build", "seats.c")
 
         first, unique = version(1), "CREATE UNIQUE INDEX one_seat ON holds(buyer)"
         second = version(2, unique)

@@ -26,6 +26,7 @@ extern "C" {
 struct lockstep_sql_machine {
     const struct lockstep_managed *managed;
     const char *const *migrations;
+    size_t migrations_bytes; /* of the array */
 };
 
 /* Export the state machine, like LOCKSTEP_MANAGED: LOCKSTEP_SQL("shop", "1", migrations, .apply = shop_apply);
@@ -36,7 +37,8 @@ struct lockstep_sql_machine {
 #define LOCKSTEP_SQL(its_name, its_version, its_migrations, ...)                                                       \
     static const struct lockstep_managed lockstep_definition = {                                                       \
         .size = sizeof(struct lockstep_managed), .name = (its_name), .version = (its_version), __VA_ARGS__};           \
-    static const struct lockstep_sql_machine lockstep_sql_definition = {&lockstep_definition, (its_migrations)};       \
+    static const struct lockstep_sql_machine lockstep_sql_definition = {&lockstep_definition, (its_migrations),        \
+                                                                        sizeof(its_migrations)};                       \
     LOCKSTEP_WITH_RUNTIME(lockstep_sql_load, lockstep_sql_definition)
 
 /* Return the connection of the current call, which is inside the call's transaction. Never NULL. Do not close it, nor
