@@ -19,6 +19,7 @@ enum {
     CALL_STEPS = 2,
     SCANNED_BYTES_PER_STEP = 2, /* in a loop that looks at one byte at a time */
     PAGE_LOOKUP_STEPS = 16,
+    PLAN_STEPS = 16,
 
     /* LIKE and GLOB may compare their whole pattern after each search or character class. */
     SEARCH_STEPS = 64,
@@ -29,6 +30,7 @@ enum {
 int sqlite3AtoF(const char *text, double *ret, int bytes, uint8_t encoding);
 int sqlite3Atoi64(const char *text, sqlite3_int64 *ret, int bytes, uint8_t encoding);
 int sqlite3ErrorToParser(sqlite3 *db, int code);
+int16_t sqlite3LogEstAdd(int16_t a, int16_t b);
 int sqlite3PagerGet(void *pager, uint32_t number, void **ret_page, int flags);
 int sqlite3StrICmp(const char *a, const char *b);
 uint32_t sqlite3Utf8Read(const uint8_t **text);
@@ -146,6 +148,19 @@ int __wrap_sqlite3PagerGet(void *pager, uint32_t number, void **ret_page, int fl
 {
     engine_charge(PAGE_LOOKUP_STEPS);
     return sqlite3PagerGet(pager, number, ret_page, flags);
+}
+
+/* The planner adds up costs for each join order that it tries. */
+int16_t __wrap_sqlite3LogEstAdd(int16_t a, int16_t b)
+{
+    engine_charge(PLAN_STEPS);
+    return sqlite3LogEstAdd(a, b);
+}
+
+void __wrap_sqlite3_randomness(int bytes, void *to)
+{
+    engine_charge((uint64_t)MAX(bytes, 0));
+    sqlite3_randomness(bytes, to);
 }
 
 /* printf() reports here that its result is too long. It would then still repeat a character two billion times. */

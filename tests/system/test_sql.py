@@ -174,6 +174,10 @@ class Runtime(SqlCase):
         if not settings.FULL:
             statements[2:] = self.random.sample(statements[2:], 2)
 
+        # These two end by themselves, but take far longer than their instructions suggest.
+        statements.append(series(12) + "SELECT sum(length(randomblob(1000000))) FROM n")
+        statements.append(f"SELECT 1 FROM {', '.join(['t'] * 60)};" * 40)
+
         # The probe ignores the error, and goes on.
         script = [
             (f"hurry#CREATE TABLE t(a)#{sql}#CREATE TABLE u(a)", INTERRUPT, "too many steps") for sql in statements
