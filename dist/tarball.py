@@ -139,7 +139,7 @@ def build_environment():
         "CC": str(tool("gcc")),
         "CXX": str(tool("g++")),
         "AR": str(tool("gcc-ar")),
-        "CPPFLAGS": f"-isystem {TOOLCHAIN}/include -isystem {DEBIAN}/usr/include -D_FORTIFY_SOURCE=2",
+        "CPPFLAGS": f"-isystem {DEBIAN}/usr/include -isystem {TOOLCHAIN}/include -D_FORTIFY_SOURCE=2",
         "CFLAGS": "-fstack-protector-strong",
         "CXXFLAGS": "-fstack-protector-strong",
         "LDFLAGS": f"-L{TOOLCHAIN}/lib -Wl,-z,relro,-z,now",

@@ -134,6 +134,12 @@ class Dev(FakeHost):
         library.touch()
         self.assertIn("-Dtypescript=enabled", self.options("test"))
 
+    def test_a_build_without_sqlite_still_has_the_engine(self):
+        table = self.tree / "tools/dev/dependencies.txt"
+        table.write_text(re.sub(r"libsqlite3-dev +deb", "libsqlite3-dev command absent", table.read_text()))
+        self.assertIn("this build has no SQL", self.dev("build")[1])
+        self.assertIn("-Dtypescript=enabled", self.calls())
+
     def test_a_build_without_a_network_leaves_out_the_engine(self):
         self.fake_tool("meson", f'[ "$1" != subprojects ] || exit 1\n{MESON}')
         self.assertIn("-Dtypescript=disabled", self.options("build"))

@@ -61,8 +61,9 @@ compile_as_released() {
 # Adds the TypeScript engine and SQL to the builds that follow, unless this host cannot get their tools or sources.
 prefer_typescript() {
     local consequence="this build cannot compile state machines from TypeScript, or with SQL"
-    prefer "$consequence" typescript
-    [ -z "$(missing typescript)" ] || return 0
+    prefer "$consequence" js
+    [ -z "$(missing js)" ] || return 0
+    prefer "this build has no SQL" sql
 
     if logged "download the TypeScript engine's sources" meson subprojects download; then
         wants_typescript=true
