@@ -331,10 +331,9 @@ class InACluster(SqlCase):
         client.communicate(timeout=settings.timeout(120))
         self.wait_level()
         for node in self.nodes.nodes:
-            query = "SELECT count(DISTINCT noise) FROM log; PRAGMA integrity_check"
-            self.assertEqual(
-                self.lockstep("query", "--local", query, to=node.client_endpoint), f"{kills * inserts}\nok\n"
-            )
+            query = "SELECT count(DISTINCT substr(noise, 1, 16)) FROM log; PRAGMA integrity_check"
+            words = ["query", "--local", query, "--timeout", f"{settings.timeout(60)}s"]
+            self.assertEqual(self.lockstep(*words, to=node.client_endpoint), f"{kills * inserts}\nok\n")
 
     def test_a_client_gets_the_code_of_sqlite_as_a_trailer(self):
         self.nodes = self.cluster(nodes=1, machine="sql")
