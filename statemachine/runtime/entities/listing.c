@@ -179,12 +179,16 @@ static bool cursor_read(struct listing *listing)
 
 /* --- a page --- */
 
+static bool listing_matches_prefix(const struct listing *listing, const struct row *row)
+{
+    const struct word prefix = listing->prefix;
+    return row->key_bytes >= prefix.bytes && memcmp(row_key(row), prefix.text, prefix.bytes) == 0;
+}
+
 static bool listing_wants(const struct listing *listing, const struct row *row)
 {
     const char *phase = listing->phase;
-    if (row->key_bytes < listing->prefix.bytes ||
-        memcmp(row_key(row), listing->prefix.text, listing->prefix.bytes) != 0)
-        return false;
+    if (!listing_matches_prefix(listing, row)) return false;
     if (listing->request->stopped && row->condition == CONDITION_RUNNING) return false;
     return phase[0] == 0 || strcmp(phase, listing->e->types[row->type].behaviour->phases[row->phase]) == 0;
 }
@@ -252,6 +256,20 @@ static struct scan_place cursor_scan_place(const struct cursor *cursor)
     return place;
 }
 
+/* The last place of a bucket before the keys with the list's prefix: "ab" is preceded by "aa" and many bytes 0xff. */
+static struct row_cursor listing_before_prefix(const struct listing *listing, uint32_t bucket)
+{
+    const struct word prefix = listing->prefix;
+    struct row_cursor cursor = {.bucket = bucket};
+    if (prefix.bytes == 0) return cursor;
+
+    cursor.key_bytes = sizeof cursor.key;
+    memset(cursor.key, 0xff, sizeof cursor.key);
+    memcpy(cursor.key, prefix.text, prefix.bytes);
+    cursor.key[prefix.bytes - 1]--;
+    return cursor;
+}
+
 /* Visit the entities of a bucket that come after `start`. Returns false if the page is full, and a further entity
  * waits. */
 static bool listing_scan_bucket(struct listing *listing, uint32_t bucket, const struct scan_place *start,
@@ -264,8 +282,9 @@ static bool listing_scan_bucket(struct listing *listing, uint32_t bucket, const 
         const int order = bucket == start->after.bucket ? strcmp(e->types[type].behaviour->type, start->type) : 1;
         if (order < 0 || (listing->type != TYPE_UNKNOWN && type != listing->type)) continue;
 
-        struct row_cursor cursor = order == 0 ? start->after : (struct row_cursor){.bucket = bucket};
+        struct row_cursor cursor = order == 0 ? start->after : listing_before_prefix(listing, bucket);
         for (struct slot slot; entity_next(e, type, &cursor, bucket + 1, &slot);) {
+            if (!listing_matches_prefix(listing, slot.row)) break;
             if (!*has_space) return false;
 
             *has_space = listing_add(listing, slot.row, word_of(""));

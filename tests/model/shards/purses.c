@@ -155,6 +155,13 @@ static int pad_set(struct lockstep_turn *turn, void *record, const void *message
     return 0;
 }
 
+static int pad_set_timer(struct lockstep_turn *turn, void *record, const void *message)
+{
+    (void)record, (void)message;
+    lockstep_timer_at(turn, turn->time_ns + LOCKSTEP_MILLISECONDS(40));
+    return 0;
+}
+
 /* The invariant never holds, and tells what it sees. */
 static int purse_invariant(struct lockstep_view *view)
 {
@@ -176,6 +183,7 @@ static const struct lockstep_behaviour
                   RULES(LOCKSTEP_ON(0, booked, escrow_hold, 0), LOCKSTEP_AFTER(LOCKSTEP_MILLISECONDS(40), 0, escrow_release, 0))),
     pad = TYPE("pad", pad_layout, .indexes = "key, n", RULES(LOCKSTEP_ON(0, pad, pad_set, 0))),
     big_pad = TYPE("pad", big_pad_layout, .indexes = "phase+n, key, n", .dropped = "count", RULES(LOCKSTEP_ON(0, pad, pad_set, 0))),
+    timed_pad = TYPE("pad", pad_layout, RULES(LOCKSTEP_ON(0, pad, pad_set_timer, 0), LOCKSTEP_AFTER(0, 0, NULL, 0))),
     bare_pad = TYPE("pad", pad_layout, RULES(LOCKSTEP_ON(0, pad, pad_set, 0)));
 
 #define VERSION(text, ...) {sizeof(struct lockstep_entities), "purses", text, \
@@ -185,5 +193,6 @@ const struct lockstep_entities purses_versions[PURSES_VERSIONS] = {
     VERSION("1", &purse, &escrow, &pad),
     VERSION("2", &bare_pad, &escrow, &purse),
     VERSION("3", &big_pad, &purse, &escrow),
+    VERSION("4", &purse, &escrow, &timed_pad),
 };
 /* clang-format on */

@@ -6,8 +6,8 @@
 #include "lockstep/entity.h"
 
 /* Version 1 differs from version 0 only in its name, and version 2 also in the numbers of its types, and has no index.
- * Version 3 has another record for pads, and a further index. */
-enum { PURSES = 16, PURSES_VERSIONS = 4 };
+ * Version 3 has another record for pads, and a further index. In version 4, a pad sets a timer. */
+enum { PURSES = 16, PURSES_VERSIONS = 5 };
 extern const struct lockstep_entities purses_versions[PURSES_VERSIONS];
 
 /* How the money of the message `pay {to, cents, way, id}` arrives. */

@@ -432,6 +432,40 @@ TEST(an_upgrade_to_other_records_waits_for_the_end_of_a_move) /* SH7 */
     ck_assert_int_eq(cents_of(0), -5);
 }
 
+TEST(an_upgrade_cancels_the_timers_of_a_moving_bucket_too)
+{
+    ck_assert(rig_upgrade(0, 4));
+    OK(rig_send(0, "> pad/0 pad"));
+    OK(rig_give("pad/0", 2));
+    ck_assert(rig_upgrade(0, 0));
+
+    rig_settle();
+    steps(50);
+    ck_assert_uint_eq(rig_owner("pad/0"), 1);
+    ck_assert_int_eq(number_at(1, ".usage", "dead_letters"), 0);
+}
+
+TEST(a_start_does_not_visit_the_pairs_whose_messages_are_confirmed) /* DK16 */
+{
+    for (uint32_t from = 2; from < PURSES; from++) OK(PAY(from, 1, WAY_PLAIN));
+    rig_settle();
+    OK(PAY(0, 1, WAY_PLAIN));
+
+    ck_assert(rig_upgrade(0, 0));
+    ck_assert_uint_eq(rig.clusters[0].machine.progress, 1);
+    rig_settle();
+    ck_assert_int_eq(cents_of(1), 5 * (PURSES - 1));
+}
+
+TEST(a_scan_visits_only_the_keys_with_its_prefix) /* Y18 */
+{
+    OK(rig_send(0, "> purse/0 fill {\"count\":4200}")); /* more than a page visits */
+
+    OK(rig_call(0, KIND_LIST, &(struct pb_list_request){.prefix = word_of("0/99")}));
+    ck_assert_uint_eq(rig_response()->list_response.entities.count, 11);
+    ck_assert_uint_eq(rig_response()->list_response.next.bytes, 0);
+}
+
 static unsigned event_count;
 static uint64_t event_epoch;
 

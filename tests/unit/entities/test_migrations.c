@@ -5,6 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/random.h"
 #include "tests/unit/entities/zoo.h"
 #include "tests/support/unit.h"
 
@@ -16,6 +17,7 @@ struct wider { uint64_t price, note, added; };          LOCKSTEP_LAYOUT(wider, p
 struct renamed { uint32_t added, cost; };               LOCKSTEP_LAYOUT(renamed, added, cost);
 struct again { uint32_t fee, note; };                   LOCKSTEP_LAYOUT(again, fee, note);
 struct real { double price; uint32_t note; };           LOCKSTEP_LAYOUT(real, price, note);
+struct huge { char text[1000]; uint32_t price, note; }; LOCKSTEP_LAYOUT(huge, text, price, note);
 /* clang-format on */
 
 static int seat_set(struct lockstep_turn *turn, void *record, const void *message)
@@ -291,6 +293,145 @@ TEST(the_backfill_waits_above_twice_the_quota)
     ck_assert_int_eq(say(".limits {\"quota\":1000000}"), 0);
     tick_while_due();
     check_events(1);
+}
+
+static unsigned state_bytes(void)
+{
+    (void)count_backfills();
+    return (unsigned)report.totals.bytes;
+}
+
+TEST(the_dry_run_warns_of_a_backfill_that_exceeds_the_quota)
+{
+    static struct runtime_check fits, exceeds;
+    ck_assert_int_eq(say(".limits {\"quota\":%u}", 2 * state_bytes()), 0);
+
+    UPGRADE(first, .indexes = "price, note");
+    ck_assert_int_eq(entities_runtime.check_rows(version->machine.machine, &fits), 0);
+    ck_assert_ptr_null(strstr(fits.text, "quota"));
+
+    UPGRADE(first, .indexes = "price, note, key, phase");
+    ck_assert_int_eq(entities_runtime.check_rows(version->machine.machine, &exceeds), 0);
+    ck_assert_ptr_nonnull(strstr(exceeds.text, "quota"));
+    ck_assert_ptr_nonnull(strstr(exceeds.text, "cannot be read"));
+}
+
+TEST(a_rollback_frees_the_space_that_a_backfill_has_filled)
+{
+    const unsigned before_bytes = state_bytes();
+    ck_assert_int_eq(say(".limits {\"quota\":%u}", before_bytes), 0);
+    UPGRADE(huge, .indexes = "price");
+    tick_while_due();
+    ck_assert_uint_gt(state_bytes(), 2 * before_bytes);
+
+    UPGRADE(first, .indexes = "price");
+    ck_assert_uint_eq(count_backfills(), 1);
+    ck_assert_uint_eq(report.backfills[0].is_stopped, 0);
+    tick_while_due();
+    ck_assert_uint_eq(state_bytes(), before_bytes);
+    ck_assert_uint_eq(count_backfills(), 0);
+}
+
+TEST(commands_do_not_convert_entities_beyond_three_times_the_quota)
+{
+    const unsigned quota_bytes = state_bytes();
+    ck_assert_int_eq(say(".limits {\"quota\":%u}", quota_bytes), 0);
+    UPGRADE(huge, .indexes = "price");
+
+    int32_t code = 0;
+    for (unsigned i = 0; i < SEATS && code == 0; i++) code = say("seat/%u first {\"price\":%d}", i, 'a');
+    ck_assert_int_eq(code, LOCKSTEP_OVER_QUOTA);
+    ck_assert_uint_eq(state_bytes() / quota_bytes, 3);
+}
+
+TEST(a_rewind_does_not_visit_the_timers_that_are_too_late_to_move)
+{
+    UPGRADE(first, .rules = timed_rules);
+    tick_while_due();
+
+    version->machine.progress = 0;
+    version->machine.time_ns -= LOCKSTEP_SECONDS(1);
+    direct_tick(&version->machine, LOCKSTEP_TICK);
+    ck_assert_uint_eq(version->machine.progress, 0);
+}
+
+/* Many of these upgrades are rejected. */
+static void upgrade_at_random(struct random *random)
+{
+    static const char *const reordered[] = {"free", "held", "sold", NULL};
+    const struct lockstep_behaviour choices[] = {
+        SEAT(first, .renamed = "fee->price, cost->price", .dropped = "added", .indexes = "price, note"),
+        SEAT(first, .renamed = "fee->price", .indexes = "key, phase+price"),
+        SEAT(renamed, .renamed = "price->added, note->cost", .dropped = "fee", .indexes = "cost, phase"),
+        SEAT(again, .renamed = "price->fee, added->note", .dropped = "cost", .indexes = "fee, note, phase"),
+        SEAT(again, .dropped = "price", .indexes = "fee"),
+    };
+
+    struct lockstep_behaviour seat = choices[random_below(random, sizeof choices / sizeof *choices)];
+    if (random_chance(random, 1, 2)) seat.rules = timed_rules;
+    if (random_chance(random, 1, 4)) seat.phases = reordered;
+    (void)try_upgrade(seat);
+}
+
+static uint64_t add_reply(uint64_t hash, const char *query)
+{
+    (void)direct_ask(&version->machine, query);
+    for (size_t i = 0; i < version->machine.reply_bytes; i++) hash = hash * 1000003 + version->machine.reply[i];
+    return hash;
+}
+
+/* Let timers fire while the backfill ends, and then read every index. */
+static uint64_t add_finished_state(uint64_t hash)
+{
+    static const char *const fields[] = {"key", "price", "note", "cost", "fee"};
+    version->machine.time_ns += LOCKSTEP_SECONDS(6);
+    tick();
+    tick_while_due();
+
+    for (size_t i = 0; i < sizeof fields / sizeof *fields; i++) {
+        char query[64];
+        snprintf(query, sizeof query, ".list seat {\"by\":\"%s\",\"phase\":\"held\"}", fields[i]);
+        hash = add_reply(hash, query);
+    }
+    return add_reply(hash, ".usage");
+}
+
+/* Returns a hash of all that a client has seen. */
+static uint64_t run_history(uint64_t seed, bool awaits_backfills)
+{
+    enum { UPGRADES = 3, TICKS = 6, COMMANDS = 15, CHOICES };
+    struct random random;
+    uint64_t hash = 0;
+    random_seed(&random, seed);
+
+    for (uint64_t left = unit_rounds(300); left > 0; left--) {
+        const uint64_t choice = random_below(&random, CHOICES);
+        const unsigned key = (unsigned)random_below(&random, SEATS + 1);
+        const unsigned value = (unsigned)random_below(&random, 500);
+
+        if (choice < UPGRADES)
+            upgrade_at_random(&random);
+        else if (choice < TICKS)
+            tick();
+        else if (choice < COMMANDS)
+            ck_assert_int_eq(say("seat/%u first {\"price\":%u,\"note\":%u}", key, value, value % 3), 0);
+        else
+            hash = add_finished_state(hash);
+
+        if (awaits_backfills) tick_while_due();
+        hash = add_reply(hash, ".list");
+    }
+    return hash;
+}
+
+TEST(no_answer_depends_on_how_far_a_backfill_has_come)
+{
+    const uint64_t seed = unit_seed(1);
+    const uint64_t expected = run_history(seed, true);
+
+    teardown();
+    setup();
+    ck_assert_uint_eq(run_history(seed, false), expected);
 }
 
 TEST(unfinished_upgrades_are_limited_and_the_numbers_of_layouts_wrap_around)

@@ -110,10 +110,25 @@ void outbox_account(struct entities *e, const struct row *head, const char *key,
 
 void outbox_restore(struct entities *e)
 {
-    struct row_cursor cursor = {0};
-    for (struct slot slot; rows_next(e->system_rows, SYSTEM_ROW_SENT, &cursor, BUCKETS, &slot);) {
-        outbox_account(e, slot.row, slot.key, row_record(slot.row), 1);
-        e->host->progress(e->host->context);
+    /* There can be a million pairs, but usually few messages, which name their pairs too. A bucket that is being
+     * unpacked may have a pair's counts and still lack its messages. */
+    const bool has_fewer_messages =
+        rows_count(e->system_rows, SYSTEM_ROW_OUTBOX) < rows_count(e->system_rows, SYSTEM_ROW_SENT);
+
+    for (uint32_t from = 0; from < BUCKETS; from++) {
+        const bool is_whole = e->shards->buckets[from].state == BUCKET_STATE_SERVED;
+        const uint8_t type = has_fewer_messages && is_whole ? SYSTEM_ROW_OUTBOX : SYSTEM_ROW_SENT;
+
+        struct row_cursor cursor = {.bucket = from};
+        for (struct slot slot; rows_next(e->system_rows, type, &cursor, from + 1, &slot);) {
+            uint64_t number;
+            memcpy(&number, slot.key, sizeof number);
+
+            const struct bucket_pair pair = {from, number / BUCKETS % BUCKETS};
+            const struct sent sent = sent_read(e, pair);
+            outbox_mark(e, pair, sent.sent != sent.confirmed);
+            e->host->progress(e->host->context);
+        }
     }
 }
 

@@ -208,6 +208,7 @@ bool run_queue_would_grow(struct entities *e, void (*work)(struct entities *e, c
     uint64_t entities = rows_total(e->rows);
     uint64_t kept_bytes = rows_used_bytes(e->kept_rows);
     bool may_keep = !usage_keeps_too_much(e);
+    bool may_convert = !usage_is_above_three_times(e);
     uint32_t turns = e->run_queue->turns;
     uint32_t steps = e->run_queue->steps;
     size_t queued_count = e->run_queue->count;
@@ -224,8 +225,9 @@ bool run_queue_would_grow(struct entities *e, void (*work)(struct entities *e, c
      * idempotency key would count as growth. */
     uint64_t allowed_bytes = bytes + (may_keep ? rows_used_bytes(e->kept_rows) - kept_bytes : 0);
 
-    /* An upgrade's larger record or new index entry is not the fault of the command that happens to store it. */
-    allowed_bytes += e->migrated_bytes;
+    /* An upgrade's larger record or new index entry is not the fault of the command that happens to store it. That
+     * needs a limit too, or commands could fill the disk while the backfill waits for space (Y40). */
+    if (may_convert) allowed_bytes += e->migrated_bytes;
 
     /* Work that reduces the number of entities is always accepted, so that a full state can be emptied (Y26). */
     bool grows = usage_bytes(e) > allowed_bytes && rows_total(e->rows) >= entities;

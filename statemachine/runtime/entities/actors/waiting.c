@@ -15,7 +15,7 @@ struct waiting_head {
     uint64_t since_ns, cause, incarnation;
 };
 
-/* Estimate the usage of a waiting message with this text. The estimate ignores rounding and the hash table. */
+/* Estimate the usage of a waiting message with this text. The estimate ignores rounding and a row's overhead. */
 static uint64_t waiting_size(struct word text)
 {
     return sizeof(struct row) + sizeof(uint64_t) + sizeof(struct waiting_head) + text.bytes;

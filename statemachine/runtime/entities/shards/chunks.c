@@ -257,6 +257,9 @@ static void item_put(struct entities *e, struct item *item)
     const struct slot slot = is_entity ? entity_find_key(e, type, key) : system_row_find(e, type, key);
     if (slot.row != NULL) return;
 
+    /* An upgrade during the move may have removed the rule for a timer that a handler has set. */
+    if (is_entity && e->types[type].timers[item->head.phase] == NULL) entity_cancel_timer(&item->head);
+
     if (is_entity)
         entity_write(e, &slot, &item->head, &item->entity);
     else

@@ -89,7 +89,8 @@ int32_t outbox_deliver(struct entities *e, const struct pb_batch *batch)
         if (!bucket_is_served(e, delivery.pair.to) || delivery.seq != handled_read(e, delivery.pair) + 1) continue;
 
         /* A full shard leaves the message in the sender's outbox (SH6). */
-        if (!delivery.has_filled_state && usage_holds_deliveries(e) && run_queue_would_grow(e, delivery_run, &delivery))
+        if (!delivery.has_filled_state && usage_is_above_three_times(e) &&
+            run_queue_would_grow(e, delivery_run, &delivery))
             break; /* a dry run may have cost a whole budget; the next batch begins with another pair */
         delivery_run(e, &delivery);
     }

@@ -229,6 +229,10 @@ void entities_rewind_timers(struct entities *e, uint64_t old_ns)
 {
     /* A timer only moves to an earlier time, so this pass does not meet it again. */
     for (struct row_timer timer = {0}; !entities_have_failed(e) && rows_next_timer(e->rows, &timer);) {
+        /* If this timer stays whatever its period, so do all later ones. */
+        const uint64_t due_ns = timer.head.due_ns;
+        if (due_ns > old_ns && background_rewind_ns(&e->background, old_ns, due_ns, 0) == due_ns) break;
+
         const struct type *type = &e->types[e->type_numbers[timer.head.type]];
         const struct slot slot = rows_find(e->rows, timer.head.type, timer.key, timer.head.key_bytes);
         lk_assert(slot.row != NULL);

@@ -141,6 +141,11 @@ static void index_end_entry(struct index_entry *entry, struct word key)
     entry->bytes = (size_t)(index_entry_write_key(entry->at + entry->bytes, key) - entry->at);
 }
 
+static uint32_t index_entry_usage(const struct index_entry *entry)
+{
+    return (uint32_t)entry->bytes - INDEX_ID_BYTES + INDEX_ENTRY_OVERHEAD_BYTES;
+}
+
 static void index_end_change(struct entities *e, int rc)
 {
     e->has_failed |= rc == LOCKSTEP_ENOMEM;
@@ -161,7 +166,7 @@ static void index_remove(struct entities *e, const struct stored_index *index, c
 
     /* The backfill has not reached this entity yet. */
     lk_assert(!index->is_complete);
-    e->migrated_bytes += entry->bytes - INDEX_ID_BYTES + INDEX_ENTRY_OVERHEAD_BYTES;
+    e->migrated_bytes += index_entry_usage(entry);
 }
 
 void indexes_update(struct entities *e, const struct slot *slot, const struct row *head, const void *record)
@@ -200,6 +205,24 @@ void indexes_fill(struct entities *e, const struct slot *slot)
         index_end_entry(&entry, (struct word){slot->key, slot->key_bytes});
         index_add(e, &entry);
     }
+}
+
+uint32_t indexes_missing_bytes(const struct entities *e, const struct slot *slot)
+{
+    const struct type *type = &e->types[slot->type];
+    uint32_t bytes = 0;
+
+    for (uint32_t i = 0; i < type->index_count; i++) {
+        if (type->state.indexes[i].is_complete) continue;
+
+        struct index_entry entry;
+        index_begin_entry(type, &type->indexes[i], slot->row, row_record(slot->row), &entry);
+        index_end_entry(&entry, (struct word){slot->key, slot->key_bytes});
+
+        const struct lockstep_bytes key = {entry.at, entry.bytes};
+        if (e->map->get(e->map, KEYSPACE_INDEXES, key).at == NULL) bytes += index_entry_usage(&entry);
+    }
+    return bytes;
 }
 
 void indexes_complete(struct type *type)

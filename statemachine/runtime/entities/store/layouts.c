@@ -33,12 +33,10 @@ void layouts_clear(struct old_layouts *layouts)
 /* A running timer keeps its time, unless the next version has no timer in that phase. */
 static void layout_convert_timer(const struct timer_changes *changes, uint8_t phase_id, struct row *row)
 {
-    if (changes->cancelled >> phase_id & 1) {
-        row->due_ns = NEVER;
-        if (row->condition == CONDITION_OVERDUE) row->condition = CONDITION_STOPPED;
-    } else if (row->due_ns == NEVER) {
+    if (changes->cancelled >> phase_id & 1)
+        entity_cancel_timer(row);
+    else if (row->due_ns == NEVER)
         row->due_ns = changes->started_ns[phase_id];
-    }
 }
 
 static void layout_convert_record(const struct old_layout *old, const struct slot *slot)

@@ -91,6 +91,12 @@ static inline void entity_account(struct entity_counts *counts, uint8_t phase_id
     if (condition != CONDITION_RUNNING) counts->stopped += (uint64_t)sign;
 }
 
+static inline void entity_cancel_timer(struct row *head)
+{
+    head->due_ns = NEVER;
+    if (head->condition == CONDITION_OVERDUE) head->condition = CONDITION_STOPPED;
+}
+
 /* Copy the record of a row. row: NULL = an empty record. */
 void entity_load(const struct entities *e, uint8_t type, const struct row *row, struct record_capacity *ret);
 
@@ -150,6 +156,9 @@ static inline uint64_t indexes_used_bytes(const struct entities *e)
 void indexes_fill(struct entities *e, const struct slot *slot);
 void indexes_complete(struct type *type);
 
+/* The usage that indexes_fill() would add. */
+uint32_t indexes_missing_bytes(const struct entities *e, const struct slot *slot);
+
 /* Count the entries of an index that no type has any more; and delete up to `count` such entries. */
 void indexes_drop(struct entities *e, uint32_t id);
 void indexes_delete_dropped(struct entities *e, uint64_t count);
@@ -176,8 +185,8 @@ bool usage_can_take_dead_letters(const struct entities *e);
 /* Whether the state stays within its quota with this many bytes more. */
 bool usage_can_take(const struct entities *e, uint64_t bytes);
 
-/* Whether messages from other shards may no longer add to the state (SH6). */
-bool usage_holds_deliveries(const struct entities *e);
+/* Whether messages from other shards and conversions may no longer add to the state (Y40). */
+bool usage_is_above_three_times(const struct entities *e);
 int32_t usage_refuse(struct entities *e);
 int32_t usage_describe(struct entities *e);
 int32_t usage_set_limits(struct entities *e, const struct pb_limits *wanted);

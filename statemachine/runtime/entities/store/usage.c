@@ -60,7 +60,7 @@ bool usage_can_take(const struct entities *e, uint64_t bytes)
     return usage_bytes(e) + bytes <= usage_quota_bytes(e);
 }
 
-bool usage_holds_deliveries(const struct entities *e)
+bool usage_is_above_three_times(const struct entities *e)
 {
     return usage_bytes(e) / 3 > usage_quota_bytes(e);
 }
