@@ -399,6 +399,20 @@ class Data(PageCase):
         self.filter_by(r"b\x00")
         self.see(lambda view: view.listed == [r"b\x00\xff&+%"])
 
+    def test_a_page_can_end_with_the_longest_key(self):
+        node = self.documents().start().leader()
+        longest = b"\xfb\xef\xbe" * 1365 + b"!"  # its base64 consists of plus signs
+        for key in (*(b"a%02d" % number for number in range(24)), longest, b"\xff"):
+            node.write(key + b"|{}")
+
+        for source in ("keys", "table/documents"):
+            self.browser.do("open", f"{page_of(node)}#source={source}")
+            self.see(lambda view: len(view.listed) == 25)
+            self.turn("#next", r"\xff")
+
+        for malformed in ("Y", "Y===", "Y%00==", "YQ==&after=a"):
+            self.assertEqual(node.get(f"/v1/state/keys?after_base64={malformed}")[0], 400)
+
     def test_entities_are_paged(self):
         node = self.cluster(name="post", nodes=1, machine=shipments(self.directory)).start().leader()
         keys = [HOSTILE, *map(str, range(29))]
@@ -467,6 +481,11 @@ class Calls(PageCase):  # O13
         for name, client in clients.items():
             (fault,) = json.loads(node.get("/status.json?since=0", client)[1])["calls"]["faults"]
             self.assertEqual("depot/secret" in fault["text"], name == "both", name)
+
+        audit = node.data / "audit.log"
+        until(lambda: audit.exists() and "fault texts" in audit.read_text(), settings.timeout(20), node.tail)
+        lines = [json.loads(line) for line in audit.read_text().splitlines() if "fault texts" in line]
+        self.assertEqual([line["name"] for line in lines], ["both"])
 
     def test_flushes_stalls_backfills_and_slow_calls_are_shown(self):
         node = self.cluster(nodes=1, sections={"storage": {"memtable": "1MiB"}}).start().leader()

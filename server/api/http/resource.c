@@ -84,7 +84,29 @@ static bool resource_put_parameters(struct pb_builder *builder, struct word para
     return rc == 0;
 }
 
-/* Turn all query parameters into request fields. Their values are keys and ids, which may have any bytes. */
+/* Decode base64 in place. Returns false if it is malformed. */
+static bool resource_decode_base64(char *text, size_t *bytes)
+{
+    static const char digits[] = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+    const size_t digit_count = strspn(text, digits);
+    const size_t padding = strspn(text + digit_count, "=");
+    if (digit_count + padding != *bytes || *bytes % 4 != 0 || padding > 2) return false;
+
+    unsigned bits = 0, bit_count = 0;
+    *bytes = 0;
+    for (size_t i = 0; i < digit_count; i++) {
+        bits = bits << 6 | (unsigned)(strchr(digits, text[i]) - digits);
+        bit_count += 6;
+        if (bit_count < 8) continue;
+
+        bit_count -= 8;
+        text[(*bytes)++] = (char)(bits >> bit_count);
+    }
+    return true;
+}
+
+/* Turn all query parameters into request fields. Their values are keys and ids, which may have any bytes. The longest
+ * key fits into a request's head only as base64, in which a '+' needs no escape. */
 static bool resource_put_binary_parameters(struct pb_builder *builder, struct word parameters)
 {
     while (parameters.bytes > 0) {
@@ -92,11 +114,15 @@ static bool resource_put_binary_parameters(struct pb_builder *builder, struct wo
         if (encoded.bytes == 0) continue;
 
         const struct word name = word_split(&encoded, '=');
+        const bool is_base64 = word_is(name, "after_base64");
         char value[HTTP1_HEAD_BYTES_MAX];
         size_t bytes;
-        if (!resource_decode_bytes(encoded, true, value, sizeof value, &bytes))
+        if (!resource_decode_bytes(encoded, !is_base64, value, sizeof value, &bytes))
             return why_say(builder->why, "`%.*s` has a wrong escape; write a %% as %%25", WORD_SHOWN(name));
-        if (!pb_builder_put(builder, name, (struct word){value, bytes})) return false;
+        if (is_base64 && !resource_decode_base64(value, &bytes))
+            return why_say(builder->why, "`after_base64` is not valid base64");
+
+        if (!pb_builder_put(builder, is_base64 ? word_of("after") : name, (struct word){value, bytes})) return false;
     }
     return true;
 }

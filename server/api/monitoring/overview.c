@@ -583,16 +583,27 @@ static Lockstep__V1__ListedCall **view_listed_calls(const struct view *view, con
     return ret->list;
 }
 
-static void view_profile(struct view *view, unsigned permissions)
+/* The text of a fault may quote a command or the state, so it has the permissions and the audit of raw state (F13).
+ * The dashboard polls, so only a connection's first read is recorded. */
+static bool view_grant_fault_texts(struct connection *reader, const struct latest_calls *faults)
+{
+    const unsigned needed = PERMISSION_READ | PERMISSION_OPERATE;
+    if ((admission_unlimited_permissions(reader) & needed) != needed) return false;
+    if (faults->count == 0 || reader->has_read_faults) return true;
+
+    static const uint8_t subject[] = "fault texts";
+    const int rc = audit_operation(reader, rpc_path(RPC_OVERVIEW), "query", subject, sizeof subject - 1);
+    reader->has_read_faults = rc == 0;
+    return reader->has_read_faults;
+}
+
+static void view_profile(struct view *view, struct connection *reader)
 {
     const struct call_profile *profile = view->overview->calls;
     Lockstep__V1__Calls *to = &view->calls.message;
     view->response.calls = to;
     lockstep__v1__calls__init(to);
-
-    /* The text of a fault may quote a command or the state (F13). */
-    const unsigned needed = PERMISSION_READ | PERMISSION_OPERATE;
-    to->has_texts = (permissions & needed) == needed;
+    to->has_texts = reader != NULL && view_grant_fault_texts(reader, &profile->faulted);
 
     view_methods(&view->calls, profile);
     to->n_faults = profile->faulted.count;
@@ -601,9 +612,9 @@ static void view_profile(struct view *view, unsigned permissions)
     to->slow = view_listed_calls(view, &profile->slow, &view->calls.slow);
 }
 
-/* Build the whole response in *ret, for a reader with these permissions. The history, the clients and the calls are
- * included only on request. */
-static void view_fill(struct api *api, const Lockstep__V1__OverviewRequest *request, unsigned permissions,
+/* Build the whole response in *ret. The history, the clients and the calls are included only on request. Without a
+ * reader, faults have no texts. */
+static void view_fill(struct api *api, const Lockstep__V1__OverviewRequest *request, struct connection *reader,
                       struct view *ret)
 {
     node_status_read(api->node, &api->status);
@@ -625,7 +636,7 @@ static void view_fill(struct api *api, const Lockstep__V1__OverviewRequest *requ
     view_application(ret);
     if (request->history) view_history(ret, request->since);
     if (request->clients) view_clients(ret);
-    if (request->calls) view_profile(ret, permissions);
+    if (request->calls) view_profile(ret, reader);
 }
 
 /* --- entry points --- */
@@ -636,7 +647,7 @@ static void overview_message(struct call *call, const uint8_t *bytes, size_t n)
         call_request(call, &lockstep__v1__overview_request__descriptor, bytes, n);
     if (request == NULL) return;
     struct view view;
-    view_fill(call->connection->api, request, admission_unlimited_permissions(call->connection), &view);
+    view_fill(call->connection->api, request, call->connection, &view);
     call_respond(call, &view.response.base);
 }
 
@@ -661,7 +672,7 @@ int http_status_json(struct connection *connection, const struct http1_request *
     request.history = request.calls = request.since != UINT64_MAX;
 
     struct view view;
-    view_fill(connection->api, &request, admission_unlimited_permissions(connection), &view);
+    view_fill(connection->api, &request, connection, &view);
     struct json json = json_to_buffer(body);
     json_message(&json, NULL, &view.response.base);
     return body->incomplete ? 500 : 200;
@@ -672,7 +683,7 @@ void overview_write_whole(struct api *api, struct buffer *to)
     Lockstep__V1__OverviewRequest request = LOCKSTEP__V1__OVERVIEW_REQUEST__INIT;
     struct view view;
     request.history = request.clients = request.calls = true;
-    view_fill(api, &request, PERMISSION_MONITOR, &view);
+    view_fill(api, &request, NULL, &view);
     struct json json = json_to_buffer(to);
     json_message(&json, NULL, &view.response.base);
 }

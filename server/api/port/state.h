@@ -109,6 +109,7 @@ struct connection {
     /* The socket is closed; the struct stays until the node has finished its commands and queries. */
     bool closed;
     bool has_read_backup; /* only the first backup request is audited */
+    bool has_read_faults; /* the same for the texts of faults */
     bool said_goodbye;    /* TLS: close_notify is queued, and nothing may follow */
 
     char address[64];            /* the client's HOST:PORT; on the Unix socket, its user and process */
