@@ -74,7 +74,8 @@ static void machine_calls_print(const void *response)
     for (size_t i = 0; i < calls->n_slow; i++) machine_calls_print_call(calls->slow[i]);
 
     if (calls->n_faults + calls->n_slow > 0)
-        printf("\nTo run a command or a timer again: lockstep machine replay --until POSITION\n");
+        printf("\nTo run a command or a timer again: lockstep machine replay --until POSITION\n"
+               "After a crash or an upgrade, that needs the directory of 'lockstep backup follow'.\n");
 }
 
 static int machine_calls_run(struct cli *cli)

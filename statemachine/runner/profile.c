@@ -232,6 +232,10 @@ void runner_profile_answer(struct runner *runner, uint32_t kind, int32_t code, s
     if (code > 0 && runner->runtime->kind == RUNTIME_NONE) outcome = PROFILE_REJECTED;
 
     const struct pb_method *built_in = command_is_method(kind) ? pb_method_of(kind) : NULL;
+
+    /* Clients probe for shards in this way, which is no error of the application. */
+    if (kind == KIND_GET_MAP && outcome == PROFILE_REJECTED) return;
+
     if (built_in != NULL && profile->running == 0)
         profile->running = profile_find_row(runner, profile_current_kind(runner), "", built_in->path);
     if (built_in != NULL && outcome == PROFILE_FAULTED && code > 0) reply = pb_error_of(code, reply).message;

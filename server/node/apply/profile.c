@@ -31,6 +31,7 @@ struct node_profile {
     log_position crashed_position; /* of the last command that was counted as a crash */
 
     /* The rows of the current child's table, as far as they have been counted. */
+    struct version_id version;
     size_t row_count;
     struct counted_row {
         struct profiled_method *method; /* NULL = the row's key is invalid */
@@ -48,7 +49,7 @@ static struct profiled_method *profile_find_method(struct call_profile *view, st
         if (method->key.kind == key.kind && strcmp(method->key.name, key.name) == 0) return method;
     if (view->method_count == PROFILE_METHODS_MAX) return &view->methods[PROFILE_ROW_OTHER + key.kind];
 
-    view->methods[view->method_count].key = key;
+    view->methods[view->method_count] = (struct profiled_method){.key = key};
     return &view->methods[view->method_count++];
 }
 
@@ -87,9 +88,24 @@ static uint64_t profile_take_increase(uint64_t value, uint64_t *counted)
     return increase;
 }
 
+/* If earlier versions have used up the names, forget them. Otherwise a version that has named calls after its input
+ * would hide the methods of all later ones. */
+static void profile_begin_child(struct node_profile *profile, const struct version_id *version)
+{
+    struct call_profile *view = &profile->view;
+    const bool is_new = !version_same(version, &profile->version);
+    profile->version = *version;
+    if (!is_new || view->method_count < PROFILE_METHODS_MAX) return;
+
+    view->method_count = PROFILE_FIXED_ROWS;
+    view->faulted.count = view->slow.count = 0;
+    profile->command_streak.faults = profile->query_streak.faults = 0;
+}
+
 static void profile_collect_counts(struct apply *apply, const struct profile_table *table)
 {
     struct node_profile *profile = apply->profile;
+    if (profile->row_count == 0) profile_begin_child(profile, &apply->machine->child->version.id);
 
     /* acquire: pairs with the release store in profile_add_row() */
     const uint32_t count = atomic_load_explicit(&table->count, memory_order_acquire);

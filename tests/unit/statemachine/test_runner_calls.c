@@ -140,6 +140,36 @@ TEST(only_a_command_of_the_applying_version_is_applied) /* SV2 */
     ck_assert_uint_eq(rig_status(&rig).repeated, 0);
 }
 
+static void expect_counts(unsigned number, enum profile_kind kind, const char *path, const uint64_t *calls)
+{
+    const struct profile_row *row = &rig.channel.profile->rows[PROFILE_FIXED_ROWS + number];
+    ck_assert_uint_eq(row->key.kind, kind);
+    ck_assert_str_eq(row->key.name, path);
+    for (unsigned i = 0; i < PROFILE_OUTCOMES; i++) ck_assert_uint_eq(row->calls[i], calls[i]);
+}
+
+TEST(methods_are_counted_by_path_and_a_client_cannot_invent_one) /* O13 */
+{
+    static const char *const paths[] = {COUNTER "Add", COUNTER "Invented", COUNTER "Add"};
+    for (size_t i = 0; i < sizeof paths / sizeof *paths; i++) {
+        commit_call(paths[i]);
+        next_answer();
+    }
+
+    /* A rejection with the status INTERNAL is still no fault. */
+    static const char *const texts[] = {"", "refuse", "error", "twice"};
+    for (size_t i = 0; i < sizeof texts / sizeof *texts; i++) {
+        ask_step(COUNTER "Get", texts[i], LOCKSTEP_GRPC_INTERNAL, 0);
+        next_answer();
+    }
+    ask_step(COUNTER "Invented", "", 0, 0);
+    next_answer();
+
+    expect_counts(0, PROFILE_COMMAND, COUNTER "Add", (uint64_t[]){2, 0, 0});
+    expect_counts(1, PROFILE_QUERY, COUNTER "Get", (uint64_t[]){1, 1, 2});
+    ck_assert_uint_eq(rig.channel.profile->count, PROFILE_FIXED_ROWS + 2);
+}
+
 TEST(cursor_of_another_cluster_id_is_refused) /* SV8 */
 {
     commit_call(COUNTER "Add");

@@ -1,5 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_profile.c - O13, O14: a node adds up the calls of its state machine's processes. */
+#include <stdio.h>
+
 #include "server/node/layers.h"
 #include "tests/unit/server/node/overviews.h"
 
@@ -62,6 +64,27 @@ TEST(upgrade_ends_the_problem)
 
     expect_done(upgrade(CLUSTER_V2));
     run_until(shown(leader, PROBLEM_CALLS_FAULTING) == NULL, SECOND);
+}
+
+static void add_called_method(unsigned number)
+{
+    struct profile_table *table = channel_of(leader)->profile;
+    struct profile_row *row = &table->rows[table->count++];
+    snprintf(row->key.name, sizeof row->key.name, "m%u", number);
+    row->calls[PROFILE_OK] = 1;
+}
+
+TEST(version_that_has_used_up_the_names_does_not_hide_the_next_one)
+{
+    begin();
+    for (unsigned i = PROFILE_FIXED_ROWS; i < PROFILE_METHODS_MAX; i++) add_called_method(i);
+    expect_done(upgrade(CLUSTER_V2));
+    trickle(1);
+    add_called_method(1000);
+
+    const struct profiled_method *method = &view(leader)->calls->methods[PROFILE_FIXED_ROWS];
+    ck_assert_str_eq(method->key.name, "m1000");
+    ck_assert_uint_eq(method->totals.calls[PROFILE_OK], 1);
 }
 
 TEST(equal_faults_are_merged_and_a_busy_method_hides_no_other)
