@@ -136,6 +136,10 @@ static void line_make(const struct diagnostics *log, struct line *line, enum nod
     for (size_t i = 0; i < bytes; i++) {
         unsigned char c = (unsigned char)line->text[i];
         if (c < 0x20 || c == 0x7f) line->text[i] = ' ';
+
+        /* U+0080 to U+009F are control characters too. */
+        const bool is_c1 = i > 0 && (unsigned char)line->text[i - 1] == 0xc2 && c >= 0x80 && c < 0xa0;
+        if (is_c1) line->text[i - 1] = line->text[i] = ' ';
     }
 
     line->text[bytes] = '\n';

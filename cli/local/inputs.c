@@ -12,7 +12,8 @@
 
 #include "base/crc32c.h"
 
-#define SOURCE_PATTERN "*.@(c|cc|cpp|cxx|h|hh|hpp|inc|proto|rs|ts|mts|js|mjs)"
+/* What can fix a failed build. `npm install` ends by writing a file into node_modules, which changes its stamp. */
+#define SOURCE_PATTERN "@(*.@(c|cc|cpp|cxx|h|hh|hpp|inc|proto|rs|ts|mts|js|mjs)|@(package|tsconfig).json|node_modules)"
 
 struct input {
     char *path;

@@ -54,9 +54,13 @@ static void machine_output_show(const struct machine_output *output, const char 
 
     if (shard != 0) printf("shard%" PRIu32 "/", shard);
     if (position != 0)
-        printf("%s %" PRIu64 ": %s\n", event, position, text);
+        printf("%s %" PRIu64 ": ", event, position);
     else
-        printf("%s: %s\n", event, text);
+        printf("%s: ", event);
+
+    /* Any text may quote a client. Even a log line is not safe, because standard output can imitate one. */
+    show_reply(stdout, true, (const uint8_t *)text, strlen(text));
+    putchar('\n');
 }
 
 static struct known_text *machine_output_find(struct machine_output *output, uint32_t seed, const char *text)
@@ -72,15 +76,11 @@ static void machine_output_once(struct machine_output *output, const char *event
     if (machine_output_find(output, seed, text)->printed_count++ == 0) machine_output_show(output, event, 0, text);
 }
 
-static void machine_output_take_raw(struct machine_output *output, uint32_t node, char *text)
+static void machine_output_take_raw(struct machine_output *output, uint32_t node, const char *text)
 {
     struct known_text *known = machine_output_find(output, 0, text);
     if (++known->counts[node] <= known->printed_count) return;
     known->printed_count++;
-
-    /* The text may quote a client, and must not send escape sequences to the terminal. */
-    for (char *at = text; *at != 0; at++)
-        if ((unsigned char)*at < ' ') *at = ' ';
     machine_output_show(output, "output", 0, text);
 }
 

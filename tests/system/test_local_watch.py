@@ -33,8 +33,8 @@ class Watch(Case):
         self.root = pathlib.Path(self.directory)
         self.port = ports.free_base()
 
-    def watch(self, *words):
-        local = Watched(self.root, self.port, *words)
+    def watch(self, *words, **options):
+        local = Watched(self.root, self.port, *words, **options)
         self.addCleanup(local.stop)
         return local
 
@@ -82,6 +82,17 @@ class Watch(Case):
         self.assertEqual(local.call("query", "get"), "one 3")
         self.assertEqual(local.wait(lambda: local.texts("log")), ["query"])
 
+    def test_a_client_cannot_send_escape_sequences_to_the_terminal(self):
+        self.save("words.c", "#include <stdio.h>\n" + SOURCE.replace("return 0;", "fputs(text, stderr); return 0;"))
+        self.save_word("one")
+        local = self.watch("words.c", "--nodes", 1, form="table")
+        local.wait(lambda: "Ctrl-C" in local.output.read_text())
+
+        local.call("propose", "\x9b2J\nnow info n1 machine: \x1b[2J\nend\n")
+        local.wait(lambda: "output: end" in local.output.read_text())
+        self.assertNotRegex(local.output.read_text(), "[\x1b\x9b]")
+        local.wait(lambda: ":   2J now" in local.output.read_text())  # as the node has written it to its log
+
     def test_a_save_cancels_the_build_that_it_has_outdated(self):
         self.save("words.c", SOURCE)
         self.save_word("one")
@@ -115,13 +126,18 @@ class Watch(Case):
             file.write(content)
         local.expect("active")
         self.assertEqual(local.call("query", "get"), "later 0")
+        self.assertNotIn("GetMap", local.call("machine", "calls"))  # the upgrade has probed for shards
 
     def test_typescript_follows_imports_and_shows_an_exception_with_its_line(self):
-        node.npm_install(self.root)
         head = "import { command } from 'lockstep-machine';\nimport { work } from './lib/work';\n"
         self.save("app.ts", head + "export const run = command(() => work());\n")
         local = self.watch("app.ts", "--nodes", 1)
         local.expect("failed")
+        (self.root / ".npm").mkdir()
+        node.npm_install(self.root / ".npm")
+        (self.root / ".npm/node_modules").rename(self.root / "node_modules")
+        local.expect("failed")  # the packages have started another build, which misses the import
+
         self.save("lib/work.ts", "export function work() {\n  throw new Error('planted');\n}\n")
         local.expect("writable")
 

@@ -9,12 +9,12 @@ from harness.cluster import until
 
 
 class Watched:
-    def __init__(self, directory, port, *words):
+    def __init__(self, directory, port, *words, form="json"):
         self.endpoint = f"127.0.0.1:{port}"
         self.output = pathlib.Path(directory, "local.out")
         self.output.write_text("")
         self.taken = 0
-        command = [settings.PROGRAM, "local", "--dir", "data", "--port", port, "-o", "json", "--watch", *words]
+        command = [settings.PROGRAM, "local", "--dir", "data", "--port", port, "-o", form, "--watch", *words]
         self.process = process.start(command, self.output, directory=directory)
 
     def stop(self):
