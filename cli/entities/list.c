@@ -48,10 +48,10 @@ static int show_entity_or_row(struct entity_client *entities, const char *addres
 
 static int show_run(struct cli *cli)
 {
-    if (cli->word_count > 1) return entity_ask(cli, NOTATION_QUERY, NULL);
     if (strchr(cli->words[0], '/') == NULL || cli->words[0][0] == '.')
         return cli_fail(cli, EXIT_USAGE, "show", "'lockstep list' prints many entities or rows",
                         "'%.60s' is not TYPE/KEY or TABLE/ID", cli->words[0]);
+    if (cli->word_count > 1) return entity_ask(cli, NOTATION_QUERY, NULL);
 
     struct entity_client entities = {.cli = cli};
     int rc = cli_connect(cli, &entities.client);

@@ -233,8 +233,8 @@ void runner_profile_answer(struct runner *runner, uint32_t kind, int32_t code, s
 
     const struct pb_method *built_in = command_is_method(kind) ? pb_method_of(kind) : NULL;
 
-    /* Clients probe for shards in this way, which is no error of the application. */
-    if (kind == KIND_GET_MAP && outcome == PROFILE_REJECTED) return;
+    /* Clients probe for shards and entities in this way, which is no error of the application. */
+    if (built_in != NULL && profile->running == 0 && code == LOCKSTEP_NO_METHOD) return;
 
     if (built_in != NULL && profile->running == 0)
         profile->running = profile_find_row(runner, profile_current_kind(runner), "", built_in->path);

@@ -126,7 +126,6 @@ class Watch(Case):
             file.write(content)
         local.expect("active")
         self.assertEqual(local.call("query", "get"), "later 0")
-        self.assertNotIn("GetMap", local.call("machine", "calls"))  # the upgrade has probed for shards
 
     def test_typescript_follows_imports_and_shows_an_exception_with_its_line(self):
         head = "import { command } from 'lockstep-machine';\nimport { work } from './lib/work';\n"
@@ -147,6 +146,10 @@ class Watch(Case):
         self.save("lib/work.ts", "export const work = () => 42;\n")
         local.expect("active")
         self.assertEqual(local.call("propose", "run"), "42")
+
+        self.assertIn("TABLE/ID", local.call("show", "notes", "1"))
+        local.call("show", "notes/1")  # probes for shards and entities
+        self.assertNotRegex(local.call("machine", "calls"), "Shards|Entities")
 
 
 if __name__ == "__main__":
