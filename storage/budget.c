@@ -42,6 +42,10 @@ uint64_t budget_reserve_bytes(uint64_t space_bytes, uint64_t log_bytes, uint64_t
 
 uint64_t budget_ballast_bytes(uint64_t log_bytes, uint64_t copy_bytes)
 {
+    /* The log grows with every transaction. Rounding it up saves each of them an allocation on the disk. */
+    uint64_t rounded_bytes = LOG_BYTES_MIN;
+    while (rounded_bytes < log_bytes) rounded_bytes *= 2;
+
     /* The state may have grown by all that is in the log. Its files occupy one of its shares already. */
-    return (STATE_SHARES - 1) * (copy_bytes + MAX(log_bytes, LOG_BYTES_MIN));
+    return (STATE_SHARES - 1) * (copy_bytes + rounded_bytes);
 }
