@@ -79,6 +79,9 @@ static struct lsm_key layers_lookup_key(unsigned space, struct lockstep_bytes ke
 static struct layers_record layers_find_active(struct layers *layers, unsigned space, struct lockstep_bytes key)
 {
     const size_t count = layers->table_count;
+    layers->candidate_count = count;
+    layers->can_resume = false;
+
     const void *lines[LSM_TABLES_MAX];
     for (size_t i = 0; i < count; i++) lines[i] = sstable_find_begin(layers->tables[i], layers_lookup_key(space, key));
 
@@ -91,12 +94,14 @@ static struct layers_record layers_find_active(struct layers *layers, unsigned s
 static int layers_find_in_tables(struct layers *layers, struct lsm_key key, struct layers_record *ret)
 {
     *ret = (struct layers_record){0};
-    for (size_t i = layers->table_count; i > 0 && ret->pair == NULL; i--) {
-        struct sstable *table = layers->tables[i - 1];
+    for (; layers->candidate_count > 0; layers->candidate_count--) {
+        struct sstable *table = layers->tables[layers->candidate_count - 1];
         struct sstable_entry entry;
         int rc = sstable_find(table, key, &entry);
         if (rc != 0) return layers_table_result(layers, table, rc);
+
         *ret = layers_table_record(table, entry);
+        if (ret->pair != NULL) break;
     }
     return 0;
 }
@@ -126,6 +131,9 @@ int layers_get(struct layers *layers, unsigned space, struct lockstep_bytes key,
 {
     struct layers_record record = layers_find_active(layers, space, key);
     int rc = record.pair == NULL ? layers_find_below(layers, space, key, &record) : 0;
+
+    layers->can_resume = record.pair == NULL || record.table != NULL;
+    if (layers->can_resume) lsm_bound_set(&layers->resume_key, layers_lookup_key(space, key));
 
     *ret = NULL;
     return rc == 0 ? layers_record_read(layers, &record, ret) : rc;
@@ -157,13 +165,18 @@ uint64_t layers_memtable_bytes(const struct layers *layers)
 static int layers_change_begin(struct layers *layers, struct lockstep_bytes key, struct layers_change *change,
                                struct layers_record *ret_old, bool *ret_is_below)
 {
-    *ret_old = layers_find_active(layers, change->space, key);
+    const struct lsm_key lookup_key = layers_lookup_key(change->space, key);
+    const bool resumes = layers->can_resume && lsm_key_compare(lsm_bound_key(&layers->resume_key), lookup_key) == 0;
+    layers->can_resume = false;
+
+    *ret_old = resumes ? (struct layers_record){0} : layers_find_active(layers, change->space, key);
     *ret_is_below = ret_old->pair != NULL && ret_old->weight != LSM_ADDED;
     change->existed = layers_record_is_live(ret_old);
     if (ret_old->pair != NULL) return 0;
 
     struct layers_record lower;
-    int rc = layers_find_below(layers, change->space, key, &lower);
+    int rc = resumes ? layers_find_in_tables(layers, lookup_key, &lower)
+                     : layers_find_below(layers, change->space, key, &lower);
     if (rc != 0 || !layers_record_is_live(&lower)) return rc;
 
     *ret_is_below = true;
@@ -216,6 +229,7 @@ int layers_remove(struct layers *layers, unsigned space, struct lockstep_bytes k
 int layers_undo(struct layers *layers, struct layers_change *change)
 {
     const struct layers_record current = {.pair = change->added, .weight = change->added_weight};
+    layers->can_resume = false;
 
     /* A scan since the removal may have remembered the key's place as empty. */
     const struct pair *either = change->added != NULL ? change->added : change->removed;
@@ -306,6 +320,7 @@ int layers_seal(struct layers *layers, struct lsm_sums *ret)
     for (unsigned space = 0; space < LSM_SPACES; space++) layers->below.spaces[space] = layers_totals(layers, space);
     memset(layers->only_trees, 0, sizeof layers->only_trees);
     layers->active = empty;
+    layers->can_resume = false;
 
     int rc = 0;
     if (layers->sealed == NULL) {
@@ -460,6 +475,7 @@ int layers_adopt(struct layers *layers, const struct lsm_tables *tables, bool co
     memcpy(layers->tables, adopted, sizeof adopted);
     layers->table_count = tables->count;
     layers->has_position = false;
+    layers->can_resume = false;
     if (tables->count > 0) memset(layers->only_trees, 0, sizeof layers->only_trees);
 
     if (covers_sealed) {

@@ -41,6 +41,12 @@ struct layers {
     struct lsm_totals below; /* of the live pairs in lower layers that the active memtable does not hide */
     uint64_t failed_table;
 
+    /* The key of the last get, if no memtable has it and nothing has changed since. A change of the same key usually
+     * follows, and resumes that search at the table that has the key. */
+    bool can_resume;
+    struct lsm_bound resume_key;
+    size_t candidate_count; /* of the current search: only so many of the oldest tables can have the key */
+
     /* The last bound of a scan, and how many records of each table come before it. */
     bool has_position;
     struct lsm_bound position;

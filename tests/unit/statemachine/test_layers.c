@@ -37,6 +37,8 @@ static struct world {
     bool is_sealed;
     struct lsm_sums sealed_sums;
     struct lsm_totals sealed_state;
+
+    unsigned read_space, read_number; /* of the last get */
 } w;
 
 static uint64_t record_reads;
@@ -192,8 +194,11 @@ static void random_reads(unsigned space)
     OK(compare_get(space, random_bound()));
 }
 
+/* A change resumes the search of a get, which a rollback, a flush or a compaction in between must prevent. */
 static void random_call(void)
 {
+    change(w.read_space, w.read_number, below(2));
+
     const unsigned space = spaces[below(sizeof spaces / sizeof *spaces)];
 
     for (unsigned left = 1 + below(4); left > 0; left--) {
@@ -202,7 +207,11 @@ static void random_call(void)
         const bool is_put = below(2);
         for (unsigned i = 0; i < count; i++) change(space, (first + i) % KEYS, is_put);
         random_reads(space);
+        w.read_number = below(2) ? first : below(KEYS);
     }
+
+    w.read_space = space;
+    OK(compare_get(space, key_of(w.read_number)));
 
     if (below(4) == 0) roll_back();
     end_call();
