@@ -45,7 +45,7 @@ static void host_sample_disk(struct host_disk *disk)
 {
     struct statvfs about;
     if (disk->path[0] == 0 || statvfs(disk->path, &about) != 0) return;
-    disk->free_bytes = (uint64_t)about.f_bavail * about.f_frsize + ballast_bytes(disk->path);
+    disk->free_bytes = ballast_free_bytes(&about);
     disk->size_bytes = (uint64_t)about.f_blocks * about.f_frsize;
 }
 

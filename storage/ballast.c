@@ -7,15 +7,13 @@
 #include <pthread.h>
 #include <stdatomic.h>
 #include <sys/param.h>
-#include <sys/stat.h>
-#include <sys/statvfs.h>
 #include <unistd.h>
 
 enum { STEP_BYTES = 1 << 20 }; /* another program can take whatever is released, so release little at a time */
 
 static struct {
     int fd; /* -1 = there is no ballast */
-    dev_t device;
+    unsigned long file_system;
     pthread_mutex_t lock; /* for changes of the size */
     _Atomic uint64_t bytes;
     uint64_t allowed_bytes; /* the size that the ballast may return to, however little is free */
@@ -23,10 +21,10 @@ static struct {
 
 void ballast_open(const char *directory)
 {
-    struct stat about;
-    if (stat(directory, &about) != 0) return;
+    struct statvfs disk;
+    if (statvfs(directory, &disk) != 0) return;
 
-    ballast.device = about.st_dev;
+    ballast.file_system = disk.f_fsid;
     ballast.fd = open(directory, O_TMPFILE | O_WRONLY | O_CLOEXEC, 0600);
 }
 
@@ -61,18 +59,10 @@ void ballast_resize(uint64_t bytes)
     pthread_mutex_unlock(&ballast.lock);
 }
 
-uint64_t ballast_bytes(const char *path)
+uint64_t ballast_free_bytes(const struct statvfs *disk)
 {
-    struct stat about;
-    const uint64_t bytes = ballast.bytes;
-    return bytes != 0 && stat(path, &about) == 0 && about.st_dev == ballast.device ? bytes : 0;
-}
-
-uint64_t ballast_bytes_beside(int fd)
-{
-    struct stat about;
-    const uint64_t bytes = ballast.bytes;
-    return bytes != 0 && fstat(fd, &about) == 0 && about.st_dev == ballast.device ? bytes : 0;
+    const uint64_t free_bytes = (uint64_t)disk->f_bavail * disk->f_frsize;
+    return disk->f_fsid == ballast.file_system ? free_bytes + ballast.bytes : free_bytes;
 }
 
 bool ballast_yields(void)

@@ -10,6 +10,7 @@
 
 #include <stdbool.h>
 #include <stdint.h>
+#include <sys/statvfs.h>
 
 /* Create an empty ballast on the file system of this directory, if that is possible. Call it before starting threads. */
 void ballast_open(const char *directory);
@@ -17,9 +18,8 @@ void ballast_open(const char *directory);
 /* Hold about this much. The ballast grows to at most half of the free space, but takes back what was drawn from it. */
 void ballast_resize(uint64_t bytes);
 
-/* What the ballast holds on the file system of a path, or of an open file. */
-uint64_t ballast_bytes(const char *path);
-uint64_t ballast_bytes_beside(int fd);
+/* The free space of a file system, including the ballast if it lies there. Makes no system call. */
+uint64_t ballast_free_bytes(const struct statvfs *disk);
 
 /* Call this when a system call has failed. If errno shows a full disk, some space is released. Returns whether to
  * repeat the call. Preserves errno. */

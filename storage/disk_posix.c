@@ -340,11 +340,11 @@ static int posix_disk_list(void *context, const char *path, void (*each)(void *e
 static int posix_disk_space(void *context, const char *path, uint64_t *ret_free_bytes, uint64_t *ret_size_bytes)
 {
     (void)context;
-    struct statfs status;
-    if (statfs(path, &status) != 0) return from_errno(errno);
+    struct statvfs status;
+    if (statvfs(path, &status) != 0) return from_errno(errno);
     if (status.f_blocks == 0) return LOCKSTEP_EINVAL; /* ramfs and some FUSE file systems report no size */
 
-    *ret_free_bytes = status.f_bavail * (uint64_t)status.f_frsize + ballast_bytes(path);
+    *ret_free_bytes = ballast_free_bytes(&status);
     *ret_size_bytes = status.f_blocks * (uint64_t)status.f_frsize;
     return 0;
 }

@@ -684,11 +684,7 @@ static int lmdb_disk_space_check(const struct kv_map *map, uint64_t bytes, uint6
     struct statvfs disk;
     if (fstatvfs(map->fd, &disk) != 0) return LOCKSTEP_EIO;
 
-    const uint64_t needed_bytes = bytes + left_bytes + LEFT_FREE_BYTES;
-    const uint64_t free_bytes = disk.f_bavail * disk.f_frsize;
-    if (free_bytes >= needed_bytes) return 0;
-
-    return free_bytes + ballast_bytes_beside(map->fd) < needed_bytes ? LOCKSTEP_ENOSPC : 0;
+    return ballast_free_bytes(&disk) < bytes + left_bytes + LEFT_FREE_BYTES ? LOCKSTEP_ENOSPC : 0;
 }
 
 static int lmdb_grow(struct kv_map *map, uint64_t bytes, uint64_t left_bytes)
