@@ -388,12 +388,12 @@ static int local_open_new_shards(const struct cli *cli, struct local *local, uin
         (void)text_parse_hex(d->active->sha256, 2 * sizeof id.sha256, id.sha256);
     admin_free(d);
 
-    snprintf(path, sizeof path, "%s/%s", first->directory, first->nodes[leader].name);
+    snprintf(path, sizeof path, "%.*s/%s", PATH_MAX, first->directory, first->nodes[leader].name);
     int rc = version_file_read(disk_posix(), path, &id, &file);
     if (rc == 0) rc = version_file_store(disk_posix(), first->directory, &file);
     free(file.bytes);
 
-    snprintf(path, sizeof path, "%s/" VERSION_FOLDER "/%s.so", first->directory, version_hex(&id).text);
+    snprintf(path, sizeof path, "%.*s/" VERSION_FOLDER "/%s.so", PATH_MAX, first->directory, version_hex(&id).text);
     return rc == 0 ? local_open_shards(cli, local, path)
                    : cli_fail(cli, EXIT_FAILED, "local", "check the disk", "%s cannot be made: %s", path,
                               lockstep_error_text(rc));
