@@ -133,7 +133,9 @@ def metrics():
 def proto_files():
     with tempfile.NamedTemporaryFile() as descriptors:
         sources = sorted((ROOT / "proto/lockstep/v1").glob("*.proto"))
-        output("protoc", f"-I{ROOT}/proto", "--include_source_info", f"-o{descriptors.name}", *sources)
+        sql = ROOT / "statemachine/machines/sql/sql.proto"
+        includes = [f"-I{ROOT}/proto", f"-I{sql.parent}"]
+        output("protoc", *includes, "--include_source_info", f"-o{descriptors.name}", *sources, sql)
         return descriptor_pb2.FileDescriptorSet.FromString(descriptors.read()).file
 
 
@@ -154,7 +156,7 @@ class Element:
 
 
 def type_link(type_name, is_stream=False):
-    name = type_name.removeprefix(".lockstep.v1.")
+    name = type_name.removeprefix(".lockstep.v1").removeprefix(".")
     link = f"[{name}](#{name.replace('.', '').lower()})"
     return f"stream of {link}" if is_stream else link
 
@@ -196,14 +198,16 @@ def rpcs(undocumented):
 
     yield "## Messages and enums"
     for file in files:
-        yield from proto_types(file, "message_type")
+        package = file.descriptor.package
+        yield from proto_types(file, "message_type", "" if package == "lockstep.v1" else f"{package}.")
 
 
 # --- C ---
 
 # The headers are formatted, so a top-level declaration starts in the first column, and its other lines are indented.
 DECLARATION = re.compile(
-    r"(?P<comment>^/\*(?s:.*?)\*/\n)? (?P<code>^(?:\#define|[a-zA-Z_]).*\n (?:\n*[ {}].*\n|\#.*\n(?=[ }]))*)?",
+    r"(?P<comment>^/\*(?s:.*?)\*/\n)? "
+    r"(?P<code>^(?:static[\w ]*\n)? (?:\#define|[a-zA-Z_]).*\n (?:\n*[ {}].*\n|\#.*\n(?=[ }]))*)?",
     re.MULTILINE | re.VERBOSE,
 )
 PARAMETER = re.compile(r"^(\w[\w, ]*?)  +(.*\n(?: .*\n)*)", re.MULTILINE)
@@ -268,7 +272,7 @@ def generate(binary):
         ("metrics", "Metrics", "The Prometheus metrics at `/metrics`.", metrics()),
         ("problems", "Problems", "The problems that `lockstep status` reports.", explanations(binary, "problem", "##")),
         ("errors", "Error codes", "Request errors, rejection codes and exit codes.", errors(binary)),
-        ("grpc", "gRPC API", "The services and messages of the package `lockstep.v1`.", rpcs(undocumented)),
+        ("grpc", "gRPC API", "The services and messages of the server and of `sql`.", rpcs(undocumented)),
     ]
     for header in sorted((ROOT / "sdk/include/lockstep").glob("*.h")):
         description = f"The declarations of `<lockstep/{header.name}>`."
