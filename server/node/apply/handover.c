@@ -108,9 +108,10 @@ static bool handover_halted_later(const struct apply *apply, raft_member id, raf
     /* The places are comparable only if both members know the same skips and upgrades. */
     if (a == NULL || b == NULL || a->change_index != b->change_index) return false;
 
-    /* The two tests differ: `id` must be halted at a command, which has a position, whereas the other member may be
-     * halted anywhere, for example while restoring a snapshot. */
-    if (a->halted_at.position == 0 || b->halted_at.index == 0) return false;
+    /* The two tests differ: `id` must be halted where a leader can help, at a command or at the start of a version.
+     * The other member may be halted anywhere, for example while restoring a snapshot. */
+    const bool can_be_helped = a->halted_at.position != 0 || node_upgrade_begins_at(apply, a->halted_at);
+    if (!can_be_helped || b->halted_at.index == 0) return false;
 
     return log_point_compare(a->halted_at, b->halted_at) > 0;
 }

@@ -184,6 +184,13 @@ static bool report_passed_dry_run(const void *context, const struct report *repo
            report->dry_run.state == DRY_RUN_PASSED;
 }
 
+/* Whether the member is halted before the place at which this replica is. Its fault is then its own, such as a corrupt
+ * SSTable. It needs a healthy donor, so it must not prevent the upgrade that would produce one. */
+static bool report_is_halted_earlier(const struct requests *requests, const struct report *report)
+{
+    return report->halted_at.index != 0 && report->halted_at.index < requests->machine->halt.at.index;
+}
+
 /* Returns whether the dry run has passed on every member that takes part, and summarizes the results in u->tried.
  * Ends the upgrade if the dry run has failed on any member. Members that do not report are not waited for. */
 static bool upgrade_collect(struct requests *requests)
@@ -197,7 +204,7 @@ static bool upgrade_collect(struct requests *requests)
 
     for (const struct configuration_member *member = c->members; member < c->members + c->member_count; member++) {
         const struct report *report = node_report_of(&requests->apply, member->id);
-        if (report == NULL) continue;
+        if (report == NULL || report_is_halted_earlier(requests, report)) continue;
 
         /* Over a link that works one way, a member reports but never learns of the dry run. */
         if (report->dry_run.number != own->number && requests->now_ns - u->began_ns > UPGRADE_JOIN_NS) continue;

@@ -488,6 +488,30 @@ TEST(a_single_node_with_a_corrupt_table_skips_nothing_and_asks_for_a_backup) /* 
     expect_words(warnings_of(0), "restore a backup");
 }
 
+TEST(a_member_with_a_corrupt_table_does_not_prevent_the_upgrade_of_a_halted_cluster)
+{
+    begin_on_disk(3);
+    for (unsigned i = 0; i < 3; i++) cluster_node(cluster, i)->options.stops_on_fault = true;
+    isolate(other, true);
+    ck_assert_int_eq(outcome_of(propose_to(0)).state, PROPOSAL_APPLIED);
+    fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .version = CLUSTER_V1});
+    propose_to(CLUSTER_FAULTY);
+    run_until(is_halted(leader) && is_halted(follower), 5 * SECOND);
+
+    const struct storage *storage = cluster_node(cluster, other)->storage;
+    ck_assert_int_eq(sstable_remove(storage->disk, storage->tables.directory, manifest_of(other)->tables[0].id), 0);
+    cluster_machine_kill(cluster, other);
+    cluster_run(cluster, 5 * SECOND);
+    isolate(other, false);
+    cluster_run(cluster, 2 * SECOND);
+    ck_assert(is_halted(other));
+
+    struct node_machine_request request = request_for(leader, NODE_MACHINE_UPGRADE, CLUSTER_V2);
+    request.confirmed = true;
+    expect_done(operate(leader, request));
+    expect_healthy(CLUSTER_V2);
+}
+
 TEST(a_read_that_outlasts_the_call_timeout_skips_no_command) /* DK30 */
 {
     begin_on_disk(1);
