@@ -687,6 +687,9 @@ static void rot_survived(struct member *m)
     if (!world->rot.on || world->rot.i != m->i) return;
     if (world->rot.runs && world->rot.starts == m->starts) return; /* the corruption may still be unnoticed */
 
+    /* A start reads only the footers of SSTables, so it does not show that one is repaired. */
+    if (world->rot.where == ROT_TABLE && rot_is_unrepaired(world)) return;
+
     world->rot.on = false;
     world->repaired += node_repair_count(&m->host.node->membership);
 }

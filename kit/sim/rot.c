@@ -50,8 +50,7 @@ static uint8_t *rot_target_bytes(struct world *world, size_t *ret_bytes)
     return at;
 }
 
-/* Whether the corrupt bytes are still in place. */
-static bool rot_is_unrepaired(struct world *world)
+bool rot_is_unrepaired(struct world *world)
 {
     const struct rot *rot = &world->rot;
     size_t all = 0;

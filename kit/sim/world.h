@@ -498,6 +498,7 @@ void faults_work(struct world *world);
 /* Usually the node dies first, and restarts at until_ns. */
 void rot_happen(struct world *world, struct member *m, uint64_t until_ns);
 bool rot_excuses(const struct member *m, int error); /* whether the corruption explains this exit or failed start */
+bool rot_is_unrepaired(struct world *world);         /* whether the corrupt bytes are still in place */
 void rot_undo(struct world *world);
 void rot_work(struct world *world);
 void rot_end(struct world *world);
