@@ -234,6 +234,17 @@ static void *call_server_scratch(struct lockstep_state *state, size_t bytes)
     return call_server_allocate(bytes);
 }
 
+__attribute__((format(printf, 2, 0))) static struct lockstep_bytes
+call_server_format(struct lockstep_state *state, const char *format, va_list arguments)
+{
+    char *text;
+    if (vasprintf(&text, format, arguments) < 0) call_server_fail("out of memory");
+
+    const char *copy = lockstep_string(state, lockstep_text(text));
+    free(text);
+    return lockstep_text(copy);
+}
+
 /* A test has no quota. */
 static struct lockstep_usage call_server_usage(struct lockstep_state *state)
 {
@@ -263,6 +274,7 @@ static const struct lockstep_state_calls state_calls = {
     .reject = call_server_reply,
     .emit = call_server_emit,
     .scratch = call_server_scratch,
+    .format = call_server_format,
     .usage = call_server_usage,
     .timer_set = call_server_timer_set,
     .timer_get = call_server_timer_get,
