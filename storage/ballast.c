@@ -25,7 +25,7 @@ void ballast_open(const char *directory)
     if (statvfs(directory, &disk) != 0) return;
 
     ballast.file_system = disk.f_fsid;
-    ballast.fd = open(directory, O_TMPFILE | O_WRONLY | O_CLOEXEC, 0600);
+    ballast.fd = open(directory, O_TMPFILE | O_EXCL | O_WRONLY | O_CLOEXEC, 0600);
 }
 
 /* The caller holds the lock. Returns false if the size stays. */

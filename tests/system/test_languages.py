@@ -224,7 +224,8 @@ class Crate(LanguageCase):
         ffi = (CRATE / "ffi.rs").read_text()
         facts = [(name, name) for name in re.findall(r"pub const (\w+)", ffi)]  # in C, in Rust
         statuses = re.findall(r"pub const (\w+): u16 = (\d+)", (CRATE / "service.rs").read_text())
-        self.assertEqual(len(statuses), (INCLUDE / "lockstep/service.h").read_text().count("LOCKSTEP_GRPC_"))
+        declared = re.findall(r"LOCKSTEP_GRPC_\w+ =", (INCLUDE / "lockstep/service.h").read_text())
+        self.assertEqual(len(statuses), len(declared))
         facts += [(f"LOCKSTEP_GRPC_{name}", number) for name, number in statuses]
         for name, body in re.findall(r"pub struct (\w+) \{(.*?)\n\}", ffi, re.DOTALL):
             facts.append((f"sizeof(struct {name})", f"std::mem::size_of::<{name}>()"))

@@ -155,8 +155,14 @@ static int open_at(int at, const char *path, int flags, mode_t mode)
     char relative[PATH_BYTES];
     if ((at != AT_FDCWD && path[0] != '/') || !below(path, relative))
         return (int)syscall(SYS_openat, at, path, flags, mode);
-    if ((flags & O_APPEND) != 0 || (flags & O_TMPFILE) == O_TMPFILE)
-        refuse("appending, or a file without a name", path);
+    if ((flags & O_APPEND) != 0) refuse("appending", path);
+
+    /* With O_EXCL, a file without a name can never get one, so it is in no crash image. */
+    if ((flags & O_TMPFILE) == O_TMPFILE) {
+        if ((flags & O_EXCL) == 0) refuse("a file without a name", path);
+        return (int)syscall(SYS_openat, at, path, flags, mode);
+    }
+
     bool may_create = (flags & O_CREAT) != 0;
     if (may_create || (flags & O_TRUNC) != 0)
         lock();
