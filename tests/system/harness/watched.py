@@ -5,7 +5,7 @@ import json
 import pathlib
 
 from harness import process, settings
-from harness.cluster import until
+from harness.cluster import STEADY_SECONDS, until
 
 
 class Watched:
@@ -15,7 +15,10 @@ class Watched:
         self.output.write_text("")
         self.taken = 0
         command = [settings.PROGRAM, "local", "--dir", "data", "--port", port, "-o", form, "--watch", *words]
-        self.process = process.start(command, self.output, directory=directory)
+
+        # If the leader changed during a crash, the command could not be skipped automatically (X5).
+        steady = {"LOCKSTEP_RAFT_ELECTION_TIMEOUT": f"{STEADY_SECONDS}s", "LOCKSTEP_TESTING_HEARTBEAT": "60ms"}
+        self.process = process.start(command, self.output, steady, directory)
 
     def stop(self):
         self.process.terminate()
