@@ -88,6 +88,7 @@ class Program(unittest.TestCase):
                     "try",
                     "upgrade",
                     "store",
+                    "calls",
                     "versions",
                     "skip",
                 ),
