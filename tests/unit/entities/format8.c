@@ -38,9 +38,15 @@ uint8_t *format8_snapshot(const struct direct *direct, size_t *ret_bytes)
     struct slot slot;
     for (uint8_t type = 0; type < e->type_count; type++)
         for (struct row_cursor at = {0}; entity_next(e, type, &at, BUCKETS, &slot);) format8_write_row(file, slot.row);
-    for (uint8_t type = SYSTEM_ROW_FIRST; type < TYPE_UNKNOWN; type++)
-        for (struct row_cursor at = {0}; rows_next(entities_store_of(e, type), type, &at, BUCKET_NONE + 1, &slot);)
+    for (uint8_t type = SYSTEM_ROW_FIRST; type < TYPE_UNKNOWN; type++) {
+        struct rows *rows = entities_store_of(e, type);
+        uint64_t left = rows_count(rows, type);
+        for (struct row_cursor at = {0}; rows_next(rows, type, &at, BUCKET_NONE + 1, &slot); left--)
             format8_write_row(file, slot.row);
+
+        /* rows_next() may leave out the empty key. */
+        if (left > 0) format8_write_row(file, rows_find(rows, type, "", 0).row);
+    }
 
     fclose(file);
     return (uint8_t *)bytes;
