@@ -105,7 +105,8 @@ struct slot rows_find(struct rows *rows, uint8_t type, const char *key, size_t k
 bool rows_peek(const struct rows *rows, uint8_t type, struct word key, struct system_row *ret);
 
 /* Advance the cursor to the next row of a type, by bucket and key. The slot's key lies in the cursor. Returns false
- * if there is none before the bucket `end`. Takes at most two searches for each bucket that it passes. */
+ * if there is none before the bucket `end`. Takes at most two searches for each bucket that it passes.
+ * A row with an empty key may be left out. Only a system row outside all buckets can have one. */
 bool rows_next(struct rows *rows, uint8_t type, struct row_cursor *cursor, uint32_t end, struct slot *ret);
 
 /* The first bucket from `from` on that has a row; BUCKET_NONE = there is none. */
