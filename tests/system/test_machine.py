@@ -888,7 +888,7 @@ class OtherComputers(BankCase):
 
         audited(
             f'"name":"ci".*STORE.*{sha256(self.second)}.*"total_bytes":{self.second.stat().st_size},'
-            '"dry_run":false,"of_shard":false,"force":false,"pause_ms_max":0}'
+            '"dry_run":false,"of_shard":false,"force":false,"pause_ms_max":2000}'
         )
         self.lockstep(
             "machine", "upgrade", self.first, *operator.flags(), prefix=leader.prefix, to=leader.client_endpoint
