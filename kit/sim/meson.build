@@ -53,6 +53,7 @@ lib_simulator = static_library(
   'plan.c',
   'query_time.c',
   'rot.c',
+  'rot_target.c',
   'run.c',
   'scheduler.c',
   'service.c',

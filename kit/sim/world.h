@@ -502,6 +502,8 @@ bool rot_is_unrepaired(struct world *world);         /* whether the corrupt byte
 void rot_undo(struct world *world);
 void rot_work(struct world *world);
 void rot_end(struct world *world);
+/* The current bytes of the file or value that world->rot names; NULL = gone. */
+uint8_t *rot_target_bytes(struct world *world, size_t *ret_bytes);
 
 /* earlier.c */
 void earlier_happen(struct world *world, struct member *m);
