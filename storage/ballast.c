@@ -45,7 +45,11 @@ static bool ballast_set(uint64_t bytes)
 void ballast_resize(uint64_t bytes)
 {
     struct statvfs disk;
-    if (ballast.fd < 0 || bytes / STEP_BYTES == ballast.bytes / STEP_BYTES) return;
+    if (ballast.fd < 0) return;
+
+    /* The log shrinks at every snapshot and then grows again, so a surplus is kept up to the wanted size. */
+    const uint64_t held_bytes = ballast.bytes;
+    if (held_bytes / STEP_BYTES >= bytes / STEP_BYTES && held_bytes / 2 <= bytes) return;
 
     pthread_mutex_lock(&ballast.lock);
     if (fstatvfs(ballast.fd, &disk) == 0) {
