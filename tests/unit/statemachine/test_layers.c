@@ -413,6 +413,9 @@ TEST_LOOP(every_answer_count_and_hash_equals_that_of_a_plain_tree, 0, 4)
 {
     random_seed(&w.random, unit_seed(1) * 4 + (uint64_t)_i);
     random_history((unsigned)unit_rounds(1000));
+
+    /* A shortened history may not have come to a compaction yet. */
+    for (unsigned extra = 0; w.compactions == 0 && extra < 10; extra++) random_history(100);
     OK(compare_everything());
 
     printf("%u flushes, %u compactions\n", w.flushes, w.compactions);
