@@ -6,7 +6,7 @@ bench() {
     local -x LOCKSTEP_BUILD=$PWD/build/O2
     local program
     [ "${1:-}" != typescript ] || ensure build typescript node postgres
-    [[ ${1:-} != clients && ${1:-} != migration && " $* " != *" --compare "* ]] || ensure build typescript node
+    [[ ! ${1:-} =~ ^(clients|migration|reload)$ && " $* " != *" --compare "* ]] || ensure build typescript node
     [ "${1:-}" != sql ] || ensure build typescript dqlite
     build_optimised benchmarks
     if [[ ${1:--} != -* ]]; then
