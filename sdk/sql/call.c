@@ -84,9 +84,11 @@ static int sql_run_transaction(struct lockstep_state *state, const struct sql_re
     sql_call.stop = &stop;
     if (setjmp(stop) != 0) return 0;
 
-    int result = sql_connection_begin(request->bytes.count);
+    int result = sql_connection_begin();
     if (result == 0) result = sql_run_author(state, request);
-    if (result == 0 && sql_call.failure_code == SQLITE_OK) result = sql_connection_commit();
+
+    /* Short statements never reach the progress handler, so nothing may have noticed the step limit yet. */
+    if (result == 0 && sql_spend_steps(0) == SQLITE_OK) result = sql_connection_commit();
     return result;
 }
 

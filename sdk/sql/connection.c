@@ -17,8 +17,6 @@ enum {
     ROW_BYTES_MAX = 2000000,    /* so that any row fits into a reply */
     PATTERN_BYTES_MAX = 250,
     PARAMETERS_MAX = 32766,
-    LARGE_REQUEST_BYTES = 16 << 10,
-    WITHOUT_CONSTANT_FACTORING = 0x8, /* SQLITE_FactorOutConst in sqliteInt.h */
 };
 
 static struct {
@@ -203,7 +201,9 @@ static void sql_connection_restrict(sqlite3 *db)
 static void sql_connection_reset(bool loads_schema)
 {
     transaction = (struct sql_transaction){0};
+    sql_compiler_begin();
     sql_limits_begin();
+    sql_wrappers_begin();
     sql_pages_begin(loads_schema);
     sql_temporary_begin();
     sqlite3_randomness(0, NULL);
@@ -244,7 +244,7 @@ void sql_connection_forget(void)
 
 /* --- a call --- */
 
-int sql_connection_begin(size_t request_bytes)
+int sql_connection_begin(void)
 {
     if (connection.owner == sql_call.state && !sql_pages_changed_schema()) {
         heap_restore();
@@ -257,11 +257,6 @@ int sql_connection_begin(size_t request_bytes)
 
     /* Loading the schema is free, because only some replicas do it for this call. */
     sql_connection_reset(false);
-
-    /* To move constants out of loops, SQLite compares each with all others, in a loop that no wrapper can count. For a
-     * bulk INSERT with expressions, that would take minutes. */
-    if (request_bytes > LARGE_REQUEST_BYTES)
-        sqlite3_test_control(SQLITE_TESTCTRL_OPTIMIZATIONS, connection.db, WITHOUT_CONSTANT_FACTORING);
     return 0;
 }
 

@@ -95,6 +95,7 @@ static inline bool sql_memory_allows(int bytes)
     if ((uintptr_t)__builtin_frame_address(0) < budget.stack_end)
         sql_stop(SQLITE_TOOBIG, "the statement is nested too deeply");
     engine_charge(ALLOCATION_STEPS);
+    sql_compiler_note_allocation();
 
     /* The heap adds a header, and rounds up by at most a quarter. */
     const size_t chunk_bytes_max = 16 + (size_t)bytes + (size_t)bytes / 4;

@@ -18,6 +18,7 @@ unwanted=$("$ar" t "$sqlite" | grep -E '^(os_unix|fts3)')
 wraps=$("$nm" "$runtime" | sed -n 's/.* T __wrap_\([A-Za-z0-9_]*\)$/-Wl,--wrap=\1/p')
 "$@" -r -nostdlib $wraps -Wl,--whole-archive "$object.a" -Wl,--no-whole-archive -o "$object.sqlite.o"
 "$objcopy" --wildcard --globalize-symbol='fts5*Function' "$object.sqlite.o" # for fulltext.c
+"$objcopy" --wildcard --globalize-symbol='json*Func' "$object.sqlite.o"     # for json.c
 "$@" -r -nostdlib -Wl,-u,lockstep_sql_load "$object.sqlite.o" "$runtime" "$math" "$heap" -o "$object"
 
 # These functions would outlast a call, reveal earlier calls, or remove a safeguard. A plugin that uses one fails to build.

@@ -9,8 +9,10 @@ dep_sqlite_header = dep_sqlite.partial_dependency(compile_args: true)
 lib_sql_runtime = static_library(
   'sql-runtime',
   'call.c',
+  'compiler.c',
   'connection.c',
   'fulltext.c',
+  'json.c',
   'limits.c',
   'migrations.c',
   'pages.c',

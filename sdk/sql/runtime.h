@@ -18,6 +18,16 @@ static inline uint64_t sql_hash(struct lockstep_bytes bytes)
     return hash;
 }
 
+enum { SCANNED_BYTES_PER_STEP = 2 }; /* in a loop that looks at one byte at a time */
+
+/* --- compiler.c --- */
+
+/* Prepare for a call. The previous one may have been stopped in the middle of a statement. */
+void sql_compiler_begin(void);
+
+/* Charge for the growth of the statement that is being compiled, if there is one. */
+void sql_compiler_note_allocation(void);
+
 /* --- limits.c --- */
 
 /* The current call. */
@@ -105,6 +115,11 @@ int sql_journal_size(sqlite3_file *file, sqlite3_int64 *ret);
 /* Make the map SQLite's only file system. Returns a code of SQLite. */
 int sql_vfs_register(void);
 
+/* --- wrappers.c --- */
+
+/* Forget the cursors and savepoints of the previous call. */
+void sql_wrappers_begin(void);
+
 /* --- fulltext.c --- */
 
 /* Replace bm25(), highlight() and snippet() by versions that count their steps. */
@@ -116,7 +131,7 @@ void sql_fulltext_register(sqlite3 *db);
 int sql_connection_open(const char *file_name);
 
 /* Provide the connection of the current call, with an open transaction and full budgets. */
-int sql_connection_begin(size_t request_bytes);
+int sql_connection_begin(void);
 
 /* Write the call's changes to the map. To roll back, reject the call instead. */
 int sql_connection_commit(void);

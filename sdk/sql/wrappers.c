@@ -17,9 +17,8 @@
 
 enum {
     CALL_STEPS = 2,
-    SCANNED_BYTES_PER_STEP = 2, /* in a loop that looks at one byte at a time */
     PAGE_LOOKUP_STEPS = 16,
-    PLAN_STEPS = 16,
+    LIST_ITEM_STEPS = 8,
 
     /* LIKE and GLOB may compare their whole pattern after each search or character class. */
     SEARCH_STEPS = 64,
@@ -29,9 +28,14 @@ enum {
 /* Internal functions of SQLite. meson.build admits only versions that have these signatures. */
 int sqlite3AtoF(const char *text, double *ret, int bytes, uint8_t encoding);
 int sqlite3Atoi64(const char *text, sqlite3_int64 *ret, int bytes, uint8_t encoding);
+int sqlite3BtreeCloseCursor(void *cursor);
+int sqlite3BtreeCursor(void *tree, uint32_t root, int flags, void *key_info, void *cursor);
+int sqlite3BtreeDelete(void *cursor, uint8_t flags);
+int sqlite3BtreeInsert(void *cursor, const void *payload, int flags, int seek_result);
 int sqlite3ErrorToParser(sqlite3 *db, int code);
-int16_t sqlite3LogEstAdd(int16_t a, int16_t b);
 int sqlite3PagerGet(void *pager, uint32_t number, void **ret_page, int flags);
+int sqlite3PagerOpenSavepoint(void *pager, int count);
+int sqlite3PagerWrite(void *page);
 int sqlite3StrICmp(const char *a, const char *b);
 uint32_t sqlite3Utf8Read(const uint8_t **text);
 int sqlite3VdbeList(sqlite3_stmt *statement);
@@ -150,13 +154,6 @@ int __wrap_sqlite3PagerGet(void *pager, uint32_t number, void **ret_page, int fl
     return sqlite3PagerGet(pager, number, ret_page, flags);
 }
 
-/* The planner adds up costs for each join order that it tries. */
-int16_t __wrap_sqlite3LogEstAdd(int16_t a, int16_t b)
-{
-    engine_charge(PLAN_STEPS);
-    return sqlite3LogEstAdd(a, b);
-}
-
 void __wrap_sqlite3_randomness(int bytes, void *to)
 {
     engine_charge((uint64_t)MAX(bytes, 0));
@@ -168,6 +165,57 @@ int __wrap_sqlite3ErrorToParser(sqlite3 *db, int code)
 {
     if (db != NULL && code == SQLITE_TOOBIG) sql_stop(code, sqlite3_errstr(code));
     return sqlite3ErrorToParser(db, code);
+}
+
+/* --- the lists of open cursors and savepoints --- */
+
+static uint64_t cursor_count, savepoint_count;
+
+void sql_wrappers_begin(void)
+{
+    cursor_count = 0;
+    savepoint_count = 0;
+}
+
+/* Each subquery has its own cursors. Opening one and closing it both search all others; this pays for both. */
+int __wrap_sqlite3BtreeCursor(void *tree, uint32_t root, int flags, void *key_info, void *cursor)
+{
+    engine_charge(cursor_count * LIST_ITEM_STEPS);
+    cursor_count++;
+    return sqlite3BtreeCursor(tree, root, flags, key_info, cursor);
+}
+
+int __wrap_sqlite3BtreeCloseCursor(void *cursor)
+{
+    if (cursor_count > 0) cursor_count--;
+    return sqlite3BtreeCloseCursor(cursor);
+}
+
+/* A change may look for other cursors on its table. */
+int __wrap_sqlite3BtreeInsert(void *cursor, const void *payload, int flags, int seek_result)
+{
+    engine_charge(cursor_count);
+    return sqlite3BtreeInsert(cursor, payload, flags, seek_result);
+}
+
+int __wrap_sqlite3BtreeDelete(void *cursor, uint8_t flags)
+{
+    engine_charge(cursor_count);
+    return sqlite3BtreeDelete(cursor, flags);
+}
+
+/* Every statement that writes reports the number of savepoints here. */
+int __wrap_sqlite3PagerOpenSavepoint(void *pager, int count)
+{
+    savepoint_count = (uint64_t)count;
+    return sqlite3PagerOpenSavepoint(pager, count);
+}
+
+/* Before a page changes, each savepoint is asked whether it has a copy. */
+int __wrap_sqlite3PagerWrite(void *page)
+{
+    engine_charge(savepoint_count * LIST_ITEM_STEPS);
+    return sqlite3PagerWrite(page);
 }
 
 /* --- the host --- */

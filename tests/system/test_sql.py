@@ -38,6 +38,11 @@ def repeated(character, count):
     return f"printf('%.{count}c', '{character}')"
 
 
+def numbered(text, count, separator=","):
+    """So many copies of a text, in which @ counts from 1."""
+    return separator.join(text.replace("@", str(i + 1)) for i in range(count))
+
+
 def random_statement(random):
     """A statement on a small set of names, so that many succeed and many fail. None depends on the time."""
     pick, number = random.choice, random.randrange(40)
@@ -183,6 +188,40 @@ class Runtime(SqlCase):
             (f"hurry#CREATE TABLE t(a)#{sql}#CREATE TABLE u(a)", INTERRUPT, "too many steps") for sql in statements
         ]
         self.check([*script, ("? SELECT count(*) FROM sqlite_schema", 0, "0|")], self.probe())
+
+    def test_searches_in_the_lists_of_a_statement_count_as_steps(self):  # SQ3
+        document = f"'[' || replace({repeated('x', 100)}, 'x', '{'1,' * 2500}') || '1]'"
+        paths, changes = numbered("'$[@]'", 100), numbered("'$[@]', 0", 60)
+        term, subquery = f"a IN ({'1,' * 50}@)", "(SELECT a FROM t)"
+        once = f"(SELECT 0 IN ({numbered(subquery, 500)}))"
+        conditions = numbered("a > @", 300, " AND ")
+
+        # Without its charge, each of these would succeed.
+        statements = [
+            f"SELECT {numbered('sum(a + @)', 1900)} FROM t",
+            f"SELECT {numbered('sum(a) OVER ()', 1900)} FROM t",
+            f"SELECT {numbered(term, 200)} FROM t ORDER BY {numbered(term.replace('@', '-@'), 100)}",
+            f"SELECT {numbered(f'sum(a) OVER (ORDER BY {term})', 40)} FROM t",
+            f"SELECT 1 FROM t WHERE {numbered(f'({conditions})', 12, ' AND ')}",
+            f"SELECT 1 FROM indexed_often WHERE {conditions}",
+            "SELECT * FROM constants",
+            f"SELECT 0 IN ({numbered('?@', 3000)}{', ?3000' * 5000})",
+            f"SELECT 0 IN ({numbered(subquery, 2000)})",
+            f"{series(25000)} INSERT INTO t SELECT {once} FROM n",
+            "SAVEPOINT s;" * 1000 + f"{series(2000)} INSERT INTO t SELECT i FROM n",
+            *(f"SELECT json_{verb}({document}, {paths}) IS NULL" for verb in ("extract", "remove")),
+            *(f"SELECT json_{verb}({document}, {changes}) IS NULL" for verb in ("replace", "set")),
+        ]
+        script = [
+            ("CREATE TABLE t(a); INSERT INTO t VALUES(1); CREATE TABLE indexed_often(a)", 0, ""),
+            (numbered("CREATE INDEX i@ ON indexed_often(a)", 70, ";"), 0, ""),
+            (f"CREATE VIEW constants AS SELECT 1 FROM t WHERE a IN ({numbered('a + @', 4000)})", 0, ""),
+            *((f"hurry#{sql}", INTERRUPT, "too many steps (SQLite code 9)") for sql in statements),
+            ("SELECT count(*), json_extract('[7, 8]', '$[1]', '$[0]') FROM t", 0, "1|[8,7]|"),
+            ("SELECT json_replace(json_set(json_remove('[7, 8]', '$[0]'), '$[1]', 9), '$[2]', 0)", 0, "[8,9]|"),
+            (f"hurry#INSERT INTO t VALUES {numbered('(abs(@) + 1)', 5000)}", 0, ""),
+        ]
+        self.check(script, self.probe())
 
     def test_ranking_and_snippets_count_as_steps(self):  # SQ3
         def words(word, count):
