@@ -159,10 +159,16 @@ system_tests = {
   'watch_clients': ['watch', 'Clients', 'Commands', 'OtherHost'],
 }
 if has_sql
+  # SQLite itself is not instrumented, so the sanitizers get only the tests that cover most of our own code.
+  sql_runtime_tests = get_option('b_sanitize') == 'none' ? ['Runtime'] : [
+    'Runtime.test_a_batch_has_typed_parameters_and_rows',
+    'Runtime.test_errors_and_limits_have_the_code_of_sqlite_and_change_nothing',
+    'Runtime.test_random_statements_and_rollbacks_have_the_results_of_plain_sqlite',
+  ]
   system_tests += {
     'sql_cluster': ['sql', 'InACluster'],
     'sql_guide': ['sql', 'Guide', 'Projects'],
-    'sql_runtime': ['sql', 'Runtime'],
+    'sql_runtime': ['sql'] + sql_runtime_tests,
   }
 endif
 # `./dev test` runs these, as the suite smoke. They are short, and need neither root nor npm nor a browser.
@@ -212,7 +218,7 @@ sanitized_tests = {
     'tls_library',
     'typescript_engine',
     'watch',
-  ],
+  ] + (has_sql ? ['sql_runtime'] : []),
   # These tests exercise every thread of a node and its state machine, including during startup and shutdown.
   'thread': ['backups', 'calls', 'json', 'kill_3', 'machine_crash', 'restart', 'snapshot', 'support', 'watch'],
 }
