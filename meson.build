@@ -89,16 +89,17 @@ dep_crypto = dependency('libcrypto', version: '>=3.0', include_type: 'system')
 dep_ssl = dependency('libssl', version: '>=3.0', include_type: 'system')
 dep_seccomp = dependency('libseccomp', version: '>=2.5', include_type: 'system')
 
-# The TypeScript engine needs two downloads and takes long to compile, so it is built only on request.
-has_typescript = get_option('typescript').enabled()
+# The TypeScript engine needs two downloads and takes long to compile, so it is built only on request. The SQL runtime
+# shares its heap and math, so a request for SQL counts, too.
+has_typescript = get_option('typescript').disable_auto_if(not get_option('sql').enabled()).allowed()
 if has_typescript
   quickjs_directory = subproject('quickjs').get_variable('directory')
   musl_directory = subproject('musl').get_variable('directory')
 endif
 
-# The SQL runtime shares the TypeScript engine's heap and math. It also intercepts calls between SQLite's object files
-# (sdk/sql/wrappers.c), so it needs a version whose signatures are known, and not the amalgamation.
-sql_option = get_option('sql').require(has_typescript, error_message: 'SQL needs -Dtypescript=enabled')
+# The SQL runtime intercepts calls between SQLite's object files (sdk/sql/wrappers.c), so it needs a version whose
+# signatures are known, and not the amalgamation.
+sql_option = get_option('sql').require(has_typescript, error_message: 'SQL needs the engine; add -Dtypescript=enabled')
 dep_sqlite = dependency('sqlite3', version: ['>=3.40', '<3.47'], method: 'pkg-config', required: sql_option)
 has_sql = dep_sqlite.found()
 if has_sql
@@ -193,3 +194,11 @@ if writes_manuals
 endif
 
 subdir('tests')
+
+summary(
+  {
+    'TypeScript': has_typescript ? 'yes' : 'no; add -Dtypescript=enabled',
+    'SQL': has_sql ? 'yes' : 'no; add -Dsql=enabled',
+  },
+  section: 'Optional features',
+)

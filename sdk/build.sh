@@ -400,8 +400,8 @@ if [ -z "$scratch" ] || [ ! -f "$scratch/tools for $mode $languages" ]; then che
 
 # Only a state machine that includes lockstep/sql.h gets our SQLite; any other may bring its own.
 if [ "$mode" = native ] && grep -q 'lockstep/sql\.h' "$work/headers.d"; then
-    [ -f "$work/sql/liblockstep-sql.a" ] || refuse "this lockstep was built without SQL; install libsqlite3-dev, and" \
-        "run './dev build' in its source directory"
+    [ -f "$work/sql/liblockstep-sql.a" ] || refuse "this lockstep was built without SQL; run './dev build' in its" \
+        "source directory, or configure meson with -Dsql=enabled; both need Debian's libsqlite3-dev"
     mv "$work/include/sqlite3.h" "$work"
     languages="$languages sql"
 fi

@@ -620,7 +620,7 @@ int plugin_find(const char *machine, const char *base_directory, char *ret_path,
 
     /* Of the built-in state machines, only this one is optional. */
     const char *advice = strcmp(machine, "sql") == 0
-                             ? "install libsqlite3-dev, and run './dev build' in lockstep's source directory"
+                             ? "for SQL, build lockstep with './dev build' or with meson's -Dsql=enabled"
                              : "set LOCKSTEP_MACHINES, or name a file by a path with a '/'";
     return text_fail(LOCKSTEP_ENOTFOUND, why, why_capacity, "machine %s: there is no %s.so in %s; %s", machine, machine,
                      tried, advice);
