@@ -4,7 +4,7 @@
  *   bench_load kv|sql|etcd|meters put|batch|get|list|watch PORT,... [NAME=VALUE...]
  *
  * `width` requests are in flight, and take turns among the keys and, in another order, the connections to 127.0.0.1.
- *   put, get  a unary call. The commands of kv have sessions, and all reads are linearizable.
+ *   put, get  a unary call. The commands of kv have sessions, and reads are linearizable by default.
  *   batch     many puts: a message of ProposeStream for kv, and a transaction for etcd
  *   list      etcd only: one Range of all keys
  *   watch     etcd only: `width` streams watch the keys; one Put is in flight, and lasts until its last event has come
@@ -51,7 +51,7 @@ static const struct {
 static const char *prefix = "small";
 static uint64_t key_count = 10000, value_bytes = 64, width = 1, batch = 1, connections_per_port = 1, stride = 1;
 static uint64_t requests_max = UINT64_MAX, duration_ms = 3600000, rate, victim, victim_signal;
-static uint64_t first_key, watchers, event_count;
+static uint64_t first_key, watchers, event_count, consistency;
 
 static const struct {
     const char *name;
@@ -64,7 +64,8 @@ static const struct {
     {"width", &width},
     {"batch", &batch}, /* puts in a request of the mode `batch` */
     {"connections", &connections_per_port},
-    {"watchers", &watchers}, /* kv only: so many streams get all events, and the run ends with the last event */
+    {"watchers", &watchers},       /* kv only: so many streams get all events, and the run ends with the last event */
+    {"consistency", &consistency}, /* of the reads of sql, as a number of the enum Consistency */
     {"requests", &requests_max},
     {"ms", &duration_ms},
     /* Requests a second: an open loop. A latency begins when its request was due, so a stall counts for every request
@@ -152,7 +153,8 @@ static uint8_t *sql_request_put(uint8_t *to, struct connection *connection)
 {
     char sql[WORKLOAD_BYTES_MAX];
     const size_t bytes = workload_write(sql, mode == MODE_GET ? WORKLOAD_SELECT : WORKLOAD_INSERT, key_number++);
-    return session_put(lockstep_wire_put_bytes(to, 1, sql, bytes), connection);
+    to = lockstep_wire_put_bytes(to, 1, sql, bytes);
+    return mode == MODE_GET ? lockstep_wire_put_uint(to, 3, consistency) : session_put(to, connection);
 }
 
 static uint8_t *kv_request_put(uint8_t *to, struct connection *connection)
