@@ -14,7 +14,7 @@
 
 enum {
     PAGE_BYTES = 4096,
-    SCAN_LEAVES_MIN = 16, /* so many adjacent leaves in a row are taken for a scan */
+    SCAN_READS_MIN = 16, /* so many adjacent leaves or large pairs in a row are taken for a scan */
 };
 
 struct reader_block {
@@ -35,6 +35,13 @@ struct reader_window {
     uint64_t offset;
 };
 
+/* The latest reads of one kind from a mapped table. */
+struct reader_scan {
+    uint64_t start, end; /* of the last one */
+    unsigned adjacent_count;
+    uint64_t ahead_group; /* around which the last read-ahead was */
+};
+
 struct sstable {
     const struct disk *disk;
     struct sstable_footer footer;
@@ -51,8 +58,7 @@ struct sstable {
     struct sstable_hash find_hash;
 
     struct reader_block *path; /* the leaf first, the root last */
-    unsigned adjacent_leaves;
-    uint64_t ahead_group; /* around which the last read-ahead was */
+    struct reader_scan leaf_scan, pair_scan;
 };
 
 /* --- bytes --- */
@@ -219,20 +225,22 @@ bool sstable_index_extent(const struct sstable *table, size_t number, uint64_t *
 
 /* --- the B+tree --- */
 
-/* A page fault reads only its own page. So a scan, in either direction, asks for the groups around the next leaf. */
-static void reader_read_ahead(struct sstable *table, const struct sstable_child *leaf)
+/* A page fault reads only its own page. So a scan, in either direction, asks for the groups around its position. */
+static void reader_read_ahead(struct sstable *table, struct reader_scan *scan, uint64_t offset, size_t bytes)
 {
-    const struct sstable_child *last = &table->path[0].place;
-    const bool is_adjacent = leaf->offset == last->offset + last->bytes || leaf->offset + leaf->bytes == last->offset;
-    table->adjacent_leaves = is_adjacent ? table->adjacent_leaves + 1 : 0;
+    const uint64_t end = roundup(offset + bytes, _Alignof(struct pair));
+    const bool is_adjacent = offset == scan->end || end == scan->start;
+    scan->adjacent_count = is_adjacent ? scan->adjacent_count + 1 : 0;
+    scan->start = offset;
+    scan->end = end;
 
-    const uint64_t group = leaf->offset / SSTABLE_GROUP_BYTES;
-    if (table->adjacent_leaves < SCAN_LEAVES_MIN || group == table->ahead_group) return;
+    const uint64_t group = offset / SSTABLE_GROUP_BYTES;
+    if (scan->adjacent_count < SCAN_READS_MIN || group == scan->ahead_group) return;
 
     const uint64_t from = (MAX(group, 1) - 1) * SSTABLE_GROUP_BYTES;
     const uint64_t to = MIN((group + 2) * SSTABLE_GROUP_BYTES, table->footer.info.file_bytes);
     table->disk->read_ahead(table->mapping + from, to - from);
-    table->ahead_group = group;
+    scan->ahead_group = group;
 }
 
 static int reader_load_block(struct sstable *table, unsigned height, const struct sstable_child *place)
@@ -245,7 +253,7 @@ static int reader_load_block(struct sstable *table, unsigned height, const struc
     if (place->bytes <= SSTABLE_CRC_BYTES || place->bytes > sizeof block->bytes) return LOCKSTEP_ECORRUPT;
     int rc = reader_copy(table, is_leaf ? &table->leaves : &table->others, place->offset, place->bytes, block->bytes);
     if (rc != 0) return rc;
-    if (is_leaf && table->mapping != NULL) reader_read_ahead(table, place);
+    if (is_leaf && table->mapping != NULL) reader_read_ahead(table, &table->leaf_scan, place->offset, place->bytes);
 
     unsigned count = 0;
     for (size_t at = SSTABLE_CRC_BYTES; at < place->bytes;) {
@@ -375,6 +383,7 @@ static int reader_large_pair(struct sstable *table, const struct lsm_record *rec
 
     /* One read from the disk, instead of a page fault with a read for every page (DK6). */
     if (table->mapping != NULL && bytes > PAGE_BYTES) table->disk->read_ahead(view, bytes);
+    if (table->mapping != NULL) reader_read_ahead(table, &table->pair_scan, stub.offset, bytes);
 
     const struct pair *pair = (const void *)view;
     if (memcmp(pair, sizes, sizeof *sizes) != 0 || lsm_pair_totals(pair).hash != stub.hash) return LOCKSTEP_ECORRUPT;
@@ -504,7 +513,8 @@ static int reader_map_file(struct sstable *table)
     if (rc != 0) return rc;
 
     table->mapping = mapping;
-    table->ahead_group = UINT64_MAX;
+    table->leaf_scan.ahead_group = UINT64_MAX;
+    table->pair_scan.ahead_group = UINT64_MAX;
     table->disk->close(table->file);
     table->file = NULL;
     return 0;

@@ -119,6 +119,48 @@ TEST(the_largest_incompressible_pairs_are_stored_and_transferred)
     OK(transfer());
 }
 
+static uintptr_t ahead_start, ahead_end;
+
+static void note_read_ahead(const void *mapped, uint64_t bytes)
+{
+    if (bytes < 100000) return; /* only the pair itself */
+    ahead_start = (uintptr_t)mapped;
+    ahead_end = ahead_start + bytes;
+}
+
+/* SQLite scans a table in this way. */
+TEST_LOOP(lookups_of_large_values_read_ahead_only_if_they_are_consecutive, 0, 3)
+{
+    enum { COUNT = 500, FORWARDS = 1, BACKWARDS = COUNT - 1, SCATTERED = 37 };
+    const uint32_t stride = (uint32_t[]){FORWARDS, BACKWARDS, SCATTERED}[_i];
+    struct disk disk = *tables.disk;
+    disk.read_ahead = note_read_ahead;
+    ahead_start = ahead_end = 0;
+
+    struct sstable *table;
+    OK(write_table(COUNT, 8, 4097, LSM_ADDED));
+    OK(sstable_open(&disk, "state", infos, SSTABLE_MAPPED, &table));
+
+    unsigned announced = 0;
+    for (uint32_t i = 0; i < COUNT; i++) {
+        const struct lsm_key key = {pair_of(i * stride % COUNT, 8, 0)->bytes, 8, 0};
+        const uintptr_t start = ahead_start, end = ahead_end;
+        struct sstable_entry entry;
+        const struct pair *found;
+
+        sstable_find_begin(table, key);
+        OK(sstable_find(table, key, &entry));
+        OK(sstable_entry_pair(table, entry, &found));
+        announced += (uintptr_t)found >= start && (uintptr_t)found < end;
+    }
+    sstable_close(table);
+
+    if (stride == SCATTERED)
+        ck_assert_uint_eq(ahead_end, 0);
+    else
+        ck_assert_uint_gt(announced, COUNT * 9 / 10);
+}
+
 TEST(an_import_with_other_totals_fails)
 {
     OK(write_table(100, LOCKSTEP_STATE_KEY_BYTES_MAX, 1024, LSM_ADDED));
