@@ -212,8 +212,7 @@ static void reload_upgrade_exited(struct reload *r, int code)
     } else {
         r->state = RELOAD_IDLE;
         reload_report(r, "rejected",
-                      "the upgrade to %s/watch/%s was rejected, so the old version keeps running; save again, or start "
-                      "without data in another --dir",
+                      "the upgrade to %s/watch/%s failed; save again, or start without data in another --dir",
                       r->options.directory, basename(r->candidate));
     }
 }

@@ -82,6 +82,22 @@ class Watch(Case):
         self.assertEqual(local.call("query", "get"), "one 3")
         self.assertEqual(local.wait(lambda: local.texts("log")), ["query"])
 
+    def test_a_halted_cluster_takes_the_next_save_after_a_fix_that_crashes_too(self):
+        self.save("words.c", SOURCE)
+        self.save_word("one")
+        local = self.watch("words.c", "--nodes", 1, LOCKSTEP_RUNNER_ON_FAULT="stop")
+        local.expect("writable")
+        propose = [settings.PROGRAM, "propose", "!", "--to", local.endpoint, "--timeout", "5m"]
+        self.addCleanup(process.end, process.start(propose, "/dev/null"))
+        local.wait(lambda: local.texts("fault"))
+
+        self.save_word("two")
+        local.expect("rejected")
+
+        self.save("words.c", SOURCE.replace("'!'", "'?'"))
+        local.expect("active")
+        self.assertEqual(local.call("query", "get"), "two 1")
+
     def test_a_client_cannot_send_escape_sequences_to_the_terminal(self):
         self.save("words.c", "#include <stdio.h>\n" + SOURCE.replace("return 0;", "fputs(text, stderr); return 0;"))
         self.save_word("one")

@@ -315,6 +315,28 @@ static void upgrade_append_change(struct requests *requests)
     u->step = UPGRADE_SWITCH;
 }
 
+static bool report_shares_halt(const void *context, const struct report *report)
+{
+    const struct requests *requests = context;
+    return report->change_index == node_machine_change_index(&requests->apply) &&
+           log_point_compare(report->halted_at, requests->machine->halt.at) == 0;
+}
+
+/* Whether the active version is halted on a majority, and no skip, rollback or state transfer will follow
+ * automatically. */
+static bool upgrade_needs_operator(struct requests *requests)
+{
+    const struct machine_halt *halt = &requests->machine->halt;
+    if (halt->at.index == 0 || !version_same(&halt->version.id, &node_record(&requests->apply)->active.id))
+        return false;
+
+    const char *why;
+    const enum skip_safety safety = node_skip_safety(requests, &why);
+    const bool is_undecided = safety == SKIP_IN_DOUBT || (safety == SKIP_SAFE && requests->options.stops_on_fault);
+    return is_undecided && node_reports_majority(&requests->apply, report_shares_halt, requests) &&
+           node_member_past(&requests->apply, halt->at) == 0;
+}
+
 /* Waits for the outcome of the appended change. This continues after a loss of leadership. */
 static void upgrade_switch(struct requests *requests)
 {
@@ -340,6 +362,10 @@ static void upgrade_switch(struct requests *requests)
                         u->tried[0] != 0 ? u->warning : "");
         else if (raft_is_leader(requests->raft) && upgrade_is_blocked(requests))
             upgrade_wait(requests); /* a second machine change lets the version begin at that command */
+        else if (upgrade_needs_operator(requests))
+            upgrade_end(requests, LOCKSTEP_EINVAL,
+                        "the new version is now active, but is halted: %s; upgrade again, or see `lockstep status`",
+                        halt->why);
         else if (halt->at.index != 0 && !raft_is_leader(requests->raft))
             upgrade_end(requests, LOCKSTEP_EUNAVAILABLE,
                         "the state machine is halted here, so the next leader reports the result");

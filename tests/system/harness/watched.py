@@ -9,7 +9,7 @@ from harness.cluster import STEADY_SECONDS, until
 
 
 class Watched:
-    def __init__(self, directory, port, *words, form="json"):
+    def __init__(self, directory, port, *words, form="json", **environment):
         self.endpoint = f"127.0.0.1:{port}"
         self.output = pathlib.Path(directory, "local.out")
         self.output.write_text("")
@@ -18,7 +18,7 @@ class Watched:
 
         # If the leader changed during a crash, the command could not be skipped automatically (X5).
         steady = {"LOCKSTEP_RAFT_ELECTION_TIMEOUT": f"{STEADY_SECONDS}s", "LOCKSTEP_TESTING_HEARTBEAT": "60ms"}
-        self.process = process.start(command, self.output, steady, directory)
+        self.process = process.start(command, self.output, steady | environment, directory)
 
     def stop(self):
         self.process.terminate()

@@ -606,6 +606,23 @@ TEST_LOOP(bad_release_is_replaced_under_load_without_a_further_skip, 0, 3) /* U6
     ck_assert_uint_eq(skipped_count(), skipped);
 }
 
+TEST(upgrade_of_a_halted_cluster_ends_if_the_new_version_crashes_too)
+{
+    begin();
+    ck_assert_int_eq(outcome_of(propose_to(CLUSTER_FAULTY)).state, PROPOSAL_APPLIED);
+    fault_everywhere(apply_crashes);
+    power_cut_everywhere();
+    cluster_run(cluster, 3 * SECOND);
+
+    ck_assert_int_eq(upgrade_under_load(CLUSTER_V2, true), LOCKSTEP_EINVAL);
+    expect_words(result.text, "is now active, but is halted");
+
+    fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .version = CLUSTER_V2});
+    expect_done(upgrade_under_load(CLUSTER_V1, true));
+    expect_healthy(CLUSTER_V1);
+    ck_assert_uint_eq(skipped_count(), 0);
+}
+
 TEST(dry_run_does_not_wait_for_the_snapshot_of_a_machine_that_has_failed_at_a_command) /* U6 */
 {
     begin();
