@@ -71,6 +71,7 @@ struct work {
     uint64_t parallel, lease_ns, limit_ns;
     uint64_t jobs_left;                    /* that may still be taken; 0 = the worker ends with its last task */
     uint64_t poll_ns;                      /* when to poll the queue next */
+    uint64_t placement;                    /* of the buckets, after the last poll that found no job; 0 = unknown */
     uint64_t unanswered;                   /* calls since the last answer of the cluster */
     uint32_t turn;                         /* selects the shard that is looked at first */
     uint64_t avoided_until_ns[SHARDS_MAX]; /* a shard that does not answer must not hold up the jobs of others */
@@ -448,6 +449,30 @@ static int work_poll_shard(struct work *work, uint64_t *jobs)
     return is_read && queue->waiting > 0 ? work_take_jobs(work) : EXIT_OK;
 }
 
+/* Whether the last poll has covered all buckets. No shard counts the jobs of a moving bucket, and a bucket can also
+ * move between the polls of two shards. So all buckets must be served, by the same shards as before that poll. */
+static bool work_poll_was_complete(struct work *work)
+{
+    struct entity_client *entities = work->entities;
+    uint64_t placement = 0; /* a hash of how many buckets each shard serves */
+    uint32_t served = 0;
+    bool is_denied = false;
+
+    for (uint32_t nth = 0; entity_client_visit(entities, nth); nth++) {
+        const bool is_read = ENTITY_CALL(entities, KIND_GET_SHARD_STATE, NULL, &(struct pb_empty){0}) == EXIT_OK;
+        const uint32_t buckets = is_read ? entities->response.shard_state.buckets : 0;
+        is_denied |= entities->result.error == LOCKSTEP_EDENIED;
+        served += buckets;
+        placement = placement * (BUCKETS + 1) + buckets;
+    }
+    if (is_denied) return true; /* a worker without the permission `read` cannot tell */
+
+    const bool is_unchanged = placement == work->placement;
+    work->placement = placement;
+    if (served == BUCKETS) work->poll_ns = 0;
+    return served == BUCKETS && is_unchanged;
+}
+
 /* Poll the queue. Each poll starts at a different shard, so that no shard starves. */
 static int work_poll(struct work *work)
 {
@@ -476,7 +501,7 @@ static int work_poll(struct work *work)
     if (rc != EXIT_OK || jobs > 0) return rc;
 
     if (!work->has_seen_jobs && !work->has_named_queues) work_name_other_queues(work);
-    if (work->cli->values[DRAIN] != NULL) {
+    if (work->cli->values[DRAIN] != NULL && (shards == 1 || work_poll_was_complete(work))) {
         work->jobs_left = 0;
         if (!work->has_seen_jobs && !work->has_named_queues && !work->cli->json)
             fprintf(stderr, "the queue %s has no jobs\n", work->cli->words[0]);
