@@ -46,6 +46,14 @@ static int no_such_command(const struct cli *cli, char **argv, int argc)
         if (help_name_after(cli_commands[i], (const char *const *)argv, 1) == NULL) continue;
         /* The first word of a command, such as "member", has a wrong second word. */
         snprintf(given, sizeof given, "%.60s %.60s", argv[0], argv[1]);
+        if (strcmp(argv[0], "export") == 0)
+            return cli_fail(cli, EXIT_USAGE, given, "'lockstep help export' lists the other exports",
+                            "to export a table, run 'lockstep list %.60s --export'",
+                            argv[1][0] == '-' ? "TABLE" : argv[1]);
+        if (strcmp(argv[0], "import") == 0)
+            return cli_fail(cli, EXIT_USAGE, given, "'lockstep help import' lists the other imports",
+                            "to load rows, pass one command per line to 'lockstep propose -'");
+
         const char *nearest = help_nearest_command(given);
         return cli_fail(cli, EXIT_USAGE, given, "", "there is no such command; did you mean '%s'?",
                         nearest != NULL ? nearest : cli_commands[i]->name);

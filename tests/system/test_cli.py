@@ -63,6 +63,8 @@ class WithoutCluster(Case):
 
     def test_usage_errors_say_what_instead(self):
         for words, wanted in (
+            (["export", "notes"], "'lockstep list notes --export'"),
+            (["import", "notes"], "'lockstep propose -'"),
             (["propose"], "COMMAND... is missing\n  see 'lockstep help propose' for usage"),
             (["-o", "json", "status"], "flags come after the command, as in 'lockstep status -o json'"),
             (["status", "--timeout"], "its value is missing\n  see 'lockstep help status' for usage"),
