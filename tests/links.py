@@ -6,6 +6,7 @@
   2. docs/README.md links to every guide in docs/.
   3. README.md has at most README_LINES_MAX lines.
   4. The C code in README.md is a verbatim part of EXAMPLE, which the tests build and run.
+  5. A link such as [`part_of_a_name`](test_file.py) names a test in that file.
 
 Prints `file:line: what` for each violation and exits with 1. First it proves that it finds planted violations.
 """
@@ -24,6 +25,7 @@ README_LINES_MAX = 130
 FENCED = re.compile(r"^```.*?^```", re.MULTILINE | re.DOTALL)
 CODE = re.compile(r"`[^`\n]*`")
 LINK = re.compile(r"\]\((?![a-z]+:)([^)#\s]*)(?:#([^)\s]*))?\)")
+TEST_LINK = re.compile(r"\[`(\w+)`\]\(([^)]*test_\w+\.py)\)")
 
 
 def without(pattern, text):
@@ -49,7 +51,7 @@ def links(path, text):
 
 
 def check(tree):
-    """tree: {path: text} of all files and folders; only Markdown files and EXAMPLE need their text.
+    """tree: {path: text} of all files and folders; only Markdown files, Python files and EXAMPLE need their text.
 
     Yields the violations.
     """
@@ -60,6 +62,11 @@ def check(tree):
                 yield f"{path}:{number}: there is no {target}"
             elif anchor and anchor not in anchors(tree[target]):
                 yield f"{path}:{number}: {target} has no heading #{anchor}"
+        for number, line in enumerate(tree[path].splitlines(), 1):
+            for name, target in TEST_LINK.findall(line):
+                source = tree.get(posixpath.normpath(posixpath.join(posixpath.dirname(path), target)), "")
+                if not re.search(rf"def test_\w*{name}", source):
+                    yield f"{path}:{number}: {target} has no test {name}"
         if path.startswith("docs/") and path != INDEX and path not in indexed:
             yield f"{path}:1: {INDEX} does not link to this guide"
     readme = tree["README.md"]
@@ -83,7 +90,7 @@ def read_tree():
         for name in [".", *names]:
             file = pathlib.Path(folder, name)
             path = file.relative_to(ROOT).as_posix()
-            tree[path] = file.read_text(encoding="utf-8") if path.endswith(".md") or path == EXAMPLE else ""
+            tree[path] = file.read_text(encoding="utf-8") if path.endswith((".md", ".py")) or path == EXAMPLE else ""
     return tree
 
 
@@ -91,13 +98,15 @@ def self_test():
     """A small clean tree passes, and each planted violation is the only finding."""
     clean = {
         "README.md": "[a](docs/a.md#one-two) [site](https://example.org) `[code](none)`\n```c\nf[0](x);\n```\n",
-        INDEX: "[a](a.md)\n",
+        INDEX: "[a](a.md) [`works`](../test_a.py)\n",
+        "test_a.py": "def test_it_works():",
         "docs/a.md": "# One, `two`\n[up](../README.md) [here](#one-two)\n```\n# comment\n```\n",
         EXAMPLE: "int x;\nf[0](x);\n",
     }
     planted = [
         ("docs/a.md", clean["docs/a.md"] + "![picture](b.png)\n", "docs/a.md:6: there is no docs/b.png"),
         (INDEX, "[a](a.md#comment)\n", "has no heading #comment"),
+        ("test_a.py", "def test_renamed():", "has no test works"),
         ("docs/b.md", "text\n", "does not link to this guide"),
         ("README.md", clean["README.md"] + "\n" * README_LINES_MAX, "more than"),
         ("README.md", "no code\n", "must be a copy"),

@@ -4,8 +4,9 @@
 
 struct account {
     int64_t cents;
+    uint32_t history; /* a hash of the credits, which depends on their order */
 };
-LOCKSTEP_LAYOUT(account, cents);
+LOCKSTEP_LAYOUT(account, cents, history);
 
 struct pay {
     uint64_t to;
@@ -28,8 +29,12 @@ static int account_pay(struct lockstep_turn *turn, void *record, const void *mes
 
 static int account_credit(struct lockstep_turn *turn, void *record, const void *message)
 {
+    struct account *receiver = record;
+    const struct credit *credit = message;
     (void)turn;
-    ((struct account *)record)->cents += ((const struct credit *)message)->cents;
+
+    receiver->cents += credit->cents;
+    receiver->history = receiver->history * 31 + (uint32_t)credit->cents;
     return 0;
 }
 

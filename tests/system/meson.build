@@ -74,6 +74,7 @@ system_tests = {
   'forwarded_port': ['forwarded_port'],
   'grpc': ['grpc', 'Conformance'],
   'grpc_without_quorum': ['grpc', 'WithoutQuorum'],
+  'guarantees': ['guarantees'],
   'harness': ['harness'],
   'hostile': ['hostile'],
   'hosts': ['hosts'],

@@ -155,6 +155,7 @@ class OnDisk(BackupCase):
         self.write(cluster, 900)
         with self.load(cluster, unary=1, streams=1, readers=0, bytes_max=4000) as load:
             load.wait_acknowledged(100)
+            acknowledged = [command.payload for command in list(load.commands) if command.outcome == APPLIED]
             self.backup_with_pairs(cluster.followers(cluster.settled())[0], file)
         cluster.stop()
 
@@ -171,7 +172,11 @@ class OnDisk(BackupCase):
         self.assertEqual(restore.wait(), 0, shown)
         self.assertRegex(shown.decode(), r"(?s)checking \[#+\] 100%.*restore +\[#+\] 100%")
 
-        self.expect_values(self.restored(cluster, file)[0])
+        node, _ = self.restored(cluster, file)
+        self.expect_values(node)
+        for verb, key, value in (payload.split(b" ", 2) for payload in acknowledged[-100:]):
+            if verb == b"put":
+                self.assertEqual(node.read(b"get " + key).reply, value, key)
 
     def test_a_replay_flushes_and_upgrades_and_leaves_no_files(self):
         cluster = self.start(nodes=1)

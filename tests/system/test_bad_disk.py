@@ -3,6 +3,8 @@
 
 import contextlib
 
+import grpc
+
 from harness import settings
 from harness.case import Case, main
 from harness.cluster import until
@@ -37,6 +39,16 @@ class BadDisks(Case):
         self.assertEqual(node.wait_exit(60), 1, node.tail())
         self.assertRegex(node.tail(10), text)
         self.assertIn(str(node.data), node.tail(10))
+
+    def test_no_command_is_acknowledged_before_a_majority_has_flushed_it(self):
+        cluster = self.make()
+        for includes_leader in (False, True):
+            leader = cluster.ready()
+            leader.write(b"put flushed yes")
+            first, second = cluster.followers(leader)
+
+            with bad_disk(first, "HANG"), bad_disk(leader if includes_leader else second, "HANG"):
+                self.assertRaises(grpc.RpcError, leader.client.propose, b"put flushed no", timeout=1)
 
     def test_a_leader_whose_flush_hangs_is_replaced_and_comes_back(self):
         cluster = self.make()

@@ -25,9 +25,11 @@ class Kills:
         with self.load(cluster) as load:
             for number in range(ROUNDS):
                 for role in ("leader", "follower"):
-                    seconds = self.kill_one(cluster, load, role)
+                    seconds = self.kill(cluster, load, role)
                     times[role].append(seconds)
                     say(f"round {number + 1}/{ROUNDS}: {role} killed, writable again after {seconds * 1e3:.0f} ms")
+            if self.nodes == 5:
+                self.kill(cluster, load, "leader", count=2)
             load.wait_reads(20)
         for role, seconds in times.items():
             say(
@@ -37,22 +39,25 @@ class Kills:
         say(f"at most {load.in_flight_max} in flight")
         self.judge(cluster, load)
 
-    def kill_one(self, cluster, load, role):
+    def kill(self, cluster, load, role, count=1):
         leader = cluster.leader()
-        victim = leader if role == "leader" else self.random.choice(cluster.followers(leader))
+        victims = self.random.sample(cluster.followers(leader), count)
+        if role == "leader":
+            victims[0] = leader
         time.sleep(self.random.uniform(0, 0.1))
         load.wait_in_flight()
         killed = time.monotonic()
-        victim.kill()
-        dead = time.monotonic()  # the victim may have answered commands sent before now
+        for victim in victims:
+            victim.kill()
+        dead = time.monotonic()  # a victim may have answered commands sent before now
         seconds = load.wait_writable(dead) + dead - killed
         load.wait_acknowledged(200)
-        victim.start()
+        cluster.start()
         goal = cluster.leader().status_now().commit_index
         until(
-            lambda: (s := victim.status()) is not None and s.applied_index >= goal,
+            lambda: all((s := victim.status()) is not None and s.applied_index >= goal for victim in victims),
             settings.timeout(30),
-            lambda: f"{victim.name} has caught up with index {goal}: {victim.status()}\n{cluster.tails()}",
+            lambda: f"the victims have caught up with index {goal}\n{cluster.tails()}",
         )
         cluster.wait_paths(lambda leader, name: "tcp" if settings.SHARED_MEMORY == "off" else self.path)
         return seconds

@@ -39,6 +39,20 @@ def recorded(node):
     return trace, kill
 
 
+def put_image(node, trace, moment, seed):
+    """Replace the node's data directory with the crash image of that moment."""
+    folder = node.cluster.directory / f"{node.name}.image"
+    folder.mkdir()
+    code, _, errors = process.run(
+        [settings.CUT, trace, folder, f"@{moment}", seed], stdin=b"\n", seconds=settings.timeout(60)
+    )
+    assert code == 0, errors
+
+    shutil.rmtree(node.data)
+    (folder / "0" / node.name).rename(node.data)
+    node.environment.clear()
+
+
 def known_by(commands, moment):
     """Return the commands as clients knew them at `moment`: later acknowledgements count as unknown."""
     then = []
@@ -83,7 +97,7 @@ class PowerCuts(Case):
                 load.wait_acknowledged(100)
             for node in cluster.nodes:
                 node.kill()
-                self.put_image(node, traces[node.name], moment)
+                put_image(node, traces[node.name], moment, self.seed())
             cluster.start().leader()
             with self.load(cluster, tag=b"b") as more:
                 more.wait_acknowledged(100)
@@ -91,18 +105,6 @@ class PowerCuts(Case):
             load.reads = [read for read in load.reads if read.ended <= moment / 1e9] + more.reads
             self.judge(cluster, load)
             cluster.close()
-
-    def put_image(self, node, trace, moment):
-        """Replace the node's data directory with the crash image of that moment."""
-        folder = node.cluster.directory / f"{node.name}.image"
-        folder.mkdir()
-        code, _, errors = process.run(
-            [settings.CUT, trace, folder, f"@{moment}", self.seed()], stdin=b"\n", seconds=settings.timeout(60)
-        )
-        self.assertEqual(code, 0, errors)
-        shutil.rmtree(node.data)
-        (folder / "0" / node.name).rename(node.data)
-        node.environment.clear()
 
     def look_at_images(self, node, commands, trace, *lie):
         """Check the crash images. Return how many had to contain acknowledged commands."""

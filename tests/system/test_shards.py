@@ -207,15 +207,11 @@ class Commands(ShardsCase):
     def test_a_draining_worker_waits_for_the_job_of_a_moving_bucket(self):
         self.shards.lockstep("ask", "pump/a", "service")
         _, epoch = self.shards.owner("pump/a")
-        [relay] = self.wait(lambda: relays_of(self.shards[1]["n1"]))
-        os.kill(relay, signal.SIGSTOP)
-        self.shards.give("pump/a", epoch, 2)
-
-        worker = self.start_at(1, "work", "a", "--drain", "--exec", "echo set level=9")
-        with contextlib.suppress(subprocess.TimeoutExpired):
-            worker.wait(1)
-        with contextlib.suppress(ProcessLookupError):
-            os.kill(relay, signal.SIGCONT)
+        with self.shards.relay_paused(1):
+            self.shards.give("pump/a", epoch, 2)
+            worker = self.start_at(1, "work", "a", "--drain", "--exec", "echo set level=9")
+            with contextlib.suppress(subprocess.TimeoutExpired):
+                worker.wait(1)
 
         self.assertEqual(worker.wait(settings.timeout(60)), 0)
         self.assertEqual(self.shards.objects("show", "pump/a")[0]["fields"]["level"], 9)

@@ -82,6 +82,15 @@ class Verifier(unittest.TestCase):
         self.commands[1].position = 1
         self.finds("V2")
 
+    def test_a_command_that_overtakes_an_acknowledged_one_is_found(self):
+        self.commands[2].began = 3.6
+        self.finds("V2")
+
+    def test_a_read_that_misses_a_write_of_another_key_is_found(self):
+        self.commands[2].applied(Response(3, 3, b"3"), 2.5)
+        self.reads.append(Read(2.6, 2.7, Response(2, reply=b"1")))
+        self.finds("V6")
+
     def test_a_command_that_was_applied_twice_is_found(self):
         self.everywhere(lambda log: log.append(Logged(4, 5, b"append log0 abc")))
         self.finds("V2, V3")

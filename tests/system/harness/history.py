@@ -120,6 +120,7 @@ def judge(commands, reads, logs, applied_index):
     for logged in log:
         if logged.payload not in sent:
             raise Violation(f"V4: position {logged.position} holds what nobody sent: {shown(logged.payload)}")
+    _order(commands, log)
     _replies(commands, log)
     _reads(commands, reads, log)
     return (
@@ -174,6 +175,16 @@ def _commands(commands, by_payload):
     return counts
 
 
+def _order(commands, log):
+    sent = {command.payload: command for command in commands}
+    latest_began = 0.0
+    for logged in log:
+        command = sent[logged.payload]
+        if command.outcome == APPLIED and command.ended < latest_began:
+            raise Violation(f"V2: position {logged.position} was acknowledged before an earlier command was sent")
+        latest_began = max(latest_began, command.began)
+
+
 def _replies(commands, log):
     answered = {command.position: command for command in commands if command.outcome == APPLIED}
     machine = Machine()
@@ -189,11 +200,7 @@ def _replies(commands, log):
 
 def _reads(commands, reads, log):
     """Check V6 in two sweeps. A read must cover every write and read that ended before the read began."""
-    writes = [
-        (command.ended, command.index)
-        for command in commands
-        if command.outcome == APPLIED and command.payload.startswith(b"put " + REGISTER + b" ")
-    ]
+    writes = [(command.ended, command.index) for command in commands if command.outcome == APPLIED]
     known = sorted(writes + [(read.ended, read.index) for read in reads])
     values, indexes = [None], [0]
     for logged in log:

@@ -1,12 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
 """Several clusters that are the shards of one application."""
 
+import contextlib
 import json
+import os
 import pathlib
+import signal
 import uuid
 
 from harness import process, settings
 from harness.api import CALL_SECONDS, again, entities_pb2, shards_pb2
+from harness.waiting import until
 
 
 def bucket_of(address):
@@ -86,6 +90,17 @@ class Shards:
         )
         key = [("idempotency-key", uuid.uuid4().hex)]
         again(lambda: self[shard].leader().client.shards.Give(request, timeout=CALL_SECONDS, metadata=key))
+
+    @contextlib.contextmanager
+    def relay_paused(self, shard):
+        """Keep the shard's messages in its outbox, and its leaving buckets from arriving."""
+        relay = until(lambda: relays_of(self[shard].leader()), settings.timeout(60), "a relay")[0]
+        os.kill(relay, signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(relay, signal.SIGCONT)
 
     def hold(self, shard):
         again(lambda: self[shard].leader().client.shards.Hold(entities_pb2.Empty(), timeout=CALL_SECONDS))
