@@ -14,7 +14,7 @@
 
 #include "lockstep/state.h"
 
-enum { MAP_KEYSPACES = 16 };
+enum { MAP_KEYSPACES = 16, MAP_PREFETCH_KEYS_MAX = 16 };
 
 /* Sums over the pairs of a keyspace (MS4). */
 struct map_totals {
@@ -50,6 +50,10 @@ struct lockstep_map {
      * call returns. Both return 0. */
     int (*commit)(struct lockstep_map *map);
     int (*rollback)(struct lockstep_map *map);
+
+    /* Announce up to MAP_PREFETCH_KEYS_MAX keys that will probably be used next, in this order. Their CPU cache misses
+     * then overlap. This only affects speed. */
+    void (*prefetch)(struct lockstep_map *map, uint32_t keyspace, const struct lockstep_bytes *keys, size_t count);
 };
 
 #endif

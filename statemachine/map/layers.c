@@ -75,12 +75,54 @@ static struct lsm_key layers_lookup_key(unsigned space, struct lockstep_bytes ke
     return (struct lsm_key){key.at, (uint32_t)MIN(key.count, LOCKSTEP_STATE_KEY_BYTES_MAX + 1), space};
 }
 
+void layers_prefetch(struct layers *layers, unsigned space, const struct lockstep_bytes *keys, size_t count)
+{
+    bool is_likely[MAP_PREFETCH_KEYS_MAX] = {0};
+    lk_assert(count <= MAP_PREFETCH_KEYS_MAX);
+
+    for (unsigned i = 0; i < LAYERS_WEIGHTS; i++) {
+        tree_prefetch(layers->active->trees[space][i], keys, count, is_likely);
+        if (layers->sealed != NULL) tree_prefetch(layers->sealed->trees[space][i], keys, count, is_likely);
+    }
+    if (layers->table_count == 0 || count == 0) return;
+
+    struct lsm_key lookup_keys[MAP_PREFETCH_KEYS_MAX];
+    for (size_t i = 0; i < count; i++) {
+        lookup_keys[i] = layers_lookup_key(space, keys[i]);
+        lsm_bound_set(&layers->hints[i].key, lookup_keys[i]);
+        layers->hints[i].candidate_count = layers->table_count;
+    }
+    layers->next_hint = 0;
+    layers->hint_count = count;
+
+    /* Rule out tables from the newest on, until one may have the key. The lookup will begin there. */
+    for (size_t left = layers->table_count; left > 0; left--) {
+        sstable_prefetch(layers->tables[left - 1], lookup_keys, count, is_likely);
+        for (size_t i = 0; i < count; i++) layers->hints[i].candidate_count -= !is_likely[i];
+    }
+}
+
+/* Find a key's hint, and discard the earlier ones. NULL = there is none. */
+static const struct layers_hint *layers_take_hint(struct layers *layers, struct lsm_key key)
+{
+    for (size_t i = layers->next_hint; i < layers->hint_count; i++) {
+        if (lsm_key_compare(lsm_bound_key(&layers->hints[i].key), key) != 0) continue;
+
+        layers->next_hint = i + 1;
+        return &layers->hints[i];
+    }
+    return NULL;
+}
+
 /* Search the active memtable. The hash indexes are fetched into the CPU cache meanwhile, for layers_find_below(). */
 static struct layers_record layers_find_active(struct layers *layers, unsigned space, struct lockstep_bytes key)
 {
-    const size_t count = layers->table_count;
+    const struct layers_hint *hint = layers_take_hint(layers, layers_lookup_key(space, key));
+    const size_t count = hint != NULL ? hint->candidate_count : layers->table_count;
     layers->candidate_count = count;
+    layers->unbegun_count = hint != NULL ? count : 0;
     layers->can_resume = false;
+    if (hint != NULL) return memtable_find(layers->active, space, key);
 
     const void *lines[LSM_TABLES_MAX];
     for (size_t i = 0; i < count; i++) lines[i] = sstable_find_begin(layers->tables[i], layers_lookup_key(space, key));
@@ -96,6 +138,11 @@ static int layers_find_in_tables(struct layers *layers, struct lsm_key key, stru
     *ret = (struct layers_record){0};
     for (; layers->candidate_count > 0; layers->candidate_count--) {
         struct sstable *table = layers->tables[layers->candidate_count - 1];
+        if (layers->unbegun_count == layers->candidate_count) {
+            (void)sstable_find_begin(table, key);
+            layers->unbegun_count--;
+        }
+
         struct sstable_entry entry;
         int rc = sstable_find(table, key, &entry);
         if (rc != 0) return layers_table_result(layers, table, rc);
@@ -475,6 +522,7 @@ int layers_adopt(struct layers *layers, const struct lsm_tables *tables, bool co
     memcpy(layers->tables, adopted, sizeof adopted);
     layers->table_count = tables->count;
     layers->has_position = false;
+    layers->hint_count = 0;
     layers->can_resume = false;
     if (tables->count > 0) memset(layers->only_trees, 0, sizeof layers->only_trees);
 

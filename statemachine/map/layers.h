@@ -31,6 +31,9 @@ int layers_next(struct layers *layers, unsigned space, const struct lockstep_ran
 int layers_count(struct layers *layers, unsigned space, const struct lockstep_range *range, uint64_t *ret);
 struct tree_totals layers_totals(const struct layers *layers, unsigned space);
 
+/* As prefetch() of host_map.h. Corruption is reported by the lookup that follows. */
+void layers_prefetch(struct layers *layers, unsigned space, const struct lockstep_bytes *keys, size_t count);
+
 /* About how much memory the active memtable takes. Visits every keyspace. */
 uint64_t layers_memtable_bytes(const struct layers *layers);
 

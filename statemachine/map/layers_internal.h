@@ -3,6 +3,7 @@
 #ifndef LOCKSTEP_STATEMACHINE_MAP_LAYERS_INTERNAL_H
 #define LOCKSTEP_STATEMACHINE_MAP_LAYERS_INTERNAL_H
 
+#include "statemachine/host_map.h"
 #include "statemachine/map/layers.h"
 
 enum { LAYERS_WEIGHTS = 3, LAYERS_GAPS = 8 };
@@ -32,6 +33,12 @@ struct layers_gap {
     struct lsm_bound low, high;
 };
 
+/* A key from layers_prefetch(). SSTables never change, so a hint is true until they are exchanged. */
+struct layers_hint {
+    size_t candidate_count; /* only so many of the oldest tables can have the key */
+    struct lsm_bound key;
+};
+
 struct layers {
     struct tree *only_trees[LSM_SPACES]; /* must be first, for layers_only_tree() */
     struct memtable *active;
@@ -46,6 +53,10 @@ struct layers {
     bool can_resume;
     struct lsm_bound resume_key;
     size_t candidate_count; /* of the current search: only so many of the oldest tables can have the key */
+    size_t unbegun_count;   /* and so many of the oldest have not had its sstable_find_begin() */
+
+    size_t next_hint, hint_count;
+    struct layers_hint hints[MAP_PREFETCH_KEYS_MAX];
 
     /* The last bound of a scan, and how many records of each table come before it. */
     bool has_position;

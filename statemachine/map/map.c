@@ -66,6 +66,19 @@ static struct lockstep_bytes map_on_get(struct lockstep_map *face, uint32_t keys
     return pair != NULL ? pair_value(pair) : (struct lockstep_bytes){NULL, 0};
 }
 
+static void map_on_prefetch(struct lockstep_map *face, uint32_t keyspace, const struct lockstep_bytes *keys,
+                            size_t count)
+{
+    struct map *map = map_of(face);
+    lk_assert(keyspace < MAP_KEYSPACES);
+    if (map->has_failed) return;
+
+    layers_prefetch(map->layers, keyspace, keys, count);
+
+    /* The hash indexes may have come from the disk (DK15). */
+    if (map->has_tables) map->env.on_reads(map->env.host->context);
+}
+
 const struct pair *map_next_pair(struct map *map, uint32_t keyspace, const struct lockstep_range *range)
 {
     const struct tree *tree = map_plain_tree(map, keyspace);
@@ -329,6 +342,7 @@ int map_open(const struct map_env *env, struct map **ret)
         .totals = map_on_totals,
         .commit = map_on_commit,
         .rollback = map_on_rollback,
+        .prefetch = map_on_prefetch,
     };
     map->env = *env;
 

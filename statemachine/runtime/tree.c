@@ -249,6 +249,51 @@ const struct pair *tree_find(const struct tree *tree, struct lockstep_bytes key)
     return tree_node_find(tree->root, key);
 }
 
+static inline void tree_prefetch_bytes(const void *memory, size_t bytes)
+{
+#pragma GCC unroll 16
+    for (size_t at = 0; at < bytes; at += CACHE_LINE_BYTES) __builtin_prefetch((const char *)memory + at);
+}
+
+/* One search must wait for each node before it knows the next. So all searches descend together, level by level.
+ * Source: Chen et al., "Improving hash join performance through prefetching" (2004), group prefetching. */
+void tree_prefetch(const struct tree *tree, const struct lockstep_bytes *keys, size_t count, bool *is_likely)
+{
+    lk_assert(count <= TREE_PREFETCH_KEYS_MAX);
+    if (count == 0 || tree->totals.count == 0) return;
+
+    const struct tree_node *nodes[TREE_PREFETCH_KEYS_MAX];
+    for (size_t i = 0; i < count; i++) nodes[i] = tree->root;
+
+    while (!nodes[0]->is_leaf) {
+        struct tree_node *const *links[TREE_PREFETCH_KEYS_MAX];
+        for (size_t i = 0; i < count; i++) {
+            links[i] = &nodes[i]->children[tree_node_route(nodes[i], keys[i])];
+            __builtin_prefetch(links[i]);
+        }
+
+        /* Page table walks overlap only if they follow each other closely, so touch each node once before the rest. */
+        for (size_t i = 0; i < count; i++) {
+            nodes[i] = *links[i];
+            __builtin_prefetch(nodes[i]);
+        }
+        for (size_t i = 0; i < count; i++) tree_prefetch_bytes(nodes[i], sizeof *nodes[i]);
+    }
+
+    /* Compare only heads, because reading a pair would wait for it. */
+    for (size_t i = 0; i < count; i++) {
+        const struct tree_node *leaf = nodes[i];
+        if (tree_node_compare_prefix(leaf, keys[i]) != 0) continue;
+
+        const uint64_t head = key_head(keys[i], leaf->prefix_bytes);
+        const unsigned slot = tree_node_rank_head(leaf, head);
+        if (slot >= leaf->count || leaf->heads[slot] != head) continue;
+
+        tree_prefetch_bytes(leaf->pairs[slot], PAIR_PREFETCH_BYTES);
+        is_likely[i] = true;
+    }
+}
+
 /* --- ranges --- */
 
 /* A place between two keys: just before `key`, or just after it. */

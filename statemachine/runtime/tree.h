@@ -36,6 +36,12 @@ struct pair *tree_allocate_pair(struct tree *tree, size_t key_bytes, size_t valu
 /* These return NULL if there is no such pair. */
 const struct pair *tree_find(const struct tree *tree, struct lockstep_bytes key);
 
+enum { TREE_PREFETCH_KEYS_MAX = 16 };
+
+/* Load what tree_find() will read for these keys into the CPU cache. Sets is_likely[i] if the tree probably has
+ * keys[i], and otherwise leaves it unchanged. */
+void tree_prefetch(const struct tree *tree, const struct lockstep_bytes *keys, size_t count, bool *is_likely);
+
 /* The first pair of the range after range->key, in the range's direction. */
 const struct pair *tree_next(const struct tree *tree, const struct lockstep_range *range);
 

@@ -15,6 +15,7 @@
 enum {
     PAGE_BYTES = 4096,
     SCAN_READS_MIN = 16, /* so many adjacent leaves or large pairs in a row are taken for a scan */
+    CELL_PREFETCH_BYTES = 3 * CACHE_LINE_BYTES,
 };
 
 struct reader_block {
@@ -27,6 +28,13 @@ struct reader_block {
 struct reader_index {
     struct lsm_key first_key;
     struct sstable_index place;
+};
+
+/* Where the lookup of a key begins. */
+struct reader_probe {
+    const struct sstable_index *index; /* NULL = the key comes before all records */
+    uint32_t line;
+    uint16_t tag;
 };
 
 /* Bytes of a buffered table. */
@@ -53,9 +61,7 @@ struct sstable {
     uint8_t *list; /* holds the keys of `indexes` */
     struct reader_index *indexes;
 
-    /* From sstable_find_begin(). */
-    const struct sstable_index *find_index; /* NULL = the key comes before all records */
-    struct sstable_hash find_hash;
+    struct reader_probe probe; /* from sstable_find_begin() */
 
     struct reader_block *path; /* the leaf first, the root last */
     struct reader_scan leaf_scan, pair_scan;
@@ -162,7 +168,13 @@ static uint64_t reader_line_offset(const struct sstable_index *index, uint64_t n
     return index->offset + number * sizeof(struct sstable_line);
 }
 
-const void *sstable_find_begin(struct sstable *table, struct lsm_key key)
+static const struct sstable_line *reader_line(const struct sstable *table, const struct sstable_index *index,
+                                              uint64_t number)
+{
+    return (const void *)(table->mapping + reader_line_offset(index, number));
+}
+
+static inline struct reader_probe reader_probe_of(const struct sstable *table, struct lsm_key key)
 {
     lk_assert(table->mapping != NULL);
 
@@ -176,28 +188,35 @@ const void *sstable_find_begin(struct sstable *table, struct lsm_key key)
             high = middle;
     }
 
-    table->find_index = low > 0 ? &table->indexes[low - 1].place : NULL;
-    if (table->find_index == NULL) return table;
+    if (low == 0) return (struct reader_probe){0};
 
-    table->find_hash = sstable_key_hash(table->footer.seed, key);
-    const uint64_t home = sstable_home_line(table->find_hash, table->find_index->line_count);
-    return table->mapping + reader_line_offset(table->find_index, home);
+    const struct sstable_index *index = &table->indexes[low - 1].place;
+    const struct sstable_hash hash = sstable_key_hash(table->footer.seed, key);
+    return (struct reader_probe){index, (uint32_t)sstable_home_line(hash, index->line_count), hash.tag};
+}
+
+const void *sstable_find_begin(struct sstable *table, struct lsm_key key)
+{
+    table->probe = reader_probe_of(table, key);
+    if (table->probe.index == NULL) return table;
+
+    return reader_line(table, table->probe.index, table->probe.line);
 }
 
 int sstable_find(struct sstable *table, struct lsm_key key, struct sstable_entry *ret)
 {
-    const struct sstable_index *index = table->find_index;
+    const struct sstable_index *index = table->probe.index;
     *ret = (struct sstable_entry){0};
     if (index == NULL) return 0;
 
-    uint64_t number = sstable_home_line(table->find_hash, index->line_count);
+    uint64_t number = table->probe.line;
     for (uint64_t probes = 0; probes < index->line_count; probes++) {
         const uint64_t line_offset = reader_line_offset(index, number);
         const struct sstable_line *line = (const void *)(table->mapping + line_offset);
         if (!reader_is_intact(table, line_offset, line, sizeof *line)) return LOCKSTEP_ECORRUPT;
 
         for (unsigned slot = 0; slot < SSTABLE_LINE_SLOTS; slot++) {
-            if (line->tags[slot] != table->find_hash.tag) continue;
+            if (line->tags[slot] != table->probe.tag) continue;
 
             struct sstable_entry entry = {.offset = index->base + line->places[slot]};
             int rc = reader_mapped_cell(table, entry.offset, &entry.record);
@@ -212,6 +231,43 @@ int sstable_find(struct sstable *table, struct lsm_key key, struct sstable_entry
         number = (number + 1) % index->line_count;
     }
     return LOCKSTEP_ECORRUPT; /* a writer always leaves free slots */
+}
+
+/* Prefetch the first cell with the probe's tag. Returns false if the index proves that there is none. */
+static bool reader_prefetch_cell(const struct sstable *table, struct reader_probe probe)
+{
+    for (uint64_t number = probe.line; number < probe.index->line_count; number++) {
+        const struct sstable_line *line = reader_line(table, probe.index, number);
+
+        for (unsigned slot = 0; slot < SSTABLE_LINE_SLOTS; slot++) {
+            if (line->tags[slot] != probe.tag) continue;
+
+            /* The place is unchecked, but a prefetch never faults. */
+            const uintptr_t cell = (uintptr_t)table->mapping + probe.index->base + line->places[slot];
+            for (size_t at = 0; at < CELL_PREFETCH_BYTES; at += CACHE_LINE_BYTES)
+                __builtin_prefetch((const void *)(cell + at));
+            return true;
+        }
+
+        if (!reader_is_intact(table, reader_line_offset(probe.index, number), line, sizeof *line)) return true;
+        if (line->tags[SSTABLE_LINE_SLOTS - 1] == 0) return false;
+    }
+    return true;
+}
+
+void sstable_prefetch(const struct sstable *table, const struct lsm_key *keys, size_t count, bool *is_likely)
+{
+    struct reader_probe probes[SSTABLE_PREFETCH_KEYS_MAX];
+    lk_assert(count <= SSTABLE_PREFETCH_KEYS_MAX);
+
+    for (size_t i = 0; i < count; i++)
+        probes[i] = is_likely[i] ? (struct reader_probe){0} : reader_probe_of(table, keys[i]);
+
+    for (size_t i = 0; i < count; i++)
+        if (probes[i].index != NULL) __builtin_prefetch(reader_line(table, probes[i].index, probes[i].line));
+
+    for (size_t i = 0; i < count; i++)
+        if (probes[i].index != NULL) is_likely[i] = reader_prefetch_cell(table, probes[i]);
 }
 
 bool sstable_index_extent(const struct sstable *table, size_t number, uint64_t *ret_offset, uint64_t *ret_bytes)

@@ -94,6 +94,12 @@ struct sstable_entry {
 const void *sstable_find_begin(struct sstable *table, struct lsm_key key);
 int sstable_find(struct sstable *table, struct lsm_key key, struct sstable_entry *ret);
 
+enum { SSTABLE_PREFETCH_KEYS_MAX = 16 };
+
+/* Load what sstable_find() will read for these keys into the CPU cache, skipping those whose is_likely[i] is set. The
+ * flag stays false only if the table certainly lacks the key. Corruption sets it, so that the lookup reports that. */
+void sstable_prefetch(const struct sstable *table, const struct lsm_key *keys, size_t count, bool *is_likely);
+
 /* The records before a bound: how many there are, and the sum of their weights. */
 struct sstable_rank {
     uint64_t count;

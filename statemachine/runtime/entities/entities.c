@@ -208,6 +208,30 @@ static void entities_serve(struct entities *e, uint32_t kind, bool is_query, str
         replies->answer(replies, code == 0 ? LOCKSTEP_OK : LOCKSTEP_REJECT, code, reply.text, reply.bytes);
 }
 
+/* Prefetch the entities of the next commands, and return the number of those commands. Encoders write the address
+ * first. The payloads are not validated yet, and may be other requests, but a wrong guess only costs time. */
+static size_t entities_look_ahead(const struct entities *e, struct lockstep_batch *batch)
+{
+    struct lockstep_payload payloads[MAP_PREFETCH_KEYS_MAX];
+    struct row_name names[MAP_PREFETCH_KEYS_MAX];
+    size_t name_count = 0;
+    const size_t count = batch->peek != NULL ? batch->peek(batch, payloads, MAP_PREFETCH_KEYS_MAX) : 0;
+
+    for (size_t i = 0; i < count; i++) {
+        struct lockstep_wire wire = lockstep_wire_of(payloads[i].bytes, payloads[i].count);
+        struct lockstep_wire_field first = {0};
+        if (lockstep_wire_next(&wire, &first) != 1 || first.count == 0) continue;
+
+        struct word key = word_of_bytes(first.bytes, first.count);
+        const uint8_t type = types_find(e, word_split(&key, '/'));
+        if (type != TYPE_UNKNOWN && key.bytes <= LOCKSTEP_KEY_BYTES_MAX)
+            names[name_count++] = (struct row_name){e->types[type].state.id, key};
+    }
+
+    if (name_count > 1) rows_prefetch(e->rows, names, name_count);
+    return count;
+}
+
 static void entities_tick(struct entities *e, bool follows_skip)
 {
     if (e->shards != NULL && e->shards->busy_count > 0) moves_step(e);
@@ -220,6 +244,7 @@ static int entities_apply(void *machine, struct lockstep_batch *batch, struct lo
 {
     static const char no_memory[] = "out of memory";
     struct entities *e = machine;
+    size_t prefetched_count = 0; /* of the commands after the current one */
     e->events = replies->event != NULL ? replies : NULL;
 
     for (const struct lockstep_command *command; (command = batch->next(batch)) != NULL;) {
@@ -247,6 +272,9 @@ static int entities_apply(void *machine, struct lockstep_batch *batch, struct lo
          * command, so this one cannot continue. */
         if (entities_have_failed(e))
             replies->answer(replies, LOCKSTEP_FATAL, LOCKSTEP_ENOMEM, no_memory, strlen(no_memory));
+
+        if (prefetched_count > 0) prefetched_count--;
+        if (prefetched_count == 0 && rows_need_prefetch(e->rows)) prefetched_count = entities_look_ahead(e, batch);
     }
     return 0;
 }

@@ -13,7 +13,7 @@
 
 #define OK(call) ck_assert_int_eq((call), 0)
 
-enum { KEYS = 400, CHANGES_MAX = 1024, MEMTABLE_BYTES = 6000 };
+enum { KEYS = 400, CHANGES_MAX = 1024, MEMTABLE_BYTES = 6000, PREFETCHED_KEYS = 8 };
 
 static const unsigned spaces[] = {0, 0, 0, 1, LSM_SPACES - 1};
 
@@ -153,6 +153,14 @@ static int compare_get(unsigned space, struct lockstep_bytes key)
     return rc;
 }
 
+/* Announce consecutive keys, which must change no answer. */
+static void prefetch_from(unsigned space, unsigned first)
+{
+    struct lockstep_bytes keys[PREFETCHED_KEYS];
+    for (unsigned i = 0; i < PREFETCHED_KEYS; i++) keys[i] = key_of((first + i) % KEYS);
+    layers_prefetch(w.layers, space, keys, below(PREFETCHED_KEYS + 1));
+}
+
 static int compare_range(unsigned space, struct lockstep_range range, unsigned steps)
 {
     uint64_t count;
@@ -205,6 +213,7 @@ static void random_call(void)
         const unsigned first = below(KEYS);
         const unsigned count = below(10) == 0 ? below(KEYS / 2) : 1;
         const bool is_put = below(2);
+        if (below(2)) prefetch_from(space, first);
         for (unsigned i = 0; i < count; i++) change(space, (first + i) % KEYS, is_put);
         random_reads(space);
         w.read_number = below(2) ? first : below(KEYS);
@@ -212,6 +221,7 @@ static void random_call(void)
 
     w.read_space = space;
     OK(compare_get(space, key_of(w.read_number)));
+    if (below(2)) prefetch_from(space, w.read_number);
 
     if (below(4) == 0) roll_back();
     end_call();
@@ -348,7 +358,10 @@ static int compare_everything(void)
     for (unsigned space = 0; rc == 0 && space < LSM_SPACES; space++) {
         if (tree_totals(w.model[space])->count == 0) continue;
 
-        for (unsigned number = 0; rc == 0 && number < KEYS; number++) rc = compare_get(space, key_of(number));
+        for (unsigned number = 0; rc == 0 && number < KEYS; number++) {
+            if (number % PREFETCHED_KEYS == 0) prefetch_from(space, number);
+            rc = compare_get(space, key_of(number));
+        }
         if (rc == 0) rc = compare_range(space, (struct lockstep_range){.reverse = below(2)}, KEYS + 1);
     }
     return rc;

@@ -178,6 +178,20 @@ static void run_queue_mix(const struct entities *e, struct envelope *queued, siz
     queued[0] = chosen;
 }
 
+/* Prefetch the receivers of the next messages. */
+static void run_queue_look_ahead(const struct entities *e, const struct envelope *queued, size_t count)
+{
+    struct row_name names[MAP_PREFETCH_KEYS_MAX];
+    size_t name_count = 0;
+
+    for (size_t i = 0; i < count && i < MAP_PREFETCH_KEYS_MAX; i++) {
+        const struct address *to = &queued[i].to;
+        if (queued[i].kind == LOCKSTEP_MESSAGE && to->type != TYPE_UNKNOWN)
+            names[name_count++] = (struct row_name){e->types[to->type].state.id, address_key(to)};
+    }
+    if (name_count > 1) rows_prefetch(e->rows, names, name_count);
+}
+
 bool run_queue_take(struct entities *e, struct envelope *ret, struct record_capacity *ret_record)
 {
     struct run_queue *queue = e->run_queue;
@@ -186,6 +200,10 @@ bool run_queue_take(struct entities *e, struct envelope *ret, struct record_capa
 
     struct envelope *queued = run_queue_queued(queue, &count);
     if (queue->mix_seed != 0) run_queue_mix(e, queued, count);
+
+    const size_t taken_count = queue->count - count;
+    if (taken_count % MAP_PREFETCH_KEYS_MAX == 0 && rows_need_prefetch(e->rows)) run_queue_look_ahead(e, queued, count);
+
     envelope_copy(ret, queued);
     buffer_consume(&queue->envelopes, sizeof *ret);
 

@@ -138,6 +138,20 @@ struct slot rows_find(struct rows *rows, uint8_t type, const char *key, size_t k
     return slot;
 }
 
+void rows_prefetch(const struct rows *rows, const struct row_name *names, size_t count)
+{
+    uint8_t bytes[MAP_PREFETCH_KEYS_MAX][PAIR_KEY_BYTES_MAX];
+    struct lockstep_bytes keys[MAP_PREFETCH_KEYS_MAX];
+    lk_assert(count <= MAP_PREFETCH_KEYS_MAX);
+    if (count == 0) return;
+
+    for (size_t i = 0; i < count; i++) {
+        const uint32_t bucket = rows_bucket(rows, names[i].type, names[i].key);
+        keys[i] = rows_pair_key(rows, bytes[i], bucket, names[i].type, names[i].key);
+    }
+    rows->map->prefetch(rows->map, rows->keyspace, keys, count);
+}
+
 bool rows_peek(const struct rows *rows, uint8_t type, struct word key, struct system_row *ret)
 {
     /* Most state machines have no row of many types, so the count saves a search. */

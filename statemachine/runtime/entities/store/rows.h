@@ -101,6 +101,14 @@ bool rows_restore(struct rows *rows, const struct row_counts *counts);
 /* `key` must outlive the slot, and must not lie in a row. */
 struct slot rows_find(struct rows *rows, uint8_t type, const char *key, size_t key_bytes);
 
+struct row_name {
+    uint8_t type;
+    struct word key;
+};
+
+/* Announce up to MAP_PREFETCH_KEYS_MAX rows that will probably be searched next. This only affects speed. */
+void rows_prefetch(const struct rows *rows, const struct row_name *names, size_t count);
+
 /* Read a row without copying it, so that earlier slots stay valid. The record is valid until any row changes. */
 bool rows_peek(const struct rows *rows, uint8_t type, struct word key, struct system_row *ret);
 
@@ -133,6 +141,13 @@ void rows_undo(struct rows *rows);
 static inline uint64_t rows_total(const struct rows *rows)
 {
     return rows->totals->count;
+}
+
+/* A small store stays in the CPU cache, where prefetching would only repeat each search. */
+static inline bool rows_need_prefetch(const struct rows *rows)
+{
+    enum { CACHED_ROWS_MAX = 1 << 15 };
+    return rows_total(rows) > CACHED_ROWS_MAX;
 }
 
 static inline uint64_t rows_count(const struct rows *rows, uint8_t type)
