@@ -11,6 +11,8 @@
  * running its handler (Y12 in README.md). */
 #include "statemachine/runtime/background/background.h"
 
+#include <sys/param.h>
+
 enum { TICK_WORK_MAX = 4096 };
 
 int32_t background_read_request(struct background *b, uint32_t kind, bool is_query, struct word bytes,
@@ -70,12 +72,42 @@ void background_tick(struct background *b, bool follows_skip)
         b->hooks->do_work(b, false);
 }
 
+/* --- rewinds of log time --- */
+
+void rewinds_add(struct rewinds *rewinds, struct rewind rewind)
+{
+    /* In a full list, the last two count as one larger rewind. */
+    if (rewinds->count == REWINDS_MAX) rewind.from_ns = MAX(rewind.from_ns, rewinds->items[REWINDS_MAX - 1].from_ns);
+
+    rewinds->count = MIN(rewinds->count + 1, REWINDS_MAX);
+    rewinds->items[rewinds->count - 1] = rewind;
+}
+
+void rewinds_remove_first(struct rewinds *rewinds)
+{
+    lk_assert(rewinds->count > 0);
+
+    rewinds->count--;
+    memmove(rewinds->items, rewinds->items + 1, rewinds->count * sizeof *rewinds->items);
+    rewinds->items[rewinds->count] = (struct rewind){0};
+}
+
+bool rewind_affects(const struct rewind *rewind, struct word mark)
+{
+    uint64_t position;
+    if (mark.bytes != sizeof position) return true;
+
+    memcpy(&position, mark.text, sizeof position);
+    return position < rewind->position;
+}
+
 /* Suppose that the leader's clock was a year ahead and has been corrected. A timer that was set meanwhile is now a
  * year away, but the state does not say which timers those are. So a timer is moved only if it would otherwise wait
  * longer than its period, and more than twice the time that it had left. */
-uint64_t background_rewind_ns(const struct background *b, uint64_t old_ns, uint64_t due_ns, uint64_t period_ns)
+uint64_t rewind_due_ns(const struct rewind *rewind, uint64_t due_ns, uint64_t period_ns)
 {
-    uint64_t now_ns = b->time_ns;
+    uint64_t old_ns = rewind->from_ns;
+    uint64_t now_ns = rewind->to_ns;
     uint64_t left_ns = due_ns > old_ns ? due_ns - old_ns : 0;
     if (due_ns == NEVER || due_ns <= now_ns || left_ns >= old_ns - now_ns) return due_ns;
 

@@ -299,8 +299,41 @@ static inline uint64_t background_due_ns(const struct background *b, uint64_t du
 {
     return due_ns > b->tick_ns ? due_ns : b->tick_ns + 1;
 }
-/* Return a timer's new due time after log time has moved back from `old_ns`. `period_ns` is 0 if the timer does not
- * repeat (Y28). */
-uint64_t background_rewind_ns(const struct background *b, uint64_t old_ns, uint64_t due_ns, uint64_t period_ns);
+
+/* --- rewinds of log time (Y28, Y42) --- */
+
+enum {
+    REWINDS_MAX = 16,
+    REWIND_STEP_BYTES = 1 << 20, /* of the rows that one step visits, each with REWIND_ROW_BYTES more */
+    REWIND_ROW_BYTES = 256,
+};
+
+struct rewind {
+    uint64_t from_ns, to_ns;
+    uint64_t position;   /* of the first command with the earlier time */
+    uint64_t last_reply; /* only for entities: the highest number of a deferred reply until then */
+};
+
+/* The rewinds whose pass over the timers has not ended, the oldest first. A runtime stores these bytes as they are. */
+struct rewinds {
+    uint64_t count;
+    struct rewind items[REWINDS_MAX];
+};
+
+void rewinds_add(struct rewinds *rewinds, struct rewind rewind);
+void rewinds_remove_first(struct rewinds *rewinds);
+
+/* The mark to store with a timer that is set now. It is empty unless a pass is running, and lies in `rewinds`. */
+static inline struct word rewinds_mark(const struct rewinds *rewinds)
+{
+    if (rewinds->count == 0) return (struct word){"", 0};
+    return word_of_bytes(&rewinds->items[rewinds->count - 1].position, sizeof(uint64_t));
+}
+
+/* Whether the timer with this mark was set before the rewind. */
+bool rewind_affects(const struct rewind *rewind, struct word mark);
+
+/* The new due time of such a timer. `period_ns` is 0 if the timer does not repeat. */
+uint64_t rewind_due_ns(const struct rewind *rewind, uint64_t due_ns, uint64_t period_ns);
 
 #endif

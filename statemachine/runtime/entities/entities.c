@@ -234,6 +234,7 @@ static size_t entities_look_ahead(const struct entities *e, struct lockstep_batc
 
 static void entities_tick(struct entities *e, bool follows_skip)
 {
+    if (entities_are_rewinding(e)) rewind_step(e);
     if (e->shards != NULL && e->shards->busy_count > 0) moves_step(e);
     if (backfill_is_due(e)) backfill_step(e);
     kept_forget(e);
@@ -258,7 +259,7 @@ static int entities_apply(void *machine, struct lockstep_batch *batch, struct lo
         e->time_ns = command->time_ns;
         e->resumed_ns = command->resumed_ns;
         if (e->time_ns < old_ns || e->resumed_ns > old_ns) kept_pause(e, old_ns);
-        if (e->time_ns < old_ns) tick_rewind(e, old_ns);
+        if (e->time_ns < old_ns) rewind_begin(e, old_ns);
 
         e->client = command->client;
         e->cluster_id = command->cluster_id;

@@ -17,6 +17,7 @@ entities_sources = files(
   'actors/message.c',
   'actors/outbox.c',
   'actors/replies.c',
+  'actors/rewind.c',
   'actors/run_queue.c',
   'actors/senders.c',
   'actors/supervision.c',

@@ -223,7 +223,7 @@ static bool restore_store(struct entities *e, const struct store_head *store)
 
     const bool matches = rows_restore(e->rows, &store->entities) && rows_restore(e->system_rows, &store->system_rows) &&
                          rows_restore(e->kept_rows, &store->kept_rows);
-    return matches || why_say(e->why, STATE_CORRUPT);
+    return (matches && rewind_restore(e)) || why_say(e->why, STATE_CORRUPT);
 }
 
 static bool restore_on_map(struct entities *e, struct restoring *r)

@@ -231,6 +231,8 @@ static void managed_tick_do_work(struct background *b, bool is_blamed)
 
 void managed_tick(struct managed *managed, bool follows_skip)
 {
+    if (managed->rewinds.count > 0) managed_rewind_step(managed);
+
     managed->tick_first_change = managed->call.change_count;
     background_tick(&managed->background, follows_skip);
 }

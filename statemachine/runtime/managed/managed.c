@@ -91,6 +91,14 @@ static void managed_run_request(struct managed *managed, const struct lockstep_c
     managed_answer_request(managed, code, replies);
 }
 
+static void managed_rewind_begin(struct managed *managed, const struct lockstep_command *command, uint64_t old_ns)
+{
+    const struct rewind rewind = {.from_ns = old_ns, .to_ns = command->time_ns, .position = command->position};
+    rewinds_add(&managed->rewinds, rewind);
+    managed_rewind_step(managed);
+    managed->tick_ns = 0;
+}
+
 static int managed_apply(void *machine, struct lockstep_batch *batch, struct lockstep_replies *replies)
 {
     struct managed *managed = machine;
@@ -103,8 +111,8 @@ static int managed_apply(void *machine, struct lockstep_batch *batch, struct loc
 
         if (managed->has_deferred_events) managed_events_release(managed);
 
-        /* If log time has moved backwards, reschedule the timers first (Y28). That may run out of memory. */
-        if (command->time_ns < old_ns) managed_rows_rewind(managed, old_ns);
+        /* If log time has moved backwards, begin to reschedule the timers (Y28). That may run out of memory. */
+        if (command->time_ns < old_ns) managed_rewind_begin(managed, command, old_ns);
         if (managed->call.failure < 0)
             managed_answer_request(managed, 0, replies);
         else if (command->kind == LOCKSTEP_FROM_CLIENT || command->kind == LOCKSTEP_CALL)
@@ -184,7 +192,8 @@ static int managed_invariant(void *machine, char *why, size_t why_capacity)
 static uint64_t managed_due_ns(void *machine)
 {
     const struct managed *managed = machine;
-    const uint64_t due_ns = managed->has_deferred_events ? managed->time_ns + 1 : managed_rows_earliest(managed).due_ns;
+    const bool has_work = managed->has_deferred_events || managed->rewinds.count > 0;
+    const uint64_t due_ns = has_work ? managed->time_ns + 1 : managed_rows_earliest(managed).due_ns;
     return background_due_ns(&managed->background, due_ns);
 }
 

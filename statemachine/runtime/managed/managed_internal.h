@@ -21,8 +21,9 @@ static_assert(MANAGED_ROW_BYTES_MAX + 2048 <= SYSTEM_ROW_BYTES_MAX,
 enum {
     MANAGED_ROW_DUE = 0, /* not a row: an entry in the index of rows by due time */
     MANAGED_ROW_TIMER = SYSTEM_ROW_OWN,
-    MANAGED_ROW_ANSWER, /* a job's answer that waits for free space (MS6) */
-    MANAGED_ROW_EVENTS, /* a chunk of the events of convert() (MS16) */
+    MANAGED_ROW_ANSWER,  /* a job's answer that waits for free space (MS6) */
+    MANAGED_ROW_EVENTS,  /* a chunk of the events of convert() (MS16) */
+    MANAGED_ROW_REWINDS, /* the only row has a struct rewinds, and the last key that its pass has visited (Y42) */
 };
 
 /* The `owner` of a job says what the version that added the job would do with its answer (MS15). */
@@ -67,6 +68,8 @@ struct managed {
     uint64_t tick_first_change; /* call.change_count when the tick began */
 
     bool has_deferred_events; /* there are rows of the type MANAGED_ROW_EVENTS */
+    struct rewinds rewinds;   /* as in the row MANAGED_ROW_REWINDS */
+    bool is_in_rewind_step;
 
     /* These only decide what the operator sees. */
     struct application *report; /* during the author's report(); otherwise NULL */
@@ -151,8 +154,11 @@ struct due_row managed_rows_earliest(const struct managed *managed);
 bool managed_rows_next(const struct managed *managed, uint8_t type, char buffer[MANAGED_ROW_KEY_BYTES_MAX],
                        struct word *key);
 
-/* Log time has fallen from `old_ns` (Y28). O(rows). */
-void managed_rows_rewind(struct managed *managed, uint64_t old_ns);
+/* Adjust the next rows for the oldest of managed->rewinds, and store what remains to be done (Y42). */
+void managed_rewind_step(struct managed *managed);
+
+/* Read managed->rewinds from a restored map. */
+void managed_rewind_restore(struct managed *managed);
 
 /* --- quota.c: usage and quota (MS6) --- */
 

@@ -25,6 +25,10 @@ static bool old_plugin_has_awaited_job(struct lockstep_map *map)
 
 const char *managed_old_plugin_check(const struct lockstep_managed *old, struct lockstep_map *map)
 {
+    if (old_plugin_has_rows(map, MANAGED_ROW_REWINDS))
+        return "timers are still being adjusted after `time rewind`, and a file of lockstep 0.3 or earlier cannot "
+               "continue that. Try again later";
+
     /* Such a plugin may drop an answer without a dead letter. Even an on_answer() proves nothing, because TypeScript
      * always has one. */
     if (old_plugin_has_awaited_job(map) || old_plugin_has_rows(map, MANAGED_ROW_ANSWER))

@@ -8,7 +8,7 @@
  * Thread: the state machine thread.
  *
  *   a row        key: type, the row's key                        value: due_ns, the record
- *   its timer    key: MANAGED_ROW_DUE, due_ns big-endian, and the key above
+ *   its timer    key: MANAGED_ROW_DUE, due_ns big-endian, and the key above    value: rewinds_mark()
  *
  * A row from a snapshot is untrusted. Rule, defined in statemachine/runtime/background/README.md: Y28 rewind. */
 #include <endian.h>
@@ -88,8 +88,11 @@ void managed_rows_write(struct background *b, uint8_t type, struct word key, str
 
     if (had_timer && old.due_ns == due_ns) return;
     if (had_timer) (void)managed_call_remove(call, MANAGED_ROWS, row_keys_due(&keys, old.due_ns));
-    if (row_has_timer(type, due_ns))
-        managed_call_put(call, MANAGED_ROWS, row_keys_due(&keys, due_ns), lockstep_text(""));
+    if (!row_has_timer(type, due_ns)) return;
+
+    /* A timer that one rewind moves is still older than the next rewind, so it gets no mark. */
+    const struct word mark = managed_of(b)->is_in_rewind_step ? word_of("") : rewinds_mark(&managed_of(b)->rewinds);
+    managed_call_put(call, MANAGED_ROWS, row_keys_due(&keys, due_ns), bytes_of_word(mark));
 }
 
 void managed_rows_remove(struct background *b, uint8_t type, struct word key)
@@ -149,28 +152,76 @@ bool managed_row_fits(struct lockstep_bytes key, size_t value_bytes)
            value_bytes <= MANAGED_ROW_BYTES_MAX;
 }
 
-void managed_rows_rewind(struct managed *managed, uint64_t old_ns)
-{
-    struct background *b = &managed->background;
-    struct row_keys keys;
-    struct lockstep_range rest = {.from = {&(uint8_t){MANAGED_ROW_DUE + 1}, 1}};
+/* --- rewinds of log time --- */
 
-    while (managed->call.map->next(managed->call.map, MANAGED_ROWS, &rest)) {
-        const uint8_t *key = rest.key.at;
-        const uint8_t type = key[0];
-        struct system_row row;
+#define REWINDS_KEY word_of("pass")
+
+static void managed_rewind_row(struct managed *managed, struct row_keys *keys, struct lockstep_bytes value)
+{
+    const struct rewind *rewind = &managed->rewinds.items[0];
+    struct lockstep_map *map = managed->call.map;
+    const uint8_t type = keys->bytes[DUE_BYTES];
+
+    struct system_row row;
+    if (!managed_row_read(value, &row)) return;
+
+    uint64_t due_ns = rewind_due_ns(rewind, row.due_ns, 0);
+    if (due_ns != row.due_ns) {
+        const struct lockstep_bytes mark = map->get(map, MANAGED_ROWS, row_keys_due(keys, row.due_ns));
+        if (!rewind_affects(rewind, word_of_bytes(mark.at, mark.count))) due_ns = row.due_ns;
+    }
+    if (due_ns == row.due_ns && type != SYSTEM_ROW_JOB) return;
+
+    row.record.text = memcpy(managed->loaded, row.record.text, row.record.bytes);
+    if (type == SYSTEM_ROW_JOB) jobs_rewind(&managed->background, managed->loaded, row.record.bytes);
+
+    const struct word key = word_of_bytes(keys->bytes + DUE_BYTES + 1, keys->row_bytes - 1);
+    managed_rows_write(&managed->background, type, key, row.record, word_of(""), due_ns);
+}
+
+/* Visit the rows after the key `cursor`. Returns the next cursor, which lies in `keys`; empty = the pass has ended. */
+static struct word managed_rewind_rows(struct managed *managed, struct word cursor, struct row_keys *keys)
+{
+    struct lockstep_range rest = {.from = {&(uint8_t){MANAGED_ROW_DUE + 1}, 1}, .key = bytes_of_word(cursor)};
+
+    for (size_t bytes = 0; bytes < REWIND_STEP_BYTES;) {
+        if (!managed->call.map->next(managed->call.map, MANAGED_ROWS, &rest)) return word_of("");
         if (!managed_row_fits(rest.key, 0)) continue;
 
-        /* Rewriting the row frees the pair, so the iteration key and the record must be copies. */
-        rest.key = row_keys_make(&keys, type, word_of_bytes(key + 1, rest.key.count - 1));
+        /* Rewriting the row frees the pair, so the iteration key must be a copy. */
+        const uint8_t *key = rest.key.at;
+        rest.key = row_keys_make(keys, key[0], word_of_bytes(key + 1, rest.key.count - 1));
+        bytes += REWIND_ROW_BYTES + rest.key.count + rest.value.count;
+
+        managed_rewind_row(managed, keys, rest.value);
         managed_call_progresses(&managed->call);
-        if (!managed_row_read(rest.value, &row) || (row.due_ns == NEVER && type != SYSTEM_ROW_JOB)) continue;
-
-        row.record.text = memcpy(managed->loaded, row.record.text, row.record.bytes);
-        if (type == SYSTEM_ROW_JOB) jobs_rewind(b, managed->loaded, row.record.bytes);
-        managed_rows_write(b, type, word_of_bytes(keys.bytes + DUE_BYTES + 1, keys.row_bytes - 1), row.record,
-                           word_of(""), background_rewind_ns(b, old_ns, row.due_ns, 0));
     }
+    return word_of_bytes(rest.key.at, rest.key.count);
+}
 
-    b->tick_ns = 0;
+void managed_rewind_step(struct managed *managed)
+{
+    struct background *b = &managed->background;
+    struct rewinds *rewinds = &managed->rewinds;
+    struct rewinds stored;
+    struct word cursor;
+    (void)system_row_load(b, MANAGED_ROW_REWINDS, REWINDS_KEY, &stored, sizeof stored, managed->written, &cursor);
+
+    struct row_keys keys;
+    managed->is_in_rewind_step = true;
+    cursor = managed_rewind_rows(managed, cursor, &keys);
+    managed->is_in_rewind_step = false;
+    if (cursor.bytes == 0) rewinds_remove_first(rewinds);
+
+    if (rewinds->count > 0)
+        system_row_store(b, MANAGED_ROW_REWINDS, REWINDS_KEY, rewinds, sizeof *rewinds, cursor, NEVER);
+    else
+        system_row_remove(b, MANAGED_ROW_REWINDS, REWINDS_KEY);
+}
+
+void managed_rewind_restore(struct managed *managed)
+{
+    struct rewinds *rewinds = &managed->rewinds;
+    (void)system_row_read(&managed->background, MANAGED_ROW_REWINDS, REWINDS_KEY, rewinds, sizeof *rewinds);
+    if (rewinds->count > REWINDS_MAX) *rewinds = (struct rewinds){0};
 }

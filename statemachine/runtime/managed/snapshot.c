@@ -226,6 +226,7 @@ int managed_restore(void *machine, struct lockstep_reader *reader)
 {
     struct managed *managed = machine;
     int rc = managed_read_state(managed, reader);
+    if (rc == 0) managed_rewind_restore(managed);
     if (rc == 0) rc = managed_convert_if_needed(managed, reader);
     if (rc != 0) return rc;
 

@@ -72,6 +72,7 @@ static const char *restore_as(struct lockstep_behaviour seat, uint8_t *snapshot,
     struct version *next = &versions[version == versions];
     version_open(next, seat);
     next->machine.time_ns = version->machine.time_ns;
+    next->machine.position = version->machine.position;
     const bool is_restored = direct_restore(&next->machine, snapshot, bytes, SIZE_MAX) == 0;
     free(snapshot);
 
@@ -353,6 +354,40 @@ TEST(a_rewind_does_not_visit_the_timers_that_are_too_late_to_move)
     version->machine.time_ns -= LOCKSTEP_SECONDS(1);
     direct_tick(&version->machine, LOCKSTEP_TICK);
     ck_assert_uint_eq(version->machine.progress, 0);
+}
+
+static int seat_hold_until(struct lockstep_turn *turn, void *record, const void *message)
+{
+    const struct first *request = message;
+    (void)record;
+    lockstep_timer_at(turn, LOCKSTEP_SECONDS(request->note));
+    return 0;
+}
+
+/* The second run has another rewind during the pass of the first. */
+TEST_LOOP(a_large_rewind_takes_steps_and_spares_the_timers_that_are_set_meanwhile, 0, 2) /* Y42 */
+{
+    enum { MANY = 10000 };
+    static const struct lockstep_rule rules[] = {
+        LOCKSTEP_ON(0, first, seat_hold_until, 0), LOCKSTEP_AFTER(0, 0, NULL, 1), {0}};
+    UPGRADE(first, .rules = rules);
+    tick_while_due();
+    version->machine.replies.event = NULL;
+    for (unsigned i = 0; i < MANY; i++) ck_assert_int_eq(say("seat/%u first {\"note\":1010}", i), 0);
+    ck_assert_int_eq(say("seat/0 first {\"note\":1020}"), 0);
+
+    version->machine.time_ns = LOCKSTEP_SECONDS(500);
+    tick();
+    ck_assert_uint_eq(count_in("seat/0", " 1020000000000 "), 1);
+    ck_assert_int_eq(say("seat/1 first {\"note\":1030}"), 0);
+    ck_assert_int_eq(say("seat/2 first {\"note\":530}"), 0);
+
+    if (_i == 1) version->machine.time_ns = LOCKSTEP_SECONDS(100);
+    tick_while_due();
+    ck_assert_uint_eq(count_in("seat/0", _i == 0 ? " 540000000000 " : " 180000000000 "), 1);
+    ck_assert_uint_eq(count_in("seat/1", " 1030000000000 "), 1);
+    ck_assert_uint_eq(count_in("seat/2", _i == 0 ? " 530000000000 " : " 160000000000 "), 1);
+    ck_assert_uint_eq(count_in("seat/3", _i == 0 ? " 520000000000 " : " 140000000000 "), 1);
 }
 
 /* Many of these upgrades are rejected. */

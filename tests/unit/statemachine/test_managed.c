@@ -537,6 +537,31 @@ TEST(a_rewind_brings_timers_and_leases_back_from_the_wrong_future) /* Y28 */
     shows(".jobs q", "1-3600000000-0 1 x taken 1000\n{\"next\":0}");
 }
 
+/* The second run has another rewind during the pass of the first. */
+TEST_LOOP(a_large_rewind_takes_steps_and_spares_the_timers_that_are_set_meanwhile, 0, 2) /* Y42 */
+{
+    enum { MANY = 10000 };
+    machine.time_ns = 100000;
+    says("timer a 100100, timer x 100100", 0, "");
+    for (unsigned i = 0; i < MANY; i++) {
+        char script[32];
+        snprintf(script, sizeof script, "timer b%u 100100", i);
+        says(script, 0, "");
+    }
+
+    tick_at(50000, "");
+    const uint64_t position = machine.position;
+    ck_assert_int_eq(restart(&scripted, "2"), 0);
+    machine.position = position;
+    machine.time_ns = 50000;
+    says("when a, when x, timer y 50300", 0, "50200 100100 ");
+
+    const uint64_t now_ns = _i == 0 ? 50000 : 1000;
+    do tick_at(now_ns, "");
+    while (due_ns() == now_ns + 1);
+    says("when a, when x, when y", 0, _i == 0 ? "50200 50200 50300 " : "1400 1400 1600 ");
+}
+
 TEST(timers_are_listed_by_the_prefix_of_their_names)
 {
     struct pb_list_keys_response page;

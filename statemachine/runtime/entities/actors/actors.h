@@ -80,7 +80,7 @@ void replies_end(struct entities *e, const struct address *address);
 void replies_timer(struct entities *e, const struct row *row);
 
 /* Let each reply in such a row keep the time that it had left (Y28). Returns the row's timer. */
-uint64_t replies_rewind(const struct entities *e, uint64_t old_ns, char *record, size_t bytes);
+uint64_t replies_rewind(const struct rewind *rewind, char *record, size_t bytes);
 
 /* The record of a SYSTEM_ROW_PENDING arrives in the shard (1), or leaves the shard (-1). */
 void replies_account(struct entities *e, const char *record, size_t bytes, int sign);
@@ -218,13 +218,22 @@ uint64_t tick_due_ns(const struct entities *e);
 /* The same for timers alone. */
 uint64_t tick_timer_ns(const struct entities *e);
 
-/* Log time has fallen from `old_ns` to e->time_ns (Y28). O(timers, jobs and waiting messages). */
-void tick_rewind(struct entities *e, uint64_t old_ns);
-
-/* The same for one row, whose record may change. Returns the row's timer. */
-uint64_t tick_rewind_row(const struct entities *e, uint64_t old_ns, const struct row *row, char *record);
 bool tick_on_has_budget(struct background *b);
 bool tick_on_find_work(struct background *b, uint64_t *ret_mark);
 void tick_on_do_work(struct background *b, bool is_blamed);
+
+/* --- rewind.c (Y28, Y42) --- */
+
+/* Log time has fallen from `old_ns` to e->time_ns. This takes the first step, which is enough for a small state. */
+void rewind_begin(struct entities *e, uint64_t old_ns);
+
+/* Adjust the next rows, while entities_are_rewinding(). */
+void rewind_step(struct entities *e);
+
+/* Read e->rewind_pass from a restored map. false = it is corrupt. */
+bool rewind_restore(struct entities *e);
+
+/* Adjust one row, whose record may change. Returns the row's timer. */
+uint64_t rewind_row(const struct entities *e, const struct rewind *rewind, const struct row *row, char *record);
 
 #endif

@@ -300,12 +300,14 @@ void replies_timer(struct entities *e, const struct row *row)
     pending_store(e, &address);
 }
 
-uint64_t replies_rewind(const struct entities *e, uint64_t old_ns, char *record, size_t bytes)
+uint64_t replies_rewind(const struct rewind *rewind, char *record, size_t bytes)
 {
     uint64_t due_ns = NEVER;
     for (struct pending pending; bytes >= sizeof pending; record += sizeof pending, bytes -= sizeof pending) {
         memcpy(&pending, record, sizeof pending);
-        pending.deadline_ns = e->time_ns + (pending.deadline_ns > old_ns ? pending.deadline_ns - old_ns : 1);
+        const uint64_t left_ns = pending.deadline_ns > rewind->from_ns ? pending.deadline_ns - rewind->from_ns : 1;
+        if (pending.number <= rewind->last_reply) pending.deadline_ns = rewind->to_ns + left_ns;
+
         due_ns = MIN(due_ns, pending.deadline_ns);
         memcpy(record, &pending, sizeof pending);
     }

@@ -8,9 +8,7 @@
  *
  * After a tick has crashed, that loop searches for the cause by running one item per tick. During the search, the
  * messages that an item sends wait for ticks of their own, so that a crash points to a single handler. The item that
- * crashes again is "blamed": its handler is not run a third time (Y12).
- *
- * This file also adjusts all timers after a "rewind", in which log time moves backwards (Y28). */
+ * crashes again is "blamed": its handler is not run a third time (Y12). */
 #include <xxhash.h>
 
 #include "statemachine/runtime/entities/actors/actors.h"
@@ -62,6 +60,7 @@ static struct work tick_next(const struct entities *e)
 
 uint64_t tick_due_ns(const struct entities *e)
 {
+    if (entities_are_rewinding(e)) return e->time_ns;
     if (e->shards != NULL && e->shards->busy_count > 0) return e->time_ns;
 
     uint64_t work_ns = tick_next(e).due_ns, kept_ns = kept_due_ns(e);
@@ -216,38 +215,4 @@ bool tick_on_find_work(struct background *b, uint64_t *ret_mark)
 bool tick_on_has_budget(struct background *b)
 {
     return run_queue_has_budget(entities_of(b));
-}
-
-/* --- a rewind of log time --- */
-
-uint64_t tick_rewind_row(const struct entities *e, uint64_t old_ns, const struct row *row, char *record)
-{
-    const struct lockstep_rule *rule = row->type < SYSTEM_ROW_FIRST ? e->types[row->type].timers[row->phase] : NULL;
-
-    if (row->type == SYSTEM_ROW_PENDING) return replies_rewind(e, old_ns, record, row->record_bytes);
-    if (row->type == SYSTEM_ROW_JOB) jobs_rewind(&e->background, record, row->record_bytes);
-    if (row->type == SYSTEM_ROW_WAITING) waiting_rewind(e, record, row->record_bytes);
-    return background_rewind_ns(&e->background, old_ns, row->due_ns, rule != NULL ? rule->after_ns : 0);
-}
-
-static void tick_rewind_system_rows(struct entities *e, uint64_t old_ns, uint8_t type)
-{
-    struct row_cursor cursor = {0};
-    for (struct slot slot; rows_next(e->system_rows, type, &cursor, BUCKET_NONE + 1, &slot);) {
-        slot.row->due_ns = tick_rewind_row(e, old_ns, slot.row, slot_record(&slot));
-        rows_put(e->system_rows, &slot, *slot.row, 0, slot_record(&slot));
-    }
-}
-
-void tick_rewind(struct entities *e, uint64_t old_ns)
-{
-    lk_assert(e->time_ns < old_ns);
-
-    entities_rewind_timers(e, old_ns);
-    tick_rewind_system_rows(e, old_ns, SYSTEM_ROW_JOB);
-    tick_rewind_system_rows(e, old_ns, SYSTEM_ROW_PENDING);
-    tick_rewind_system_rows(e, old_ns, SYSTEM_ROW_WAITING);
-
-    e->metadata.waiting_due_ns = e->tick_ns = 0;
-    for (struct type *type = e->types; type < e->types + e->type_count; type++) type->quiet_until_ns = 0;
 }

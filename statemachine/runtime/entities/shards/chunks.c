@@ -273,8 +273,10 @@ static void item_unpack(struct entities *e, struct item *item, uint32_t bucket, 
 {
     /* Get a writable pointer to the record, which lies in e->scratch.chunks.chunk. */
     char *record = e->scratch.chunks.chunk + (item->record.text - e->scratch.chunks.chunk);
+
+    const struct rewind rewind = {.from_ns = packed_ns, .to_ns = e->time_ns, .last_reply = UINT64_MAX};
     if (packed_ns > e->time_ns && item->head.type < KEPT_ROW_RESULT && item->head.type != SYSTEM_ROW_WAITING)
-        item->head.due_ns = tick_rewind_row(e, packed_ns, &item->head, record);
+        item->head.due_ns = rewind_row(e, &rewind, &item->head, record);
     if (entities_store_of(e, item->head.type) == e->kept_rows) kept_unpack(e, &item->head, record);
 
     switch (item->head.type) {

@@ -48,6 +48,12 @@ static void bucket_set_hint(struct bucket *bucket, uint64_t shard, uint64_t epoc
  * the bucket's record. */
 static void moves_advance(struct entities *e, uint32_t number, struct bucket *bucket)
 {
+    /* A timer would leave before the rewind has reached it, or be adjusted twice (Y42). A later tick continues. */
+    if (entities_are_rewinding(e)) {
+        bucket_store(e, number, bucket);
+        return;
+    }
+
     if (bucket->state == BUCKET_STATE_PACKING && chunks_pack(e, number, bucket)) {
         bucket->state = bucket->peer != 0 ? BUCKET_STATE_OFFERED : BUCKET_STATE_AWAY;
         bucket->time_ns = e->time_ns;

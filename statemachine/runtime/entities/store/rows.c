@@ -2,7 +2,7 @@
 /* rows.c - encodes rows and their timers as pairs of the host's map. See rows.h for the interface.
  *
  *   a row       key: bucket u16 · type · the row's key     value: struct value_head · [due_ns] · the record
- *   its timer   key: due_ns u64 · type · the row's key     no value
+ *   its timer   key: due_ns u64 · type · the row's key     value: its mark, usually empty
  *
  * Numbers in keys are big-endian. So a bucket is a range of keys, and the first timer is the earliest.
  *
@@ -225,6 +225,16 @@ bool rows_next_timer(const struct rows *rows, struct row_timer *timer)
     return true;
 }
 
+struct word rows_timer_mark(const struct rows *rows, const struct slot *slot)
+{
+    uint8_t bytes[PAIR_KEY_BYTES_MAX];
+    const struct word key = {slot->key, slot->key_bytes};
+    const struct lockstep_bytes timer = rows_timer_key(rows, bytes, slot->stored.due_ns, slot->stored.type, key);
+
+    const struct lockstep_bytes mark = rows->map->get(rows->map, rows->keyspace + 1, timer);
+    return word_of_bytes(mark.at, mark.count);
+}
+
 /* The runner asks after every batch, so the answer is cached. */
 const struct row *rows_earliest(struct rows *rows)
 {
@@ -249,7 +259,8 @@ static void rows_move_timer(struct rows *rows, const struct slot *slot, uint64_t
     }
     if (due_ns != NEVER) {
         const struct lockstep_bytes timer = rows_timer_key(rows, bytes, due_ns, slot->stored.type, key);
-        rows->has_failed |= rows->map->put(rows->map, rows->keyspace + 1, timer, lockstep_text("")) != 0;
+        const struct lockstep_bytes mark = {rows->timer_mark.text, rows->timer_mark.bytes};
+        rows->has_failed |= rows->map->put(rows->map, rows->keyspace + 1, timer, mark) != 0;
     }
 }
 
@@ -346,6 +357,7 @@ struct rows *rows_open(struct lockstep_map *map, enum keyspace keyspace, row_buc
     rows->keyspace = keyspace;
     rows->totals = map->totals(map, keyspace);
     rows->bucket_of = bucket_of;
+    rows->timer_mark = word_of("");
     return rows;
 }
 

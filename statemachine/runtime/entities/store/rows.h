@@ -13,7 +13,14 @@ enum {
 };
 
 /* A store has one keyspace for its rows, and the next one for their timers. These numbers are part of a snapshot. */
-enum keyspace { KEYSPACE_ENTITIES = 0, KEYSPACE_SYSTEM = 2, KEYSPACE_KEPT = 4, KEYSPACE_INDEXES = 6, KEYSPACES };
+enum keyspace {
+    KEYSPACE_ENTITIES = 0,
+    KEYSPACE_SYSTEM = 2,
+    KEYSPACE_KEPT = 4,
+    KEYSPACE_INDEXES = 6,
+    KEYSPACE_REWINDS,
+    KEYSPACES,
+};
 
 /* The head of a row that was read, or that lies in a chunk. The key and the record follow. */
 struct row {
@@ -75,7 +82,7 @@ struct row_timer {
 /* The bucket of the row with this type and key, which may be any bytes; BUCKET_NONE = the row belongs to no bucket. */
 typedef uint32_t row_bucket_function(uint8_t type, const char *key, size_t key_bytes);
 
-/* A store. Other files only read `counts`. */
+/* A store. Other files only read `counts`, and set `timer_mark`. */
 struct rows {
     struct lockstep_map *map;
     enum keyspace keyspace;
@@ -83,6 +90,7 @@ struct rows {
     row_bucket_function *bucket_of;
     bool has_failed, keeps_undo, knows_earliest;
     size_t undo_bytes;
+    struct word timer_mark; /* is stored with each timer that is set (Y42) */
     struct row_counts counts, counts_before_undo;
     struct row_timer earliest;
 
@@ -166,6 +174,9 @@ uint32_t rows_count_in_bucket(const struct rows *rows, uint32_t bucket);
 
 /* Advance to the next timer, by time, type and key. Zero *timer to begin. false = there is none. */
 bool rows_next_timer(const struct rows *rows, struct row_timer *timer);
+
+/* The mark of a row's timer, valid until any row changes. */
+struct word rows_timer_mark(const struct rows *rows, const struct slot *slot);
 
 /* The time, type and key of the earliest timer, valid until a timer changes. Without timers, the time is NEVER. */
 const struct row *rows_earliest(struct rows *rows);

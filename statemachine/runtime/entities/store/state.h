@@ -157,6 +157,16 @@ struct catalog {
     uint32_t last_index, reserved;
 };
 
+/* The work that rewinds have left (Y42). While there is any, KEYSPACE_REWINDS has these bytes as its only value. */
+struct rewind_pass {
+    struct rewinds rewinds;
+    struct rewind_cursor {
+        uint32_t stage; /* the number of types of system rows that are done. The timers of entities follow */
+        struct row_cursor row;
+        struct row_timer timer;
+    } cursor;
+};
+
 struct entities {
     const struct lockstep_host *host;
     struct type types[LOCKSTEP_TYPES_MAX];
@@ -171,6 +181,7 @@ struct entities {
     struct rows *rows, *system_rows, *kept_rows;
     struct metadata metadata;
     struct catalog catalog;
+    struct rewind_pass rewind_pass;
     uint64_t position, resumed_ns;
     /* Log time minus the clock of the kept replies, modulo 2^64 (Y33). Like log time, this is not hashed. */
     uint64_t kept_lag_ns;
@@ -230,6 +241,11 @@ static inline bool entities_have_failed(const struct entities *e)
 {
     return e->has_failed || rows_have_failed(e->rows) || rows_have_failed(e->system_rows) ||
            rows_have_failed(e->kept_rows);
+}
+
+static inline bool entities_are_rewinding(const struct entities *e)
+{
+    return e->rewind_pass.rewinds.count > 0;
 }
 
 /* The store for the rows of a type. */

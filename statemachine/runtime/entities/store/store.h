@@ -114,9 +114,6 @@ void entity_write(struct entities *e, const struct slot *slot, const struct row 
 void entity_announce_conversion(struct entities *e, const struct slot *slot);
 void entity_rewrite(struct entities *e, const struct slot *slot);
 
-/* Adjust the timers of all entities after log time has fallen from `old_ns` (Y28). O(timers). */
-void entities_rewind_timers(struct entities *e, uint64_t old_ns);
-
 /* Begin and end a dry run, for all rows and indexes. */
 void entities_begin_undo(struct entities *e);
 void entities_undo(struct entities *e);
