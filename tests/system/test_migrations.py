@@ -14,7 +14,7 @@ from test_machine import MachineCase, build
 from test_typescript import Project
 
 ROWS = 10_500  # more than an upgrade completes immediately
-SHOP = """import { command, query, table } from 'lockstep-machine';
+SHOP = """import { command, query, table, timer } from 'lockstep-machine';
 import * as v from 'valibot';
 
 export const rows = TABLE.watchable();
@@ -23,6 +23,12 @@ export const migrations = { MIGRATIONS };
 export const put = command(v.any(), (row) => rows.put(row));
 export const get = query(v.number(), (id) => rows.get(id));
 export const list = query(v.any(), (range) => rows.list({ ...range, limit: 3500 }));
+export const reminder = timer(() => void rows.list({ orderBy: 'name', limit: 1 }));
+export const remind = command(() => {
+  reminder.set(1, 0);
+  return Number(reminder.get(1));
+});
+export const reminderTime = query(() => Number(reminder.get(1) ?? 0));
 export const fill = command(() => {
   for (let at = 0; at < 500; at++) {
     const id = rows.nextId();
@@ -114,6 +120,10 @@ class TypeScript(Project, MachineCase):
         listed = self.lockstep("list", "rows", "--count", 2010, code=1)
         self.assertEqual(listed.count('"trail":"2"'), 2009)
         self.assertRegex(listed, "rows/2000 .*cannot be migrated")
+
+        # A timer that reads the incomplete index is postponed. As a dead letter, it would have no time.
+        first_ms = int(self.lockstep("propose", "remind"))
+        until(lambda: int(self.lockstep("query", "reminderTime")) > first_ms, settings.timeout(60), "the timer waits")
 
         self.put(id=2000, size=0)
         self.lockstep("dead-letters", "--again", "1")

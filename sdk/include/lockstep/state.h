@@ -163,7 +163,7 @@ struct lockstep_managed {
 
     /* A timer is due, and is removed. If this call rejects or crashes, the timer becomes a dead letter, and the others
      * fire. This call and the next two may take the state up to twice its quota. Beyond that they are undone, and made
-     * again later. */
+     * again later. They can ask for the same by returning LOCKSTEP_PENDING, for example until an index is built. */
     int (*on_timer)(struct lockstep_state *state, struct lockstep_bytes name,
                     struct lockstep_bytes bytes) LOCKSTEP_OPTIONAL;
 

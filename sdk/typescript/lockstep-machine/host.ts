@@ -90,6 +90,9 @@ export const MALFORMED = 1001;
 /** lockstep's code for a call that has failed through no fault of its client. */
 export const FAULTED = 1002;
 
+/** lockstep's code with which the handler of a timer or a job asks to be called again later. */
+export const PENDING = 1009;
+
 /** Ends a call, and undoes it. The client gets the code and the reason. */
 export class Refused extends Error {
   override name = 'Refused';

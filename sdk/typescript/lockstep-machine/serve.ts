@@ -4,7 +4,7 @@
 import { BACKFILL } from './backfill.js';
 import { browse } from './browse.js';
 import { checkRows } from './check.js';
-import { MALFORMED, Part, Refused, present } from './host.js';
+import { MALFORMED, PENDING, Part, Refused, present } from './host.js';
 import type { Host } from './host.js';
 import { checked } from './index.js';
 import type { Context, Method, Queue, Schema, Table, Timer } from './index.js';
@@ -211,6 +211,10 @@ export function serve(exports: Record<string, any>, host: Host): Served {
       } catch (error) {
         // An invariant that cannot be evaluated yet is not violated.
         if (kind === 'invariant' && error instanceof IncompleteIndex) return [0, ''];
+
+        // No client would retry these calls, so they wait for the index (DK19).
+        const canWait = kind === 'timer' || kind === 'answer' || kind === 'failure';
+        if (canWait && error instanceof IncompleteIndex) return [PENDING, error.message];
         if (error instanceof Refused) return [error.code, error.message];
         throw error;
       } finally {

@@ -2,8 +2,9 @@
 /* delivery.c - hands timers and the ends of jobs to the author's functions, each as a call of its own.
  *
  * A "delivery" is one call of on_timer(), on_answer() or on_failure(). No client is waiting to retry it, so a
- * rejected delivery must not be lost. If the quota rejects it, it is tried again later. After any other rejection, a
- * timer or an answer becomes a dead letter, and a job that has used up its attempts stays as a failed job.
+ * rejected delivery must not be lost. If the quota rejects it, or it returns LOCKSTEP_PENDING, it is tried again
+ * later. After any other rejection, a timer or an answer becomes a dead letter, and a job that has used up its
+ * attempts stays as a failed job.
  *
  * Thread: the state machine thread.
  *
@@ -129,6 +130,9 @@ static int delivery_call(struct managed *managed, const struct delivery *deliver
     (void)managed_call_begin(call, &command, true);
     lockstep_name_call(&call->face, delivery_handler_name(delivery));
     const int returned = delivery_call_handler(managed, delivery);
+
+    /* Only a delivery may return this code. As the call's failure, it is not taken for an invalid result. */
+    if (returned == LOCKSTEP_PENDING && call->failure == 0) call->failure = returned;
     if (returned == 0) managed_check_quota(managed, before_bytes, growth);
     const int result = managed_call_end(call, returned, managed->events);
 
@@ -153,17 +157,22 @@ static void delivery_store_dead_letter(struct managed *managed, struct delivery 
                       managed->command->position);
 }
 
-/* Deliver work after its row has been removed. If the quota rejects the call, restore the row from `record` and
+static bool delivery_is_postponed(int result)
+{
+    return result == LOCKSTEP_OVER_QUOTA || result == LOCKSTEP_PENDING;
+}
+
+/* Deliver work after its row has been removed. If the call is postponed, restore the row from `record` and
  * retry later. Returns whether the delivery became a dead letter. */
 static bool delivery_settle(struct managed *managed, struct delivery *delivery, uint64_t before_bytes,
                             struct due_row row, struct word record)
 {
     const int result = delivery_call(managed, delivery, before_bytes, GROWTH_OF_PROMISED_WORK);
-    if (result == LOCKSTEP_OVER_QUOTA)
+    if (delivery_is_postponed(result))
         system_row_store(&managed->background, row.type, row.key, "", 0, record,
                          managed->time_ns + BACKGROUND_RETRY_NS);
 
-    if (result <= 0 || result == LOCKSTEP_OVER_QUOTA) return false;
+    if (result <= 0 || delivery_is_postponed(result)) return false;
 
     /* In a dead letter, LOCKSTEP_MALFORMED marks a partial answer. This work is whole, whatever the handler says. */
     delivery_store_dead_letter(managed, delivery, result == LOCKSTEP_MALFORMED ? LOCKSTEP_NO_RULE : result);
@@ -253,7 +262,7 @@ static enum job_return managed_return_job(struct background *b, const struct job
     const int result = delivery_call(managed, &delivery, managed_usage_bytes(managed), GROWTH_OF_PROMISED_WORK);
 
     if (result == 0) return JOB_RETURN_HANDLED;
-    return result == LOCKSTEP_OVER_QUOTA ? JOB_RETURN_LATER : JOB_RETURN_NOT_HANDLED;
+    return delivery_is_postponed(result) ? JOB_RETURN_LATER : JOB_RETURN_NOT_HANDLED;
 }
 
 /* Check a worker's answer. Returns 0 if it can be delivered, and otherwise the code for its dead letter, with *data
@@ -400,7 +409,9 @@ int32_t managed_resend_dead_letter(struct managed *managed, uint64_t id)
     /* Success frees the dead letter's text, so the handler may add that many bytes even to a full state (MS6). */
     code = delivery_call(managed, &delivery, managed_usage_bytes(managed) + dead_letter.text.bytes, GROWTH_OF_COMMAND);
     if (code == 0) dead_letter_remove_copies(&managed->background, &dead_letter, 1);
-    return code;
+
+    /* A client would take LOCKSTEP_PENDING for a deferred reply. */
+    return code == LOCKSTEP_PENDING ? LOCKSTEP_FAULTED : code;
 }
 
 const struct background_hooks managed_hooks = {

@@ -482,6 +482,18 @@ TEST(a_tick_is_bounded_and_the_next_comes_at_once)
     ck_assert_uint_eq(event_count, 5000);
 }
 
+TEST(a_timer_that_returns_pending_is_undone_and_fires_again_later) /* DK19 */
+{
+    says("put k v, get k, timer A 2000", 0, "");
+    tick_at(4000, "delete k, reject 1009 no index yet");
+    asked("list", 0, "k=v ");
+    ck_assert_uint_eq(figures().dead_letters, 0);
+    ck_assert_uint_eq(due_ns(), 4000 + LOCKSTEP_SECONDS(10));
+
+    tick_at(due_ns(), "");
+    ck_assert_str_eq(events, "A=v ");
+}
+
 TEST(a_refused_timer_is_a_dead_letter_that_can_be_sent_again_or_dropped)
 {
     says("put k v, get k, timer A 2000, timer b 3000", 0, "");
