@@ -42,7 +42,7 @@ static struct memtable *memtable_open(void)
 static struct layers_record memtable_find(const struct memtable *memtable, unsigned space, struct lockstep_bytes key)
 {
     for (int8_t weight = LSM_ADDED; memtable != NULL && weight >= LSM_DELETED; weight--) {
-        const struct tree *tree = memtable_tree(memtable, space, weight);
+        struct tree *tree = memtable_tree(memtable, space, weight);
         const struct pair *pair = tree_totals(tree)->count > 0 ? tree_find(tree, key) : NULL;
         if (pair != NULL) return (struct layers_record){.pair = pair, .weight = weight};
     }

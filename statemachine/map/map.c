@@ -61,7 +61,7 @@ __attribute__((noinline)) static const struct pair *map_get_layered(struct map *
 static struct lockstep_bytes map_on_get(struct lockstep_map *face, uint32_t keyspace, struct lockstep_bytes key)
 {
     struct map *map = map_of(face);
-    const struct tree *tree = map_plain_tree(map, keyspace);
+    struct tree *tree = map_plain_tree(map, keyspace);
     const struct pair *pair = tree != NULL ? tree_find(tree, key) : map_get_layered(map, keyspace, key);
     return pair != NULL ? pair_value(pair) : (struct lockstep_bytes){NULL, 0};
 }

@@ -40,6 +40,9 @@ enum {
     FREES_PER_CHANGE = 16,                      /* more than a change can retire */
     ALLOCATION_BYTES_MIN = 32,                  /* of malloc */
     PAIR_PREFETCH_BYTES = 3 * CACHE_LINE_BYTES, /* a pair of 88 bytes can lie on three lines */
+    HEAP_REGIONS = 1024,
+    HEAP_REGION_BYTES = 128 << 10,
+    FREE_PREFETCH_DISTANCE = 8,
 };
 
 struct tree_node {
@@ -60,8 +63,9 @@ struct tree {
     const struct tree_node *frozen; /* the root of the frozen state; NULL = nothing is frozen */
     uint64_t epoch;                 /* the number of freezes */
     struct pair *spare;             /* the small pair that was released last, or NULL */
-    struct buffer retired;          /* pointers to nodes and pairs that have left the tree, the oldest first */
-    size_t thawed_count;            /* how many of the oldest retired pointers can be freed */
+    struct pair **found;   /* the slot of the last tree_find(), if a put may simply replace its pair; or NULL */
+    struct buffer retired; /* pointers to nodes and pairs that have left the tree, the oldest first */
+    size_t thawed_count;   /* how many of the oldest retired pointers can be freed */
 };
 
 /* --- pairs and keys --- */
@@ -244,9 +248,18 @@ static const struct pair *tree_node_find(const struct tree_node *node, struct lo
     return is_equal ? node->pairs[slot] : NULL;
 }
 
-const struct pair *tree_find(const struct tree *tree, struct lockstep_bytes key)
+const struct pair *tree_find(struct tree *tree, struct lockstep_bytes key)
 {
-    return tree_node_find(tree->root, key);
+    struct tree_node *node = tree->root;
+    while (!node->is_leaf) node = node->children[tree_node_route(node, key)];
+
+    bool is_equal;
+    const unsigned slot = tree_node_search(node, key, &is_equal);
+    if (!is_equal) return NULL;
+
+    /* A put of this key often follows. The first pair of a leaf needs the whole path, because it is a separator. */
+    tree->found = slot > 0 ? &node->pairs[slot] : NULL;
+    return node->pairs[slot];
 }
 
 static inline void tree_prefetch_bytes(const void *memory, size_t bytes)
@@ -682,9 +695,17 @@ bool tree_put(struct tree *tree, struct pair *pair, struct pair **ret_old)
     if (tree->thawed_count > 0)
         tree_free_retired(tree, MIN(tree->thawed_count, FREES_PER_CHANGE + pair_bytes(pair) / ALLOCATION_BYTES_MIN));
 
-    if (tree_node_make_writable(tree, &tree->root) == NULL) return false;
-    if (tree->root->count == SLOTS_MAX && !tree_grow(tree, pair_key(pair))) return false;
-    if (!tree_insert(tree, pair, ret_old)) return false;
+    struct pair **found = tree->found;
+    tree->found = NULL;
+
+    if (found != NULL && tree->frozen == NULL && tree_compare_keys(pair_key(*found), pair_key(pair)) == 0) {
+        *ret_old = *found;
+        *found = pair;
+    } else {
+        if (tree_node_make_writable(tree, &tree->root) == NULL) return false;
+        if (tree->root->count == SLOTS_MAX && !tree_grow(tree, pair_key(pair))) return false;
+        if (!tree_insert(tree, pair, ret_old)) return false;
+    }
 
     tree_totals_add(&tree->totals, pair);
     if (*ret_old != NULL) tree_totals_subtract(&tree->totals, *ret_old);
@@ -740,6 +761,8 @@ static bool tree_node_remove(struct tree *tree, struct tree_node *node, struct l
 bool tree_remove(struct tree *tree, struct lockstep_bytes key, struct pair **ret_old)
 {
     if (tree->thawed_count > 0) tree_free_retired(tree, MIN(tree->thawed_count, FREES_PER_CHANGE));
+
+    tree->found = NULL;
     struct tree_node *root = tree_node_make_writable(tree, &tree->root);
     if (root == NULL) return false;
 
@@ -812,20 +835,79 @@ struct tree *tree_open(void)
     return NULL;
 }
 
-static void tree_node_free(struct tree_node *node)
+/* Visit the pairs and the nodes of a subtree, each after its last use. */
+static void tree_node_each_allocation(struct tree_node *node, void (*visit)(void *context, void *memory), void *context)
 {
-    /* Nearly every pair is a cache miss, and free() also looks at the memory after a pair. */
-    for (unsigned i = 0; node->is_leaf && i < node->count; i++)
-        for (size_t at = 0; at < PAIR_PREFETCH_BYTES; at += CACHE_LINE_BYTES)
-            __builtin_prefetch((const char *)node->pairs[i] - sizeof(size_t) + at, 1);
+    for (unsigned i = 0; !node->is_leaf && i < node->count; i++) tree_prefetch_bytes(node->children[i], sizeof *node);
 
     for (unsigned i = 0; i < node->count; i++) {
         if (node->is_leaf)
-            free(node->pairs[i]);
+            visit(context, node->pairs[i]);
         else
-            tree_node_free(node->children[i]);
+            tree_node_each_allocation(node->children[i], visit, context);
     }
-    free(node);
+    visit(context, node);
+}
+
+/* A counting sort of allocations by their region of the heap. Regions that are far apart share a number. */
+struct heap_order {
+    size_t next[HEAP_REGIONS]; /* first the number of allocations in each region, then its next index in `sorted` */
+    void *sorted[];
+};
+
+static size_t *heap_order_next(struct heap_order *order, const void *memory)
+{
+    return &order->next[(uintptr_t)memory / HEAP_REGION_BYTES % HEAP_REGIONS];
+}
+
+static void heap_order_count(void *order, void *memory)
+{
+    ++*heap_order_next(order, memory);
+}
+
+static void heap_order_add(void *context, void *memory)
+{
+    struct heap_order *order = context;
+    size_t *next = heap_order_next(order, memory);
+    order->sorted[*next] = memory;
+    ++*next;
+}
+
+static void tree_free_allocation(void *context, void *memory)
+{
+    (void)context;
+    free(memory);
+}
+
+/* free() merges a chunk with its neighbours. In the order of the keys, that takes several cache misses for each pair,
+ * and leaves scattered holes that slow malloc() down meanwhile. So a large tree is freed region by region. */
+static void tree_free_all(struct tree_node *root)
+{
+    const size_t allocations_max = root->total + root->total / (SLOTS_MIN - 1) + 1;
+    const size_t order_bytes = sizeof(struct heap_order) + allocations_max * sizeof(void *);
+    struct heap_order *order = root->total > HEAP_REGIONS ? calloc(1, order_bytes) : NULL;
+    if (order == NULL) {
+        tree_node_each_allocation(root, tree_free_allocation, NULL);
+        return;
+    }
+
+    size_t count = 0;
+    tree_node_each_allocation(root, heap_order_count, order);
+    for (size_t region = 0; region < HEAP_REGIONS; region++) {
+        const size_t in_region = order->next[region];
+        order->next[region] = count;
+        count += in_region;
+    }
+
+    lk_assert(count <= allocations_max);
+    tree_node_each_allocation(root, heap_order_add, order);
+
+    for (size_t i = 0; i < count; i++) {
+        if (i + FREE_PREFETCH_DISTANCE < count)
+            tree_prefetch_bytes(order->sorted[i + FREE_PREFETCH_DISTANCE], PAIR_PREFETCH_BYTES);
+        free(order->sorted[i]);
+    }
+    free(order);
 }
 
 void tree_close(struct tree *tree)
@@ -835,7 +917,7 @@ void tree_close(struct tree *tree)
     tree_thaw(tree);
     tree_free_retired(tree, tree->thawed_count);
     buffer_close(&tree->retired);
-    tree_node_free(tree->root);
+    tree_free_all(tree->root);
     free(tree->spare);
     free(tree);
 }

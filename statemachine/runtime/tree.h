@@ -33,14 +33,8 @@ static inline const struct tree_totals *tree_totals(const struct tree *tree)
 /* As pair_allocate(), but reuses the small pair that tree_release() has got last. So most overwrites need no malloc. */
 struct pair *tree_allocate_pair(struct tree *tree, size_t key_bytes, size_t value_bytes);
 
-/* These return NULL if there is no such pair. */
-const struct pair *tree_find(const struct tree *tree, struct lockstep_bytes key);
-
-enum { TREE_PREFETCH_KEYS_MAX = 16 };
-
-/* Load what tree_find() will read for these keys into the CPU cache. Sets is_likely[i] if the tree probably has
- * keys[i], and otherwise leaves it unchanged. */
-void tree_prefetch(const struct tree *tree, const struct lockstep_bytes *keys, size_t count, bool *is_likely);
+/* These return NULL if there is no such pair. A tree_put() of the key that was found last usually needs no search. */
+const struct pair *tree_find(struct tree *tree, struct lockstep_bytes key);
 
 /* The first pair of the range after range->key, in the range's direction. */
 const struct pair *tree_next(const struct tree *tree, const struct lockstep_range *range);
@@ -50,6 +44,12 @@ const struct pair *tree_at(const struct tree *tree, uint64_t index);
 
 /* The number of pairs that tree_next() would find from here on. */
 uint64_t tree_count(const struct tree *tree, const struct lockstep_range *range);
+
+enum { TREE_PREFETCH_KEYS_MAX = 16 };
+
+/* Load what tree_find() will read for these keys into the CPU cache. Sets is_likely[i] if the tree probably has
+ * keys[i], and otherwise leaves it unchanged. */
+void tree_prefetch(const struct tree *tree, const struct lockstep_bytes *keys, size_t count, bool *is_likely);
 
 /* Add a pair, which the tree then owns; or remove a key.
  * ret_old  the pair that has left the tree, or NULL. The caller owns that pair, and hands it to tree_put() or
