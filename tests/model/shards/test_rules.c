@@ -445,6 +445,27 @@ TEST(an_upgrade_cancels_the_timers_of_a_moving_bucket_too)
     ck_assert_int_eq(number_at(1, ".usage", "dead_letters"), 0);
 }
 
+TEST(a_bucket_leaves_only_after_a_rewind_has_reached_its_timers) /* Y42 */
+{
+    ck_assert(rig_upgrade(0, 4) && rig_upgrade(1, 4));
+    char address[32];
+    unsigned number = 0;
+    do snprintf(address, sizeof address, "pad/%u", ++number);
+    while (rig_owner(address) != 0);
+
+    /* The timer that moves comes after a whole step of others. */
+    rig.clusters[0].skew_ns = (int64_t)LOCKSTEP_HOURS(1);
+    OK(rig_send(0, "> purse/0 fill {\"count\":4200}"));
+    rig.now_ns += RIG_MS;
+    OK(rig_send(0, "> %s pad", address));
+
+    rig.clusters[0].skew_ns = 0;
+    move(address, 2);
+    ck_assert_uint_eq(rig_owner(address), 1);
+    OK(rig_send(1, "? %s", address));
+    ck_assert_uint_lt(rig_response()->show_response.entity.timer_ns, LOCKSTEP_HOURS(1));
+}
+
 TEST(a_start_does_not_visit_the_pairs_whose_messages_are_confirmed) /* DK16 */
 {
     for (uint32_t from = 2; from < PURSES; from++) OK(PAY(from, 1, WAY_PLAIN));

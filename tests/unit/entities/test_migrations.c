@@ -383,6 +383,7 @@ TEST_LOOP(a_large_rewind_takes_steps_and_spares_the_timers_that_are_set_meanwhil
     ck_assert_int_eq(say("seat/2 first {\"note\":530}"), 0);
 
     if (_i == 1) version->machine.time_ns = LOCKSTEP_SECONDS(100);
+    tick();
     tick_while_due();
     ck_assert_uint_eq(count_in("seat/0", _i == 0 ? " 540000000000 " : " 180000000000 "), 1);
     ck_assert_uint_eq(count_in("seat/1", " 1030000000000 "), 1);

@@ -1,6 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_requests.c - the notation, and the requests and fields that a transcript cannot show. */
+#include <stdlib.h>
+
 #include "lockstep/errors.h"
+#include "statemachine/host_map.h"
 #include "statemachine/records/json.h"
 #include "tests/support/unit.h"
 #include "tests/unit/entities/zoo.h"
@@ -137,4 +140,74 @@ TEST(a_worker_can_send_back_the_text_that_it_has_read)
     ck_assert_ptr_nonnull(strstr((const char *)machine.reply, "\"is_high\":true"));
     ck_assert_msg(strstr((const char *)machine.reply, "\"name\":\"\\u0085\\u007f\"},\"tags\":[]") != NULL, "%s",
                   machine.reply);
+}
+
+/* --- large states --- */
+
+static size_t prefetched_keys;
+
+static void count_prefetched(struct lockstep_map *map, uint32_t keyspace, const struct lockstep_bytes *keys,
+                             size_t count)
+{
+    for (size_t i = 0; i < count; i++) prefetched_keys += map->get(map, keyspace, keys[i]).at != NULL;
+}
+
+static size_t peek_at_mixed_requests(struct lockstep_batch *batch, struct lockstep_payload *ret, size_t capacity)
+{
+    static const char long_key[303] = "\n\254\2cat/";
+    static const char *const texts[] = {"\n\5cat/1", "", "\n\177cat/1", "\10\1", "\n\3cat", "\n\4no/1", "\n\5cat/2"};
+    size_t count = 0;
+    (void)batch, (void)capacity;
+
+    for (; count < sizeof texts / sizeof *texts; count++)
+        ret[count] = (struct lockstep_payload){(const void *)texts[count], strlen(texts[count])};
+    ret[count] = (struct lockstep_payload){(const void *)long_key, sizeof long_key};
+    return count + 1;
+}
+
+static void let_cats_act(unsigned count, const char *how)
+{
+    for (unsigned i = 0; i < count; i++) {
+        char line[64];
+        snprintf(line, sizeof line, "cat/%u act {\"as\":\"%s\"}", i, how);
+        (void)direct_operate(&machine, line);
+    }
+}
+
+TEST(a_large_state_prefetches_the_entities_of_messages_and_of_valid_requests)
+{
+    let_cats_act(33000, "count");
+    machine.host.map->prefetch = count_prefetched;
+
+    ck_assert_int_eq(direct_operate(&machine, "cat/5 act {\"as\":\"herd\",\"to\":\"cat\",\"n\":40}"), 0);
+    ck_assert_uint_eq(prefetched_keys, 40);
+
+    machine.batch.peek = peek_at_mixed_requests;
+    let_cats_act(1, "count");
+    ck_assert_uint_eq(prefetched_keys, 42);
+}
+
+static uint64_t count_pending_at(uint64_t time_ns)
+{
+    enum { TICKS = 8 }; /* enough for all steps and timers */
+    machine.time_ns = time_ns;
+    for (unsigned i = 0; i < TICKS; i++) direct_tick(&machine, LOCKSTEP_TICK);
+
+    ck_assert_int_eq(direct_ask(&machine, ".usage"), 0);
+    return strtoull(strchr(strstr((char *)machine.reply, "pending_replies"), ':') + 1, NULL, 10);
+}
+
+TEST(a_large_rewind_spares_the_replies_that_are_deferred_meanwhile) /* Y42 */
+{
+    machine.time_ns = LOCKSTEP_SECONDS(5000);
+    let_cats_act(5000, "defer");
+
+    /* The timeout is a minute. The old replies have a second left, and share their rows with the new ones. */
+    ck_assert_uint_eq(count_pending_at(LOCKSTEP_SECONDS(5059)), 5000);
+    machine.time_ns = LOCKSTEP_SECONDS(1000);
+    let_cats_act(100, "defer");
+
+    ck_assert_uint_eq(count_pending_at(LOCKSTEP_SECONDS(1000)), 5100);
+    ck_assert_uint_eq(count_pending_at(LOCKSTEP_SECONDS(1002)), 100);
+    ck_assert_uint_eq(count_pending_at(LOCKSTEP_SECONDS(1061)), 0);
 }
