@@ -23,6 +23,7 @@
 #include "cli/common/output.h"
 #include "cli/shards/group_client.h"
 #include "clients/c/call.h"
+#include "server/build.h"
 #include "statemachine/runner/backtrace.h"
 #include "statemachine/runner/confinement.h"
 #include "statemachine/runner/plugin.h"
@@ -35,6 +36,12 @@ enum { PROGRESS_REPEAT_MS = 10000, UNCONFIRMED_PAUSE_MS_MAX = 2000 };
 
 /* Places in the commands' tables of flags. */
 enum { FOLLOW = 0, CONFIRM = 0, CONFIGURED = 1, LIST = 1, FORCE = 2, DETACH = 3 };
+
+/* The range of releases among the members that `finalize-upgrade` has seen, as from release_of_version(). */
+struct releases {
+    uint32_t oldest, newest; /* 0 = no member yet */
+    char oldest_member[256]; /* "n2 of cluster shop still runs lockstep 0.3.0" */
+};
 
 struct action {
     const struct cli *cli;
@@ -49,6 +56,7 @@ struct action {
     bool may_have_changed; /* a leader has begun the action */
     uint64_t began_ns, progress_ns;
     char progress[512]; /* the line that was shown last */
+    struct releases releases;
 };
 
 static volatile sig_atomic_t follow_is_over;
@@ -390,6 +398,56 @@ static uint32_t members_newest_level(const Lockstep__V1__DescribeMachineResponse
     return level;
 }
 
+/* Number a minor release like a format level: "0.4.1" is 400. Returns 0 if the text is not a version. */
+static uint32_t release_of_version(const char *version)
+{
+    unsigned major, minor;
+    return sscanf(version, "%4u.%2u", &major, &minor) == 2 ? 10000 * major + 100 * minor : 0;
+}
+
+static int finalize_add_member(struct action *a, const Lockstep__V1__NodeView *member)
+{
+    struct releases *seen = &a->releases;
+    const uint32_t release = release_of_version(member->version);
+    if (release == 0)
+        return cli_fail(a->cli, EXIT_REFUSED, a->cli->command->name,
+                        "start it, or remove it with 'lockstep member remove'", "%s does not answer", member->name);
+
+    seen->newest = MAX(seen->newest, release);
+    if (seen->oldest == 0 || release < seen->oldest) {
+        seen->oldest = release;
+        snprintf(seen->oldest_member, sizeof seen->oldest_member, "%s of cluster %s still runs lockstep %s",
+                 member->name, a->node->cluster, member->version);
+    }
+    return EXIT_OK;
+}
+
+/* Check that the members of this cluster, and of the shards before it, run one minor release (U10). The leader only
+ * compares format levels, which two releases may share, and it does not see the other shards. */
+static int finalize_check_releases(struct action *a)
+{
+    struct releases *seen = &a->releases;
+    struct admin_failure failure;
+    Lockstep__V1__OverviewResponse *overview = admin_ask(a->cli, a->client, RPC_OVERVIEW, NULL, &failure);
+    if (overview == NULL) return admin_fail(a->cli, &failure);
+
+    int code = EXIT_OK;
+    for (size_t i = 0; i < overview->n_nodes && code == EXIT_OK; i++)
+        if (overview->nodes[i]->member[0] != 0) code = finalize_add_member(a, overview->nodes[i]);
+    admin_free(overview);
+    if (code != EXIT_OK || seen->oldest == 0) return code;
+
+    /* The user means the upgrade to this binary's release, unless an earlier upgrade is still open. */
+    if (members_newest_level(a->node) <= a->node->format_level)
+        seen->newest = MAX(seen->newest, release_of_version(build_version));
+    if (seen->oldest == seen->newest) return EXIT_OK;
+
+    char advice[256];
+    snprintf(advice, sizeof advice, "restart all members with lockstep %s, one at a time",
+             format_release(seen->newest).text);
+    return cli_fail(a->cli, EXIT_REFUSED, a->cli->command->name, advice, "%s", seen->oldest_member);
+}
+
 /* Load the plugin, connect, and run the checks and prompts that must precede any change. `word` is a path, a version
  * id or NULL. */
 static int action_prepare(struct action *a, const char *word)
@@ -415,10 +473,7 @@ static int action_prepare(struct action *a, const char *word)
     if (a->request.action == ACTION(TRY)) try_prefer_follower(a);
     if (path != NULL) lint_warn(&a->plugin);
     if (a->request.action == ACTION(CONFIGURED)) return action_announce_format(a, a->node->configured->snapshot_format);
-    if (a->request.action == ACTION(FINALIZE_UPGRADE) && a->node->format_level < FORMAT_LEVEL &&
-        members_newest_level(a->node) == a->node->format_level)
-        return cli_fail(cli, EXIT_REFUSED, cli->command->name, "restart them with this release, one at a time",
-                        "the nodes still run lockstep %s or older", format_release(a->node->format_level).text);
+    if (a->request.action == ACTION(FINALIZE_UPGRADE)) return finalize_check_releases(a);
 
     if (a->request.action == ACTION(STORE)) return EXIT_OK;
     code = action_announce_format(a, a->plugin.runtime.format);
@@ -435,19 +490,6 @@ static int action_perform(struct action *a)
     return code;
 }
 
-/* Check that all shards run the same release. The dry run cannot tell: a shard that is entirely on the old release
- * has nothing to finalize, and passes. *level is the level of the previous shards, or 0 for the first. */
-static int finalize_compare_shard(const struct action *a, uint32_t *level)
-{
-    const uint32_t here = members_newest_level(a->node);
-    if (*level == 0) *level = here;
-    if (here == *level) return EXIT_OK;
-    return cli_fail(a->cli, EXIT_REFUSED, a->cli->command->name,
-                    "restart the nodes of all shards with the newer release",
-                    "this shard runs lockstep %s, and the shards before it run %s", format_release(here).text,
-                    format_release(*level).text);
-}
-
 /* Make two passes, so that no shard switches until all have passed their dry runs. A shard that already has the
  * version passes immediately, so the command can be repeated. */
 static int upgrade_shards(struct action *a, const struct shard_map *map)
@@ -455,7 +497,6 @@ static int upgrade_shards(struct action *a, const struct shard_map *map)
     const struct cli *given = a->cli;
     struct cli cli = *given;
     int code = EXIT_OK;
-    uint32_t level = 0;
     a->cli = &cli;
 
     for (uint32_t step = 0; code == EXIT_OK && step < 2 * map->last; step++) {
@@ -471,7 +512,7 @@ static int upgrade_shards(struct action *a, const struct shard_map *map)
         if (code == EXIT_OK && shard->cluster_id != 0 && shard->cluster_id != a->node->cluster_id)
             code = cli_fail(&cli, EXIT_REFUSED, cli.command->name, "see 'lockstep shard list'",
                             "another cluster is at %s", cli.to);
-        if (code == EXIT_OK && a->request.action == ACTION(FINALIZE_UPGRADE)) code = finalize_compare_shard(a, &level);
+        if (code == EXIT_OK && a->request.action == ACTION(FINALIZE_UPGRADE)) code = finalize_check_releases(a);
         if (code == EXIT_OK) code = action_perform(a);
     }
 
@@ -803,7 +844,7 @@ const struct command command_cluster_finalize_upgrade = {
     .details = "Raises the cluster's format level, as the last step of a rolling upgrade of lockstep. Until then "
                "the cluster keeps its old formats, so you can downgrade to the previous release. Afterwards, you "
                "can downgrade only by restoring an earlier backup.\n"
-               "Every member of every shard must be reachable and must support the new level.\n" DETAILS_LEADER,
+               "Every member of every shard must be reachable and must run the same minor release.\n" DETAILS_LEADER,
     .talks = true,
     .takes_shard = true,
     .timeout = "no limit while the cluster answers",

@@ -28,6 +28,7 @@ ROUNDS = settings.by_length(1, 1, 5)  # of going forward and back
 SNAPSHOTS = {
     "storage": {"snapshot_after": "64KiB", "snapshot_age": "1s"}
 }  # so that a restarted node needs another build's snapshot
+REPLICA_TROUBLE = r"differ[s ]|is halted|given up|abandoned"
 
 
 class Load:
@@ -82,6 +83,8 @@ class Upgrade(Case):
     """A subclass sets `clusters`, and has goes_on(), which waits for the load, and while_mixed(), which may add to the
     load."""
 
+    sections = SNAPSHOTS
+
     def setUp(self):
         self.old, self.new = programs.upgrade()
         super().setUp()
@@ -89,7 +92,7 @@ class Upgrade(Case):
         say(f"from {self.old} to {self.new}")
 
     def cluster(self, **options):
-        cluster = super().cluster(sections=SNAPSHOTS, ring=8 << 20, **options)
+        cluster = super().cluster(sections=self.sections, ring=8 << 20, **options)
         for node in cluster.nodes:
             node.program = self.old.path
             node.environment.update(programs.MIXES)
@@ -126,6 +129,26 @@ class Upgrade(Case):
         )
         self.assertLessEqual(datetime.datetime.fromisoformat(line[1]), ready, node.tail())
 
+    def wait_for_versions(self):
+        """Wait until every node knows which release each member runs."""
+        versions = {program.path: program.facts["version"] for program in (self.old, self.new)}
+
+        def knows(node):
+            seen = {view.name: view.version for view in node.overview().nodes}
+            return seen == {member.name: versions[member.program] for member in node.cluster.nodes}
+
+        for cluster in self.clusters:
+            until(lambda cluster=cluster: all(map(knows, cluster.nodes)), settings.timeout(60), cluster.tails)
+
+    def check_not_finalized(self):
+        """Some member runs the old release. The command line of 0.3 leaves most of that check to the leader."""
+        self.wait_for_versions()
+        for program, reason in (
+            (self.old, "cannot read format level|the shards before it run|still runs lockstep"),
+            (self.new, f"still runs lockstep {self.old.facts['version']}"),
+        ):
+            self.assertRegex(self.ask("cluster", "finalize-upgrade", code=5, program=program), reason)
+
     def roll(self, program, clusters):
         """Restart one node of each cluster at a time."""
         for number, nodes in enumerate(zip(*(self.random.sample(cluster.nodes, 3) for cluster in clusters))):
@@ -139,18 +162,20 @@ class Upgrade(Case):
                 self.wait_compared_and_ready(node)
             self.goes_on()
             if number == 1:
-                self.assertIn("cannot read format level", self.ask("cluster", "finalize-upgrade", code=5))
+                self.check_not_finalized()
                 self.while_mixed()
 
     def forward_back_forward_and_finalize(self):
-        self.assertIn("the nodes still run", self.ask("cluster", "finalize-upgrade", code=5, program=self.new))
+        self.wait_for_versions()
+        self.assertIn("still runs lockstep", self.ask("cluster", "finalize-upgrade", code=5, program=self.new))
         for program in [self.new, self.old] * ROUNDS:
             self.roll(program, self.clusters)
         for number, cluster in enumerate(self.clusters):
             if number > 0:
-                self.assertIn("the shards before it run", self.ask("cluster", "finalize-upgrade", code=5))
+                self.check_not_finalized()
             self.roll(self.new, [cluster])
         self.ask_for_backup(self.old, self.folder / "before")
+        self.wait_for_versions()
         say(self.ask("cluster", "finalize-upgrade").strip())
         for node in (node for cluster in self.clusters for node in cluster.nodes):
             until(
@@ -217,7 +242,7 @@ class Upgrade(Case):
             cluster.wait_equal()
             cluster.wait_hashes()
             for node in cluster.nodes:
-                self.assertNotRegex(node.output.read_text(), r"differ[s ]|is halted|given up|abandoned")
+                self.assertNotRegex(node.output.read_text(), REPLICA_TROUBLE)
 
 
 KV_CLIENT = """
@@ -242,6 +267,11 @@ class Kv(Upgrade):
         status = " ".join(self.ask("status").split())
         for program in (self.old, self.new):
             self.assertRegex(status, r"n\d runs? lockstep " + str(program).replace("(", r"\(").replace(")", r"\)"))
+
+        # kv has no tables, and a node of release 0.3 does not even know the request.
+        old_node = next(node for node in self.clusters[0].nodes if node.program == self.old.path)
+        reach = ("--to", old_node.client_endpoint, *self.reach()[2:])
+        self.assertIn("'lockstep state list'", self.lockstep("list", *reach, code=5, program=self.new))
 
     def test_no_command_is_lost_or_applied_twice(self):
         cluster = self.cluster().start()
@@ -374,6 +404,31 @@ class Kv(Upgrade):
         self.assertIn("the answers", self.ask(*back, code=5))
         self.ask(*back, "--force")
 
+    def test_finalizing_fails_while_a_member_runs_an_older_release_of_the_same_level(self):
+        self.old = programs.TODAY
+        version = self.old.facts["version"]
+        cluster = self.cluster(nodes=2)
+        asked, other = cluster.nodes
+        other.environment["LOCKSTEP_MACHINES"] = str(self.old.build)
+
+        def finalize_beside(other_version, code):
+            """The other node runs a copy of the binary that differs only in its version."""
+            before, after = (text.encode().ljust(len(version) + 1, b"\0") for text in (version, other_version))
+            other.program = self.folder / other_version
+            other.program.write_bytes(self.old.path.read_bytes().replace(before, after))
+            other.program.chmod(0o755)
+
+            cluster.start().ready()
+            until(lambda: asked.view(other.name).version == other_version, settings.timeout(60), cluster.tails)
+            said = self.lockstep(
+                "cluster", "finalize-upgrade", "--to", asked.client_endpoint, *self.reach()[2:], code=code
+            )
+            other.kill()
+            return said
+
+        self.assertIn("n2 of cluster system still runs lockstep 0.1.0", finalize_beside("0.1.0", code=5))
+        finalize_beside(version.rpartition(".")[0] + ".9", code=0)
+
     def test_a_development_build_refuses_another_commit(self):
         self.old = programs.TODAY
         cluster = self.cluster(nodes=2)
@@ -440,7 +495,7 @@ for number, _ in enumerate(sys.stdin, 1):
 """
 
 
-class Shop(Upgrade):
+class ShopCase(Upgrade):
     def goes_on(self):
         self.orders.goes_on()
 
@@ -474,29 +529,27 @@ class Shop(Upgrade):
         ):
             self.addCleanup(process.end, process.start(command, shop / "workers.log", directory=shop))
 
-    def to_rebuilt_plugin(self, source):
-        """The new runtime takes over timers, jobs and messages under load, one shard after the other."""
-        plugin = self.new.machine(shutil.copy(source, source.with_name("rebuilt.c")))
-        for number, cluster in self.shards.clusters.items():
-            cluster.ready()
-            self.shards.lockstep("machine", "upgrade", plugin, "--shard", number, "--confirm", cluster.name)
-            self.goes_on()
+    def rebuilt_plugin(self):
+        return self.new.machine(shutil.copy(self.folder / "shop/order.c", self.folder / "shop/rebuilt.c"))
 
+    def move_a_bucket(self):
         self.shards.move("order/1", 3 - self.shards.owner("order/1")[0])
         self.goes_on()
 
-    def test_every_order_is_paid_once_or_cancelled_by_its_timer(self):
+    def start_first_shard(self):
         shop = shutil.copytree(self.old.source / "examples/shop", self.folder / "shop")
         (shop / "order.c").write_text((shop / "order.c").read_text().replace(PLACING, PLACING + CHANGES))
         self.shards, self.poisons = Shards(self, machine=self.old.machine(shop / "order.c")), 0
+
+    def start_second_shard_and_load(self):
         self.shards.add()
         self.ask("shard", "rebalance")
         for cluster in self.clusters:
             cluster.machine_may_fail = True
-        self.start_workers(shop)
+        self.start_workers(self.folder / "shop")
         self.orders = Load(self, [*self.old.python, "-c", SHOP_CLIENT, self.reach()[1]], "", counts_on)
-        self.forward_back_forward_and_finalize()
-        self.to_rebuilt_plugin(shop / "order.c")
+
+    def check_orders(self):
         count = self.orders.finish()
 
         def shipped_cents(orders):
@@ -517,7 +570,7 @@ class Shop(Upgrade):
         )
         self.assertEqual(
             sorted(int(order["fields"]["payment"]) for order in orders if order["phase"] != "cancelled"),
-            sorted(int(link.readlink().name) for link in (shop / "ledger").iterdir()),
+            sorted(int(link.readlink().name) for link in (self.folder / "shop/ledger").iterdir()),
         )
         self.assertEqual(
             sum(cluster.leader().metric("commands_skipped_total") for cluster in self.clusters), self.poisons
@@ -527,6 +580,23 @@ class Shop(Upgrade):
             for node in cluster.nodes:
                 self.assertEqual(node.metric("state_diverged_total"), 0)
         say(f"{count} orders, {self.poisons} skipped commands")
+
+
+class Shop(ShopCase):
+    def test_every_order_is_paid_once_or_cancelled_by_its_timer(self):
+        self.start_first_shard()
+        self.start_second_shard_and_load()
+        self.forward_back_forward_and_finalize()
+
+        # The new runtime takes over timers, jobs and messages under load, one shard after the other.
+        plugin = self.rebuilt_plugin()
+        for number, cluster in self.shards.clusters.items():
+            cluster.ready()
+            self.shards.lockstep("machine", "upgrade", plugin, "--shard", number, "--confirm", cluster.name)
+            self.goes_on()
+
+        self.move_a_bucket()
+        self.check_orders()
 
 
 class Samples(Case):
