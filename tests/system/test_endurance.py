@@ -1,12 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One cluster under load for an hour, with a fault every few seconds.
+"""Five nodes with mTLS under load for an hour, with a fault every few seconds.
 
 The load is a stream of increments, so the reply to the n-th increment must be n. Between the increments, writes keep a
-state of some megabytes changing.
+state of some megabytes changing. The memtable is small, so most of that state is in SSTables.
 """
 
 import collections
 import concurrent.futures
+import contextlib
 import itertools
 import os
 import shutil
@@ -17,11 +18,17 @@ import time
 from harness import process, settings
 from harness.case import Case, main, say
 from harness.cluster import until
+from test_bad_disk import bad_disk
 from test_fault import set_rules
 
 MINUTES = int(os.environ.get("LOCKSTEP_MINUTES") or settings.by_length(1, 1, 60))
 KEYS = 20000
+PAGE_KEYS = 1000
 BATCH = 50  # pairs of a write and an increment; a batch is sent every 20 ms
+SECTIONS = {
+    "storage": {"snapshot_after": "8MiB", "memtable": "1MiB"},
+    "transport": {"shared_memory": "off"},  # so that the log crosses TLS
+}
 
 
 class Stream:
@@ -34,7 +41,7 @@ class Stream:
             [settings.PROGRAM, "propose", "-", "--timeout", "120s", "--to", ",".join(cluster.endpoints())],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
-            env=process.clean_environment(),
+            env=process.clean_environment(cluster.identity.environment()),
         )
         threads = concurrent.futures.ThreadPoolExecutor(2)
         self._sent, self._checked = threads.submit(self._send), threads.submit(self._check)
@@ -99,6 +106,23 @@ class Endurance(Case):
         self.hold()
         set_rules([node], "")
 
+    def with_others(self, node):
+        """Return this node alone, or with enough others to make a minority, a majority or the whole cluster."""
+        others = [other for other in self.nodes.nodes if other is not node]
+        return [node, *self.random.sample(others, self.random.choice([0, 0, 1, 2, 4]))]
+
+    def slow_disks(self, node):
+        with contextlib.ExitStack() as disks:
+            for slow in self.with_others(node):
+                disks.enter_context(bad_disk(slow, "SLOW"))
+            self.hold()
+
+    def slow_links(self, node):
+        nodes = self.with_others(node)
+        set_rules(nodes, f"delay={self.random.choice([10, 50, 200])}ms")
+        self.hold()
+        set_rules(nodes, "")
+
     def lose_disk(self, node):
         node.kill()
         shutil.rmtree(node.data)
@@ -107,33 +131,53 @@ class Endurance(Case):
         node.status_now()
         self.nodes.change("replace", node.name)
 
+    def shuffled_faults(self):
+        """Each round has every fault once, so that a short run meets them all."""
+        faults = [self.kill, self.kill_all, self.restart, self.pause, self.isolate, self.lose_disk]
+        faults += [self.slow_disks, self.slow_links]
+        while True:
+            yield from self.random.sample(faults, len(faults))
+
+    def check_values(self, node):
+        """Each key has the value of its last write."""
+        numbers = range(self.stream.counted)[-KEYS:]
+        expected = sorted(b"key%d %0500d" % (number % KEYS, number) for number in numbers)
+
+        after = b"key"
+        for first in range(0, len(expected), PAGE_KEYS):
+            page = node.read(b"list key after %s limit %d values" % (after, PAGE_KEYS)).reply.splitlines()[:PAGE_KEYS]
+            self.assertTrue(page == expected[first : first + PAGE_KEYS], f"the page after {after}")
+            after = page[-1].split()[0]
+
     def test_each_command_counts_once_and_no_replica_differs(self):
-        self.nodes = self.cluster(sections={"storage": {"snapshot_after": "8MiB"}})
+        self.nodes = self.cluster(nodes=5, tls=True, sections=SECTIONS)
         for node in self.nodes.nodes:
             node.program = settings.PROGRAM_WITH_FAULTS
             node.environment.update(settings.faults(f"@{node.data.with_suffix('.faults')}"))
+            node.environment.update(LD_PRELOAD=str(settings.BAD_DISK), BAD_DISK_SLOW=f"{node.data}.SLOW")
         set_rules(self.nodes.nodes, "")
         self.nodes.start().settled()
         self.stream = Stream(self.nodes)
         self.addCleanup(self.stream.close)
 
         faults, end = collections.Counter(), time.monotonic() + 60 * MINUTES
-        while time.monotonic() < end:
-            fault = self.random.choice(
-                [self.kill, self.kill_all, self.restart, self.pause, self.isolate, self.lose_disk]
-            )
+        for fault in itertools.takewhile(lambda _: time.monotonic() < end, self.shuffled_faults()):
             leader = self.nodes.ready()
             fault(leader if self.random.random() < 0.6 else self.random.choice(self.nodes.followers(leader)))
             faults[fault.__name__] += 1
             self.stream.wait_for_replies()
         self.stream.finish()
+
         self.nodes.wait_equal()
         self.nodes.wait_hashes()
         for node in self.nodes.nodes:
             self.assertEqual(node.read(b"get count").reply, b"%d" % self.stream.counted)
-            self.assertNotIn(
-                b"state differs", node.output.read_bytes()
-            )  # the cluster would have repaired the replica by now
+            self.assertTrue(any(node.data.glob("state/*.sst")), f"{node.name} has no SSTables")
+
+            # The cluster would have repaired a diverged replica by now.
+            self.assertNotIn(b"state differs", node.output.read_bytes())
+
+        self.check_values(self.nodes.leader())
         say(f"{2 * self.stream.counted} commands in {MINUTES} minutes; {faults.total()} faults: {dict(faults)}")
 
 
