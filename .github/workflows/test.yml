@@ -84,7 +84,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [mutants, seeds, loops, soak, stalls, asan, endurance, fuzz, etcd, programs, large, state, packages, kubernetes, debian13, tarball, arm64]
+        part: [mutants, seeds, loops, soak, stalls, asan, endurance, fuzz, etcd, programs, large, state, upgrade, packages, kubernetes, debian13, tarball, arm64]
     container:
       image: debian:12
       options: --privileged --init --volume /dev:/dev

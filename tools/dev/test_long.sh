@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 # ./dev test long: the extended test suites. Each PART is a function long_PART.
 
-long_parts=(mutants seeds loops soak stalls asan endurance fuzz etcd programs large state
+long_parts=(mutants seeds loops soak stalls asan endurance fuzz etcd programs large state upgrade
     packages kubernetes debian13 tarball arm64)
 randomised_parts=(seeds soak stalls endurance fuzz) # these accept a time budget
 
@@ -119,6 +119,17 @@ long_state() {
     ensure build test
     built && check "little memory and a slow disk" system_python tests/system/test_state_faults.py
     built && check "a state of four times the memory" system_python tests/system/test_large_state.py
+}
+
+long_upgrade() {
+    local -x LOCKSTEP_FULL=1
+    local machine
+    ensure build test typescript node system upgrade
+    built || return
+    check "backups and data directories of all releases" system_python tests/system/test_builds.py Samples
+    for machine in Kv Etcd TypeScript Shop; do
+        check "upgrade from the last release: $machine" system_python tests/system/test_upgrade.py "$machine"
+    done
 }
 
 long_packages() {

@@ -14,10 +14,11 @@ import shutil
 import subprocess
 import tempfile
 
-from harness import node, python_client, settings
+from harness import debian, node, python_client, settings
 
 RECORDS = settings.SOURCE / "tests/releases"
 FOLDER = settings.BUILD / "programs"
+TARGETS = ("lockstep", "kv.so", "etcd-api.so", "lockstep-transcode.so")
 MIXES = {"LOCKSTEP_MIX_BUILDS": "1"}  # for a node: today's build may be a development build
 
 
@@ -86,8 +87,29 @@ def compiled(source):
     program = Program(source, source / "build")
     if not (program.build / "build.ninja").exists():
         run("meson", "setup", "-Dtests=disabled", "-Doptimization=0", "-Ddebug=false", program.build, source)
-    run("ninja", "-C", program.build, "lockstep", "kv.so", "etcd-api.so", "lockstep-transcode.so")
+    run("ninja", "-C", program.build, *TARGETS)
     return program
+
+
+@functools.cache
+def complete(program):
+    """The same sources, optimized and with the TypeScript engine. That takes minutes, so it is for extended suites."""
+    if program == TODAY:
+        return program
+
+    # Release 0.3 links Debian 13's QuickJS, and needs the package musl-dev.
+    environment = dict(os.environ)
+    if not (program.source / "subprojects").exists():
+        usr = debian.unpacked("quickjs", "libquickjs", "trixie")
+        environment.update(CPATH=usr / "include", LIBRARY_PATH=next(usr.glob("lib/*")))
+
+    build = program.source / "build/complete"
+    options = ("-Dtests=disabled", "-Doptimization=1", "-Ddebug=false", "-Dtypescript=enabled")
+    with alone():
+        if not (build / "build.ninja").exists():
+            run("meson", "setup", *options, build, program.source, env=environment)
+        run("ninja", "-C", build, *TARGETS, env=environment)
+    return Program(program.source, build)
 
 
 def source_of(commit):
@@ -121,6 +143,9 @@ def raise_level(tree):
     major, minor, _ = TODAY.facts["version"].split(".")
     new = 10000 * int(major) + 100 * (int(minor) + 1)
     run(tree / "dist/version.py", f"{major}.{int(minor) + 1}.0")
+
+    formats = tree / "base/formats.h"
+    formats.write_text(re.sub(r"FORMAT\((\w+), (\d+), \d+\)", r"FORMAT(\1, \2, \2)", formats.read_text()))
     for name, before, after in (
         (
             "base/formats.h",
