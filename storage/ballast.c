@@ -16,7 +16,10 @@ static struct {
     unsigned long file_system;
     pthread_mutex_t lock; /* for changes of the size */
     _Atomic uint64_t bytes;
-    uint64_t allowed_bytes; /* the size that the ballast may return to, however little is free */
+    _Atomic uint64_t full_bytes; /* the size when nothing is drawn */
+    uint64_t claimed_bytes;      /* full_bytes and the lasting files together */
+    uint64_t space_bytes;        /* those files, the ballast and the free space, when last measured */
+    _Atomic bool is_unsupported; /* the file system cannot allocate in advance */
 } ballast = {.fd = -1, .lock = PTHREAD_MUTEX_INITIALIZER};
 
 void ballast_open(const char *directory)
@@ -35,32 +38,77 @@ static bool ballast_set(uint64_t bytes)
     if (bytes == before) return false;
 
     /* A failed allocation may have taken a part, which the truncation returns. */
-    if (bytes > before && fallocate(ballast.fd, 0, (off_t)before, (off_t)(bytes - before)) != 0) bytes = before;
+    if (bytes > before && fallocate(ballast.fd, 0, (off_t)before, (off_t)(bytes - before)) != 0) {
+        ballast.is_unsupported = errno == EOPNOTSUPP;
+        bytes = before;
+    }
     if (bytes <= before && ftruncate(ballast.fd, (off_t)bytes) != 0) return false;
 
     ballast.bytes = bytes;
     return bytes != before;
 }
 
-void ballast_resize(uint64_t bytes)
+/* The size that the ballast would have with all free space. The caller holds the lock. */
+static uint64_t ballast_available_bytes(void)
 {
     struct statvfs disk;
-    if (ballast.fd < 0) return;
+    if (fstatvfs(ballast.fd, &disk) != 0) return ballast.bytes;
 
+    return ballast.bytes + (uint64_t)disk.f_bavail * disk.f_frsize;
+}
+
+/* Come as close to the full size as possible. The caller holds the lock. */
+static void ballast_approach(uint64_t available_bytes)
+{
+    const uint64_t bytes = MIN(ballast.full_bytes, available_bytes);
+
+    /* Some file systems need a part of the free space to record the allocation. */
+    if (!ballast_set(bytes) && bytes > ballast.bytes + STEP_BYTES) (void)ballast_set(bytes - STEP_BYTES);
+}
+
+/* Whether the files have only grown into plenty of free space. This common case needs no system call. The caller holds
+ * the lock. */
+static bool ballast_still_suits(uint64_t wanted_bytes, uint64_t files_bytes)
+{
+    const uint64_t bytes = ballast.bytes;
+    if (bytes != ballast.full_bytes || bytes + STEP_BYTES <= wanted_bytes || bytes / 2 > wanted_bytes) return false;
+
+    return files_bytes + bytes >= ballast.claimed_bytes && files_bytes + 2 * bytes <= ballast.space_bytes;
+}
+
+/* The caller holds the lock. */
+static void ballast_choose_size(uint64_t wanted_bytes, uint64_t files_bytes)
+{
     /* The log shrinks at every snapshot and then grows again, so a surplus is kept up to the wanted size. */
-    const uint64_t held_bytes = ballast.bytes;
-    if (held_bytes / STEP_BYTES >= bytes / STEP_BYTES && held_bytes / 2 <= bytes) return;
+    uint64_t kept_bytes = ballast.claimed_bytes - MIN(files_bytes, ballast.claimed_bytes);
+    if (kept_bytes / 2 > wanted_bytes) kept_bytes = wanted_bytes;
+
+    const uint64_t available_bytes = ballast_available_bytes();
+    const uint64_t fair_bytes = MIN(wanted_bytes, available_bytes / 2) / STEP_BYTES * STEP_BYTES;
+    ballast.full_bytes = MAX(kept_bytes, fair_bytes);
+    ballast.space_bytes = files_bytes + available_bytes;
+
+    ballast_approach(available_bytes);
+}
+
+void ballast_resize(uint64_t wanted_bytes, uint64_t files_bytes)
+{
+    if (ballast.fd < 0 || ballast.is_unsupported) return;
 
     pthread_mutex_lock(&ballast.lock);
-    if (fstatvfs(ballast.fd, &disk) == 0) {
-        /* Leave a step for the writes that cannot draw on the ballast, such as the file system's own. */
-        const uint64_t free_bytes = (uint64_t)disk.f_bavail * disk.f_frsize;
-        const uint64_t available_bytes = ballast.bytes + free_bytes - MIN(free_bytes, STEP_BYTES);
-
-        ballast.allowed_bytes = MIN(bytes, MAX(ballast.allowed_bytes, available_bytes / 2));
-        (void)ballast_set(MIN(ballast.allowed_bytes, available_bytes) / STEP_BYTES * STEP_BYTES);
-    }
+    if (!ballast_still_suits(wanted_bytes, files_bytes)) ballast_choose_size(wanted_bytes, files_bytes);
+    ballast.claimed_bytes = files_bytes + ballast.full_bytes;
     pthread_mutex_unlock(&ballast.lock);
+}
+
+bool ballast_refill(void)
+{
+    if (ballast.bytes >= ballast.full_bytes || ballast.is_unsupported) return true;
+
+    pthread_mutex_lock(&ballast.lock);
+    ballast_approach(ballast_available_bytes());
+    pthread_mutex_unlock(&ballast.lock);
+    return ballast.bytes >= ballast.full_bytes;
 }
 
 uint64_t ballast_free_bytes(const struct statvfs *disk)
@@ -75,7 +123,7 @@ bool ballast_yields(void)
     if (ballast.fd < 0 || (error != ENOSPC && error != EDQUOT)) return false;
 
     pthread_mutex_lock(&ballast.lock);
-    const bool has_shrunk = ballast.bytes != 0 && ballast_set(ballast.bytes - STEP_BYTES);
+    const bool has_shrunk = ballast_set(ballast.bytes - MIN(ballast.bytes, STEP_BYTES));
     pthread_mutex_unlock(&ballast.lock);
 
     errno = error;

@@ -15,8 +15,14 @@
 /* Create an empty ballast on the file system of this directory, if that is possible. Call it before starting threads. */
 void ballast_open(const char *directory);
 
-/* Hold about this much. The ballast grows to at most half of the free space, but takes back what was drawn from it. */
-void ballast_resize(uint64_t bytes);
+/* Hold about wanted_bytes. The ballast claims at most half of the free space, but does not give a claim up because other
+ * programs need the space.
+ * files_bytes  of this process's lasting files. Their growth comes out of the claim, and what they free returns to it. */
+void ballast_resize(uint64_t wanted_bytes, uint64_t files_bytes);
+
+/* Take back what was drawn, as far as it is free. Call this immediately after freeing space, because whatever another
+ * program takes meanwhile is lost for good. Returns false if some is still missing. Cheap if nothing is drawn. */
+bool ballast_refill(void);
 
 /* The free space of a file system, including the ballast if it lies there. Makes no system call. */
 uint64_t ballast_free_bytes(const struct statvfs *disk);

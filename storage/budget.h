@@ -14,8 +14,16 @@
 
 enum { BUDGET_SHARES = 5 };
 
+/* What is on a node's disk. */
+struct budget_usage {
+    uint64_t free_bytes;       /* including the ballast */
+    uint64_t log_file_bytes;   /* data.mdb, with its free pages */
+    uint64_t state_bytes;      /* the newest snapshot and all SSTables */
+    uint64_t unfinished_bytes; /* the snapshot that is being written */
+};
+
 /* The space of a node. data.mdb shrinks only at a restart, so what it has beyond the log's shares does not count. */
-uint64_t budget_space_bytes(uint64_t free_bytes, uint64_t log_file_bytes, uint64_t state_bytes);
+uint64_t budget_space_bytes(const struct budget_usage *usage);
 
 /* The largest state that this space sustains under any load, in whole MiB. At least 1 MiB. */
 uint64_t budget_quota_bytes(uint64_t space_bytes);
@@ -24,12 +32,10 @@ uint64_t budget_quota_bytes(uint64_t space_bytes);
 uint64_t budget_log_bytes(uint64_t space_bytes);
 
 /* The free space that data.mdb must leave when it grows.
- * log_bytes    of the entries in data.mdb
- * state_bytes  of the state's files
- * copy_bytes   what the next snapshot or full compaction writes if the state does not grow */
-uint64_t budget_reserve_bytes(uint64_t space_bytes, uint64_t log_bytes, uint64_t state_bytes, uint64_t copy_bytes);
+ * copy_bytes  what the next snapshot or full compaction writes if the state does not grow */
+uint64_t budget_reserve_bytes(const struct budget_usage *usage, uint64_t copy_bytes);
 
-/* The free space to keep from other programs (J12). The arguments are as above. */
+/* The free space to keep from other programs (J12). log_bytes: of the entries that may add to the state. */
 uint64_t budget_ballast_bytes(uint64_t log_bytes, uint64_t copy_bytes);
 
 #endif

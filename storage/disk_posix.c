@@ -96,6 +96,7 @@ static void posix_disk_close(struct disk_file *file)
     close(file->fd);
     free(file->direct);
     free(file);
+    (void)ballast_refill(); /* a deleted file keeps its space until it is closed */
 }
 
 static int posix_disk_size(struct disk_file *file, uint64_t *ret)
@@ -128,6 +129,7 @@ static int write_all(struct disk_file *file, const struct iovec *parts, int coun
     enum { PARTS_PER_CALL = 64 };
     struct iovec window[PARTS_PER_CALL];
     size_t done = 0; /* bytes that are written, counted from the beginning of parts[0] */
+    bool has_drawn = false;
 
     while (count > 0) {
         if (done >= parts->iov_len) { /* also skips empty parts */
@@ -145,13 +147,19 @@ static int write_all(struct disk_file *file, const struct iovec *parts, int coun
 
         ssize_t n = pwritev(file->fd, window, window_count, (off_t)offset);
 
-        if (n < 0 && (errno == EINTR || ballast_yields())) continue;
+        if (n < 0 && errno == EINTR) continue;
+        if (n < 0 && ballast_yields()) {
+            has_drawn = true;
+            continue;
+        }
         if (n < 0) return from_errno(errno);
         if (n == 0) return LOCKSTEP_EIO;
 
         offset += (uint64_t)n;
         done += (size_t)n;
     }
+
+    if (has_drawn) (void)ballast_refill(); /* the write may have needed less than was released */
     return 0;
 }
 
@@ -283,13 +291,18 @@ static int posix_disk_rename(void *context, const char *from, const char *to)
 static int posix_disk_unlink(void *context, const char *path)
 {
     (void)context;
-    return remove(path) == 0 ? 0 : from_errno(errno);
+    if (remove(path) != 0) return from_errno(errno);
+
+    (void)ballast_refill();
+    return 0;
 }
 
 static int posix_disk_make_directory(void *context, const char *path)
 {
     (void)context;
-    if (mkdir(path, 0700) == 0) return 0;
+    do {
+        if (mkdir(path, 0700) == 0) return 0;
+    } while (ballast_yields());
     if (errno != EEXIST) return from_errno(errno);
 
     struct stat status;

@@ -181,7 +181,8 @@ struct storage {
         int error;
         struct storage_snapshot is;
     } taking;
-    _Atomic int taken; /* enum taken */
+    _Atomic int taken;            /* enum taken */
+    _Atomic uint64_t taken_bytes; /* written so far, for the disk budget */
 
     /* --- journal thread --- */
     struct journal journal;
@@ -221,6 +222,7 @@ struct storage {
     bool transactions_small;       /* no space for large transactions; until no entries wait */
     uint64_t start_free_bytes;     /* on the disk when the storage was opened */
     uint64_t ballast_transactions; /* `transactions` when the ballast was last resized */
+    struct budget_usage usage;     /* from which space_bytes was computed */
     uint64_t measure_ns;           /* when to measure space_bytes again */
     struct incoming incoming;
     struct incoming_pairs pairs;

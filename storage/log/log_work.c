@@ -29,6 +29,7 @@
 
 static const uint64_t LINGER_NS = 100 * 1000000ull;   /* how long a small amount waits for more entries */
 static const uint64_t MEASURE_NS = 1000 * 1000000ull; /* other programs may use the disk, or it may be enlarged */
+static const uint64_t REFILL_NS = 20 * 1000000ull;    /* between attempts to refill the ballast */
 enum { FREE_PER_GRANT = 4 };                          /* see state_reserve_bytes() */
 enum { KEPT_DISKS_MAX = 4 };                          /* see storage_space_measure() */
 
@@ -199,26 +200,43 @@ static uint64_t transaction_space_bytes(uint64_t bytes)
     return 2 * bytes + STORAGE_GROW_SLACK_BYTES;
 }
 
-/* The size of the files that hold the state. */
-static uint64_t state_files_bytes(const struct storage *s)
+static struct storage_tables_status state_tables(const struct storage *s)
 {
     struct storage_tables_status tables = {0};
     if (s->tables.is_used) storage_tables_status_read(s, &tables);
-    return s->table.snapshot.bytes + tables.disk_bytes;
+    return tables;
 }
 
 void storage_space_measure(struct storage *s)
 {
-    uint64_t free_bytes, size_bytes;
-    bool is_known = s->disk->space(s->disk->context, s->directory, &free_bytes, &size_bytes) == 0;
+    s->usage = (struct budget_usage){.log_file_bytes = s->kv->file_bytes(s->map),
+                                     .state_bytes = s->table.snapshot.bytes + state_tables(s).disk_bytes,
+                                     .unfinished_bytes = s->taken_bytes};
+
+    uint64_t size_bytes;
+    bool is_known = s->disk->space(s->disk->context, s->directory, &s->usage.free_bytes, &size_bytes) == 0;
 
     /* An operator who asks for many times more log than the disk holds does not want any of it compacted. */
     s->keeps_whole_log = is_known && s->keep_bytes / KEPT_DISKS_MAX > size_bytes;
 
-    if (is_known && !s->keeps_whole_log)
-        s->space_bytes = budget_space_bytes(free_bytes, s->kv->file_bytes(s->map), state_files_bytes(s));
-    else
-        s->space_bytes = UINT64_MAX;
+    s->space_bytes = is_known && !s->keeps_whole_log ? budget_space_bytes(&s->usage) : UINT64_MAX;
+}
+
+/* Keep the space for the next snapshots from other programs (J12). */
+static void state_claim_space(struct storage *s)
+{
+    /* Without a budget, no snapshot will make use of the space. */
+    if (s->space_bytes == UINT64_MAX || s->keep_bytes == UINT64_MAX) return;
+
+    /* A compaction counts in full even if it is nearly done, because the next one needs as much again. */
+    uint64_t copy_bytes = s->table.snapshot.bytes;
+    if (s->table.manifest.count != 0) copy_bytes += sstable_estimate_bytes(lsm_totals_sum(&s->table.manifest.state));
+
+    /* Commands are applied from the ring, even if data.mdb has no space for them. */
+    const uint64_t log_bytes = MAX(s->table.entries_bytes, s->ring_bytes);
+    const uint64_t files_bytes = s->kv->file_bytes(s->map) + s->table.snapshot.bytes + state_tables(s).bytes;
+
+    ballast_resize(budget_ballast_bytes(log_bytes, copy_bytes), files_bytes);
 }
 
 /* The free space that a full compaction still needs. Files outside the manifest count towards that: they are either
@@ -251,8 +269,8 @@ static uint64_t state_reserve_bytes(const struct storage *s)
 {
     if (s->keep_bytes == UINT64_MAX) return 0; /* no snapshot will shorten this log */
 
-    uint64_t bytes =
-        budget_reserve_bytes(s->space_bytes, s->table.entries_bytes, state_files_bytes(s), state_copy_bytes(s));
+    uint64_t bytes = state_copy_bytes(s);
+    if (s->space_bytes != UINT64_MAX) bytes = budget_reserve_bytes(&s->usage, bytes);
 
     /* If the snapshot does not fit anyway, only deletions help, and they need log. Other commands would take that space
      * just as well, so it is granted when the operator asks for it with a restart (J13). */
@@ -269,6 +287,11 @@ int storage_grow(struct storage *s, uint64_t bytes)
     /* Storing entries must leave a reserve in data.mdb. Even a transaction that erases entries needs new pages,
      * because LMDB copies each page that it changes. */
     int rc = s->kv->grow(s->map, need + STORAGE_KEPT_BACK_BYTES, state_reserve_bytes(s));
+    if (rc != LOCKSTEP_ENOSPC) return rc;
+
+    /* If another program has taken space since the last measurement, that reserve was too large. */
+    storage_space_measure(s);
+    rc = s->kv->grow(s->map, need + STORAGE_KEPT_BACK_BYTES, state_reserve_bytes(s));
     if (rc != LOCKSTEP_ENOSPC) return rc;
 
     /* The file cannot grow, but compaction may have freed enough pages inside it. Those pages may be too fragmented
@@ -440,8 +463,8 @@ uint64_t storage_log_work(struct storage *s, uint64_t now_ns)
 {
     if (atomic_load_explicit(&s->failed, memory_order_acquire) != 0) return UINT64_MAX;
 
-    /* An unfinished snapshot would count as the file of another program. */
-    if (now_ns >= s->measure_ns && !storage_snapshot_busy(s)) {
+    const bool is_measure_due = now_ns >= s->measure_ns;
+    if (is_measure_due) {
         storage_space_measure(s);
         s->measure_ns = now_ns + MEASURE_NS;
     }
@@ -449,12 +472,13 @@ uint64_t storage_log_work(struct storage *s, uint64_t now_ns)
     uint64_t wait_ns = entries_work(s, now_ns);
     if (atomic_load_explicit(&s->failed, memory_order_acquire) != 0) return UINT64_MAX;
 
-    /* Without a budget, no snapshot will make use of the space. */
-    bool has_budget = s->space_bytes != UINT64_MAX && s->keep_bytes != UINT64_MAX;
-    if (has_budget && s->transactions != s->ballast_transactions) {
-        ballast_resize(budget_ballast_bytes(s->table.entries_bytes, state_copy_bytes(s)));
+    if (is_measure_due || s->transactions != s->ballast_transactions) {
+        state_claim_space(s);
         s->ballast_transactions = s->transactions;
     }
+
+    /* A deleted SSTable keeps its space until the state machine's process has unmapped it, and nothing reports that. */
+    if (!ballast_refill()) wait_ns = MIN(wait_ns, REFILL_NS);
 
     /* Alternate between entries and snapshot work, one bounded step of each, so that neither starves the other. */
     s->snapshot_stalled = false;

@@ -96,6 +96,32 @@ static size_t compaction_first_free(const struct storage *s)
     return first;
 }
 
+/* Whether a full compaction must begin now. Once flushes have taken its space, overwritten data stays forever. So on a
+ * tight disk, it begins as soon as that is worthwhile (J11). */
+static bool compaction_is_urgent(const struct manifest *m, uint64_t space_bytes)
+{
+    struct tree_totals stored = {0};
+    for (size_t i = 0; i < m->count; i++) lsm_totals_add(&stored, m->tables[i].records);
+
+    const uint64_t output_bytes = sstable_estimate_bytes(lsm_totals_sum(&m->state));
+    const bool barely_fits = output_bytes <= space_bytes && space_bytes / 2 < output_bytes;
+    return barely_fits && sstable_estimate_bytes(stored) > output_bytes + output_bytes / 4;
+}
+
+/* Whether only the running compactions keep an urgent full one from beginning. They must then be dropped, because
+ * flushes do not wait for them, and could fill the disk before they end. The caller holds newest_lock. */
+static bool compactions_are_in_the_way(const struct storage *s, uint64_t free_bytes)
+{
+    const struct storage_tables *t = &s->tables;
+    if (t->compaction_count == 0 || t->compactions[0].is_full || free_bytes == UINT64_MAX) return false;
+
+    for (size_t i = 0; i < t->newest.count; i++)
+        if (storage_table_find(s, t->newest.tables[i].id)->health != TABLE_TRUSTED) return false;
+
+    for (size_t i = 0; i < t->compaction_count; i++) free_bytes += t->compactions[i].progress.written_bytes;
+    return compaction_is_urgent(&t->newest, MIN(free_bytes, t->output_bytes_max));
+}
+
 /* The oldest table to compact with all newer ones, within this much space; the manifest's count = none. */
 static size_t compaction_choose(const struct storage *s, uint64_t space_bytes)
 {
@@ -108,15 +134,8 @@ static size_t compaction_choose(const struct storage *s, uint64_t space_bytes)
      * wraps, and the tables count as old. */
     const bool is_old = s->keep_ns != 0 && s->newest.base.time_ns - m->oldest_ns >= s->keep_ns;
 
-    /* Once flushes have taken the space for a full compaction, overwritten data stays forever. So on a tight disk,
-     * begin as soon as that is worthwhile (J11). */
-    struct tree_totals stored = {0};
-    for (size_t i = 0; i < m->count; i++) lsm_totals_add(&stored, m->tables[i].records);
-    const uint64_t output_bytes = sstable_estimate_bytes(state);
-    const bool is_tight =
-        space_bytes / 2 < output_bytes && sstable_estimate_bytes(stored) > output_bytes + output_bytes / 4;
-
-    if ((is_old || is_tight) && first == 0 && output_bytes <= space_bytes) return 0;
+    const bool fits = sstable_estimate_bytes(state) <= space_bytes;
+    if (first == 0 && ((is_old && fits) || compaction_is_urgent(m, space_bytes))) return 0;
 
     return lsm_compaction_choose(m->tables, m->count, first, state, space_bytes);
 }
@@ -195,7 +214,8 @@ static bool compactions_step(struct storage *s, uint64_t now_ns)
     pthread_mutex_lock(&s->newest_lock);
     const bool awaits_log = t->finished != NULL;
     const bool is_over =
-        last != NULL && (last->progress.is_done || compaction_locate(&last->inputs, &t->newest) == t->newest.count);
+        last != NULL && (last->progress.is_done || compaction_locate(&last->inputs, &t->newest) == t->newest.count ||
+                         compactions_are_in_the_way(s, free_bytes));
     if (!is_over) compaction_push_due(s, MIN(free_bytes, t->output_bytes_max));
     pthread_mutex_unlock(&s->newest_lock);
     if (awaits_log || t->compaction_count == 0) return false;

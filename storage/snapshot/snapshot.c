@@ -94,6 +94,7 @@ static int taken_chunk_write(struct storage *s)
     s->taking.is.checksum = crc32c_extend(s->taking.is.checksum, s->taking.chunk, s->taking.count);
     s->taking.is.bytes += s->taking.count;
     s->taking.count = 0;
+    s->taken_bytes = s->taking.is.bytes;
     return rc == 0 ? snapshot_file_flush(s->taking.file) : rc;
 }
 
@@ -155,6 +156,7 @@ int storage_snapshot_end(struct storage *s, bool keep)
 
     taking_free(s);
     if (!complete) {
+        s->taken_bytes = 0;
         (void)file_remove(s, SNAPSHOT_NAME_TAKEN);
         storage_flush_end(s);
     }
@@ -451,7 +453,7 @@ static bool newest_replace(struct storage *s, const char *name, const struct sto
     newest_show(s);
     replaced_file_remove(s, &before);
     atomic_store_explicit(&s->corrupt_snapshot, 0, memory_order_relaxed);
-    storage_space_measure(s); /* no unfinished snapshot takes space now */
+    storage_space_measure(s);
     compact_begin(s);
     show_snapshot(s);
     return true;
@@ -478,6 +480,7 @@ static bool taken_activate(struct storage *s)
     raft_index newest = s->table.snapshot.base.index;
     bool heals = is->base.index == newest && storage_snapshot_is_corrupt(s, newest);
     if (!taken_may_activate(s, is->base.index)) return false;
+    s->taken_bytes = 0;
 
     /* A newer snapshot from the leader may have been installed while this one was being written. Going back to the
      * older snapshot would leave a gap before the log (T41). */

@@ -264,7 +264,14 @@ class SmallDisks(DiskCase):
         for n in range(4):  # more than the ring and the free pages of the log hold
             fill(node.data / f"somebody-elses-{n}")
             overwrite()
-        until(lambda: node.metric("state_quota_bytes") < quota_bytes, settings.timeout(60), node.tail)
+
+        def grow():
+            """Take the state to over half of what the node's space sustains. Returns whether the quota is lowered."""
+            for n, value in enumerate(values[:35]):
+                self.assertIn(node.write(b"put more%d %s" % (n, value[::-1])).code, (0, OVER_QUOTA))
+            return node.metric("state_quota_bytes") < quota_bytes
+
+        until(grow, settings.timeout(60), node.tail)
         self.assertEqual(node.write(b"del key0").code, 0)
 
         (node.data / "somebody-elses-0").unlink()

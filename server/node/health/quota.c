@@ -77,8 +77,10 @@ static uint64_t quota_stored_bytes(const struct node_quota *q, const struct node
 {
     uint64_t bytes = status->storage.snapshot_bytes + status->storage.tables.bytes;
 
-    /* Timers add data without lengthening the log, so the next snapshot may be far off. */
-    if (quota_is_overdrawn(totals)) bytes += totals->bytes - MIN(q->snapshot_usage_bytes, totals->bytes);
+    /* The next snapshot may come too late to show the growth, so assume that new data does not compress.
+     * A node that keeps its whole log plans no snapshot, so only runaway timers count there. */
+    if (!status->storage.keeps_whole_log || quota_is_overdrawn(totals))
+        bytes += totals->bytes - MIN(q->snapshot_usage_bytes, totals->bytes);
 
     /* The files need at most a little more than the quota counts. Any more is data that has been deleted since. */
     return MIN(bytes, totals->bytes);

@@ -7,6 +7,7 @@ reopen_env = {
   'GLIBC_TUNABLES': 'glibc.malloc.trim_threshold=1073741824:glibc.malloc.mmap_threshold=33554432',
 }
 foreach name : [
+  'ballast',
   'compress',
   'configuration',
   'crash',

@@ -4,12 +4,14 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <sys/resource.h>
 #include <sys/stat.h>
 
 #include "base/random.h"
 #include "kit/sim/host/sim_disk.h"
 #include "lockstep/errors.h"
+#include "storage/budget.h"
 #include "storage/directory/boot.h"
 #include "tests/support/store.h"
 #include "tests/support/unit.h"
@@ -17,6 +19,7 @@
 static char directory[64];
 static struct store store;
 static struct random dice;
+static uint64_t others_bytes; /* that other programs have on the small disk */
 
 static void disk_limit(uint64_t bytes)
 {
@@ -36,6 +39,7 @@ static uint64_t log_file_bytes(void)
 static void setup(void)
 {
     signal(SIGXFSZ, SIG_IGN);
+    others_bytes = 0;
     random_seed(&dice, unit_seed(0xf011));
     snprintf(directory, sizeof directory, "/tmp/lockstep-full-XXXXXX");
     ck_assert_ptr_nonnull(mkdtemp(directory));
@@ -273,14 +277,14 @@ enum { SMALL_DISK_BYTES = 50 << 20 };
 static int small_disk_space(void *context, const char *path, uint64_t *ret_free_bytes, uint64_t *ret_size_bytes)
 {
     (void)context, (void)path;
-    *ret_free_bytes = SMALL_DISK_BYTES - log_file_bytes();
+    *ret_free_bytes = SMALL_DISK_BYTES - others_bytes - log_file_bytes();
     *ret_size_bytes = SMALL_DISK_BYTES;
     return 0;
 }
 
 static int small_disk_grow(struct kv_map *map, uint64_t bytes, uint64_t left_bytes)
 {
-    disk_limit(SMALL_DISK_BYTES - left_bytes);
+    disk_limit(SMALL_DISK_BYTES - MIN(others_bytes + left_bytes, SMALL_DISK_BYTES));
     int rc = kv_lmdb()->grow(map, bytes, 0);
     disk_limit(RLIM_INFINITY);
     return rc;
@@ -319,6 +323,30 @@ TEST(the_log_stays_within_its_share_of_the_disk_whatever_readers_need) /* J11 */
 
     while (!log_stalled()) ck_assert(append(150000));
     ck_assert_uint_le(log_file_bytes(), SMALL_DISK_BYTES / 5 * 2 + 4096);
+}
+
+TEST(a_burst_into_a_short_log_leaves_the_rest_of_a_filled_disk_to_the_state) /* J11 */
+{
+    store.options.ring_bytes = 8 << 20;
+    store.options.journal_bytes = 32 << 20;
+    small_disk_open();
+    while (log_file_bytes() < 14 << 20) ck_assert(append(150000));
+    snapshot();
+
+    const uint64_t file_bytes = log_file_bytes();
+    others_bytes = SMALL_DISK_BYTES - file_bytes - (10 << 20);
+
+    const raft_index first = ring_last(store.ring).index + 1;
+    for (int i = 0; i < 30; i++) ck_assert(store_append(&store, 1, 150000, 7));
+    store_persist(&store, first, false);
+    run();
+    ck_assert_uint_eq(log_file_bytes(), file_bytes);
+}
+
+TEST(a_state_beyond_its_shares_keeps_space_for_a_larger_snapshot) /* J11 */
+{
+    const struct budget_usage usage = {.free_bytes = 200 << 20, .log_file_bytes = 20 << 20, .state_bytes = 100 << 20};
+    ck_assert_uint_eq(budget_reserve_bytes(&usage, usage.state_bytes), 120 << 20);
 }
 
 static void snapshot_without_space(void)

@@ -266,13 +266,30 @@ static uint64_t small_log_bytes(struct kv_map *map)
     return SMALL_LOG_BYTES;
 }
 
-/* The free space that the log would leave if it grew now. */
+static const struct disk *large_disk;
+
+static int report_tiny_disk(void *context, const char *path, uint64_t *ret_free_bytes, uint64_t *ret_size_bytes)
+{
+    int rc = large_disk->space(context, path, ret_free_bytes, ret_size_bytes);
+    if (rc == 0 && *ret_free_bytes > 1 << 20) *ret_free_bytes = 1 << 20;
+    return rc;
+}
+
+/* The free space that the log would leave if it grew now, on a disk so small that it leaves only the minimum. */
 static uint64_t reserve_of(struct storage *storage)
 {
+    large_disk = storage->disk;
+    struct disk tiny_disk = *large_disk;
+    tiny_disk.space = report_tiny_disk;
+    storage->disk = &tiny_disk;
+
     const struct kv *kv = storage->kv;
     storage->kv = &(struct kv){.grow = note_reserve, .file_bytes = small_log_bytes};
+    storage_space_measure(storage);
     (void)storage_grow(storage, 1);
+
     storage->kv = kv;
+    storage->disk = large_disk;
     return reserved_bytes;
 }
 
@@ -373,6 +390,50 @@ TEST(the_log_reserves_no_space_for_what_a_compaction_has_already_written) /* J11
 
     ck_assert_uint_eq(reserve_of(storage), before_bytes - WRITTEN_BYTES);
     storage_table_release(storage, output.id);
+}
+
+static uint64_t reported_free_bytes;
+
+static int report_free_bytes(void *context, const char *path, uint64_t *ret_free_bytes, uint64_t *ret_size_bytes)
+{
+    (void)context, (void)path;
+    *ret_free_bytes = reported_free_bytes;
+    *ret_size_bytes = UINT64_C(1) << 30;
+    return 0;
+}
+
+TEST(a_small_compaction_gives_way_before_flushes_take_the_space_for_a_full_one) /* J11 */
+{
+    begin_on_disk(1);
+    struct storage *storage = cluster_node(cluster, 0)->storage;
+    struct storage_tables *tables = &storage->tables;
+    tables->output_bytes_max = 0;
+    tables->retry_ns = UINT64_MAX;
+    write_some(1000);
+
+    const struct disk *disk = storage->disk;
+    static struct disk tight_disk; /* outlives a failed assertion */
+    tight_disk = *disk;
+    tight_disk.space = report_free_bytes;
+    storage->disk = &tight_disk;
+    const uint32_t chunk_bytes = storage->chunk_bytes;
+    storage->chunk_bytes = 1; /* so that a compaction takes many steps */
+    tables->retry_ns = 0;
+
+    /* Only a small compaction fits. */
+    reported_free_bytes = sstable_estimate_bytes(lsm_totals_sum(&manifest_of(0)->state)) - 1;
+    (void)storage_tables_work(storage, 0, 0);
+    ck_assert_uint_eq(tables->compaction_count, 1);
+    ck_assert(!storage_compacts_fully(storage));
+
+    /* It takes a step each to drop it, to delete its output, and to begin the full one. */
+    reported_free_bytes++;
+    for (int i = 0; i < 3; i++) (void)storage_tables_work(storage, 0, 0);
+    ck_assert(storage_compacts_fully(storage));
+
+    storage->disk = disk;
+    storage->chunk_bytes = chunk_bytes;
+    expect_healthy(CLUSTER_V1);
 }
 
 TEST(flushes_wait_while_the_manifest_is_full) /* DK9 */

@@ -848,6 +848,20 @@ TEST(timers_are_stopped_at_what_the_disks_hold_and_the_next_leader_knows_the_quo
     start_node(leader);
 }
 
+TEST(growth_lowers_the_quota_before_a_snapshot_shows_it) /* J11 */
+{
+    begin();
+    const uint64_t size_bytes = (400 << 20) + cluster_node(cluster, leader)->options.journal_bytes;
+    for (unsigned i = 0; i < 3; i++)
+        set_host(i, (struct node_host){.data = {.free_bytes = 400 << 20, .size_bytes = size_bytes}});
+    cluster_run(cluster, 2 * SECOND);
+
+    state_of_mib(64);
+    figures.totals.quota_bytes = 80 << 20; /* as if it had applied the leader's command */
+    figures_publish();
+    expect_words(warnings_of(leader), "the quota is lowered from 100 MiB to 80 MiB");
+}
+
 TEST_LOOP(a_state_without_a_quota_is_reported_when_it_exceeds_its_share, 0, 2) /* J11 */
 {
     static struct node_status status;
