@@ -228,36 +228,25 @@ static void machine_process_snapshotting(void *context, bool active, uint64_t se
     machine_process_limit(memory, quarters, sessions_bytes);
 }
 
-/* Whether plenty of memory would be available if the state were larger by added_bytes: twice the state, which is
- * enough for a table to double. */
-static bool machine_process_has_memory(const struct memory_limit *memory, struct process_memory used,
-                                       uint64_t added_bytes)
+/* Whether plenty of memory is available: twice the state, which is enough for a table to double. */
+static bool machine_process_has_memory(void *context)
 {
     enum { SPARE_BYTES = 8 << 20 };
-    const uint64_t state_bytes = used.data_bytes - MIN(memory->runner_bytes, used.data_bytes);
-
-    /* Probe with mmap(), because the kernel knows every limit that can make malloc() fail. */
-    size_t bytes = SPARE_BYTES + 2 * (state_bytes + added_bytes);
-    void *probe = mmap(NULL, bytes, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
-    return probe != MAP_FAILED && munmap(probe, bytes) == 0;
-}
-
-static uint64_t machine_process_memory_margin_bytes(void *context)
-{
+    const struct memory_limit *memory = context;
     const struct process_memory used = process_memory_read(getpid());
-    const uint64_t resident_bytes_max = system_memory_bytes() / 4;
 
     /* With overcommit, a probe would succeed even if the host lacks the memory. Zero means that /proc was
      * unreadable. */
-    if (used.data_bytes == 0 || used.resident_bytes > resident_bytes_max) return 0;
+    if (used.data_bytes == 0 || used.resident_bytes > system_memory_bytes() / 4) return false;
 
-    uint64_t margin_bytes = 0;
-    for (uint64_t step = (resident_bytes_max - used.resident_bytes) / 2; step > 0; step /= 2)
-        if (machine_process_has_memory(context, used, margin_bytes + step)) margin_bytes += step;
+    /* Probe with mmap(), because the kernel knows every limit that can make malloc() fail. */
+    const uint64_t state_bytes = used.data_bytes - MIN(memory->runner_bytes, used.data_bytes);
+    const size_t bytes = SPARE_BYTES + 2 * state_bytes;
+    void *probe = mmap(NULL, bytes, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
 
     /* A failed probe must not make the command's crash look like a lack of memory. */
     errno = 0;
-    return margin_bytes;
+    return probe != MAP_FAILED && munmap(probe, bytes) == 0;
 }
 
 /* Whether the process has grown by half of the reserve since the first call. The other half is left for a command
@@ -292,7 +281,7 @@ void machine_process_main(int argc, char **argv)
                              .wait = page_wait,
                              .snapshotting = machine_process_snapshotting,
                              .now_ns = page_now_ns,
-                             .memory_margin_bytes = machine_process_memory_margin_bytes,
+                             .has_memory = machine_process_has_memory,
                              .has_grown = machine_process_has_grown,
                              .disk = disk_posix(),
                              .state_directory = state_directory,

@@ -26,7 +26,7 @@ enum {
 struct sql_call sql_call;
 
 static struct {
-    size_t written_bytes;
+    size_t written_bytes, written_bytes_max;
     uintptr_t stack_end;
 } budget;
 
@@ -72,8 +72,9 @@ int sql_spend_steps(uint64_t steps)
 int sql_spend_bytes(size_t bytes)
 {
     budget.written_bytes += bytes;
-    if (budget.written_bytes > WRITTEN_BYTES_MAX && !sql_call.visits_all)
-        sql_fail(SQLITE_FULL, "database or disk is full: one call may write 256 MiB of pages and temporary files");
+    if (budget.written_bytes > budget.written_bytes_max && !sql_call.visits_all)
+        sql_fail(SQLITE_FULL, "database or disk is full: one call may write 256 MiB of pages and temporary files, or "
+                              "the cluster's initial quota if that is less");
 
     return sql_spend_steps(bytes / BYTES_PER_STEP);
 }
@@ -83,6 +84,8 @@ void sql_limits_begin(void)
     engine_steps = CALL_STEPS + RESERVE_STEPS;
     if (sql_call.visits_all) engine_steps += (int64_t)lockstep_usage(sql_call.state).bytes * STEPS_PER_STATE_BYTE;
 
+    /* Fail well before the managed runtime would ignore a page that SQLite reads again (MS17). */
+    budget.written_bytes_max = MIN(lockstep_write_bytes_max(sql_call.state) / 2, WRITTEN_BYTES_MAX);
     budget.written_bytes = 0;
     budget.stack_end = (uintptr_t)__builtin_frame_address(0) - STACK_BYTES_MAX;
 }

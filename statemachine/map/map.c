@@ -152,8 +152,7 @@ static inline void map_change_end_plain(struct map *map, struct layers_change *c
 /* A failed change enters the undo log too, because it may own a record. */
 static int map_change_end_layered(struct map *map, uint32_t keyspace, int rc)
 {
-    const struct tree_totals *hidden = &map->changes[map->change_count++].hidden;
-    map->replaced_bytes += hidden->bytes + hidden->count * LOCKSTEP_STATE_OVERHEAD_BYTES;
+    map->change_count++;
 
     /* The runtime reports a lack of memory itself, because a command that needs too much can be at fault (X11). */
     map->has_failed = rc != 0;
@@ -276,11 +275,6 @@ static int map_on_rollback(struct lockstep_map *face)
 }
 
 /* --- memory --- */
-
-uint64_t map_replaced_bytes(const struct map *map)
-{
-    return map->replaced_bytes;
-}
 
 uint64_t map_memtable_bytes(const struct map *map)
 {

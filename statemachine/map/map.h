@@ -40,9 +40,6 @@ struct lsm_totals map_all_totals(const struct map *map);
 /* About how much memory the records take that are neither in an SSTable nor being flushed. */
 uint64_t map_memtable_bytes(const struct map *map);
 
-/* The size of all pairs below the active memtable that were ever overwritten or removed, counted as in a memtable. */
-uint64_t map_replaced_bytes(const struct map *map);
-
 /* Return memory to the system if the map has shrunk (MS12). Call this after each batch. */
 void map_tidy(struct map *map);
 

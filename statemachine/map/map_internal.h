@@ -25,7 +25,6 @@ struct map {
 
     bool has_failed; /* `layers` may no longer be searched */
     bool has_tables;
-    uint64_t replaced_bytes;
     unsigned read_count; /* of operations that may have read an SSTable */
     uint64_t peak_bytes; /* the largest size of the plain trees since memory was last returned */
 

@@ -106,13 +106,12 @@ struct step_run {
 enum frozen { FROZEN_NONE, FROZEN_FREEZING, FROZEN_READY, FROZEN_WRITTEN };
 
 struct runner_tables {
-    bool awaits_flush;           /* a flush has begun, and the node has not offered its result yet */
-    bool was_dropped;            /* the result of the last flush */
-    uint64_t retried_bytes;      /* of the memtable that is being flushed, if that follows a dropped flush */
-    bool must_stall;             /* the memtable has reached board->stall_bytes */
-    volatile bool are_changing;  /* SSTables are being opened and closed; read by a signal handler */
-    uint64_t file_bytes;         /* of all SSTables */
-    uint64_t replaced_bytes_max; /* board->had_memory is withdrawn when map_replaced_bytes() exceeds this */
+    bool awaits_flush;          /* a flush has begun, and the node has not offered its result yet */
+    bool was_dropped;           /* the result of the last flush */
+    uint64_t retried_bytes;     /* of the memtable that is being flushed, if that follows a dropped flush */
+    bool must_stall;            /* the memtable has reached board->stall_bytes */
+    volatile bool are_changing; /* SSTables are being opened and closed; read by a signal handler */
+    uint64_t file_bytes;        /* of all SSTables */
 
     /* The last check of env.disk_read_bytes(), the call that made it, and where that call's credit ends (DK15). */
     uint64_t checked_ns, read_bytes, call, read_bytes_max;
@@ -307,9 +306,6 @@ bool runner_memtable_is_flushed(const struct runner *runner);
 /* The current call has timed out. The map reports its reads only between operations, of which a few can take that long
  * on a slow disk. So check now, and return whether that was progress (DK15). Async-signal-safe. */
 bool runner_on_timeout(struct runner *runner);
-
-/* Show the node whether memory is plentiful for the command that begins now (X11). */
-void runner_memory_publish(struct runner *runner);
 
 /* Show the memtable's size to the node, and begin or end a write stall. Call this between runs. */
 void runner_memtable_publish(struct runner *runner);

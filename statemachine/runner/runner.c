@@ -715,7 +715,8 @@ static bool is_suspect(const struct runner *runner)
 static void suspect_publish(struct runner *runner)
 {
     const struct lockstep_command *command = &runner->run.command;
-    if (command->position == runner->setup.suspects_last) runner_memory_publish(runner);
+    if (command->position == runner->setup.suspects_last && runner->env.has_memory != NULL)
+        runner->board->had_memory = runner->env.has_memory(runner->env.context);
 
     board_set(&runner->board->suspect_session, command->session);
     board_set(&runner->board->suspect_seq, command->seq);

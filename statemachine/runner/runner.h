@@ -33,9 +33,8 @@ struct runner_env {
     /* A monotonic clock that times queries and runs. May be NULL. */
     uint64_t (*now_ns)(void *context);
 
-    /* How much larger the state could be, with enough free memory left to triple it; 0 = there is not enough even now
-     * (X11). State machine thread only. May be NULL. */
-    uint64_t (*memory_margin_bytes)(void *context);
+    /* Whether there is enough free memory to triple the state (X11). State machine thread only. May be NULL. */
+    bool (*has_memory)(void *context);
 
     /* Whether memory usage has grown substantially since the first call (X14). State machine thread only. May be
      * NULL. */

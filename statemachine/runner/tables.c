@@ -47,31 +47,13 @@ void runner_on_bus_error(struct runner *runner, const void *address)
     if (table_id != 0) runner_tables_fail(runner, table_id, LOCKSTEP_EIO);
 }
 
-/* --- commands that run out of memory --- */
-
-void runner_memory_publish(struct runner *runner)
-{
-    if (runner->env.memory_margin_bytes == NULL) return;
-
-    const uint64_t margin_bytes = runner->env.memory_margin_bytes(runner->env.context);
-    runner->board->had_memory = margin_bytes != 0;
-    if (runner->map != NULL) runner->tables.replaced_bytes_max = map_replaced_bytes(runner->map) + margin_bytes;
-}
-
-/* A legitimate command may change any number of pairs in SSTables, so those count as its state (X11). An endless loop
- * replaces each of them only once. This is checked during the command, because the OOM killer gives no notice. */
-static void runner_memory_review(struct runner *runner)
-{
-    if (runner->board->had_memory && map_replaced_bytes(runner->map) > runner->tables.replaced_bytes_max)
-        runner->board->had_memory = false;
-}
-
 /* --- slow SSTables --- */
 
 /* Report progress if the current call has read from the disk since the last check. An endless loop may read forever,
  * so a call gets credit only for as many bytes as all SSTables have (DK15). */
-static void runner_tables_note_progress(struct runner *runner)
+static void runner_tables_note_progress(void *context)
 {
+    struct runner *runner = context;
     struct runner_tables *tables = &runner->tables;
     if (runner->env.disk_read_bytes == NULL) return;
 
@@ -95,12 +77,6 @@ bool runner_on_timeout(struct runner *runner)
     if (runner->tables.file_bytes != 0) runner_tables_note_progress(runner);
 
     return runner->board->call_progress != progress;
-}
-
-static void runner_tables_on_reads(void *runner)
-{
-    runner_memory_review(runner);
-    runner_tables_note_progress(runner);
 }
 
 /* --- manifests --- */
@@ -198,6 +174,6 @@ void runner_tune_malloc(const struct runner *runner)
 int runner_map_open(struct runner *runner)
 {
     const struct map_env env = {
-        .host = &runner->services, .on_failure = runner_tables_fail, .on_reads = runner_tables_on_reads};
+        .host = &runner->services, .on_failure = runner_tables_fail, .on_reads = runner_tables_note_progress};
     return map_open(&env, &runner->map);
 }

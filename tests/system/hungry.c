@@ -2,7 +2,7 @@
 /* hungry.c - a managed state machine whose commands need much memory or much reading:
  *
  *   rewrite  changes every value
- *   devour   overwrites the key "0" again and again
+ *   devour   takes scratch memory again and again
  *   scan     reads every value
  *
  * Any other command is a key, which gets a value of 1 MiB. Each command replies with the number of keys. */
@@ -24,7 +24,10 @@ static int hungry_apply(struct lockstep_state *state, struct lockstep_bytes comm
         while (lockstep_next(state, &all)) lockstep_put(state, all.key, value);
     } else if (hungry_is(command, "devour")) {
         /* The loop ends, so that the fault is the lack of memory and not the call timeout. */
-        for (unsigned i = 0; i < 1000; i++) lockstep_put(state, lockstep_text("0"), value);
+        for (unsigned i = 0; i < 1000; i++) {
+            void *memory = lockstep_scratch(state, value.count);
+            if (memory != NULL) memset(memory, 1, value.count);
+        }
     } else if (hungry_is(command, "scan")) {
         while (lockstep_next(state, &all)) continue;
     } else {

@@ -335,22 +335,6 @@ class FaultyCommands(SharedFaulty):
         self.nodes.start().settled()
         self.assertEqual(self.count(), 2)
 
-    def test_a_command_that_changes_a_whole_state_on_disk_is_not_skipped_for_its_memory(self):  # X11
-        sections = {"runner": {"memory": "64MiB"}, "storage": {"memtable": "2MiB"}}
-        self.nodes = self.cluster(nodes=1, machine="./hungry.so", sections=sections)
-        self.nodes.machine_may_fail = True
-        build(settings.SOURCE / "tests/system/hungry.c", self.nodes.directory / self.nodes.machine)
-        node = self.nodes.start().settled()
-        self.lockstep("state", "quota", "256MiB")
-        for key in range(100):
-            self.assertEqual(node.write(b"%d" % key).code, 0)
-
-        rewrite = self.background(self.command("propose", "rewrite", "--no-session"), stderr=subprocess.DEVNULL)
-        self.wait(lambda: is_bad(node, "memory") or rewrite.poll() is not None)
-        status = self.lockstep("status")
-        self.assertIn("has run out of memory", status)
-        self.assertNotIn("skip", status)
-
     def test_the_last_words_before_a_crash_are_logged_and_only_the_first_crash_may_dump_core(self):
         self.nodes = start_faulty(self.cluster(nodes=1, machine="./faulty.so"))
         node = self.nodes.settled()

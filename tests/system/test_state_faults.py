@@ -9,6 +9,7 @@ from harness.case import main
 from test_machine import MachineCase, build, metric
 
 MIB = 1 << 20
+BAD_SIZE = 1006
 
 
 class HungryCase(MachineCase):
@@ -26,8 +27,8 @@ class HungryCase(MachineCase):
             self.assertEqual(node.write(b"%d" % key).code, 0)
         return node
 
-    def check_runaway_is_skipped(self, node):  # X11
-        result = self.json("propose", "devour", "--timeout", "100s", code=5)
+    def check_runaway_is_skipped(self, node, command="devour"):  # X11
+        result = self.json("propose", command, "--timeout", "100s", code=5)
         self.assertEqual(result["outcome"], "skipped")
         self.assertNotIn("call_timeout", result["text"])
         self.assertEqual(node.write(b"0").code, 0)
@@ -52,9 +53,18 @@ class HungryCase(MachineCase):
 
 class Memory(HungryCase):
     def test_a_large_entry_is_applied_and_a_runaway_command_is_skipped(self):
-        node = self.start(2, memory="24MiB")
+        node = self.start(2, memory="24MiB")  # even with its reserve, this is below the smallest write limit
         self.check_large_entry_is_applied(node, 56)
-        self.check_runaway_is_skipped(node)
+        self.check_runaway_is_skipped(node, "rewrite")
+
+    def test_a_command_that_changes_more_than_memory_holds_is_rejected(self):  # MS17
+        node = self.start(100, memory="64MiB")
+
+        result = node.write(b"rewrite")
+        self.assertEqual(result.code, BAD_SIZE)
+        self.assertIn(b"one call may write 32 MiB", result.reply)
+        self.assertEqual(node.write(b"0").reply, b"100")
+        self.assertEqual(metric(node, "machine_faults_total"), 0)
 
 
 class Cgroups(HungryCase):

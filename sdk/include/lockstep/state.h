@@ -271,6 +271,16 @@ static inline struct lockstep_usage lockstep_usage(struct lockstep_state *state)
     return state->calls->usage(state);
 }
 
+/* Return how much one command, timer or answer may write, because its changes stay in memory until it ends. Keys, new
+ * values and events count, plus 128 bytes for each put or deletion. A call that exceeds this is rejected with
+ * LOCKSTEP_BAD_SIZE, and its further changes have no effect. The limit is the same on all replicas. */
+static inline uint64_t lockstep_write_bytes_max(const struct lockstep_state *state)
+{
+    const uint64_t bytes = 2 * state->host->first_quota_bytes;
+    const uint64_t bytes_min = 32 << 20;
+    return bytes > bytes_min ? bytes : bytes_min;
+}
+
 /* --- timers and jobs. They count towards the quota, and outlive upgrades. --- */
 
 /* Set a timer: on_timer() receives this name and these bytes once, at this log time or later. A timer of the same name

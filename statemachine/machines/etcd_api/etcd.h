@@ -72,6 +72,7 @@ struct etcd {
     uint64_t history_bytes_before;
     uint32_t change_count;   /* of the open revision; 0 = the next change begins a revision */
     uint64_t revision_bytes; /* of history, for the open revision */
+    uint64_t changed_bytes;  /* an upper bound on what the history and the deleted keys have cost this call (MS17) */
 
     /* The part of the response that lockstep does not have yet. */
     uint8_t *buffer;
@@ -105,6 +106,7 @@ enum etcd_error {
     ETCD_TOO_MUCH_WORK,
     ETCD_TOO_MUCH_SORTING,
     ETCD_TOO_MANY_COPIES,
+    ETCD_TOO_MANY_DELETIONS,
     ETCD_NO_MEMORY,
     ETCD_IMPORTING,
     ETCD_NOT_EMPTY,
@@ -329,11 +331,19 @@ int etcd_run(struct lockstep_state *state, struct lockstep_bytes request,
  * count as compacted (ET9, ET10). */
 void etcd_revision_jump(struct etcd *etcd, int64_t revision);
 
-/* The most that the aged history, or one revision's old versions, may use (ET6). Only in a command or a tick. */
+/* The most that the aged history may use (ET6). Only in a command or a tick. */
 static inline uint64_t etcd_history_bytes_max(const struct etcd *etcd)
 {
     return etcd->before.quota_bytes / 4;
 }
+
+/* Whether the open revision may copy no further old version. The copies stay in memory until the call ends. */
+static inline bool etcd_revision_is_huge(const struct etcd *etcd)
+{
+    return etcd->revision_bytes > etcd_history_bytes_max(etcd) ||
+           etcd->revision_bytes > lockstep_write_bytes_max(etcd->state) / 4;
+}
+
 int etcd_init(struct lockstep_state *state);
 void etcd_report(struct lockstep_state *state);
 int etcd_on_timer(struct lockstep_state *state, struct lockstep_bytes name, struct lockstep_bytes bytes);

@@ -56,7 +56,7 @@ void etcd_serve_put(struct etcd *etcd, struct lockstep_bytes bytes)
 
     /* Limit how much one Txn may rewrite with ignore_value. Such a Put is a few bytes long, but copies a whole
      * value, and all copies stay in memory until the command ends. */
-    if (request.numbers[PUT_KEEPS_VALUE] != 0 && etcd->revision_bytes > etcd_history_bytes_max(etcd)) {
+    if (request.numbers[PUT_KEEPS_VALUE] != 0 && etcd_revision_is_huge(etcd)) {
         (void)etcd_refuse(etcd, ETCD_TOO_MANY_COPIES);
         return;
     }

@@ -85,23 +85,32 @@ void etcd_lease_import(struct etcd *etcd, int64_t id, int64_t ttl_s, int64_t rem
     etcd_lease_renew(etcd, &lease, remaining_s);
 }
 
-/* Delete the lease, and its keys in a revision of their own. false = there is no such lease. */
-static bool etcd_lease_end(struct etcd *etcd, int64_t id)
+/* Whether a lease has this id, or the keys of an expired one still do (ET13). */
+static bool etcd_lease_id_is_taken(struct etcd *etcd, int64_t id)
 {
     struct etcd_key key;
-    struct etcd_lease lease;
-    struct etcd_version version;
-    if (!etcd_lease_find(etcd, id, &lease)) return false;
+    struct lockstep_range keys = {.prefix = etcd_key_of_lease(&key, ETCD_ATTACHED, id)};
+    return etcd_lease_exists(etcd, id) || lockstep_next(etcd->state, &keys);
+}
 
-    (void)lockstep_delete(etcd->state, etcd_key_deadline(&key, &lease));
+/* Delete a lease, and its keys in a revision of their own. If the call reaches changed_bytes_max first, the entry in
+ * ETCD_DEADLINES stays, so that the next tick continues. */
+static void etcd_lease_end(struct etcd *etcd, struct lockstep_bytes deadline_key, uint64_t changed_bytes_max)
+{
+    const int64_t id = etcd_deadline_lease(deadline_key);
+    struct etcd_key key;
+    struct etcd_version version;
     (void)lockstep_delete(etcd->state, etcd_key_of_lease(&key, ETCD_LEASES, id));
 
     /* Start a new revision at the first deletion. A tick can expire several leases, and each gets its own revision. */
     etcd->change_count = 0;
     struct lockstep_range keys = {.prefix = etcd_key_of_lease(&key, ETCD_ATTACHED, id)};
-    while (lockstep_next(etcd->state, &keys))
+    while (etcd->status == 0 && lockstep_next(etcd->state, &keys)) {
+        if (etcd->changed_bytes > changed_bytes_max) return;
         if (etcd_find(etcd, etcd_after(keys.key, keys.prefix.count), &version)) etcd_delete(etcd, &version);
-    return true;
+    }
+
+    (void)lockstep_delete(etcd->state, deadline_key);
 }
 
 uint64_t etcd_leases_deadline_ns(struct lockstep_state *state)
@@ -114,11 +123,24 @@ void etcd_leases_expire(struct etcd *etcd)
 {
     struct lockstep_range deadlines = etcd_range_deadlines();
 
+    /* A tick must never be rejected (ET13), and needs the other half of the limit to free history. */
+    const uint64_t changed_bytes_max = lockstep_write_bytes_max(etcd->state) / 2;
+
     /* Bound the work of a tick, counting each lease and each deleted key. */
     for (uint64_t count = 0; count < ETCD_TICK_CHANGES_MAX; count += 1 + etcd->change_count) {
         if (!lockstep_next(etcd->state, &deadlines) || etcd_key_number(deadlines.key, 1, 8) > etcd->head.clock_ns)
             return;
-        (void)etcd_lease_end(etcd, etcd_deadline_lease(deadlines.key));
+
+        /* If clients have deleted the rest of a huge lease's keys, a new lease may have its id by now. */
+        struct etcd_lease lease;
+        if (etcd_lease_find(etcd, etcd_deadline_lease(deadlines.key), &lease) &&
+            lease.deadline_ns != etcd_key_number(deadlines.key, 1, 8))
+            (void)lockstep_delete(etcd->state, deadlines.key);
+        else
+            etcd_lease_end(etcd, deadlines.key, changed_bytes_max);
+
+        /* Begin a further lease only while most of the limit is left, so that an ordinary one is never split. */
+        if (etcd->changed_bytes > changed_bytes_max / 4) return;
     }
 }
 
@@ -130,7 +152,7 @@ static int64_t etcd_lease_choose_id(struct etcd *etcd)
     for (;;) {
         etcd->head.lease_ids++;
         int64_t id = (int64_t)((etcd->head.cluster_id + etcd->head.lease_ids) & INT64_MAX);
-        if (id != 0 && !etcd_lease_exists(etcd, id)) return id;
+        if (id != 0 && !etcd_lease_id_is_taken(etcd, id)) return id;
     }
 }
 
@@ -140,7 +162,7 @@ void etcd_serve_grant(struct etcd *etcd, struct lockstep_bytes bytes)
     if (!etcd_read(etcd, bytes, "vv", &request)) return;
 
     struct etcd_lease lease = {.id = request.numbers[GRANT_ID], .ttl_s = MAX(request.numbers[GRANT_TTL], TTL_S_MIN)};
-    if (lease.ttl_s > ETCD_TTL_S_MAX || etcd_lease_exists(etcd, lease.id)) {
+    if (lease.ttl_s > ETCD_TTL_S_MAX || etcd_lease_id_is_taken(etcd, lease.id)) {
         (void)etcd_refuse(etcd, lease.ttl_s > ETCD_TTL_S_MAX ? ETCD_TTL_TOO_LARGE : ETCD_LEASE_EXISTS);
         return;
     }
@@ -158,7 +180,13 @@ void etcd_serve_revoke(struct etcd *etcd, struct lockstep_bytes bytes)
     struct etcd_message request;
     if (!etcd_read(etcd, bytes, "v", &request)) return;
 
-    if (!etcd_lease_end(etcd, request.numbers[REQUEST_ID])) (void)etcd_refuse(etcd, ETCD_LEASE_NOT_FOUND);
+    struct etcd_key key;
+    struct etcd_lease lease;
+    if (etcd_lease_find(etcd, request.numbers[REQUEST_ID], &lease))
+        etcd_lease_end(etcd, etcd_key_deadline(&key, &lease), UINT64_MAX);
+    else
+        (void)etcd_refuse(etcd, ETCD_LEASE_NOT_FOUND);
+
     etcd_write_header(etcd, etcd->head.revision, 0);
 }
 

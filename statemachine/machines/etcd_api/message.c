@@ -47,6 +47,9 @@ static const struct {
     [ETCD_TOO_MANY_COPIES] = {LOCKSTEP_GRPC_RESOURCE_EXHAUSTED,
                               "etcd-api: the Txn rewrites too many bytes with ignore_value, so nothing was changed; "
                               "use several transactions"},
+    [ETCD_TOO_MANY_DELETIONS] = {LOCKSTEP_GRPC_RESOURCE_EXHAUSTED,
+                                 "etcd-api: the request deletes too many keys, so nothing was changed; "
+                                 "delete fewer keys at a time"},
     [ETCD_NO_MEMORY] = {LOCKSTEP_GRPC_RESOURCE_EXHAUSTED, "etcd-api: out of memory"},
     [ETCD_IMPORTING] = {LOCKSTEP_GRPC_UNAVAILABLE,
                         "etcd-api: an import is not complete; wait for `lockstep import etcd`, or run it again"},

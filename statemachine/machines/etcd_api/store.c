@@ -345,6 +345,7 @@ static void etcd_history_add(struct etcd *etcd, struct lockstep_bytes key, struc
     lockstep_put(etcd->state, key, value);
     etcd->head.history_bytes += etcd_pair_bytes(key, value);
     etcd->revision_bytes += etcd_pair_bytes(key, value);
+    etcd->changed_bytes += etcd_pair_bytes(key, value);
 }
 
 /* Add a change to the history, and return its position. The first change of a command starts a new revision, and the
@@ -366,7 +367,7 @@ static struct etcd_position etcd_record(struct etcd *etcd, enum etcd_change_kind
 
     /* Each copy of an old version holds memory until the call ends. In a huge revision, compact instead of copying
      * (ET6). */
-    if (old != NULL && etcd->revision_bytes > etcd_history_bytes_max(etcd))
+    if (old != NULL && etcd_revision_is_huge(etcd))
         head->compacted = head->thinned = head->revision;
     else if (old != NULL)
         etcd_history_add(etcd, etcd_key_old_until(&key, name, position), old->stored);
@@ -410,6 +411,14 @@ void etcd_put(struct etcd *etcd, struct lockstep_bytes key, struct lockstep_byte
 
 void etcd_delete(struct etcd *etcd, const struct etcd_version *old)
 {
+    /* The key is in an event and in two tombstones, where escaping can double it. */
+    enum { KEY_COPIES_MAX = 5, OVERHEAD_BYTES_MAX = 8 * LOCKSTEP_STATE_OVERHEAD_BYTES };
+    etcd->changed_bytes += KEY_COPIES_MAX * old->key.count + OVERHEAD_BYTES_MAX;
+
+    /* Refuse before the runtime does, with a status that etcd's clients know. A tick stops earlier (ET13). */
+    if (etcd->changed_bytes > lockstep_write_bytes_max(etcd->state) / 4 * 3)
+        (void)etcd_refuse(etcd, ETCD_TOO_MANY_DELETIONS);
+
     struct etcd_key key;
     (void)etcd_record(etcd, ETCD_DELETION, old->key, old);
     (void)lockstep_delete(etcd->state, etcd_key_live(&key, old->key));

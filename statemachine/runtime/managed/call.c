@@ -10,6 +10,7 @@
  *
  * Thread: the state machine thread. Owns: a call's reply, events and scratch memory. */
 #include <errno.h>
+#include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/param.h>
@@ -20,6 +21,8 @@
 enum {
     LIST_KEPT_BYTES_MAX = 4 << 20, /* a larger list of events is freed after its call */
     PROGRESS_CHANGES_PER_PAIR = 8,
+    CHANGE_OVERHEAD_BYTES =
+        2 * LOCKSTEP_STATE_OVERHEAD_BYTES, /* a record or tombstone, and its entry in the undo log */
     /* Only the entity runtime distinguishes jobs by bucket. */
     JOB_BUCKET = 0,
 };
@@ -90,6 +93,26 @@ static bool managed_call_allows_change(struct managed_call *call, const char *fu
     return call->may_change;
 }
 
+/* Reject a call that has written too much, and ignore its further changes (MS17). */
+__attribute__((cold, noinline)) static void managed_call_refuse_writes(struct managed_call *call)
+{
+    /* No client can cause init() or convert(), and the runtime's own changes between calls cannot be undone. */
+    if (!call->is_open || call->face.command == &call->no_command) return;
+
+    call->may_change = false;
+    managed_call_refuse(call, LOCKSTEP_BAD_SIZE,
+                        "one call may write %" PRIu64
+                        " MiB, and this one needs more; change or delete fewer keys at a time",
+                        lockstep_write_bytes_max(&call->face) >> 20);
+}
+
+/* Count memory that is held until the call ends. Replicas must agree, so where a pair is stored does not matter (DK2). */
+static inline void managed_call_count_write(struct managed_call *call, size_t bytes)
+{
+    call->written_bytes += bytes;
+    if (call->written_bytes > lockstep_write_bytes_max(&call->face)) managed_call_refuse_writes(call);
+}
+
 /* --- changes --- */
 
 void managed_call_progresses(const struct managed_call *call)
@@ -119,6 +142,7 @@ void managed_call_put(struct managed_call *call, enum managed_keyspace keyspace,
                       struct lockstep_bytes value)
 {
     managed_change_begin(call);
+    managed_call_count_write(call, CHANGE_OVERHEAD_BYTES + key.count + value.count);
     if (call->map->put(call->map, keyspace, key, value) == 0)
         managed_change_end(call, value.count);
     else
@@ -132,6 +156,7 @@ bool managed_call_remove(struct managed_call *call, enum managed_keyspace keyspa
     if (value_bytes == LOCKSTEP_ENOMEM) managed_call_fail_no_memory(call);
     if (value_bytes < 0) return false;
 
+    managed_call_count_write(call, CHANGE_OVERHEAD_BYTES + key.count);
     managed_change_end(call, (size_t)value_bytes);
     return true;
 }
@@ -282,6 +307,7 @@ static void managed_emit(struct lockstep_state *state, struct lockstep_bytes nam
     to = copy_bytes(to + sizeof event, name.at, name.count);
     for (size_t i = 0; i < part_count; i++) to = copy_bytes(to, parts[i].at, parts[i].count);
     buffer_commit(&call->events, sizeof event + name.count + bytes);
+    managed_call_count_write(call, sizeof event + name.count + bytes);
 }
 
 void managed_call_add_events(struct managed_call *call, struct word bytes)
@@ -434,6 +460,7 @@ struct lockstep_state *managed_call_begin(struct managed_call *call, const struc
 
     call->progress_left =
         PROGRESS_CHANGES_PER_PAIR * (call->totals[MANAGED_PAIRS]->count + call->totals[MANAGED_ROWS]->count);
+    call->written_bytes = 0;
     call->failure = 0;
     call->reply_bytes = 0;
     return &call->face;

@@ -51,6 +51,7 @@ struct managed_call {
     int failure;
     uint64_t progress_left; /* how many more changes count as progress (MS11) */
     uint64_t change_count;  /* since the start; a change counts once more for each KiB */
+    uint64_t written_bytes; /* by this call (MS17) */
     struct buffer events;
     struct scratch_chunk *scratch_chunks; /* from malloc, the newest first */
     size_t scratch_used_bytes, reply_bytes;

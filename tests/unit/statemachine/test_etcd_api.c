@@ -813,6 +813,44 @@ TEST(many_leases_end_in_bounded_steps_each_in_its_own_revision)
     ck_assert_int_eq(revision(), 1 + 2 * 1200);
 }
 
+TEST_LOOP(a_lease_too_large_for_one_call_expires_in_parts_and_holds_up_no_other, 0, 2) /* ET13, MS17 */
+{
+    enum { KEYS = 1500 };
+    etcd.direct.host.first_quota_bytes = 1;
+    etcd_inside_set_quota(&etcd, 1 << 30);
+    CALL("LeaseGrant", "1:2 2:5");
+    CALL("LeaseGrant", "1:2 2:6");
+    CALL("Put", "1:'other' 3:6");
+    for (int i = 0; i < KEYS; i++) CALL("Put", "1:'%03900d' 3:5", i);
+
+    ck_assert_ptr_nonnull(strstr(TRY("DeleteRange", ALL_KEYS), "delete fewer keys at a time"));
+    ck_assert_ptr_nonnull(strstr(TRY("LeaseRevoke", "1:5"), "delete fewer keys at a time"));
+    ck_assert_int_eq(key_count(), KEYS + 1);
+
+    (void)etcd_inside_wait(&etcd, 2000);
+    ck_assert_int_gt(key_count(), 1);
+    ck_assert_int_eq(time_to_live(5), -1);
+    ck_assert_str_eq(TRY("LeaseGrant", "1:60 2:5"), "etcdserver: lease already exists");
+
+    /* A client deletes the rest, and takes the id before the next tick. */
+    for (int i = 0; i < 3 && _i == 1; i++) CALL("DeleteRange", "1:'0' 2:'%03900d'", (i + 1) * KEYS / 3);
+    if (_i == 1) CALL("LeaseGrant", "1:60 2:5");
+
+    (void)etcd_inside_wait(&etcd, 1);
+    ck_assert_int_eq(key_count(), 0);
+    ck_assert_int_eq(time_to_live(5), _i == 1 ? 59 : -1);
+}
+
+TEST(a_deletion_of_large_values_copies_only_what_a_call_may_write) /* MS17 */
+{
+    etcd.direct.host.first_quota_bytes = 1;
+    etcd_inside_set_quota(&etcd, 1 << 30);
+    for (int i = 0; i < 35; i++) CALL("Put", "1:'k%d' 2:*1000000", i);
+
+    CALL("DeleteRange", ALL_KEYS);
+    ck_assert_int_eq(key_count(), 0);
+}
+
 /* --- ET8, ET9: headers, the node, and incarnations --- */
 
 TEST(only_a_node_query_names_its_member)

@@ -1182,3 +1182,33 @@ TEST(changes_count_as_progress_in_proportion_to_the_map) /* MS11 */
     says("drain, return 1", 1, "");
     ck_assert_uint_eq(machine.progress, 3 * 1000); /* deleted, put back, released */
 }
+
+#define WRITES_TOO_MUCH "one call may write 32 MiB, and this one needs more; change or delete fewer keys at a time"
+
+TEST(a_call_that_writes_too_much_is_undone_and_holds_no_further_memory) /* MS17 */
+{
+    machine.host.first_quota_bytes = 16 << 20;
+    set_quota(1 << 30);
+    says("fill 16 *2097000", 0, ""); /* 314 bytes below the limit */
+    const struct lockstep_hash before = direct_hash(&machine);
+
+    says("fill 16 *2097000, delete key0, delete key1, delete key2", 1006, WRITES_TOO_MUCH);
+    says("fill 16 *2097000, emit e *400", 1006, WRITES_TOO_MUCH);
+    says("fill 17 *2097000, starve 1, put a b, timer t 5, job q r, starve 0", 1006, WRITES_TOO_MUCH);
+    ck_assert(has_hash(before));
+}
+
+TEST(the_write_limit_counts_neither_deleted_values_nor_convert) /* MS17 */
+{
+    machine.host.first_quota_bytes = 16 << 20;
+    set_quota(1 << 30);
+    size_t count;
+    uint8_t *snapshot = direct_snapshot(&machine, &count);
+
+    convert_script = "fill 20 *2000000";
+    machine.written_by = "1";
+    ck_assert_int_eq(direct_restore(&machine, snapshot, count, count), 0);
+    free(snapshot);
+
+    says("count key, drain", 0, "20");
+}
