@@ -56,6 +56,9 @@ struct kv {
     int (*grow)(struct kv_map *map, uint64_t bytes, uint64_t left_bytes);
 
     uint64_t (*file_bytes)(struct kv_map *map);
+
+    /* The size of the file after the last open() or grow(). Makes no system call. */
+    uint64_t (*grown_bytes)(struct kv_map *map);
     /* The place in the file of a value from a read transaction; UINT64_MAX = unknown. */
     uint64_t (*offset_of)(struct kv_txn *txn, const void *value);
 

@@ -499,6 +499,11 @@ static uint64_t lmdb_file_bytes(struct kv_map *map)
     return fstat(map->fd, &status) == 0 ? (uint64_t)status.st_size : 0;
 }
 
+static uint64_t lmdb_grown_bytes(struct kv_map *map)
+{
+    return map->grown_bytes;
+}
+
 /* Return ECORRUPT if corruption explains the error rc, and otherwise rc itself. A corrupt page can cause any error,
  * even ENOSPC, which the node would then retry forever.
  *
@@ -812,6 +817,7 @@ const struct kv *kv_lmdb(void)
                                  .abort = lmdb_abort,
                                  .grow = lmdb_grow,
                                  .file_bytes = lmdb_file_bytes,
+                                 .grown_bytes = lmdb_grown_bytes,
                                  .offset_of = lmdb_offset_of,
                                  .space = lmdb_space,
                                  .shrink = lmdb_shrink};

@@ -209,7 +209,7 @@ static struct storage_tables_status state_tables(const struct storage *s)
 
 void storage_space_measure(struct storage *s)
 {
-    s->usage = (struct budget_usage){.log_file_bytes = s->kv->file_bytes(s->map),
+    s->usage = (struct budget_usage){.log_file_bytes = s->kv->grown_bytes(s->map),
                                      .state_bytes = s->table.snapshot.bytes + state_tables(s).disk_bytes,
                                      .unfinished_bytes = s->taken_bytes};
 
@@ -234,7 +234,7 @@ static void state_claim_space(struct storage *s)
 
     /* Commands are applied from the ring, even if data.mdb has no space for them. */
     const uint64_t log_bytes = MAX(s->table.entries_bytes, s->ring_bytes);
-    const uint64_t files_bytes = s->kv->file_bytes(s->map) + s->table.snapshot.bytes + state_tables(s).bytes;
+    const uint64_t files_bytes = s->kv->grown_bytes(s->map) + s->table.snapshot.bytes + state_tables(s).bytes;
 
     ballast_resize(budget_ballast_bytes(log_bytes, copy_bytes), files_bytes);
 }
@@ -253,7 +253,7 @@ static uint64_t compaction_reserve_bytes(const struct storage *s)
      * as much as its own size, for flushes. */
     const bool has_reader = s->retain_bytes != 0 && s->retain_index < s->table.snapshot.base.index;
     if (has_reader && storage_free_bytes(s) < needed_bytes && !storage_compacts_fully(s))
-        return MIN(needed_bytes, s->kv->file_bytes(s->map));
+        return MIN(needed_bytes, s->kv->grown_bytes(s->map));
 
     return needed_bytes;
 }

@@ -424,6 +424,7 @@ struct sim_kv *sim_kv_open(struct sim_disk *disk)
         .abort = kv_abort,
         .grow = kv_grow,
         .file_bytes = kv_file_bytes,
+        .grown_bytes = kv_file_bytes,
         .offset_of = kv_offset_of,
         .space = kv_space,
     };

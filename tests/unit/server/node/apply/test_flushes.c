@@ -284,7 +284,7 @@ static uint64_t reserve_of(struct storage *storage)
     storage->disk = &tiny_disk;
 
     const struct kv *kv = storage->kv;
-    storage->kv = &(struct kv){.grow = note_reserve, .file_bytes = small_log_bytes};
+    storage->kv = &(struct kv){.grow = note_reserve, .grown_bytes = small_log_bytes};
     storage_space_measure(storage);
     (void)storage_grow(storage, 1);
 
