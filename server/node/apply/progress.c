@@ -73,17 +73,23 @@ static uint64_t progress_lag_ns(const struct node_progress *progress, raft_index
 
 /* --- the members --- */
 
+/* Entries after a member's commit index may be those of a deposed leader, so they do not count. But while there is no
+ * leader, the member cannot learn of a commit, and would seem to fall further and further behind. */
+static uint64_t progress_log_lag_ns(const struct apply *apply, raft_index durable, raft_index commit)
+{
+    bool has_leader = replication_leader(&apply->replication) != RAFT_MEMBERS_MAX;
+    return progress_lag_ns(apply->progress, has_leader ? MIN(durable, commit) : durable);
+}
+
 void node_progress_take(struct apply *apply, unsigned peer, struct progress_report report)
 {
     struct node_progress *progress = apply->progress;
     bool is_leader = peer == replication_leader(&apply->replication);
     if (is_leader) progress->leader_commit = report.commit;
 
-    /* Entries after the member's commit index may be those of a deposed leader. */
-    raft_index stored = MIN(report.durable, report.commit);
     struct reported_progress *reported = &progress->reported[peer];
-    reported->stored = stored;
-    reported->log_lag_ns = progress_lag_ns(progress, stored);
+    reported->stored = MIN(report.durable, report.commit);
+    reported->log_lag_ns = progress_log_lag_ns(apply, report.durable, report.commit);
 
     /* A replica is not to blame for the time in which a slow leader has not told it of the commit. */
     reported->apply_lag_ns = progress_lag_ns(progress, report.applied);
@@ -111,8 +117,7 @@ static struct member_progress progress_measure(const struct apply *apply, raft_m
 
     if (id == apply->identity.member_id) {
         const struct runner_status *machine = node_machine_status(apply);
-        ret.log_lag_ns =
-            progress_lag_ns(progress, MIN(raft_durable_index(apply->raft), raft_commit_index(apply->raft)));
+        ret.log_lag_ns = progress_log_lag_ns(apply, raft_durable_index(apply->raft), raft_commit_index(apply->raft));
         ret.apply_lag_ns = progress_lag_ns(progress, machine->applied_index);
         ret.runs = machine->started && node_can_serve(apply);
     } else if (report != NULL) {

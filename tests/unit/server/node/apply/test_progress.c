@@ -74,6 +74,27 @@ TEST(every_node_shows_a_follower_on_a_slow_link_as_behind)
     for (unsigned i = 0; i < node_count; i++) run_until(view(i)->may_fail == 1 && view(i)->level == LEVEL_OK, MINUTE);
 }
 
+TEST(follower_that_missed_only_the_last_commit_index_is_not_behind_without_a_leader)
+{
+    begin_with((struct cluster_options){.nodes = 5});
+    const struct raft *uninformed = cluster_node(cluster, follower)->raft;
+    const raft_index index = raft_last_index(cluster_node(cluster, leader)->raft) + 1;
+    for (unsigned i = 0; i < node_count; i++)
+        if (i != follower) cluster_disk_delay(cluster, i, SECOND / 5);
+
+    cluster_propose(cluster, leader, false);
+    run_until(raft_durable_index(uninformed) >= index, SECOND);
+    sim_net_shape(cluster_net(cluster), leader, follower, (struct sim_net_shape){.bytes_per_second = 1});
+    run_until(raft_commit_index(cluster_node(cluster, other)->raft) >= index, MINUTE);
+
+    for (unsigned i = 0; i < node_count; i++)
+        if (i != follower && i != other) cluster_crash(cluster, i);
+    cluster_run(cluster, 10 * SECOND);
+
+    ck_assert_uint_lt(raft_commit_index(uninformed), index);
+    ck_assert(view(other)->nodes[follower].is_present);
+}
+
 TEST(restart_removal_and_transfer_wait_for_a_follower_on_a_slow_link)
 {
     const char *why;
