@@ -3,6 +3,7 @@
 tests/model/shards has the rules. How long commands wait is measured and printed, not asserted."""
 
 import collections
+import concurrent.futures
 import contextlib
 import datetime
 import http.client
@@ -541,14 +542,19 @@ class Outages(ShardsCase):
         stream = client.entities.Watch(entities_pb2.WatchEntitiesRequest(address="box"), settings.timeout(120))
         next(stream)
         entities = (response.entity for response in stream if response.HasField("entity"))
+        pool = self.enterContext(concurrent.futures.ThreadPoolExecutor(1))
         for key, adds in ("a", 1), ("b", 15_000), ("c", 1):
             if key != "a":
                 self.shards.move(f"box/{key}", self.shards.add())
-            self.shards.lockstep("propose", "-", stdin=f"box/{key} add\n".encode() * adds)
+
+            # A node disconnects a client that has not read for 30 s, and a busy host needs longer for these commands.
+            proposing = pool.submit(self.shards.lockstep, "propose", "-", stdin=f"box/{key} add\n".encode() * adds)
+            concurrent.futures.wait([proposing], timeout=15)
             self.assertEqual(
                 [(entity.address, json.loads(entity.record)["count"]) for entity in itertools.islice(entities, adds)],
                 [(f"box/{key}", count + 1) for count in range(adds)],
             )
+            proposing.result()
 
     def test_a_watch_gets_the_changes_of_a_removed_shard_or_a_gap(self):  # SH15
         self.shards = Shards(self, nodes=1, machine=build(BOXES, f"{self.directory}/boxes.so"))
