@@ -359,7 +359,7 @@ class Data(PageCase):
         return self.cluster(name="archive", nodes=1, machine=file)
 
     def turn(self, button, first):
-        self.browser.do("click", button)
+        self.browser.do("activate", button)
         return self.see(lambda view: view.listed[:1] == [first])
 
     def filter_by(self, text):
@@ -378,7 +378,7 @@ class Data(PageCase):
 
         self.open(node)
         self.assertEqual(self.see_health().listed, [])
-        self.browser.do("click", "#browse button")
+        self.browser.do("activate", "#browse button")
         view = self.see(lambda view: len(view.listed) == 25, "data-table")
         self.assertEqual((view.listed[-1], view.disabled), (r"b\x00\xff&+%", ["Previous"]))
         self.assertIn("a01 Zoë 250 2030-01-07T09:00:00.000Z a02", view.listing)
@@ -421,7 +421,7 @@ class Data(PageCase):
 
         self.browser.do("open", page_of(node) + "#source=type/shipment")
         first = self.see(lambda view: view.listed and view.phases, "data-entities")
-        self.browser.do("click", "#next")
+        self.browser.do("activate", "#next")
         second = self.see(lambda view: view.disabled == ["Next"])
         self.assertCountEqual(first.listed + second.listed, keys)
 

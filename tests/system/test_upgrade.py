@@ -129,7 +129,7 @@ class Procedure(test_builds.Upgrade):
 
             browser.do("open", f"http://{node.client_endpoint}/")
             see("methods")
-            browser.do("click", "#browse button")
+            browser.do("activate", "#browse button")
             see("listed")
             self.assertNotRegex(browser.do("view")["text"], r"\bNaN\b|\bundefined\b")
 

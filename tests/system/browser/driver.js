@@ -129,6 +129,11 @@ const actions = {
     page.$$eval(selector, (elements) => elements.map((element) => element.innerText.replace(/\s+/g, ' '))),
   view: () => page.evaluate(view),
   click: (selector) => page.click(selector),
+  // Uses the keyboard. A click can miss a button if a table above it gains a row at that moment.
+  async activate(selector) {
+    await page.focus(selector);
+    await page.keyboard.press('Enter');
+  },
   fill: (selector, value) => page.locator(selector).fill(value),
   back: async () => void (await page.goBack()),
   press: (key) => page.keyboard.press(key),
