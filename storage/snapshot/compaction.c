@@ -96,16 +96,55 @@ static size_t compaction_first_free(const struct storage *s)
     return first;
 }
 
-/* Whether a full compaction must begin now. Once flushes have taken its space, overwritten data stays forever. So on a
- * tight disk, it begins as soon as that is worthwhile (J11). */
-static bool compaction_is_urgent(const struct manifest *m, uint64_t space_bytes)
+/* What a full compaction of these tables writes. */
+static uint64_t compaction_output_bytes(const struct manifest *m)
+{
+    return sstable_estimate_bytes(lsm_totals_sum(&m->state));
+}
+
+/* The overwritten and deleted data that a full compaction of these tables erases. */
+static uint64_t compaction_garbage_bytes(const struct manifest *m)
 {
     struct tree_totals stored = {0};
     for (size_t i = 0; i < m->count; i++) lsm_totals_add(&stored, m->tables[i].records);
 
-    const uint64_t output_bytes = sstable_estimate_bytes(lsm_totals_sum(&m->state));
-    const bool barely_fits = output_bytes <= space_bytes && space_bytes / 2 < output_bytes;
-    return barely_fits && sstable_estimate_bytes(stored) > output_bytes + output_bytes / 4;
+    const uint64_t stored_bytes = sstable_estimate_bytes(stored);
+    return stored_bytes - MIN(compaction_output_bytes(m), stored_bytes);
+}
+
+/* Whether a full compaction must begin now (DK35). The caller holds newest_lock. */
+static bool compaction_is_urgent(const struct storage_tables *t, uint64_t space_bytes)
+{
+    const uint64_t output_bytes = compaction_output_bytes(&t->newest);
+    const uint64_t garbage_bytes = compaction_garbage_bytes(&t->newest);
+    if (output_bytes > space_bytes) return false;
+    if (t->flush_lacks_space) return garbage_bytes > 0;
+
+    /* On a tight disk, begin as soon as it is worthwhile, so that flushes rarely have to give way. */
+    return space_bytes / 2 < output_bytes && garbage_bytes > output_bytes / 4;
+}
+
+bool storage_compaction_goes_first(struct storage *s, const struct manifest *next)
+{
+    const struct storage_tables *t = &s->tables;
+    const uint64_t free_bytes = storage_free_bytes(s);
+    if (free_bytes >= compaction_output_bytes(next)) return false;
+
+    /* Files outside the manifest are a compaction's output so far, or are released when it lacks space. */
+    struct storage_tables_status status;
+    storage_tables_status_read(s, &status);
+    const uint64_t after_bytes = free_bytes + status.disk_bytes - status.bytes;
+    const uint64_t before_bytes = after_bytes + next->tables[next->count - 1].file_bytes;
+    if (after_bytes >= compaction_output_bytes(next) || status.corrupt_id != 0) return false;
+
+    /* If the compaction has failed even with all the space, only deletions can help, and they need flushes. */
+    pthread_mutex_lock(&s->newest_lock);
+    const bool has_failed = t->flush_lacks_space && t->output_bytes_max != UINT64_MAX;
+    const bool fits = compaction_output_bytes(&t->newest) <= before_bytes;
+    const bool frees_space = compaction_garbage_bytes(&t->newest) > 0;
+    pthread_mutex_unlock(&s->newest_lock);
+
+    return fits && frees_space && !has_failed;
 }
 
 /* Whether only the running compactions keep an urgent full one from beginning. They must then be dropped, because
@@ -119,7 +158,7 @@ static bool compactions_are_in_the_way(const struct storage *s, uint64_t free_by
         if (storage_table_find(s, t->newest.tables[i].id)->health != TABLE_TRUSTED) return false;
 
     for (size_t i = 0; i < t->compaction_count; i++) free_bytes += t->compactions[i].progress.written_bytes;
-    return compaction_is_urgent(&t->newest, MIN(free_bytes, t->output_bytes_max));
+    return compaction_is_urgent(t, MIN(free_bytes, t->output_bytes_max));
 }
 
 /* The oldest table to compact with all newer ones, within this much space; the manifest's count = none. */
@@ -135,7 +174,7 @@ static size_t compaction_choose(const struct storage *s, uint64_t space_bytes)
     const bool is_old = s->keep_ns != 0 && s->newest.base.time_ns - m->oldest_ns >= s->keep_ns;
 
     const bool fits = sstable_estimate_bytes(state) <= space_bytes;
-    if (first == 0 && ((is_old && fits) || compaction_is_urgent(m, space_bytes))) return 0;
+    if (first == 0 && ((is_old && fits) || compaction_is_urgent(&s->tables, space_bytes))) return 0;
 
     return lsm_compaction_choose(m->tables, m->count, first, state, space_bytes);
 }
@@ -157,7 +196,7 @@ static void compaction_push_due(struct storage *s, uint64_t space_bytes)
     if (!c->is_full) return;
 
     t->flushed_before_bytes = t->counts.flushed_bytes;
-    c->spare_bytes = space_bytes - MIN(sstable_estimate_bytes(lsm_totals_sum(&inputs.state)), space_bytes);
+    c->spare_bytes = space_bytes - MIN(compaction_output_bytes(&inputs), space_bytes);
 }
 
 /* --- working --- */

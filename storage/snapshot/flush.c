@@ -31,9 +31,35 @@ static int flush_open_writer(struct storage *s)
     return sstable_writer_open(&target, &flush->writer);
 }
 
+/* Close the new table. It is deleted unless a manifest has it. */
+static void flush_close_writer(struct storage *s)
+{
+    struct table_flush *flush = &s->tables.flush;
+    sstable_writer_close(flush->writer);
+    storage_table_release(s, flush->id);
+
+    flush->writer = NULL;
+    flush->id = 0;
+}
+
+/* Leave the disk space to a full compaction (DK35). */
+static void flush_give_way(struct storage *s)
+{
+    struct storage_tables *t = &s->tables;
+    flush_close_writer(s);
+
+    /* A compaction may just have failed because of this flush, so end its back-off. */
+    pthread_mutex_lock(&s->newest_lock);
+    if (!t->flush_lacks_space) t->retry_ns = 0;
+    t->flush_lacks_space = true;
+    pthread_mutex_unlock(&s->newest_lock);
+}
+
 /* Make an error that of the whole snapshot. */
 static int flush_note_result(struct storage *s, int rc)
 {
+    if (rc == LOCKSTEP_ENOSPC) flush_give_way(s);
+
     s->taking.error = storage_file_error(s, rc);
     return s->taking.error;
 }
@@ -75,9 +101,11 @@ int storage_flush_finish(struct storage *s, const struct lsm_sums *sums, const s
     if (rc == 0 && is_first) rc = flush_open_writer(s);
     if (rc == 0 && !flush_adds_up(s, sums, state)) rc = LOCKSTEP_EPROTO;
     if (rc == 0 && t->flush.writer != NULL) rc = sstable_writer_finish(t->flush.writer, &next.tables[next.count++]);
+    if (rc == 0 && t->flush.writer != NULL && storage_compaction_goes_first(s, &next)) rc = LOCKSTEP_ENOSPC;
     if (rc != 0) return flush_note_result(s, rc);
 
     pthread_mutex_lock(&s->newest_lock);
+    t->flush_lacks_space = false;
     storage_manifest_replace_locked(s, &t->taken, &next);
     if (t->flush.writer != NULL) {
         t->counts.flushes++;
@@ -104,8 +132,7 @@ struct manifest storage_flush_manifest(const struct storage *s)
 void storage_flush_end(struct storage *s)
 {
     struct storage_tables *t = &s->tables;
-    sstable_writer_close(t->flush.writer);
-    storage_table_release(s, t->flush.id);
+    flush_close_writer(s);
     storage_manifest_replace(s, &t->taken, NULL);
     t->flush = (struct table_flush){0};
 }

@@ -233,7 +233,9 @@ void storage_tables_status_read(const struct storage *s, struct storage_tables_s
         if (storage_table_find(s, table->id)->health == TABLE_CORRUPT) ret->corrupt_id = table->id;
     }
 
-    const bool outruns_compaction = t->flushed_bytes_max != 0 && ret->flushed_bytes > t->flushed_bytes_max;
+    const bool compacts_fully = t->flushed_bytes_max != 0;
+    const bool outruns_compaction =
+        compacts_fully && (t->flush_lacks_space || ret->flushed_bytes > t->flushed_bytes_max);
     ret->delays_flushes = ret->count == MANIFEST_TABLES_MAX || outruns_compaction;
     pthread_mutex_unlock(lock);
 }

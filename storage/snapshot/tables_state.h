@@ -43,6 +43,7 @@ struct storage_tables {
     struct storage_tables_status counts;     /* only the fields that cannot be derived from the others */
     const struct table_compaction *finished; /* waits for the log thread; NULL = none */
     uint64_t flushed_bytes_max;              /* DK9: flushes wait while counts.flushed_bytes is higher; 0 = no limit */
+    bool flush_lacks_space;                  /* DK35: the last flush was dropped, and waits for a full compaction */
 
     /* --- the thread that takes snapshots; `flush` is handed over with TAKEN_COMPLETE --- */
     struct table_flush {
@@ -108,6 +109,11 @@ void storage_flush_end(struct storage *storage);
 
 /* Replace the inputs of a finished compaction by its output. false = the manifest no longer has them. */
 bool storage_compaction_apply(const struct table_compaction *compaction, struct manifest *manifest);
+
+/* Whether a flush must be dropped, because it has taken the space of a full compaction that was still possible (DK35).
+ * next  the manifest after that flush. Its last table is written, but not yet pinned
+ * Thread: the one that takes snapshots. */
+bool storage_compaction_goes_first(struct storage *storage, const struct manifest *next);
 
 /* Whether a full compaction is under way. Any thread. */
 bool storage_compacts_fully(const struct storage *storage);

@@ -402,6 +402,46 @@ static int report_free_bytes(void *context, const char *path, uint64_t *ret_free
     return 0;
 }
 
+static uint64_t capacity_bytes;
+
+/* A disk that holds only the SSTables, including the one that is being flushed. */
+static int report_space_beside_tables(void *context, const char *path, uint64_t *ret_free_bytes,
+                                      uint64_t *ret_size_bytes)
+{
+    const struct storage_tables *tables = &cluster_node(cluster, 0)->storage->tables;
+    uint64_t used_bytes = tables->flush.writer != NULL ? sstable_writer_bytes(tables->flush.writer) : 0;
+    for (size_t i = 0; i < tables->file_count; i++) used_bytes += tables->files[i].info.file_bytes;
+
+    reported_free_bytes = capacity_bytes - MIN(used_bytes, capacity_bytes);
+    return report_free_bytes(context, path, ret_free_bytes, ret_size_bytes);
+}
+
+TEST(a_flush_leaves_the_space_for_a_full_compaction_that_is_backing_off) /* DK35 */
+{
+    begin_on_disk(1);
+    struct storage *storage = cluster_node(cluster, 0)->storage;
+    storage->tables.output_bytes_max = 0;
+    storage->tables.retry_ns = UINT64_MAX;
+    write_some(2 * CLUSTER_PAIRS);
+    const uint64_t before_bytes = tables_of(0).bytes;
+
+    /* The compaction just fits. */
+    static struct disk tight_disk; /* outlives a failed assertion */
+    large_disk = storage->disk;
+    tight_disk = *large_disk;
+    tight_disk.space = report_space_beside_tables;
+    storage->disk = &tight_disk;
+    capacity_bytes = before_bytes + sstable_estimate_bytes(lsm_totals_sum(&manifest_of(0)->state));
+
+    const uint64_t flushes = tables_of(0).flushes;
+    write_some(CLUSTER_PAIRS / 2);
+    run_until(tables_of(0).flushes > flushes, 5 * SECOND);
+    ck_assert_uint_lt(tables_of(0).bytes, before_bytes);
+
+    storage->disk = large_disk;
+    expect_healthy(CLUSTER_V1);
+}
+
 TEST(a_small_compaction_gives_way_before_flushes_take_the_space_for_a_full_one) /* J11 */
 {
     begin_on_disk(1);
