@@ -103,8 +103,8 @@ class Archive(unittest.TestCase):
             *line.split(),
         ]
 
-    def in_bare_root(self, line):
-        return programs.run(*self.bare_command(line)).strip()
+    def in_bare_root(self, line, **options):
+        return programs.run(*self.bare_command(line), **options).strip()
 
     def start_cluster(self, options):
         log = self.root / "local.log"
@@ -151,7 +151,7 @@ class Archive(unittest.TestCase):
         self.on_host("lockstep machine new holds --sql; lockstep machine build holds.c")
 
         self.in_bare_root("lockstep machine test holds.so holds.txt --rounds 1")
-        self.in_bare_root("printf '? SELECT 6 * 7\\n= 42\\n' | lockstep machine run sql")
+        self.assertIn("42", self.in_bare_root("lockstep machine run sql", input="? SELECT 6 * 7\n"))
 
     def test_a_typescript_plugin_runs(self):
         self.on_host("lockstep machine new seats --typescript")
