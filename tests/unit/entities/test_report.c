@@ -145,12 +145,12 @@ struct spread { uint64_t count; };                LOCKSTEP_LAYOUT(spread, count)
 
 static int slab_spread(struct lockstep_turn *turn, void *record, const void *message)
 {
-    (void)record;
+    ((struct slab *)record)->last++;
     for (uint64_t i = 1; i <= ((const struct spread *)message)->count; i++) LOCKSTEP_TELL(turn, "slab", i, spread, 0);
     return 0;
 }
 
-TEST(small_messages_wait_when_a_command_has_added_8_mib) /* Y5 */
+static void begin_slabs(void)
 {
     static const struct lockstep_rule rules[] = {LOCKSTEP_ON(0, spread, slab_spread, 0), {0}};
     static const char *const phases[] = {"only", NULL};
@@ -161,8 +161,24 @@ TEST(small_messages_wait_when_a_command_has_added_8_mib) /* Y5 */
     slabs = zoo_versions[0];
     slabs.behaviours = types;
     begin(&slabs);
+}
+
+TEST(small_messages_wait_when_a_command_has_added_8_mib) /* Y5 */
+{
+    begin_slabs();
     ck_assert_int_eq(say("slab/0 spread {\"count\":1000}"), 0);
     ck_assert_int_eq(say(".limits {}"), 0);
     const int entities = atoi(strstr((const char *)machine.reply, "\"entities\":") + strlen("\"entities\":"));
     ck_assert_msg(entities > 500 && entities < 600, "%s", machine.reply);
+}
+
+TEST(messages_wait_when_a_command_has_overwritten_32_mib) /* Y5 */
+{
+    begin_slabs();
+    for (int i = 0; i <= 2500; i++) ck_assert_int_eq(say("slab/%d spread {}", i), 0);
+
+    ck_assert_int_eq(say("slab/0 spread {\"count\":2500}"), 0);
+    entities_runtime.report(machine.machine, &figures);
+    ck_assert_uint_gt(figures.totals.waiting_messages, 200);
+    ck_assert_uint_lt(figures.totals.waiting_messages, 300);
 }

@@ -129,6 +129,7 @@ struct run_queue {
     size_t count;          /* of the messages of the current command or tick, also those that are handled */
     uint32_t turns, steps; /* that were taken; steps are counted only in the sandbox */
     uint64_t begun_bytes;  /* the usage before the command */
+    uint64_t begun_written_bytes;
     uint64_t mix_seed;
 };
 

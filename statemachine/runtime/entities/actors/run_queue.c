@@ -24,6 +24,8 @@ enum {
     BUDGET_MESSAGES = 2 * LOCKSTEP_MESSAGES_MAX,
     BUDGET_BYTES = 2 * LOCKSTEP_MESSAGES_BYTES_MAX, /* limits queued payloads and state growth separately */
     BUDGET_STEPS = 50000000,
+    /* Overwriting a row of an SSTable adds no usage, but takes memory until a flush after the command. */
+    BUDGET_WRITTEN_BYTES = 32 << 20,
 };
 
 /* Return the envelopes that have not been taken yet, oldest first. The pointer is valid until the next post. */
@@ -31,6 +33,11 @@ static struct envelope *run_queue_queued(const struct run_queue *queue, size_t *
 {
     *ret_count = buffer_count(&queue->envelopes) / sizeof(struct envelope);
     return (void *)(queue->envelopes.memory + queue->envelopes.first);
+}
+
+static uint64_t run_queue_written_bytes(const struct entities *e)
+{
+    return rows_written_bytes(e->rows) + rows_written_bytes(e->system_rows);
 }
 
 void run_queue_begin(struct entities *e)
@@ -41,6 +48,7 @@ void run_queue_begin(struct entities *e)
     e->run_queue->count = e->run_queue->turns = e->run_queue->steps = 0;
     cause_end(e->cause); /* forget the previous command's chain of messages */
     e->run_queue->begun_bytes = usage_bytes(e);
+    e->run_queue->begun_written_bytes = run_queue_written_bytes(e);
 }
 
 /* Whether the command may start another turn. In a dry run the undo log counts as growth, because it takes memory
@@ -53,6 +61,7 @@ bool run_queue_has_budget(const struct entities *e)
 
     if (queue->turns >= e->metadata.limits.turns || queue->steps >= BUDGET_STEPS) return false;
     if (queue->count > BUDGET_MESSAGES || buffer_count(&queue->records) > BUDGET_BYTES) return false;
+    if (run_queue_written_bytes(e) - queue->begun_written_bytes >= BUDGET_WRITTEN_BYTES) return false;
     return bytes < queue->begun_bytes + BUDGET_BYTES;
 }
 

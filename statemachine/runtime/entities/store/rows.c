@@ -306,6 +306,7 @@ void rows_put(struct rows *rows, const struct slot *slot, struct row head, uint8
     const struct word key = {slot->key, slot->key_bytes};
     const struct lockstep_bytes pair_key = rows_pair_key(rows, bytes, slot->bucket, head.type, key);
     const struct lockstep_bytes value = {rows->value, (size_t)(end - rows->value)};
+    rows->written_bytes += value.count;
     rows->has_failed = rows->map->put(rows->map, rows->keyspace, pair_key, value) != 0;
     rows_end_change(rows, slot, head.due_ns);
 }
@@ -330,6 +331,7 @@ void rows_begin_undo(struct rows *rows)
     rows->keeps_undo = true;
     rows->undo_bytes = 0;
     rows->counts_before_undo = rows->counts;
+    rows->written_bytes_before_undo = rows->written_bytes;
 }
 
 size_t rows_undo_bytes(const struct rows *rows)
@@ -343,6 +345,7 @@ void rows_undo(struct rows *rows)
     rows->keeps_undo = false;
     rows->knows_earliest = false;
     rows->counts = rows->counts_before_undo;
+    rows->written_bytes = rows->written_bytes_before_undo;
 }
 
 /* --- open and restore --- */

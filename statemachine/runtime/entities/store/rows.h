@@ -90,6 +90,7 @@ struct rows {
     row_bucket_function *bucket_of;
     bool has_failed, keeps_undo, knows_earliest;
     size_t undo_bytes;
+    uint64_t written_bytes, written_bytes_before_undo;
     struct word timer_mark; /* is stored with each timer that is set (Y42) */
     struct row_counts counts, counts_before_undo;
     struct row_timer earliest;
@@ -145,6 +146,12 @@ static inline bool rows_have_failed(const struct rows *rows)
 void rows_begin_undo(struct rows *rows);
 size_t rows_undo_bytes(const struct rows *rows);
 void rows_undo(struct rows *rows);
+
+/* The size of all values that this process has put and not undone. Only differences are equal on all replicas. */
+static inline uint64_t rows_written_bytes(const struct rows *rows)
+{
+    return rows->written_bytes;
+}
 
 static inline uint64_t rows_total(const struct rows *rows)
 {
