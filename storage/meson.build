@@ -41,6 +41,7 @@ lib_storage = static_library(
   'snapshot/compaction.c',
   'snapshot/flush.c',
   'snapshot/scans.c',
+  'snapshot/spills.c',
   'snapshot/tables.c',
   'storage.c',
   'log/table.c',

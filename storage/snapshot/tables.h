@@ -78,6 +78,13 @@ int storage_flush_write(struct storage *storage, const void *bytes, size_t count
  * not lead to the number of keys in `state`. */
 int storage_flush_finish(struct storage *storage, const struct lsm_sums *sums, const struct lsm_totals *state);
 
+/* Sleeps this long. Returns false if the caller must abandon its work. */
+typedef bool storage_pause(void *context, uint64_t ns);
+
+/* After storage_flush_finish() of a spill (DK32): merge the newest tables of its pinned manifest, if that is due. The
+ * pairs and the generation stay. Takes long. After a failure, the manifest is unchanged. */
+void storage_spills_merge(struct storage *storage, struct manifest *pin, storage_pause *pause, void *context);
+
 /* Do a short step of deleting, checking, compacting or reading ahead. Returns the ns until the next step is due;
  * UINT64_MAX = when STORAGE_SNAPSHOTS is woken.
  * cache_bytes  how much to read ahead after the start (DK15); may rise from call to call */

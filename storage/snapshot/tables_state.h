@@ -52,6 +52,11 @@ struct storage_tables {
         uint64_t base_generation, generation;
     } flush;
 
+    struct table_spills {
+        uint64_t generation; /* of the newest spill's manifest; 0 = none so far */
+        size_t first;        /* the tables before this one are from before the spill's entry */
+    } spills;
+
     struct table_compaction compactions[TABLE_COMPACTIONS_MAX]; /* a stack: only the last one advances */
     unsigned compaction_count;
     uint64_t flushed_before_bytes;       /* counts.flushed_bytes when the full compaction began */

@@ -33,11 +33,12 @@ class HungryCase(MachineCase):
         self.assertNotIn("call_timeout", result["text"])
         self.assertEqual(node.write(b"0").code, 0)
 
-    def check_large_entry_is_applied(self, node, keys):  # DK32
+    def check_large_entry_is_applied(self, node, keys, rounds=1):  # DK32
         """One request puts all these keys, so they share a log entry."""
-        request = pb.ProposeStreamRequest(commands=[pb.ProposeRequest(command=b"%d" % key) for key in range(keys)])
+        commands = [pb.ProposeRequest(command=b"%d" % key) for key in range(keys)] * rounds
+        request = pb.ProposeStreamRequest(commands=commands)
         (response,) = node.client.lockstep.ProposeStream(iter([request]), timeout=settings.timeout(200))
-        self.assertEqual([result.outcome for result in response.results], [pb.OUTCOME_APPLIED] * keys)
+        self.assertEqual([result.outcome for result in response.results], [pb.OUTCOME_APPLIED] * len(commands))
         self.assertGreater(metric(node, "machine_faults_total"), 0)
         self.assertEqual(metric(node, "commands_skipped_total"), 0)
 
@@ -54,7 +55,8 @@ class HungryCase(MachineCase):
 class Memory(HungryCase):
     def test_a_large_entry_is_applied_and_a_runaway_command_is_skipped(self):
         node = self.start(2, memory="24MiB")  # even with its reserve, this is below the smallest write limit
-        self.check_large_entry_is_applied(node, 56)
+        rounds = 6 if settings.FULL else 1  # six need more spills than a manifest has places
+        self.check_large_entry_is_applied(node, 56, rounds)
         self.check_runaway_is_skipped(node, "rewrite")
 
     def test_a_command_that_changes_more_than_memory_holds_is_rejected(self):  # MS17

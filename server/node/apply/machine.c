@@ -299,8 +299,7 @@ static bool machine_spill_if_due(struct apply *apply, struct child *child)
     const struct child_tables *t = &child->tables;
     if (t->has_spilled) return t->flush_generation != 0;
 
-    /* Spills are not compacted until the entry ends, so each must be large. A smaller memtable fits into memory twice,
-     * as the successor needs it. */
+    /* A smaller memtable fits into memory twice, as the successor needs it. */
     uint64_t memory_bytes = apply->options.memory_bytes;
     if (apply->host.memory_bytes_max != 0) memory_bytes = MIN(memory_bytes, apply->host.memory_bytes_max);
     const uint64_t full_bytes = node_memtable_bytes(apply);

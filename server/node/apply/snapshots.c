@@ -414,6 +414,7 @@ static void taking_end_spill(struct apply *apply, struct node_taking *t)
     storage_manifest_replace(apply->storage, &t->spilled, NULL);
     t->error = taking_finish_flush(apply, t);
     if (t->error == 0) t->error = storage_manifest_of(apply->storage, STORAGE_SNAPSHOT_WRITTEN, NULL, &t->spilled);
+    if (t->error == 0) storage_spills_merge(apply->storage, &t->spilled, apply->env.pause, apply->env.context);
     taking_end(apply, t, false);
 }
 

@@ -491,6 +491,65 @@ TEST(flushes_wait_while_the_manifest_is_full) /* DK9 */
     expect_healthy(CLUSTER_V1);
 }
 
+/* --- spills --- */
+
+static bool pause_continues(void *context, uint64_t ns)
+{
+    (void)ns;
+    return *(const bool *)context;
+}
+
+/* Spill one new key above the pinned manifest. Without may_merge, each merge is abandoned. */
+static void spill_key(struct storage *storage, struct manifest *pin, uint32_t key, bool may_merge)
+{
+    enum { SPACE = LSM_SPACES - 1 };
+    uint32_t words[LSM_RECORD_HEAD_BYTES / sizeof key + 1];
+    struct pair *pair = (struct pair *)(words + 1);
+    memcpy(words, &(struct lsm_record){.space = SPACE, .weight = LSM_ADDED}, sizeof(struct lsm_record));
+    *pair = (struct pair){.key_bytes = sizeof key};
+    memcpy(pair->bytes, &key, sizeof key);
+
+    const struct lsm_sums sums = {.totals.spaces[SPACE] = lsm_pair_totals(pair), .weights[SPACE] = 1};
+    struct lsm_totals state = pin->state;
+    lsm_totals_add(&state.spaces[SPACE], lsm_pair_totals(pair));
+
+    ck_assert_int_eq(storage_snapshot_begin(storage, &storage->newest.base), 0);
+    storage_flush_begin(storage, pin, storage_generation_new(storage));
+    ck_assert_int_eq(storage_flush_write(storage, words, sizeof words), 0);
+    ck_assert_int_eq(storage_flush_finish(storage, &sums, &state), 0);
+
+    storage_manifest_replace(storage, pin, &storage->tables.taken);
+    storage_spills_merge(storage, pin, pause_continues, &may_merge);
+    ck_assert_int_eq(storage_snapshot_end(storage, false), 0);
+}
+
+TEST_LOOP(any_number_of_spills_fits_in_a_manifest, 0, 2) /* DK32 */
+{
+    begin_on_disk(1);
+    struct storage *storage = cluster_node(cluster, 0)->storage;
+    struct manifest pin;
+    storage_manifest_newest(storage, &pin);
+    const struct manifest before = pin;
+
+    /* In the second run, the entry begins with a nearly full manifest. */
+    uint32_t keys = 0;
+    while (_i == 1 && pin.count < MANIFEST_TABLES_MAX - 2) spill_key(storage, &pin, keys++, false);
+    pin.generation = storage_generation_new(storage);
+
+    while (keys < 3 * MANIFEST_TABLES_MAX) {
+        spill_key(storage, &pin, keys++, true);
+        ck_assert_uint_le(pin.count, _i == 1 ? MANIFEST_TABLES_MAX - 2 : before.count + 8);
+    }
+
+    struct tree_totals spilled = {0};
+    for (size_t i = before.count; i < pin.count; i++) lsm_totals_add(&spilled, pin.tables[i].records);
+    ck_assert_mem_eq(&spilled, &pin.state.spaces[LSM_SPACES - 1], sizeof spilled);
+    ck_assert_mem_eq(pin.tables, before.tables, before.count * sizeof *pin.tables);
+
+    storage_manifest_replace(storage, &pin, NULL);
+    run_until(files_of(0) == tables_of(0).count, 5 * SECOND);
+}
+
 /* --- upgrades and skips --- */
 
 TEST(an_upgrade_passes_on_only_the_memtable) /* DK13 */
