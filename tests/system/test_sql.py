@@ -374,6 +374,20 @@ class InACluster(SqlCase):
             words = ["query", "--local", query, "--timeout", f"{settings.timeout(60)}s"]
             self.assertEqual(self.lockstep(*words, to=node.client_endpoint), f"{kills * inserts}\nok\n")
 
+    def test_a_small_initial_quota_lowers_the_write_limit(self):  # MS17
+        self.nodes = self.cluster(nodes=1, machine="sql", sections={"runner": {"memory": "80MiB"}})
+        node = self.nodes.start().settled()
+        self.assertEqual(node.write(b"CREATE TABLE t(a)").code, 0)
+        self.lockstep("state", "quota", "1GiB")  # the limit stays at the initial 20 MiB
+
+        def insert(megabytes):
+            statement = series(megabytes) + "INSERT INTO t SELECT zeroblob(1000000) FROM n"
+            return ["propose", statement, "--timeout", f"{settings.timeout(120)}s"]
+
+        self.assertEqual(self.json(*insert(22), code=5)["code"], FULL)
+        self.lockstep(*insert(18))
+        self.assertEqual(node.read(b"SELECT count(*) FROM t").reply, b"18")
+
     def test_a_client_gets_the_code_of_sqlite_as_a_trailer(self):
         self.nodes = self.cluster(nodes=1, machine="sql")
         self.nodes.start().settled()
