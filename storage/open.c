@@ -1003,7 +1003,6 @@ static int open_steps(struct opening *o)
 
     if (!o->has_table) table_bootstrap(o);
     storage_space_measure(s);
-    s->start_free_bytes = storage_free_bytes(s);
 
     /* An existing journal never shrinks, even if a smaller size is configured. */
     s->shape = journal_shape(MAX(options->journal_bytes, s->table.shape.bytes), entry_bytes_max);

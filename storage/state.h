@@ -220,10 +220,13 @@ struct storage {
     bool pending;                  /* entries are waiting for a transaction since pending_since_ns */
     uint64_t stalled_until_ns;     /* after ENOSPC: when to try again */
     bool transactions_small;       /* no space for large transactions; until no entries wait */
-    uint64_t start_free_bytes;     /* on the disk when the storage was opened */
     uint64_t ballast_transactions; /* `transactions` when the ballast was last resized */
     struct budget_usage usage;     /* from which space_bytes was computed */
     uint64_t measure_ns;           /* when to measure space_bytes again */
+    struct storage_start {         /* as of the opening of the storage (J13) */
+        uint64_t space_bytes;      /* the free space and the newest snapshot together */
+        raft_index stored, last;   /* the last entry of data.mdb, and of the whole log */
+    } start;
     struct incoming incoming;
     struct incoming_pairs pairs;
     uint64_t install_seq; /* of the newest install's frame, 0 = not flushed yet */

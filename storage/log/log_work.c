@@ -30,7 +30,7 @@
 static const uint64_t LINGER_NS = 100 * 1000000ull;   /* how long a small amount waits for more entries */
 static const uint64_t MEASURE_NS = 1000 * 1000000ull; /* other programs may use the disk, or it may be enlarged */
 static const uint64_t REFILL_NS = 20 * 1000000ull;    /* between attempts to refill the ballast */
-enum { FREE_PER_GRANT = 4 };                          /* see state_reserve_bytes() */
+enum { FREE_PER_GRANT = 4 };                          /* see grant_reserve_bytes() */
 enum { KEPT_DISKS_MAX = 4 };                          /* see storage_space_measure() */
 
 static struct frame_summary *frame_summary_of(struct storage *s, uint64_t seq)
@@ -264,6 +264,25 @@ static uint64_t state_copy_bytes(const struct storage *s)
     return s->table.snapshot.bytes + (s->table.manifest.count != 0 ? compaction_reserve_bytes(s) : 0);
 }
 
+/* If the snapshot does not fit anyway, only deletions help, and they need log. Other commands would take that space
+ * just as well, so it is granted when the operator asks for it with a restart (J13). Returns the free space that the
+ * log must still leave; UINT64_MAX = nothing is granted. */
+static uint64_t grant_reserve_bytes(const struct storage *s)
+{
+    /* A snapshot during the replay has an earlier state, and does not show that the present one fits. */
+    const struct storage_snapshot *newest = &s->table.snapshot;
+    if (!s->snapshot_failed || newest->base.index > s->start.last) return UINT64_MAX;
+
+    /* A full compaction needs the free space, and returns more. */
+    if (storage_compacts_fully(s)) return UINT64_MAX;
+
+    /* A share of very little space would not admit a single command. */
+    if (s->transactions_small && s->table.last_index == s->start.stored) return 0;
+
+    const uint64_t free_bytes = s->start.space_bytes - MIN(newest->bytes, s->start.space_bytes);
+    return free_bytes - free_bytes / FREE_PER_GRANT;
+}
+
 /* The free space that the log leaves to the state (J11). */
 static uint64_t state_reserve_bytes(const struct storage *s)
 {
@@ -272,11 +291,8 @@ static uint64_t state_reserve_bytes(const struct storage *s)
     uint64_t bytes = state_copy_bytes(s);
     if (s->space_bytes != UINT64_MAX) bytes = budget_reserve_bytes(&s->usage, bytes);
 
-    /* If the snapshot does not fit anyway, only deletions help, and they need log. Other commands would take that space
-     * just as well, so it is granted when the operator asks for it with a restart (J13). */
-    if (s->snapshot_failed && s->snapshots == 0)
-        bytes = MIN(bytes, s->start_free_bytes - s->start_free_bytes / FREE_PER_GRANT);
-    return bytes;
+    const uint64_t granted_bytes = grant_reserve_bytes(s);
+    return MIN(bytes, granted_bytes);
 }
 
 int storage_grow(struct storage *s, uint64_t bytes)

@@ -984,6 +984,12 @@ int storage_snapshot_recover(struct storage *s)
     s->kv->abort(txn);
     s->dead_entries_due = rc == 0 && key <= table->base.index;
 
+    /* Only now, because an unfinished snapshot of the previous process may have filled the disk. */
+    const uint64_t free_bytes = storage_free_bytes(s);
+    s->start = (struct storage_start){.space_bytes = MIN(free_bytes, UINT64_MAX / 2) + table->snapshot.bytes,
+                                      .stored = table->last_index,
+                                      .last = ring_last(s->ring).index};
+
     compact_begin(s);
     newest_show(s);
     return rc == LOCKSTEP_ENOTFOUND ? 0 : rc;

@@ -11,9 +11,12 @@ import struct
 import subprocess
 import time
 
+import grpc
+
 from harness import privileges, process, settings
 from harness.case import Case, main
 from harness.cluster import until
+from test_machine import build
 
 FICLONERANGE = 0x4020940D
 OVER_QUOTA = 1007
@@ -279,6 +282,36 @@ class SmallDisks(DiskCase):
 
 
 class FullDisks(DiskCase):
+    def test_a_plain_state_that_has_outgrown_the_disk_can_be_deleted_after_a_restart(self):  # J13
+        sections = {"storage": {"snapshot_after": "256MiB"}}
+        cluster = self.cluster(nodes=1, machine="./hoard.so", ring=8 << 20, sections=sections)
+        privileges.mount_tmpfs(self, cluster["n1"].data, "size=100m")
+        build(settings.SOURCE / "tests/system/hoard.c", cluster.directory / cluster.machine)
+        node = cluster.start().leader()
+        sizes = []
+
+        def accepts(command):
+            try:
+                sizes.append(int(node.client.propose(command).reply))
+            except grpc.RpcError:
+                return False
+            return True
+
+        def is_outgrown():
+            while accepts(self.random.randbytes(200_000)):
+                pass
+            return says_full(node) and "snapshot abandoned" in node.tail(1000)
+
+        until(is_outgrown, settings.timeout(120), node.tail)
+        acknowledged_bytes = sizes[-1] + 200_000
+        node.kill()
+
+        cluster.start()
+        until(lambda: accepts(b"x"), settings.timeout(120), node.tail)
+        self.assertGreaterEqual(sizes[-1], acknowledged_bytes)
+        until(lambda: accepts(b"halve") and sizes[-1] < 500_000, settings.timeout(120), node.tail)
+        wait_full(node, False)
+
     def test_full_disks_refuse_commands_and_answer_queries_until_a_majority_has_space(self):
         cluster = self.make(3, {name: "size=1g" for name in ("n1", "n2", "n3")}).start()
         cluster.leader()

@@ -13,6 +13,7 @@
 #include "lockstep/errors.h"
 #include "storage/budget.h"
 #include "storage/directory/boot.h"
+#include "storage/state.h"
 #include "tests/support/store.h"
 #include "tests/support/unit.h"
 
@@ -90,13 +91,17 @@ static uint32_t some_bytes(void)
                                       : 100 + (uint32_t)random_below(&dice, 9000);
 }
 
-static void snapshot(void)
+static void snapshot_at(struct entry_base base)
 {
-    struct entry_base base = ring_last(store.ring);
     ck_assert_int_eq(storage_snapshot_begin(store.storage, &base), 0);
     ck_assert_int_eq(storage_snapshot_write(store.storage, "state", 5), 0);
     storage_snapshot_end(store.storage, true);
     run();
+}
+
+static void snapshot(void)
+{
+    snapshot_at(ring_last(store.ring));
 }
 
 TEST(promises_go_on_while_the_log_has_no_space) /* J8, T55 */
@@ -373,4 +378,33 @@ TEST(a_restart_makes_space_for_deletions_if_no_snapshot_fits) /* J13 */
 
     while (append(150000)) continue;
     ck_assert_uint_le(log_file_bytes(), SMALL_DISK_BYTES / 5 * 3);
+}
+
+TEST(a_snapshot_during_the_replay_does_not_cancel_the_space_for_deletions) /* J13 */
+{
+    small_disk_open();
+    ck_assert(append(100));
+    const struct entry_base early = ring_last(store.ring);
+    while (append(150000)) continue;
+
+    small_disk_open();
+    snapshot_at(early);
+    snapshot_without_space();
+    ck_assert(append(150000) && !log_stalled());
+}
+
+TEST(a_restart_makes_space_for_deletions_although_other_programs_have_left_little) /* J13 */
+{
+    small_disk_open();
+    while (append(150000)) continue;
+    others_bytes = SMALL_DISK_BYTES - log_file_bytes() - (2 << 20);
+
+    small_disk_open();
+    store.storage->tables.flushed_bytes_max = 1; /* a full compaction runs, and needs the space first */
+    snapshot_without_space();
+    ck_assert(!append(150000));
+
+    store.storage->tables.flushed_bytes_max = 0;
+    run();
+    ck_assert(append(150000));
 }
