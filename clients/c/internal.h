@@ -189,6 +189,7 @@ struct operation {
     bool numbers_itself;   /* the library chose session and seq; they are the last bytes of the request */
     bool may_be_applied;   /* an earlier attempt may have appended the command */
     uint64_t sent_ns;      /* when the first such attempt began; if there is none, the last attempt */
+    uint64_t sent_wall_ns; /* the same by CLOCK_REALTIME; only with an idempotency key */
     uint32_t quiet_ms;     /* give up an attempt after this much silence on the connection; 0 = never */
 
     uint8_t *answer; /* the encoded answer; points to `small` if the answer fits there */

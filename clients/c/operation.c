@@ -27,6 +27,7 @@
 #include <sys/param.h>
 
 #include "base/assert.h"
+#include "base/clock.h"
 #include "clients/c/internal.h"
 
 static call_answer_handler operation_answer;
@@ -364,6 +365,7 @@ static bool operation_move(struct operation *old, struct lockstep_client *to, st
     new->leaves_reply = old->leaves_reply;
     new->may_be_applied = old->may_be_applied && (old->key_bytes > 0 || old->is_pending);
     new->sent_ns = old->sent_ns;
+    new->sent_wall_ns = old->sent_wall_ns;
     new->deadline_ms = old->deadline_ms;
     new->deadline_ns = old->deadline_ns;
     new->deadline_ns_max = old->deadline_ns_max;
@@ -569,6 +571,7 @@ static int attempt_start(struct operation *operation, struct endpoint *endpoint,
     /* The cluster may have stored the idempotency key as early as the first attempt with an unknown outcome, so
      * later attempts must not reset the key's age. */
     if (!operation->may_be_applied) operation->sent_ns = now_ns;
+    if (!operation->may_be_applied && operation->key_bytes > 0) operation->sent_wall_ns = clock_read_ns(CLOCK_REALTIME);
     if (operation->awaits)
         endpoint->awaiting++;
     else
@@ -617,8 +620,11 @@ static void end_unreachable(struct lockstep_client *client)
 /* Whether the cluster may have forgotten the idempotency key, so that a retry could apply the command twice (C2). */
 static bool operation_outlives_key(const struct operation *operation, uint64_t now_ns)
 {
-    return operation_appends(operation) && operation->key_bytes > 0 && operation->may_be_applied &&
-           now_ns >= operation->sent_ns + CLIENT_KEY_MS * CLIENT_MS_NS;
+    if (!operation_appends(operation) || operation->key_bytes == 0 || !operation->may_be_applied) return false;
+
+    /* The monotonic clock stops while the host is suspended, and the wall clock can be set back. */
+    const uint64_t key_ns = CLIENT_KEY_MS * CLIENT_MS_NS;
+    return now_ns >= operation->sent_ns + key_ns || clock_read_ns(CLOCK_REALTIME) >= operation->sent_wall_ns + key_ns;
 }
 
 void operation_place(struct lockstep_client *client, uint64_t now_ns)

@@ -23,6 +23,7 @@ import (
 const (
 	attemptTimeout = 10 * time.Second
 	retryDelay     = 100 * time.Millisecond
+	keyWindow      = 45 * time.Second // a busy cluster may forget an idempotency key after a minute
 )
 
 func isRetryable(err error) bool {
@@ -30,7 +31,7 @@ func isRetryable(err error) bool {
 	return code == codes.Unavailable || code == codes.DeadlineExceeded
 }
 
-// retry calls a unary method until it succeeds or fails permanently. The request must be safe to repeat.
+// retry calls a unary method until it succeeds, fails permanently, or ctx ends. The request must be safe to repeat.
 func retry[Request, Response any](
 	ctx context.Context,
 	method func(context.Context, Request, ...grpc.CallOption) (Response, error),
@@ -41,7 +42,7 @@ func retry[Request, Response any](
 		response, err := method(attempt, request)
 		cancel()
 
-		if !isRetryable(err) {
+		if !isRetryable(err) || ctx.Err() != nil {
 			return response, err
 		}
 		time.Sleep(retryDelay)
@@ -53,6 +54,8 @@ func ask(entities pb.EntitiesClient, address, message, fields string) string {
 	// All attempts share an idempotency key, so the message is applied once. This key is unique only because the
 	// program never sends the same message to an entity twice.
 	ctx := metadata.AppendToOutgoingContext(context.Background(), "idempotency-key", address+"/"+message)
+	ctx, cancel := context.WithTimeout(ctx, keyWindow)
+	defer cancel()
 
 	response, err := retry(ctx, entities.Ask, &pb.AskRequest{Address: address, Message: message, Fields: fields})
 	if err != nil {

@@ -14,6 +14,9 @@ void clock_advance_ms(uint64_t ms);
 /* Advance by 1 ms, and sleep for a moment of real time, so that a loop that waits for the kernel does not spin. */
 void clock_tick(void);
 
+/* Derive CLOCK_REALTIME from this clock, at this relative speed. The default, 0, selects the real wall clock. */
+void clock_set_wall_speed(uint64_t percent);
+
 /* Let each reading advance the clock by `ns`, for code that measures its own work. The default is 0. */
 void clock_charge_readings(uint64_t ns);
 

@@ -17,7 +17,7 @@ import time
 from concurrent import futures
 
 import grpc
-from harness import privileges, process, settings
+from harness import privileges, process, python_client, settings
 from harness.api import again, entities_pb2, entities_pb2_grpc, jobs_pb2, pb, rpc
 from harness.case import Case, main
 from harness.clients import SECONDS, Failure, behaviour, start_drivers
@@ -911,6 +911,20 @@ class Protocol(WithFakes):
             with self.fails("OutcomeUnknown", "may forget its key"):
                 unknown.result(SECONDS)
         results(others)
+
+    def test_a_key_ages_while_the_host_of_a_python_client_is_suspended(self):  # C2
+        program = """
+import time
+from lockstep._cluster import Attempts
+
+attempts = Attempts(key="a")
+attempts.note_command()
+resumed = time.time() + 60
+time.time = lambda: resumed
+attempts.note_command()
+"""
+        _, _, errors = process.run([*python_client.command(), "-c", program], SECONDS)
+        self.assertIn("may forget its key", errors)
 
     @behaviour
     def test_a_watch_does_not_take_its_own_stall_for_the_silence_of_the_node(self, client):

@@ -56,6 +56,7 @@ class Request {
   tlsCauses = /** @type {Map<string, string | undefined>} */ (new Map());
   #interrupt = () => {};
   #sentAt = 0; // when the first attempt began that may be in a log; if there is none, the last attempt
+  #sentAtWall = 0; // the same by the wall clock, which also advances while the host is suspended
   #pauseMs = PAUSE_MS;
   #abort = () => this.end('the call was aborted');
 
@@ -84,9 +85,10 @@ class Request {
     if (!this.mayBeApplied) {
       this.mayBeApplied = true;
       this.#sentAt = performance.now();
+      this.#sentAtWall = Date.now();
     }
 
-    if (hasKey && performance.now() >= this.#sentAt + KEY_MS)
+    if (hasKey && Math.max(performance.now() - this.#sentAt, Date.now() - this.#sentAtWall) >= KEY_MS)
       throw new OutcomeUnknown(
         'no answer within 30 s; the command is not sent again, because the cluster may forget its key',
       );

@@ -7,6 +7,7 @@ const net = require('node:net');
 const { once } = require('node:events');
 const { test } = require('node:test');
 const { Client, Invalid, Unavailable, Worker } = require('lockstep-client');
+const { Request } = require('../lib/cluster');
 const pb = require('../lib/pb');
 const { parse, record: write } = require('../lib/wire');
 
@@ -21,6 +22,15 @@ test('a whole number is a bigint only beyond 2^53, and no text or double is take
   assert.deepEqual(parse(write(record)), record);
   // eslint-disable-next-line no-loss-of-precision -- the imprecise number is the subject
   assert.deepEqual(parse('[12345678901234567890.0,1e+16]'), [12345678901234567890, 1e16]);
+});
+
+test('an idempotency key ages while the host is suspended', (t) => {
+  const request = new Request(Infinity);
+  request.noteCommand(true);
+
+  const resumedAt = Date.now() + 60000;
+  t.mock.method(Date, 'now', () => resumedAt);
+  assert.throws(() => request.noteCommand(true), /may forget its key/);
 });
 
 test('a value that would arrive as something else is not sent, and the error names its field', () => {

@@ -81,6 +81,7 @@ class Attempts:
         self.seconds = seconds  # the timeout of the next attempt
         self.is_unsure = False  # the request is a command, and an attempt may have been appended
         self.sent = 0.0  # when the first such attempt began; if there is none, the last attempt
+        self.sent_wall = 0.0  # the same by the wall clock, which also advances while the host is suspended
         self.is_pending = False  # the command was applied, and its reply is deferred
         self.prefers_leader = True  # False for a read that the application wants from its own endpoint
         self.why = "no node has answered in time"
@@ -92,7 +93,8 @@ class Attempts:
         if not self.is_unsure:
             self.is_unsure = True
             self.sent = time.monotonic()
-        elif self.key and time.monotonic() >= self.sent + KEY_SECONDS:
+            self.sent_wall = time.time()
+        elif self.key and max(time.monotonic() - self.sent, time.time() - self.sent_wall) >= KEY_SECONDS:
             raise OutcomeUnknown(
                 "no answer within 30 s; the command is not sent again, because the cluster may forget its key"
             )

@@ -23,6 +23,7 @@ static void tear_down(void)
 {
     lockstep_client_close(client);
     client_clock_silence(NULL);
+    clock_set_wall_speed(0);
     tell("map none");
     tell("sessions 1000");
     tell("refusals 1000000");
@@ -120,12 +121,24 @@ TEST(an_unknown_proposal_is_not_repeated_once_its_key_may_be_forgotten) /* C2 */
     struct lockstep_proposal proposal = {
         .command = "lost key", .command_bytes = 8, .idempotency_key = "k-2", .deadline_ms = 120000};
     struct lockstep_result result;
+    clock_set_wall_speed(1);
     uint64_t begin_ms = clock_now_ms();
     ck_assert_int_eq(lockstep_propose_wait(client, &proposal, &result), LOCKSTEP_EUNKNOWN);
     ck_assert_int_eq(result.fate, LOCKSTEP_UNKNOWN);
     ck_assert_ptr_nonnull(strstr(result.text, "may forget its key"));
     ck_assert_uint_ge(clock_now_ms() - begin_ms, 30000);
     ck_assert_uint_lt(clock_now_ms() - begin_ms, 60000);
+}
+
+TEST(a_key_ages_while_the_host_is_suspended) /* C2 */
+{
+    struct lockstep_proposal proposal = {
+        .command = "lost nap", .command_bytes = 8, .idempotency_key = "k-3", .deadline_ms = 20000};
+    struct lockstep_result result;
+    clock_set_wall_speed(10000);
+
+    ck_assert_int_eq(lockstep_propose_wait(client, &proposal, &result), LOCKSTEP_EUNKNOWN);
+    ck_assert_ptr_nonnull(strstr(result.text, "may forget its key"));
 }
 
 /* A message whose reply is deferred; valid until the next call. */
