@@ -86,11 +86,11 @@ static int link_ask(void *context, const struct backup_request *request, struct 
                                       r->data.data,  r->data.len, r->time_ns};
 
         /* A member of an earlier incarnation may still run. */
-        bool is_foreign = request->part != BACKUP_NEWEST && r->cluster_id != request->cluster_id;
+        bool is_foreign = !backup_is_first_request(request) && r->cluster_id != request->cluster_id;
         is_gone |= r->gone && !is_foreign;
         if (r->busy && !is_foreign) {
             if (link->face.progress != NULL)
-                show_progress(&link->shown_ns, "waiting", 0, 1, "for the member's new snapshot");
+                show_progress(&link->shown_ns, "waiting", 0, 1, "for the member's state machine");
             (void)poll(NULL, 0, BUSY_PAUSE_MS);
         } else if (!r->gone && !is_foreign) {
             return 0;

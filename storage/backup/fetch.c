@@ -47,8 +47,8 @@ static int fetch_part(struct backup_fetch *f, struct backup_request request, str
         return text_fail(rc, f->why, f->why_capacity, "no reachable member has %s; make the backup again",
                          names[request.part]);
 
-    /* BACKUP_NEWEST establishes the cluster id. All other parts must come from that same incarnation. */
-    if (rc != 0 || request.part == BACKUP_NEWEST) return rc;
+    /* The first request establishes the cluster id. All other answers must come from that same incarnation. */
+    if (rc != 0 || backup_is_first_request(&request)) return rc;
     if (ret->cluster_id != f->cluster_id)
         return text_fail(LOCKSTEP_EFOREIGN, f->why, f->why_capacity,
                          "the backup is of cluster %016" PRIx64 ", but cluster %016" PRIx64
@@ -56,7 +56,8 @@ static int fetch_part(struct backup_fetch *f, struct backup_request request, str
                          f->cluster_id, ret->cluster_id);
 
     /* Callers repeat the request until they have all bytes, so accepting an empty answer could loop forever. */
-    return ret->count > 0 || request.part == BACKUP_DONE ? 0 : fetch_malformed(f, "an empty answer");
+    const bool has_bytes = request.part != BACKUP_NEWEST && request.part != BACKUP_DONE;
+    return ret->count > 0 || !has_bytes ? 0 : fetch_malformed(f, "an empty answer");
 }
 
 int backup_fetch_newest(struct backup_fetch *f, bool is_stale)
@@ -74,6 +75,20 @@ int backup_fetch_newest(struct backup_fetch *f, bool is_stale)
     f->time_ns = answer.time_ns;
     f->state_bytes = answer.total_bytes;
     return 0;
+}
+
+int backup_fetch_await_applied(struct backup_fetch *f)
+{
+    struct backup_answer answer;
+    int rc = fetch_part(f, (struct backup_request){.part = BACKUP_NEWEST, .index = f->newest}, &answer);
+    if (rc == LOCKSTEP_EUNAVAILABLE || rc == LOCKSTEP_ETIMEDOUT)
+        return text_fail(LOCKSTEP_EUNAVAILABLE, f->why, f->why_capacity,
+                         "no reachable member has applied the log up to entry %" PRIu64
+                         "; see 'lockstep status', or use 'backup create --stale', which does not wait for that",
+                         f->newest);
+
+    if (rc == 0) f->newest = MAX(f->newest, answer.index);
+    return rc;
 }
 
 void backup_fetch_done(struct backup_fetch *f)
@@ -302,6 +317,7 @@ int backup_fetch_create(struct backup_fetch *f, bool is_stale, const struct back
          * attempt's index, so keep that, and need no log. A stale index holds only for the member that gave it. */
         const bool keeps_index = head.has_pairs && !is_stale;
         rc = keeps_index ? 0 : backup_fetch_newest(f, is_stale);
+        if (rc == 0 && !keeps_index && !is_stale) rc = backup_fetch_await_applied(f);
         if (rc == 0) rc = backup_fetch_head(f, 0, &head);
         if (rc != 0) return rc;
 

@@ -35,6 +35,12 @@ struct backup_request {
     uint8_t cursor[LSM_CURSOR_BYTES_MAX];
 };
 
+/* Whether the request asks where the log ends. Its answer establishes the cluster id for all further requests. */
+static inline bool backup_is_first_request(const struct backup_request *request)
+{
+    return request->part == BACKUP_NEWEST && request->index == 0;
+}
+
 struct backup_answer {
     uint64_t cluster_id;
     raft_index index;
@@ -76,6 +82,10 @@ struct backup_fetch {
 /* BK1: learn an index that includes every command which was acknowledged before the call.
  * is_stale  take the asked member's commit index instead, which needs no leader */
 int backup_fetch_newest(struct backup_fetch *fetch, bool is_stale);
+
+/* BK9: wait until a member has applied the log up to fetch->newest, and raise that index to include the skips of those
+ * commands. A member of release 0.3 does not wait. */
+int backup_fetch_await_applied(struct backup_fetch *fetch);
 
 /* Get the head of a backup that ends with a member's newest snapshot, which must reach `index_min`. */
 int backup_fetch_head(struct backup_fetch *fetch, raft_index index_min, struct backup_head *ret);

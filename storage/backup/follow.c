@@ -534,6 +534,7 @@ int backup_follow_log(struct backup_follow *f, char *why, size_t why_capacity)
                          ": the cluster has lost committed entries; keep this backup, and start a new one",
                          f->fetch.newest, f->cursor.index);
 
+    if (rc == 0 && f->cursor.index < f->fetch.newest) rc = backup_fetch_await_applied(&f->fetch);
     while (rc == 0 && f->cursor.index < f->fetch.newest) {
         rc = follow_write_log(f, f->fetch.newest);
         if (rc == LOCKSTEP_EGONE) rc = follow_skip_gap(f);

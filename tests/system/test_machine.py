@@ -369,6 +369,19 @@ class FaultyCommands(SharedFaulty):
         )
         self.check_costs_one_error("loop", "did not return")
 
+    def test_a_backup_during_a_hanging_command_includes_its_skip(self):  # BK9
+        sections = {"runner": {"call_timeout": "1s"}}
+        self.nodes = start_faulty(self.cluster(nodes=1, machine="./faulty.so", sections=sections))
+        node, file = self.nodes.ready(), f"{self.directory}/backup"
+        hanging = node.client.lockstep.Propose.future(pb.ProposeRequest(command=b"loop"), settings.timeout(120))
+        self.wait(lambda: metric(node, "machine_faults_total") > 0, 60)
+
+        create = ["backup", "create", "--from", node.client_endpoint, "--to", file, "--timeout", "2m"]
+        code, out, errors = process.run([settings.PROGRAM, *create], settings.timeout(120))
+        self.assertEqual(code, 0, errors)
+        self.assertRegex(out, "skipped +1 command")
+        self.assertIsNotNone(hanging.exception())
+
     def test_a_leak_costs_a_new_start_each_time_the_memory_is_used_up(self):  # X3
         with switched_on("slow-start", self.leader), self.under_load("leak"):
             for _ in range(3):

@@ -5,6 +5,7 @@
  * Owns: the waiting requests, and the buffer of the one that is read.
  *
  *   NEWEST   the leader's read index ──> committed here ──> answer
+ *            or the client's index ──> applied here ──> answer
  *   others   queue ──> ring [loop], or disk [control] ──> answer
  *
  * Each request says where to begin, so the only state per backup is a pin on its snapshot (J10). An answer has about
@@ -37,7 +38,8 @@ struct backup_job {
     struct backup_request request;
     uint64_t tag, number, due_ns;
     int error;
-    bool waits; /* for the leader's index */
+    bool waits;           /* for the leader's index */
+    log_position reached; /* by the state machine, when the request arrived */
     struct backup_answer answer;
 };
 
@@ -307,7 +309,8 @@ int requests_backup(struct requests *requests, const struct backup_request *requ
                                    .tag = tag,
                                    .number = ++b->numbered,
                                    .due_ns = node_clock_ns(requests) + BACKUP_INDEX_WAIT_NS,
-                                   .waits = request->part == BACKUP_NEWEST && !request->is_stale,
+                                   .waits = backup_is_first_request(request) && !request->is_stale,
+                                   .reached = requests->machine->reached.position,
                                    .answer.index = raft_commit_index(requests->raft)};
     int rc = job.waits ? node_index_from(requests, NODE_ORIGIN_BACKUPS, job.number, false) : 0;
     if (rc != 0) return rc;
@@ -392,11 +395,28 @@ static void backup_answer_send(struct requests *requests, struct backup_job *job
     requests->owner.backup_answered(requests->owner.context, job->tag, job->error, &job->answer);
 }
 
+/* Whether a backup that includes the requested index has a safe end now (BK9), or the wait for one has failed. A skip
+ * comes after its command, so the end includes the newest machine change, and the commands before that must succeed
+ * too. */
+static bool backup_end_is_decided(const struct requests *requests, struct backup_job *job)
+{
+    const struct log_point reached = requests->machine->reached;
+    job->answer.index = MAX(job->request.index, node_machine_change_index(&requests->apply));
+    if (reached.index >= job->answer.index) return true;
+    if (requests->now_ns < job->due_ns) return false;
+
+    /* A replica that only lags will get there, so its client keeps asking, without a timeout. */
+    const bool is_catching_up = reached.index < job->request.index && reached.position > job->reached;
+    job->error = is_catching_up ? LOCKSTEP_EFULL : LOCKSTEP_EUNAVAILABLE;
+    return true;
+}
+
 /* Whether the job can leave the queue. BACKUP_NEWEST waits until its read index is committed here, and gets an error
  * after a timeout. Every other job waits for the buffer. */
 static bool backup_is_ready(const struct requests *requests, struct backup_job *job, bool has_buffer)
 {
     if (job->request.part != BACKUP_NEWEST) return has_buffer;
+    if (!backup_is_first_request(&job->request)) return backup_end_is_decided(requests, job);
     if (job->error != 0 || (!job->waits && job->answer.index <= raft_commit_index(requests->raft))) return true;
     if (requests->now_ns >= job->due_ns) job->error = LOCKSTEP_EUNAVAILABLE;
     return job->error != 0;

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_backups.c - backups of a running cluster (BK1 to BK8): whole nodes on simulated hosts, and a simulated disk for
+/* test_backups.c - backups of a running cluster (BK1 to BK9): whole nodes on simulated hosts, and a simulated disk for
  * the backup. A restored node must apply each position as the cluster did. */
 #include <stdlib.h>
 
@@ -519,6 +519,45 @@ TEST(a_restore_ends_at_any_position_and_a_skipped_command_stays_skipped)
     expect_words(why, "before the beginning");
     ck_assert_int_eq(plan_for("b", position(last_position() + 1)), LOCKSTEP_EGONE);
     expect_words(why, "the log ends");
+}
+
+/* The second failing command comes after the backup's read index, but before the first skip. */
+static void fail_again(const struct backup_request *request, bool for_bases)
+{
+    (void)for_bases;
+    if (backup_is_first_request(request)) return;
+
+    before_request = NULL;
+    propose_to(CLUSTER_FAULTY);
+}
+
+TEST_LOOP(a_backup_does_not_end_between_a_failing_command_and_its_skip, 0, 2) /* BK9 */
+{
+    const bool is_continuous = _i == 1;
+    begin_with((struct cluster_options){.snapshot_after_bytes = KEEPS_LOG});
+    expect_ok(follow_round());
+    fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .how = CLUSTER_LOOPS});
+    propose_to(CLUSTER_FAULTY);
+    cluster_run(cluster, 100 * CLUSTER_MS);
+
+    before_request = fail_again;
+    expect_ok(is_continuous ? follow_round() : create("f/one", false));
+
+    expect_ok(plan_for(is_continuous ? "b" : "f/one", the_end));
+    ck_assert_uint_eq(plan.summary.configuration.configuration.machine.skipped_count, 2);
+    expect_restored(is_continuous ? "b" : "f/one", the_end, 3);
+}
+
+TEST(a_backup_waits_for_a_replica_that_lags) /* BK9 */
+{
+    begin();
+    cluster_machine_slow(cluster, follower, 300 * CLUSTER_MS);
+    for (unsigned i = 0; i < 20; i++) (void)outcome_of(propose_to(0));
+
+    asked[0] = follower;
+    expect_ok(create("f/one", false));
+    ck_assert_uint_eq(asked[0], follower);
+    ck_assert_uint_eq(status_of(cluster, follower).runner.applied_position, 21);
 }
 
 TEST(a_restore_to_the_last_command_before_an_upgrade_has_the_old_version)
