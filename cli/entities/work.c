@@ -37,6 +37,9 @@ enum { REFUSALS_BEFORE_SHORT = 2 };
 /* Renew a lease well before it expires, which leaves time to retry. */
 enum { RENEWALS_PER_LEASE = 3 };
 
+/* Messages are often in transit for a moment, so --drain explains only a longer wait. */
+enum { BUSY_POLLS_BEFORE_NOTE = 10 };
+
 static_assert((int)LINE_BYTES_MAX > LOCKSTEP_WORK_BYTES_MAX, "a managed machine gets no truncated output as an answer");
 
 enum { EXEC, PARALLEL, LEASE, LIMIT, COUNT, DRAIN };
@@ -46,7 +49,7 @@ static const struct cli_flag flags[] = {
     [LEASE] = {"lease", "TIME", "how long a job stays reserved if this worker dies; default: 30s"},
     [LIMIT] = {"limit", "TIME", "kill a program that runs longer than this, and fail the attempt"},
     [COUNT] = {"count", "N", "exit after N jobs, done or failed"},
-    [DRAIN] = {"drain", NULL, "exit when the queue has no open job"},
+    [DRAIN] = {"drain", NULL, "exit when the queue has no open job, and no message is in transit"},
     {NULL, NULL, NULL},
 };
 
@@ -61,6 +64,13 @@ struct task {
     char bytes[]; /* `job` points here */
 };
 
+/* What --drain knows about work that is not a job yet. */
+struct activity {
+    bool is_idle;       /* no message is undelivered, and no bucket is moving */
+    uint64_t changes;   /* grows whenever a message or a job reaches or leaves a shard (Y27) */
+    uint64_t placement; /* a hash of how many buckets each shard serves */
+};
+
 struct work {
     const struct cli *cli;
     struct entity_client *entities;
@@ -71,7 +81,8 @@ struct work {
     uint64_t parallel, lease_ns, limit_ns;
     uint64_t jobs_left;                    /* that may still be taken; 0 = the worker ends with its last task */
     uint64_t poll_ns;                      /* when to poll the queue next */
-    uint64_t placement;                    /* of the buckets, after the last poll that found no job; 0 = unknown */
+    struct activity activity;              /* --drain: before the current poll */
+    uint64_t busy_polls;                   /* --drain: polls that found no job, but other activity */
     uint64_t unanswered;                   /* calls since the last answer of the cluster */
     uint32_t turn;                         /* selects the shard that is looked at first */
     uint64_t avoided_until_ns[SHARDS_MAX]; /* a shard that does not answer must not hold up the jobs of others */
@@ -449,28 +460,61 @@ static int work_poll_shard(struct work *work, uint64_t *jobs)
     return is_read && queue->waiting > 0 ? work_take_jobs(work) : EXIT_OK;
 }
 
-/* Whether the last poll has covered all buckets. No shard counts the jobs of a moving bucket, and a bucket can also
- * move between the polls of two shards. So all buckets must be served, by the same shards as before that poll. */
-static bool work_poll_was_complete(struct work *work)
+/* Ask all shards for work that could still create a job. After a failed call, the result is not idle. */
+static struct activity work_read_activity(struct work *work, bool has_shards)
 {
     struct entity_client *entities = work->entities;
-    uint64_t placement = 0; /* a hash of how many buckets each shard serves */
+    const struct pb_usage *usage = &entities->response.usage;
+    const struct pb_shard_state *shard = &entities->response.shard_state;
+    const struct activity busy = {.is_idle = false};
+    struct activity activity = {0};
     uint32_t served = 0;
-    bool is_denied = false;
 
     for (uint32_t nth = 0; entity_client_visit(entities, nth); nth++) {
-        const bool is_read = ENTITY_CALL(entities, KIND_GET_SHARD_STATE, NULL, &(struct pb_empty){0}) == EXIT_OK;
-        const uint32_t buckets = is_read ? entities->response.shard_state.buckets : 0;
-        is_denied |= entities->result.error == LOCKSTEP_EDENIED;
-        served += buckets;
-        placement = placement * (BUCKETS + 1) + buckets;
-    }
-    if (is_denied) return true; /* a worker without the permission `read` cannot tell */
+        if (ENTITY_CALL(entities, KIND_GET_USAGE, NULL, &(struct pb_empty){0}) != EXIT_OK) return busy;
+        if (usage->waiting_messages > 0) return busy;
+        if (!has_shards) continue;
+        activity.changes += usage->caused + usage->settled;
 
-    const bool is_unchanged = placement == work->placement;
-    work->placement = placement;
-    if (served == BUCKETS) work->poll_ns = 0;
-    return served == BUCKETS && is_unchanged;
+        if (ENTITY_CALL(entities, KIND_GET_SHARD_STATE, NULL, &(struct pb_empty){0}) != EXIT_OK) return busy;
+        if (shard->outbox_messages > 0) return busy;
+        served += shard->buckets;
+        activity.placement = activity.placement * (BUCKETS + 1) + shard->buckets;
+    }
+
+    /* No shard counts the jobs and messages of a moving bucket. */
+    activity.is_idle = !has_shards || served == BUCKETS;
+    return activity;
+}
+
+/* Whether --drain may exit after a poll that has found no job. The shards are asked in turn, so a message or a bucket
+ * can slip past a single round. They must therefore be idle before and after the poll, with no change in between.
+ * Source: Mattern, "Algorithms for distributed termination detection" (1987). */
+static bool work_is_drained(struct work *work, bool has_shards)
+{
+    const struct activity before = work->activity;
+    const struct activity after = work_read_activity(work, has_shards);
+    work->entities->shard = NULL;
+    work->activity.is_idle = false;
+
+    if (work->entities->result.error == LOCKSTEP_EDENIED) {
+        if (has_shards)
+            work_give_up(work,
+                         cli_fail(work->cli, EXIT_REFUSED, "work", "with shards, --drain needs the permission \"read\"",
+                                  "the queue is empty, but more jobs may be on their way between shards"));
+        return !has_shards;
+    }
+
+    if (after.is_idle && !before.is_idle) {
+        work->activity = after;
+        work->poll_ns = 0;
+        return false;
+    }
+    if (after.is_idle && after.changes == before.changes && after.placement == before.placement) return true;
+
+    if (++work->busy_polls == BUSY_POLLS_BEFORE_NOTE)
+        fputs("lockstep: work: waiting for messages or buckets in transit, which may bring more jobs\n", stderr);
+    return false;
 }
 
 /* Poll the queue. Each poll starts at a different shard, so that no shard starves. */
@@ -498,10 +542,11 @@ static int work_poll(struct work *work)
         if (work->unanswered > 0) work->avoided_until_ns[nth] = cli_now_ns() + LOCKSTEP_MILLISECONDS(WORK_AVOID_MS);
     }
     entities->shard = NULL;
+    if (jobs > 0) work->activity.is_idle = false;
     if (rc != EXIT_OK || jobs > 0) return rc;
 
     if (!work->has_seen_jobs && !work->has_named_queues) work_name_other_queues(work);
-    if (work->cli->values[DRAIN] != NULL && (shards == 1 || work_poll_was_complete(work))) {
+    if (work->cli->values[DRAIN] != NULL && work_is_drained(work, shards > 1)) {
         work->jobs_left = 0;
         if (!work->has_seen_jobs && !work->has_named_queues && !work->cli->json)
             fprintf(stderr, "the queue %s has no jobs\n", work->cli->words[0]);

@@ -19,6 +19,24 @@ struct credit {
 };
 LOCKSTEP_LAYOUT(credit, cents);
 
+/* Goes back and forth between two accounts, and then becomes a job. */
+struct dispute {
+    uint64_t own, other, rounds;
+};
+LOCKSTEP_LAYOUT(dispute, own, other, rounds);
+
+static int account_dispute(struct lockstep_turn *turn, void *record, const void *message)
+{
+    const struct dispute *open = message;
+    (void)record;
+
+    if (open->rounds == 0)
+        lockstep_turn_job(turn, "disputes", &dispute_layout, open);
+    else
+        LOCKSTEP_TELL(turn, "account", open->other, dispute, open->other, open->own, open->rounds - 1);
+    return 0;
+}
+
 static int account_pay(struct lockstep_turn *turn, void *record, const void *message)
 {
     const struct pay *pay = message;
@@ -39,8 +57,10 @@ static int account_credit(struct lockstep_turn *turn, void *record, const void *
 }
 
 static const char *const phases[] = {"open", NULL};
-static const struct lockstep_rule rules[] = {
-    LOCKSTEP_ON(0, pay, account_pay, 0), LOCKSTEP_ON(0, credit, account_credit, 0), {0}};
+static const struct lockstep_rule rules[] = {LOCKSTEP_ON(0, pay, account_pay, 0),
+                                             LOCKSTEP_ON(0, credit, account_credit, 0),
+                                             LOCKSTEP_ON(0, dispute, account_dispute, 0),
+                                             {0}};
 static const struct lockstep_behaviour account = {
     .size = sizeof account, .type = "account", .record = &account_layout, .phases = phases, .rules = rules};
 

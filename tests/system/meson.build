@@ -134,7 +134,7 @@ system_tests = {
   'sessions': ['sessions'],
   'shard_clients': ['shard_clients'],
   'shard_operation': ['shard_operation'],
-  'shards': ['shards', 'Commands', 'AnyNode', 'Outages', 'Backups'],
+  'shards': ['shards', 'Commands', 'Draining', 'AnyNode', 'Outages', 'Backups'],
   'shards_tickets': ['shards', 'TicketShop', 'Go'],
   'shared_memory': ['shared_memory'],
   'shell': ['shell'],

@@ -312,6 +312,10 @@ class Forwarding(Case):
         for node in one, two:
             wait(lambda: node.get("/v1/entities/crate/a", eve)[0] != 403, node.tail)
 
+        drain = [settings.PROGRAM, "work", "q", "--drain", "--exec", "true", "--to", one.client_endpoint, *bob.flags()]
+        code, _, errors = process.run(drain, settings.timeout(60))
+        self.assertEqual((code, '--drain needs the permission "read"' in errors), (5, True), errors)
+
         for node, key in itertools.product((one, two), "ab"):
             for identity, allowed in (ada, "ask show list watch take"), (bob, "ask take"), (eve, "crates"):
                 with (

@@ -196,6 +196,31 @@ class TicketShop(ShardsCase):
         say(f"{len(self.bought)} tickets sold; killed: {dict(self.kills)}")
 
 
+class Draining(ShardsCase):
+    def start_dispute_and_worker(self, rounds):
+        self.shards.lockstep("ask", "account/1", "dispute", "own=1", "other=2", f"rounds={rounds}")
+        return self.start_at(1, "work", "disputes", "--drain", "--exec", "true", "-o", "json")
+
+    def check_one_job_is_done(self, worker):
+        self.assertEqual(worker.wait(settings.timeout(120)), 0)
+        self.assertEqual([json.loads(line)["outcome"] for line in worker.stdout if line.startswith("{")], ["done"])
+
+    def test_a_draining_worker_waits_for_the_job_of_a_message_in_transit(self):
+        self.shards = Shards(self, nodes=1, machine=build(BANK, f"{self.directory}/bank.so"))
+
+        # In one cluster, each message waits for a tick.
+        self.shards.lockstep("propose", '.limits {"turns":1}')
+        self.check_one_job_is_done(self.start_dispute_and_worker(200))
+
+        self.shards.add()
+        self.shards.move("account/2", 2)
+        with self.shards.relay_paused(1):
+            worker = self.start_dispute_and_worker(9)
+            with contextlib.suppress(subprocess.TimeoutExpired):
+                worker.wait(1)
+        self.check_one_job_is_done(worker)
+
+
 class Commands(ShardsCase):
     """Two shards of one node. Shard 2 has the partition key `b`."""
 
@@ -228,7 +253,7 @@ class Commands(ShardsCase):
         self.shards.lockstep("work", "b", "--drain", "--exec", "echo set level=9")
         self.assertEqual(self.shards.objects("show", "pump/b")[0]["fields"]["level"], 9)
         dead_letters = self.shards.objects("dead-letters")
-        self.assertEqual(len(dead_letters), 2)
+        self.assertCountEqual([dead_letter["to"] for dead_letter in dead_letters], ["pump/a/1", "pump/b/1"])
         for dead_letter in dead_letters:
             self.shards.lockstep("dead-letters", "--drop", dead_letter["dead_letter"])
         self.assertEqual(self.shards.objects("dead-letters"), [])
