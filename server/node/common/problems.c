@@ -445,7 +445,7 @@ const struct problem_kind problem_kinds[] = {
             .level = LEVEL_INFO,
             .cell = "upgrade open",
             .sentence = "An upgrade of lockstep is not finished.",
-            .advice = "Restart the nodes with the same build, one at a time.",
+            .advice = "", /* each cause has its own, which an older format level reports as part of the fact */
             .meaning = "info: the members have run different builds for an hour, or the cluster still writes an older "
                        "format level than the leader's build can. warn: the node's replica has diverged from the "
                        "others after a start with another build, so the node is not ready. bad: the log has a format "

@@ -280,10 +280,13 @@ static void alerts_build(struct health *health, unsigned peer)
     const struct overview_figures *own = &node_view_of(health, health->options.self)->latest.health.figures;
     const struct overview_figures *other = &node_view_of(health, peer)->latest.health.figures;
 
-    if (strcmp(own->version, other->version) != 0 || strcmp(own->build_commit, other->build_commit) != 0)
-        alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_UPGRADE_OPEN, ALERTS_VERSIONS_NS,
-                     "this node runs %s (%s), and %s runs %s (%s)", own->version, own->build_commit,
+    if (strcmp(own->version, other->version) == 0 && strcmp(own->build_commit, other->build_commit) == 0) return;
+
+    struct problem_text text =
+        problem_fact("this node runs %s (%s), and %s runs %s (%s)", own->version, own->build_commit,
                      alerts_name(health, peer), other->version, other->build_commit);
+    problem_advise(&text, "restart the nodes with the same build, one at a time");
+    alerts_raise_text(health, OVERVIEW_NOBODY, PROBLEM_UPGRADE_OPEN, ALERTS_VERSIONS_NS, &text);
 }
 
 /* Write the members in groups of equal digests: "n1, n2 vs. n3". Returns the number of groups. */

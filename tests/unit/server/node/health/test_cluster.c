@@ -431,6 +431,27 @@ TEST(hostile_report_yields_only_printable_text_and_plain_commands)
 static const struct node_owner_warning punctuated = {PROBLEM_CERTIFICATE_EXPIRING,
                                                      "this node has a; b: lockstep member list", "renew it"};
 
+TEST(no_member_advises_a_restart_when_only_finalizing_is_left)
+{
+    node_count = 3;
+    cluster = cluster_open(&(struct cluster_options){.nodes = node_count, .seed = unit_seed(1)});
+    for (unsigned i = 0; i < node_count; i++) {
+        cluster_build_install(cluster, i, (struct node_build){.levels = {FORMAT_LEVEL_MIN, FORMAT_LEVEL_MIN}});
+        start_node(i);
+    }
+    cluster_run(cluster, 3 * SECOND);
+
+    for (unsigned i = 0; i < node_count; i++)
+        cluster_build_install(cluster, i, (struct node_build){.levels = {FORMAT_LEVEL_MIN, FORMAT_LEVEL}});
+    power_cut_everywhere();
+    cluster_run(cluster, 5 * SECOND);
+
+    const struct overview_problem *problem = shown((leader_of(cluster) + 1) % node_count, PROBLEM_UPGRADE_OPEN);
+    ck_assert_ptr_nonnull(problem);
+    expect_words(problem->text, "finalize-upgrade");
+    ck_assert_str_eq(problem->advice, "");
+}
+
 TEST(punctuation_in_a_fact_is_not_mistaken_for_advice_or_a_command)
 {
     begin();
