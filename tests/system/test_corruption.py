@@ -140,6 +140,7 @@ class Corruption(Case):
         cluster.wait_equal()
         node = cluster.followers(cluster.leader())[0]
         until(lambda: ENTRY_MAGIC in (node.data / "data.mdb").read_bytes(), settings.timeout(30), "entries in the log")
+        until(lambda: node.metric("stored_index") > 0, settings.timeout(30), "their transaction is committed")
         node.kill()
         copy = cluster.directory / "copy"
         shutil.copytree(node.data, copy)
@@ -199,6 +200,16 @@ class Corruption(Case):
             shutil.copytree(node.data, copy)
         say(f"{seen}")
         node.start()
+        self.judge(cluster, load)
+
+    def test_corrupt_log_entries_are_fetched_from_the_others(self):
+        """Random corruption often hits unused bytes. This hits every entry in data.mdb."""
+        cluster, load, node, _ = self.begin(100)
+        path = node.data / "data.mdb"
+        path.write_bytes(path.read_bytes().replace(ENTRY_MAGIC, b"????"))
+
+        node.start()
+        until(lambda: b"repair: done" in node.output.read_bytes(), settings.timeout(60), node.tail)
         self.judge(cluster, load)
 
     def test_an_older_copy_of_the_directory_is_refused_and_the_node_is_replaced(self):

@@ -317,10 +317,12 @@ class Faults(EntityCase):
 
     def test_a_timer_goes_off_under_the_next_leader_and_not_early(self):  # Y11
         leader = self.start()
+        self.lockstep("ask", "pump/2", "run", "ms=3600000")
         begin = time.time()
         self.lockstep("ask", "pump/1", "run", "ms=2500")
         leader.kill()
         self.wait_done("pump/1")
+        self.assertEqual(self.fields("pump/2")["runs"], 0)
         self.assertGreater(time.time() - begin, 1.5)  # log time follows the clock within a second
         leader.start()
         self.wait_level()
@@ -358,6 +360,8 @@ class Faults(EntityCase):
         self.wait_level()
         self.assertEqual(self.json("ask", "pump/1", "set", CRASH, code=5)["error"], "ESKIPPED")
         self.lockstep("ask", "pump/1", "service")
+        self.assertIn("too low", self.lockstep("ask", "pump/1", "set", REFUSED, code=5))
+        self.assertEqual(self.fields("pump/1")["level"], 0, "both turns wrote the level before they failed")
         self.assertIn("signal 11", self.json("work", "1", "--exec", f"echo set {CRASH}", "--count", "1")["why"])
         self.lockstep("ask", "pump/2", "set", TIMER_CRASH)
         self.propose_all(f'pump/{key} run {{"ms":{300 + key}}}' for key in (1, 2, 3))

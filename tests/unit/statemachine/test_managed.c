@@ -574,6 +574,23 @@ TEST_LOOP(a_large_rewind_takes_steps_and_spares_the_timers_that_are_set_meanwhil
     says("when a, when x, when y", 0, _i == 0 ? "50200 50200 50300 " : "1400 1400 1600 ");
 }
 
+TEST(a_rollback_to_an_old_plugin_is_rejected_until_a_rewind_is_complete) /* MS15, Y42 */
+{
+    machine.time_ns = 100000;
+    for (unsigned i = 0; i < 10000; i++) {
+        char script[32];
+        snprintf(script, sizeof script, "timer b%u 100100", i);
+        says(script, 0, "");
+    }
+
+    tick_at(50000, "");
+    const char *why = managed_old_plugin_check(&scripted, map_face(machine.map));
+    ck_assert(why != NULL && strstr(why, "time rewind") != NULL);
+
+    while (due_ns() == 50001) tick_at(50000, "");
+    ck_assert_pstr_eq(managed_old_plugin_check(&scripted, map_face(machine.map)), NULL);
+}
+
 TEST(timers_are_listed_by_the_prefix_of_their_names)
 {
     struct pb_list_keys_response page;
