@@ -374,12 +374,16 @@ class FaultyCommands(SharedFaulty):
         self.nodes = start_faulty(self.cluster(nodes=1, machine="./faulty.so", sections=sections))
         node, file = self.nodes.ready(), f"{self.directory}/backup"
         hanging = node.client.lockstep.Propose.future(pb.ProposeRequest(command=b"loop"), settings.timeout(120))
-        self.wait(lambda: metric(node, "machine_faults_total") > 0, 60)
 
-        create = ["backup", "create", "--from", node.client_endpoint, "--to", file, "--timeout", "2m"]
-        code, out, errors = process.run([settings.PROGRAM, *create], settings.timeout(120))
-        self.assertEqual(code, 0, errors)
-        self.assertRegex(out, "skipped +1 command")
+        def backup_with_the_command():
+            # Without --alone, the query for the shard map would wait for the skip first.
+            create = ["backup", "create", "--alone", "--from", node.client_endpoint, "--to", file, "--timeout", "2m"]
+            code, out, errors = process.run([settings.PROGRAM, *create], settings.timeout(120))
+            self.assertEqual(code, 0, errors)
+            os.remove(file)
+            return ", position 1," in out and out
+
+        self.assertRegex(self.wait(backup_with_the_command, 120), "skipped +1 command")
         self.assertIsNotNone(hanging.exception())
 
     def test_a_leak_costs_a_new_start_each_time_the_memory_is_used_up(self):  # X3
