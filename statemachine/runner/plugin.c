@@ -593,7 +593,9 @@ int plugin_find(const char *machine, const char *base_directory, char *ret_path,
         return text_fail(LOCKSTEP_EINVAL, why, why_capacity,
                          "machine: the name is empty; specify a built-in state machine such as \"kv\", or a file");
 
-    if (strchr(machine, '/') != NULL) {
+    const char *extension = strrchr(machine, '.');
+    bool is_path = strchr(machine, '/') != NULL || (extension != NULL && strcmp(extension, ".so") == 0);
+    if (is_path) {
         bool absolute = machine[0] == '/';
         int count =
             snprintf(ret_path, capacity, "%s%s%s", absolute ? "" : base_directory, absolute ? "" : "/", machine);
@@ -621,7 +623,7 @@ int plugin_find(const char *machine, const char *base_directory, char *ret_path,
     /* Of the built-in state machines, only this one is optional. */
     const char *advice = strcmp(machine, "sql") == 0
                              ? "for SQL, build lockstep with './dev build' or with meson's -Dsql=enabled"
-                             : "set LOCKSTEP_MACHINES, or name a file by a path with a '/'";
+                             : "name a .so file from 'lockstep machine build', or set LOCKSTEP_MACHINES";
     return text_fail(LOCKSTEP_ENOTFOUND, why, why_capacity, "machine %s: there is no %s.so in %s; %s", machine, machine,
                      tried, advice);
 }

@@ -67,9 +67,9 @@ void plugin_rename(const struct plugin *plugin, char *path);
  * confines  X12: the copy confines itself first */
 int plugin_describe(const char *path, bool confines, struct plugin_file *ret, char *why, size_t why_capacity);
 
-/* Find the file of the state machine that the configuration names. A name with a '/' is a path relative to
- * base_directory. Any other NAME is searched as NAME.so in $LOCKSTEP_MACHINES, in the directory of the running
- * binary, and in the directory of installed plugins.
+/* Find the file of the state machine that the configuration names. A name with a '/' or the extension .so is a path
+ * relative to base_directory. Any other NAME is searched as NAME.so in $LOCKSTEP_MACHINES, in the directory of the
+ * running binary, and in the directory of installed plugins.
  * Errors  ENOTFOUND: why names all directories that were searched. */
 int plugin_find(const char *machine, const char *base_directory, char *ret_path, size_t capacity, char *why,
                 size_t why_capacity);

@@ -240,6 +240,8 @@ TEST(a_machine_is_found_by_path_relative_to_the_configuration)
     char found[4096];
     ck_assert_int_eq(plugin_find("./fixture_good.so", fixtures, found, sizeof found, why, sizeof why), 0);
     ck_assert_int_eq(access(found, R_OK), 0);
+    ck_assert_int_eq(plugin_find("fixture_good.so", fixtures, found, sizeof found, why, sizeof why), 0);
+    ck_assert_str_eq(found, fixture("good"));
     ck_assert_int_eq(plugin_find(fixture("good"), "/base", found, sizeof found, why, sizeof why), 0);
     ck_assert_str_eq(found, path);
     ck_assert_int_eq(plugin_find("./bank.so", "/base", found, sizeof found, why, sizeof why), LOCKSTEP_ENOTFOUND);
