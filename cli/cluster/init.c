@@ -38,6 +38,25 @@ static void init_tell(const struct cli *cli, const Lockstep__V1__InitClusterResp
                is_new ? "" : "; nothing was changed");
 }
 
+/* Wait for the first election, so that the user's next command finds a leader. The cluster exists in any case, so a
+ * failure only ends the wait. For example, this user may lack the permission to read the status. */
+static void init_await_leader(const struct cli *cli, uint64_t deadline_ns)
+{
+    static struct lockstep_status status;
+    struct lockstep_result result;
+    struct lockstep_client *client;
+    if (cli_connect(cli, &client) != EXIT_OK) return;
+
+    client_prefer_own_sockets(client, geteuid());
+    for (uint64_t now_ns = cli_now_ns(); now_ns < deadline_ns; now_ns = cli_now_ns()) {
+        const uint32_t left_ms = (uint32_t)((deadline_ns - now_ns) / 1000000) + 1;
+        if (lockstep_status_wait(client, left_ms, &result, &status) != 0 || status.leader[0] != 0) break;
+        usleep(INIT_PAUSE_US_MAX);
+    }
+
+    lockstep_client_close(client);
+}
+
 /* Repeat InitCluster with a growing pause until the cluster has an id. If even the first response has an id, the
  * cluster existed before. */
 static int init_run(struct cli *cli)
@@ -54,6 +73,8 @@ static int init_run(struct cli *cli)
         if (code != EXIT_OK) return code;
 
         const bool is_done = response != NULL && response->cluster_id != 0;
+        if (is_done && is_new && cli->values[INIT_AT_ONCE] == NULL)
+            init_await_leader(cli, began_ns + timeout_ms * 1000000);
         if (is_done) init_tell(cli, response, is_new);
 
         /* A response without a cluster id means that the bootstrap is still in progress. */
@@ -85,8 +106,9 @@ static int init_run(struct cli *cli)
 }
 
 static const struct cli_flag init_flags[] = {
-    [INIT_AT_ONCE] = {"at-once", NULL,
-                      "do not wait to hear from an existing cluster first; only for throwaway clusters"},
+    [INIT_AT_ONCE] =
+        {"at-once", NULL,
+         "do not wait to hear from an existing cluster, or for the first leader; only for throwaway clusters"},
     {NULL, NULL, NULL},
 };
 

@@ -113,6 +113,7 @@ class AfterBootstrap(Clusters):
         self.assertIn("waiting for n1", errors)
         cluster["n1"].start(bootstrap=False)
         self.assertIn("cluster system was bootstrapped", self.init(cluster["n3"])[1])
+        self.assertGreater(cluster["n3"].status_now().term, 0, "the command waits for the first election")
         cluster.leader().write(b"put greeting hello")
         self.assertIn("nothing was changed", self.init(cluster["n1"])[1])
         for node in cluster.nodes:
