@@ -192,6 +192,8 @@ static void change_explain_lag(struct membership *membership, raft_member id)
     else if (!progress.has_log)
         change_progress(membership, "%s is catching up: it has log entry %" PRIu64 " of %" PRIu64, name,
                         raft_acked_index(membership->raft, id), raft_last_index(membership->raft));
+    else if (!progress.runs && id == membership->change->id) /* normal for a member that has just joined */
+        change_progress(membership, "waiting for the replica of %s to become ready", name);
     else if (!progress.runs)
         change_progress(membership, "the replica of %s is not running: `lockstep status` says why", name);
     else

@@ -159,6 +159,17 @@ TEST(only_replica_that_runs_is_not_removed)
     expect_words(why, "is not running");
 }
 
+TEST(starting_replica_of_a_new_node_is_not_reported_as_a_failure)
+{
+    const char *why;
+    begin_with((struct cluster_options){.nodes = 4, .listed = 3});
+    cluster_machine_delay(cluster, 3, HOUR);
+    restart_with(3, CLUSTER_V1, false);
+
+    ck_assert_int_eq(change(NODE_CHANGE_ADD, 3, &why), LOCKSTEP_ETIMEDOUT);
+    expect_words(why, "waiting for the replica of n4 to become ready");
+}
+
 TEST(new_node_becomes_a_voter_only_when_it_has_the_plugin)
 {
     const char *why;
