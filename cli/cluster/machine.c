@@ -361,6 +361,9 @@ static int action_announce_map(struct action *a)
     const char *old = a->node->active->version, *new = a->plugin.version;
     if (strcmp(old, new) == 0) {
         a->map = "same_version";
+        const bool is_active = strcmp(a->node->active->sha256, version_hex(&a->plugin.file.id).text) == 0;
+        if (is_active) return EXIT_OK;
+
         fprintf(stderr,
                 "note: the version text stays \"%s\", so no convert() runs; change the text if the format of keys or "
                 "values has changed\n",

@@ -256,6 +256,14 @@ class Mistakes(ManagedCase):
         for action in ("try", "upgrade"):
             self.assertEqual(self.json("machine", action, second)["map"], "no_convert")
 
+    def test_a_repeated_upgrade_has_no_note_about_convert(self):
+        node = self.start_careless()
+        fixed = self.careless("fixed", "-DCONVERTS=0")
+        upgrade = [settings.PROGRAM, "machine", "upgrade", fixed, "--to", node.client_endpoint]
+        for has_note in (True, False):
+            code, _, errors = process.run(upgrade, settings.timeout(90))
+            self.assertEqual((code, "convert()" in errors), (0, has_note), errors)
+
     def test_a_bare_code_and_the_faults_of_a_command_and_a_tick_are_told_in_plain_words(self):
         node = self.start_careless()
         self.nodes.machine_may_fail = True
