@@ -134,7 +134,10 @@ static int snapshot_write(void *machine, void *snapshot, struct lockstep_writer 
     if (makes("no snapshot")) return -1;
     if (makes("writes more")) writer->write(writer, snapshot, sizeof(struct state));
     if (makes("lossy")) ((struct state *)snapshot)->mark = 0;
-    return writer->write(writer, makes("unfrozen") ? machine : snapshot, sizeof(struct state));
+
+    /* Only the total leaks, so every failure shrinks to any line and an `add`. A leaked mark can need more lines. */
+    if (makes("unfrozen")) ((struct state *)snapshot)->total = ((struct state *)machine)->total;
+    return writer->write(writer, snapshot, sizeof(struct state));
 }
 
 static void snapshot_end(void *machine, void *snapshot)
