@@ -23,6 +23,7 @@
 #include "base/text.h"
 #include "base/volume.h"
 #include "lockstep/errors.h"
+#include "statemachine/runner/plugin.h"
 
 /* The name of a user, or the number if there is no name. The result is overwritten by the next call. */
 static const char *user_name(uid_t id)
@@ -94,6 +95,19 @@ static int writers_check(const char *what, const char *path, char *why, size_t w
                      "check_file_modes = false; otherwise %s: chmod go-w %.300s",
                      what, path, is_public ? "use a private directory, or if no other program uses this one" : "run",
                      path);
+}
+
+int folders_find_plugin(const struct server_options *options, char *ret_path, size_t capacity, char *why,
+                        size_t why_capacity)
+{
+    int rc = plugin_find(options->machine, options->base_directory, ret_path, capacity, why, why_capacity);
+    if (rc != LOCKSTEP_ENOTFOUND) return rc;
+
+    char stored[4096 + 16];
+    (void)snprintf(stored, sizeof stored, "%s/plugins", options->node.data_directory);
+    if (access(stored, F_OK) == 0)
+        text_append(why, why_capacity, ". If the file is lost, copy any version from %s to its place", stored);
+    return rc;
 }
 
 int folders_check_plugin(const struct server_options *options, const char *path, char *why, size_t why_capacity)

@@ -6,6 +6,11 @@
 
 #include "server/server.h"
 
+/* Find the configured plugin with plugin_find(). If it is missing but the data directory has stored plugins, as after
+ * a restore on a new host, `why` also says how to use one of them. */
+int folders_find_plugin(const struct server_options *options, char *ret_path, size_t capacity, char *why,
+                        size_t why_capacity);
+
 /* Returns EINVAL if other users can write the plugin or its directory, unless check_file_modes is off (Z5). */
 int folders_check_plugin(const struct server_options *options, const char *path, char *why, size_t why_capacity);
 

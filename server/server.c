@@ -365,7 +365,7 @@ static int server_files_prepare(struct server *server, char *why, size_t why_cap
     const char *data = o->node.data_directory;
     char path[4096];
 
-    int rc = plugin_find(o->machine, o->base_directory, path, sizeof path, why, why_capacity);
+    int rc = folders_find_plugin(o, path, sizeof path, why, why_capacity);
     if (rc == 0) rc = folders_check_plugin(o, path, why, why_capacity);
     if (rc == 0) rc = folders_check_writers(o, why, why_capacity);
     if (rc == 0) rc = plugin_describe(path, o->confines, &server->plugin, why, why_capacity);

@@ -62,7 +62,7 @@ static enum check_result config_check_machine(struct checker *c)
 {
     struct server_options *o = &c->options;
     char path[4096];
-    int rc = plugin_find(o->machine, o->base_directory, path, sizeof path, c->text, sizeof c->text);
+    int rc = folders_find_plugin(o, path, sizeof path, c->text, sizeof c->text);
     if (rc == 0) rc = folders_check_plugin(o, path, c->text, sizeof c->text);
     if (rc == 0) rc = plugin_describe(path, o->confines, &c->plugin, c->text, sizeof c->text);
     if (rc != 0) return CHECK_FAILED;

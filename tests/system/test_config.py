@@ -139,6 +139,25 @@ class Config(Case):
         self.finds("directory", "failed", "belongs to node 'n1'")
         node.write(b"put a 1")
 
+    def test_a_lost_plugin_is_replaced_from_the_data_directory_as_advised(self):
+        plugin = pathlib.Path(shutil.copy(settings.BUILD / "kv.so", self.directory))
+        plugin.chmod(0o600)
+        cluster = self.cluster(nodes=1, machine=str(plugin)).start()
+        node = cluster.settled()
+        node.write(b"put a 1")
+        node.terminate()
+        plugin.unlink()
+
+        advice = "copy any version from .*n1/plugins"
+        self.assertRegex(self.config("check")[1]["machine"]["advice"], advice)
+        node.start()
+        self.assertNotEqual(node.wait_exit(), 0)
+        self.assertRegex(node.tail(), advice)
+
+        shutil.copy(next(node.data.glob("plugins/*.so")), plugin)
+        node.start()
+        cluster.settled().write(b"put a 2")
+
     def test_a_journal_is_moved_as_advised_and_a_missing_log_is_named(self):
         cluster = self.cluster(nodes=1).start()
         node, journals = cluster.settled(), cluster.directory / "journals"
