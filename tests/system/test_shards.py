@@ -533,6 +533,23 @@ class AnyNode(ShardsCase):
             self.shards.lockstep("ask", "box/moving", "release")
         self.assertEqual([answer.result()["answer"] for answer in answers], [{"count": 1}] * 4)
 
+    def test_a_retry_gets_the_reply_that_was_given_before_its_bucket_moved(self):  # SV16
+        request = entities_pb2.AskRequest(address="box/replied", message="hold")
+        key = [("idempotency-key", "replied")]
+        first = self.all[0].client.entities.Ask.future(request, settings.timeout(60), key)
+        self.wait(lambda: self.shards.objects("list", "box", "--phase", "held"))
+        self.shards.lockstep("ask", request.address, "release")
+        reply = first.result()
+        self.shards.move(request.address, 2)
+
+        def retry(node):
+            attempt_seconds = 5  # a node polls after 10 s, which would hide a missed event
+            attempt = node.client.entities.Ask.future(request, attempt_seconds, key)
+            return attempt.code() != grpc.StatusCode.DEADLINE_EXCEEDED and attempt.result()
+
+        for node in self.all:
+            self.assertEqual(self.wait(lambda: retry(node)), reply)
+
 
 class Outages(ShardsCase):
     """Shard 2 has the partition key `b`."""
@@ -830,6 +847,22 @@ class Go(ShardsCase):
         )
         return f"{self.directory}/buy"
 
+    def describe_unfinished(self, seats, lines):
+        """What the program still waits for, and what the shards have queued."""
+        unbought = sorted(set(seats) - {seat for seat, _ in lines["bought"]})
+        changes = itertools.product((f"ticket/{seat}" for seat in seats), ("free", "held", "sold"))
+        report = [
+            f"unbought seats: {unbought}",
+            f"unseen events: {sorted(set(changes) - set(lines['changed']))}",
+            f"listed tickets: {len(lines['listed'])} of {len(seats)}",
+        ]
+
+        shows = [f"show {kind}/{seat}" for seat in unbought for kind in ("cart", "ticket")]
+        for command in *shows, "jobs payments", "dead-letters", "shard list":
+            _, out, errors = self.shards.run(*command.split(), "--timeout", "5s")
+            report.append(f"$ lockstep {command}\n{out}{errors}")
+        return "\n".join(report)
+
     if settings.FULL:
 
         def test_generated_stubs_and_one_address_buy_each_seat_once_while_leaders_die_and_buckets_move(self):  # SV18
@@ -852,10 +885,17 @@ class Go(ShardsCase):
 
             threading.Thread(target=buy, daemon=True).start()
 
+            def unfinished():
+                return self.describe_unfinished(seats, lines)
+
+            def has_exited():
+                return program.poll() is not None
+
             def buy_some():
                 count = len(lines["bought"]) + 2 * VISITORS
-                self.wait(lambda: len(lines["bought"]) > count or program.poll() is not None, 120)
-                self.assertIsNone(program.poll())
+                until(lambda: len(lines["bought"]) > count or has_exited(), settings.timeout(120), unfinished)
+                if has_exited():
+                    self.fail(f"early exit with code {program.returncode}: {unfinished()}")
 
             for words in ["rebalance"], ["remove", "2"]:
                 buy_some()
@@ -867,7 +907,8 @@ class Go(ShardsCase):
                     buy_some()
                 self.assertEqual(moves.wait(settings.timeout(300)), 0)
             ends.set()
-            self.assertEqual(program.wait(settings.timeout(120)), 0)
+            until(has_exited, settings.timeout(120), unfinished)
+            self.assertEqual(program.returncode, 0, unfinished())
             self.wait(lambda: len(lines["listed"]) >= len(seats))
 
             tickets = sorted(f"ticket/{seat}" for seat in seats)

@@ -271,13 +271,17 @@ static void method_call_await_reply(struct call *call, const struct reply *answe
     sprintf(event, EVENT_REPLY "%" PRIu64, pending.number);
     call_lift_default_deadline(call);
 
-    /* A local call sleeps until the reply's event. A forwarded call asks again, and then waits on the owning shard. */
+    /* A local call sleeps until the reply's event. A forwarded call asks again, and then waits on the owning shard.
+     * A replayed answer also needs the query first: the entity may have replied before its bucket moved here, and
+     * then the event has occurred on another shard. */
+    const bool expects_event = is_local && !answer->is_repeated;
+
     if (pb_bytes(&pending) > sizeof request ||
         !method_call_keep_request(call, KIND_AWAIT_REPLY, word_between(request, pb_write(request, &pending))))
         call_finish(call, GRPC_UNAVAILABLE, "the command was applied, but this client has used up its memory");
     else if (!call->may_wait)
         method_call_give_up(call, GRPC_DEADLINE_EXCEEDED, "the call has asked not to wait");
-    else if (is_local)
+    else if (expects_event)
         method_call_sleep(call, event, answer->position);
     else if (method_call_begin_to_wait(call))
         method_call_wake(call);

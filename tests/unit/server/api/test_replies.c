@@ -151,6 +151,29 @@ TEST(event_that_came_before_the_pending_answer_is_not_missed) /* SV7 */
     ck_assert_uint_eq(open_count(), 1);
 }
 
+TEST(repeated_command_asks_for_its_reply_before_it_sleeps) /* SV16 */
+{
+    struct reply repeated = rig_reply(LOCKSTEP_PENDING, PENDING);
+    repeated.index = INDEX;
+    repeated.position = POSITION;
+    repeated.is_repeated = true;
+
+    start(&client->calls[0]);
+    rig_settle(&rig);
+    fake_reply(&rig.node, repeated);
+    rig_settle(&rig);
+    ck_assert_uint_eq(open_count(), 1);
+    ck_assert_uint_eq(fake_oldest(&rig.node)->query.min_index, INDEX);
+
+    answer(LOCKSTEP_PENDING, PENDING);
+    ck_assert_uint_eq(open_count(), 0);
+
+    add_event(".reply/7");
+    rig_settle(&rig);
+    answer(0, HELD);
+    expect_held(&client->calls[0]);
+}
+
 TEST(query_waits_like_a_command)
 {
     const struct word request = ENCODED(PENDING_REPLY);
