@@ -17,7 +17,7 @@ function warningOf(host: Host, growthBytes: number): string {
   if (indexes.length > 0)
     warnings.push(
       `calls that read a new index are rejected until its backfill is complete: ${indexes.join(' ')}. ` +
-        'Such timers and answers become dead letters',
+        'Such timers and answers wait until then',
     );
   return warnings.join('. Also, ');
 }
