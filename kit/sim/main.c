@@ -157,10 +157,6 @@ static void seed_run_and_count(uint64_t seed)
     plan_of_seed(&plan, seed);
     if (options.only_slow) plan_only_slow(&plan);
 
-    /* The previous level's snapshots cannot hold the keyspaces of entities. A real cluster rejects such a plugin because
-     * of its ABI (U10), which the witness hides. */
-    if (workload_has_entities(workload)) plan_use_current_level(&plan);
-
     seed_now = seed;
     if (options.one_seed || options.trace) {
         plan_print(&plan, stdout);

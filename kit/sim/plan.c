@@ -319,12 +319,6 @@ void plan_spare_machine(struct sim_plan *plan)
     plan->call_timeout_ns = 0;
 }
 
-void plan_use_current_level(struct sim_plan *plan)
-{
-    plan->format_level = FORMAT_LEVEL;
-    plan->next_format_level = FORMAT_LEVEL + 1;
-}
-
 void plan_only_slow(struct sim_plan *plan)
 {
     plan_spare_machine(plan);

@@ -138,9 +138,6 @@ void plan_of_seed(struct sim_plan *plan, uint64_t seed);
 /* Take the faults of the state machine and its operator out of a plan. */
 void plan_spare_machine(struct sim_plan *plan);
 
-/* Bootstrap the cluster at the current format level, even if the seed has chosen the previous one. */
-void plan_use_current_level(struct sim_plan *plan);
-
 /* Take all faults out of a plan, and make sure that it has the slow phase. */
 void plan_only_slow(struct sim_plan *plan);
 

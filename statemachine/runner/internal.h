@@ -294,9 +294,6 @@ static inline void profile_counter_add(_Atomic uint64_t *counter, uint64_t amoun
 /* Create runner->map. ENOMEM. */
 int runner_map_open(struct runner *runner);
 
-/* Whether snapshots have sections for the map. Below RUNNER_MAP_LEVEL, the pairs follow the runtime's bytes. */
-bool runner_stores_map(const struct runner *runner);
-
 /* Take the node's offer of a manifest, if there is one. Call this between runs. A failure stops the runner. */
 void runner_tables_take_offer(struct runner *runner);
 

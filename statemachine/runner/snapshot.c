@@ -266,7 +266,7 @@ static const char *freeze_map(struct runner *runner)
     if (map_freeze(runner->map, flushes) != 0) return "out of memory while freezing the map";
 
     runner->frozen_info.map_totals = map_all_totals(runner->map);
-    if (runner_stores_map(runner)) runner->frozen_info.flags |= FLAG_MAP;
+    if (runner->frozen_info.format_level >= RUNNER_MAP_LEVEL) runner->frozen_info.flags |= FLAG_MAP;
     if (flushes || map_has_tables(runner->map)) runner->frozen_info.flags |= FLAG_FLUSHED;
 
     runner->tables.awaits_flush = flushes;
@@ -280,6 +280,17 @@ void runner_snapshot_set_limit(struct runner *runner)
     runner->has_pause_limit = runner->board->paused_index != 0;
     if (runner->env.snapshotting != NULL)
         runner->env.snapshotting(runner->env.context, true, runner->frozen_info.sessions_bytes);
+}
+
+/* The format level of the next snapshot. Below RUNNER_MAP_LEVEL, only the managed runtime has a layout for its map.
+ * Entities can still run in that part of the log: in a dry run, as a substitute, or if they take over at a command that
+ * has halted the cluster. They then use the newer layout, as the previous release cannot read their state anyway. */
+static uint32_t snapshot_format_level(const struct runner *runner)
+{
+    const bool needs_map_sections = runner->map != NULL && runner->runtime->kind != RUNTIME_MANAGED;
+    if (needs_map_sections && runner->format_level < RUNNER_MAP_LEVEL) return RUNNER_MAP_LEVEL;
+
+    return runner->format_level;
 }
 
 /* Start a snapshot at the current position. */
@@ -303,7 +314,7 @@ static void freeze(struct runner *runner, enum state_purpose purpose)
     runner->frozen_info.bytes = 0;
     runner->frozen_info.flags = runner->table.hash != NULL ? FLAG_HASH : 0;
     runner->frozen_info.configuration = runner->configuration;
-    runner->frozen_info.format_level = runner->format_level;
+    runner->frozen_info.format_level = snapshot_format_level(runner);
     runner->frozen_info.reply_hash = runner->reply_hash;
     runner->frozen_info.sessions_hash = sessions_hash(runner->sessions);
     runner->frozen_info.state_hash = runner_state_hash(runner);

@@ -131,7 +131,8 @@ void runner_tables_take_offer(struct runner *runner)
 
 /* --- the memtable --- */
 
-bool runner_stores_map(const struct runner *runner)
+/* Below RUNNER_MAP_LEVEL, members cannot exchange SSTables, so the map stays in memory. */
+static bool runner_may_flush(const struct runner *runner)
 {
     return runner->map != NULL && runner->format_level >= RUNNER_MAP_LEVEL;
 }
@@ -139,14 +140,14 @@ bool runner_stores_map(const struct runner *runner)
 bool runner_memtable_is_flushed(const struct runner *runner)
 {
     const uint64_t limit_bytes = runner->setup.memtable_bytes;
-    if (!runner_stores_map(runner)) return false;
+    if (!runner_may_flush(runner)) return false;
     return map_has_tables(runner->map) || (limit_bytes != 0 && map_memtable_bytes(runner->map) >= limit_bytes);
 }
 
 void runner_memtable_publish(struct runner *runner)
 {
     struct channel_board *board = runner->board;
-    if (!runner_stores_map(runner)) return;
+    if (!runner_may_flush(runner)) return;
 
     /* A dropped memtable also counts while its flush is retried. Otherwise each attempt on a full disk would end the
      * write stall, and the memory would grow without bound. */

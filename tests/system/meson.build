@@ -32,7 +32,7 @@ system_tests = {
   'bootstrap': ['bootstrap'],
   'builds_etcd': ['builds', 'Etcd'],
   'builds_kv': ['builds', 'Kv', 'Samples'],
-  'builds_shop': ['builds', 'Shop'],
+  'builds_shop': ['builds', 'Shop', 'Substitute'],
   'calls': ['calls'],
   'cert': ['cert'],
   'cli': ['cli'],

@@ -599,6 +599,45 @@ class Shop(ShopCase):
         self.check_orders()
 
 
+class Substitute(Upgrade):
+    def test_rebuilt_entities_restore_the_snapshots_that_they_wrote_before_finalizing(self):
+        old_plugin, new_plugin = (
+            program.machine(shutil.copy(self.old.source / "examples/shop/order.c", self.folder / name))
+            for program, name in ((self.old, "old.c"), (self.new, "new.c"))
+        )
+        cluster = self.cluster(nodes=1, machine=str(old_plugin)).start()
+        node, purchases = cluster.ready(), 0
+
+        def buy():
+            nonlocal purchases
+            purchases += 1
+            self.ask("ask", "customer/1", "bought")
+            customer = json.loads(self.ask("show", "customer/1", "-o", "json"))
+            self.assertEqual(int(customer["fields"]["orders"]), purchases)
+
+        def buy_until_snapshot():
+            buy()
+            index = node.status_now().last_index
+            until(lambda: buy() or node.metric("snapshot_index") > index, settings.timeout(60), node.tail, pause=0.2)
+
+        def restart_with_substitute():
+            node.kill()
+            node.program = self.new.path
+            old_sha256 = hashlib.sha256(old_plugin.read_bytes()).hexdigest()
+            node.start(["--machine", new_plugin, "--substitute-for", old_sha256])
+            cluster.ready()
+
+        buy_until_snapshot()
+        restart_with_substitute()
+        buy_until_snapshot()
+        restart_with_substitute()
+        buy()
+
+        self.ask("cluster", "finalize-upgrade")
+        self.ask("machine", "upgrade", "--configured", "--confirm", cluster.name)
+        buy()
+
+
 class Samples(Case):
     def check(self, made_by, read_by):
         """Returns the hashes of the samples, after `read_by` has reached them from the backup and from the

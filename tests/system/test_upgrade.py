@@ -148,6 +148,7 @@ class Procedure(test_builds.Upgrade):
             code, out, errors = command.result()
 
         say(f"{errors}{out}exit {code}")
+        self.assertNotRegex(errors, "cannot read its own|corrupt", "a kill must not be blamed on the plugin")
         self.assertIn(code, (0, EXIT_NOT_READY, EXIT_UNREACHABLE, EXIT_REFUSED, EXIT_UNKNOWN))
         self.wait_until_healthy()
 
