@@ -194,7 +194,8 @@ class Upgrade(Case):
 
     def check_refusal(self, node):
         """The old program writes nothing, and names the release to use. A backup from before still leads back."""
-        advice = "use lockstep " + ".".join(self.new.facts["version"].split(".")[:2])
+        major, minor = divmod(self.new.facts["format_level"] // 100, 100)
+        advice = f"use lockstep {major}.{minor}"
         own = ("--config", node.config, "--node", node.name)
         self.ask_for_backup(self.new, self.folder / "after")
         self.assertIn(advice, self.lockstep("config", "check", *own, code=2))
@@ -294,9 +295,22 @@ class Kv(Upgrade):
             self.assertEqual(cluster.leader().view().state_hash, before)
         say(f"{counts} commands, none lost or refused")
 
+    def test_todays_format_level_can_be_upgraded_to_a_future_one(self):
+        """This starts from the last release if the other tests do not, because it has today's level."""
+        has_new_level = programs.TODAY.facts["format_level"] > programs.last_release().facts["format_level"]
+        self.old = programs.TODAY if has_new_level else programs.last_release()
+        self.new = programs.next_level()
+        self.cluster().start().ready()
+        self.loads = [Load(self, [self.old.path, "propose", "-", *self.reach()], "incr count 1", counts_on, IN_FLIGHT)]
+
+        self.forward_back_forward_and_finalize()
+
+        count = self.loads[0].finish()
+        self.assertEqual(int(self.ask("query", "get count")), count)
+        self.check_equal()
+
     def test_a_machine_that_only_the_new_program_loads_waits_for_the_level(self):
-        if self.new == programs.TODAY:
-            self.old, self.new = programs.TODAY, programs.next_level()  # a real release need not have a new ABI
+        self.old, self.new = programs.TODAY, programs.next_level()  # a real release need not have a new ABI
         cluster = self.cluster(nodes=1).start()
         node, file = cluster.ready(), self.new.build / "kv.so"
         self.assertEqual(node.terminate(), 0)
@@ -668,8 +682,6 @@ class Samples(Case):
             self.assertEqual(
                 sample.lasting(self.check(programs.of_commit(release["commit"]), programs.TODAY)), release["hashes"]
             )
-        if not programs.releases():
-            say(sample.lasting(self.check(programs.TODAY, programs.next_level())))
 
 
 if __name__ == "__main__":

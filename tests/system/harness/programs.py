@@ -209,17 +209,22 @@ def next_level_packages(*what):
     return source / "build/package"
 
 
+def last_release():
+    return of_commit(releases()[-1]["commit"])
+
+
 @functools.cache
 def upgrade():
-    """The old and the new program of an upgrade that raises the level: from the last release, or else from today's
-    build; to today's build, or to the next level if today's build adds none."""
-    old = of_commit(releases()[-1]["commit"]) if releases() else TODAY
-    return old, TODAY if TODAY.facts["format_level"] > old.facts["format_level"] else next_level()
+    """The old and the new binary of the latest real format change: the last release of a lower level, and today's."""
+    newest_first = (of_commit(release["commit"]) for release in reversed(releases()))
+    old = next(program for program in newest_first if program.facts["format_level"] < TODAY.facts["format_level"])
+    return old, TODAY
 
 
 def sampled_releases():
-    """CI looks at the first and the last release."""
-    return [release for release in releases() if settings.FULL or release in (releases()[0], releases()[-1])]
+    """CI looks at the first release and the last two."""
+    chosen = (releases()[0], *releases()[-2:])
+    return [release for release in releases() if settings.FULL or release in chosen]
 
 
 if __name__ == "__main__":
