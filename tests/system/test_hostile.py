@@ -89,6 +89,11 @@ class Hostile(SharedCase):
                 connection.send(http2.call(1, STREAM, None) + 8 * message)
                 self.assertTrue(connection.is_read())
                 connection.send(8 * message + message[: self.random.randrange(len(message))])
+
+            # A full node rejects anybody's commands, so let it keep up even on a slow disk. Capacity that these
+            # clients leak would still add up.
+            self.others.wait_acknowledged(1)
+
         until(
             lambda: self.leader.metric("client_connections") < 10, settings.timeout(20), "their connections are closed"
         )
