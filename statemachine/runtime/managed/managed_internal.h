@@ -194,8 +194,9 @@ int32_t managed_check_pending_work(struct managed *managed);
 /* Store the events of the open call in the state (MS16). */
 void managed_events_defer(struct managed *managed);
 
-/* Publish those events as a part of the current command, and remove them. No call may be open. */
-void managed_events_release(struct managed *managed);
+/* Publish those events as a part of the current command, and remove them. No call may be open.
+ * previous_ns  the time of the command before; events that were stored at another time are stale, and only removed */
+void managed_events_release(struct managed *managed, uint64_t previous_ns);
 
 /* A member of struct lockstep_runtime. */
 int managed_check_rows(void *machine, struct runtime_check *ret);

@@ -14,20 +14,27 @@
 /* An event may be longer than a row, so the call's buffer is split without regard to the events in it. */
 enum { EVENTS_CHUNK_BYTES = 64 << 10 };
 
+/* The key of a chunk. The time shows whether a command has run since: a plugin of release 0.3 keeps these rows without
+ * publishing them, and its own changes make the events stale. */
+struct events_key {
+    uint64_t time_ns;
+    uint64_t number; /* big-endian, for the order */
+};
+
 void managed_events_defer(struct managed *managed)
 {
     const struct buffer *events = &managed->call.events;
     uint64_t number = managed_rows_count(managed, MANAGED_ROW_EVENTS); /* an upgrade may directly follow another */
 
     for (size_t at = 0; at < buffer_count(events); at += EVENTS_CHUNK_BYTES) {
-        const uint64_t key = htobe64(number++);
+        const struct events_key key = {managed->time_ns, htobe64(number++)};
         const size_t bytes = MIN(buffer_count(events) - at, EVENTS_CHUNK_BYTES);
         managed_rows_write(&managed->background, MANAGED_ROW_EVENTS, word_of_bytes(&key, sizeof key), word_of(""),
                            word_of_bytes(buffer_bytes(events) + at, bytes), NEVER);
     }
 }
 
-void managed_events_release(struct managed *managed)
+void managed_events_release(struct managed *managed, uint64_t previous_ns)
 {
     struct managed_call *call = &managed->call;
     char key_buffer[MANAGED_ROW_KEY_BYTES_MAX];
@@ -35,8 +42,11 @@ void managed_events_release(struct managed *managed)
 
     (void)managed_call_begin(call, NULL, true);
     while (managed_rows_next(managed, MANAGED_ROW_EVENTS, key_buffer, &key)) {
+        const bool is_current =
+            key.bytes == sizeof(struct events_key) && memcmp(key.text, &previous_ns, sizeof previous_ns) == 0;
+
         struct system_row row;
-        if (managed_rows_find(&managed->background, MANAGED_ROW_EVENTS, key, &row))
+        if (is_current && managed_rows_find(&managed->background, MANAGED_ROW_EVENTS, key, &row))
             managed_call_add_events(call, row.record);
         managed_rows_remove(&managed->background, MANAGED_ROW_EVENTS, key);
     }

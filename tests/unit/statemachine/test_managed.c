@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_managed.c - the rules of statemachine/runtime/managed/README.md, on a machine whose commands are scripts.
  * tests/fuzz/fuzz_managed.c tests the map at size. The texts and numbers that are compared here are replicated (MS9). */
-#include "statemachine/runtime/managed/managed.h"
+#include "statemachine/runtime/managed/managed_internal.h"
 
 #include <ctype.h>
 #include <malloc.h>
@@ -1112,6 +1112,22 @@ TEST(convert_runs_only_for_another_version_and_its_events_precede_the_next_comma
     ck_assert_int_eq(restart(&scripted, "2"), 0);
     says("list", 0, "b=2 from=3 ");
     ck_assert_str_eq(events, "");
+}
+
+TEST(the_events_of_convert_are_dropped_once_an_old_plugin_has_applied_commands) /* MS16 */
+{
+    says("put a 1", 0, "");
+    convert_script = "emit e";
+    ck_assert_int_eq(restart(&scripted, "3"), 0);
+
+    /* A plugin of release 0.3 advances the time, and leaves the stored events alone. */
+    struct managed *managed = machine.machine;
+    managed->time_ns = ++machine.time_ns;
+    ck_assert_int_eq(restart(&scripted, "2"), 0);
+
+    says("emit g", 0, "");
+    ck_assert_str_eq(events, "g= ");
+    ck_assert_uint_eq(table.due_ns(machine.machine), LOCKSTEP_NEVER);
 }
 
 static int check_forever(struct lockstep_state *state, struct lockstep_check *check)
