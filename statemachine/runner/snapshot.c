@@ -283,8 +283,8 @@ void runner_snapshot_set_limit(struct runner *runner)
 }
 
 /* The format level of the next snapshot. Below RUNNER_MAP_LEVEL, only the managed runtime has a layout for its map.
- * Entities can still run in that part of the log: in a dry run, as a substitute, or if they take over at a command that
- * has halted the cluster. They then use the newer layout, as the previous release cannot read their state anyway. */
+ * Entities can still run in that part of the log: in a dry run, or if they take over at a command that has halted the
+ * cluster. They then use the newer layout, as the previous release cannot read their state anyway. */
 static uint32_t snapshot_format_level(const struct runner *runner)
 {
     const bool needs_map_sections = runner->map != NULL && runner->runtime->kind != RUNTIME_MANAGED;

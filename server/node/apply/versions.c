@@ -95,12 +95,20 @@ int node_versions_start(struct apply *apply, char *why, size_t why_capacity)
     const struct version_file *configured = &o->plugin->file;
     struct node_versions *v = apply->versions;
 
+    /* A substitute's snapshots and hashes pass for those of the version that it replaces (U7). */
+    const struct machine_version *active = &node_record(apply)->active;
+    const bool is_replaced = !version_same(node_version_file(apply, active), &active->id);
+    if (is_replaced && active->runtime.format != 0 && active->runtime.format != o->plugin->runtime.format)
+        return text_fail(LOCKSTEP_EINVAL, why, why_capacity,
+                         "--substitute-for: the active version's runtime, %s, has a different snapshot format than "
+                         "the substitute; build the substitute with that release of lockstep",
+                         active->runtime.text);
+
     int rc = version_files_list(o->disk, o->data_directory, &v->stored);
     if (rc == 0) rc = version_file_store(o->disk, o->data_directory, configured);
     if (rc == 0) stored_add(&v->stored, configured->id);
 
     /* A new release brings new built-in plugins. The node does not need them to start on a full disk (J8). */
-    const struct machine_version *active = &node_record(apply)->active;
     if (rc == LOCKSTEP_ENOSPC && !version_same(node_version_file(apply, active), &configured->id)) rc = 0;
     if (rc != 0)
         snprintf(why, why_capacity,
