@@ -32,7 +32,7 @@ system_tests = {
   'bootstrap': ['bootstrap'],
   'builds_etcd': ['builds', 'Etcd'],
   'builds_kv': ['builds', 'Kv', 'Samples'],
-  'builds_shop': ['builds', 'Shop', 'Substitute'],
+  'builds_shop': ['builds', 'Shop', 'Halted'],
   'calls': ['calls'],
   'cert': ['cert'],
   'cli': ['cli'],

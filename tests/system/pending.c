@@ -9,6 +9,9 @@ static int pending_apply(struct lockstep_state *state, struct lockstep_bytes com
     if (strcmp(word, "timer") == 0) lockstep_timer_set(state, command, UINT64_MAX / 2, command);
     if (strcmp(word, "cancel") == 0) lockstep_timer_cancel(state, lockstep_text("timer"));
     if (strcmp(word, "job") == 0) lockstep_job(state, "mails", command);
+#ifndef FORGETFUL
+    if (strcmp(word, "crash") == 0) __builtin_trap();
+#endif
     return 0;
 }
 

@@ -613,43 +613,85 @@ class Shop(ShopCase):
         self.check_orders()
 
 
-class Substitute(Upgrade):
-    def test_rebuilt_entities_restore_the_snapshots_that_they_wrote_before_finalizing(self):
-        old_plugin, new_plugin = (
-            program.machine(shutil.copy(self.old.source / "examples/shop/order.c", self.folder / name))
-            for program, name in ((self.old, "old.c"), (self.new, "new.c"))
-        )
-        cluster = self.cluster(nodes=1, machine=str(old_plugin)).start()
-        node, purchases = cluster.ready(), 0
+class Halted(Upgrade):
+    """One node, which halts at a command that crashes its state machine."""
 
-        def buy():
-            nonlocal purchases
-            purchases += 1
-            self.ask("ask", "customer/1", "bought")
-            customer = json.loads(self.ask("show", "customer/1", "-o", "json"))
-            self.assertEqual(int(customer["fields"]["orders"]), purchases)
+    def build(self, program, name, text):
+        (self.folder / name).write_text(text)
+        return program.machine(self.folder / name)
 
-        def buy_until_snapshot():
-            buy()
-            index = node.status_now().last_index
-            until(lambda: buy() or node.metric("snapshot_index") > index, settings.timeout(60), node.tail, pause=0.2)
+    def start(self, plugin, **sections):
+        self.sections = {"runner": {"on_fault": "stop"}, **sections}
+        cluster = self.cluster(nodes=1, machine=str(plugin))
+        cluster.machine_may_fail = True
+        self.node = cluster.start().ready()
 
-        def restart_with_substitute():
-            node.kill()
-            node.program = self.new.path
-            old_sha256 = hashlib.sha256(old_plugin.read_bytes()).hexdigest()
-            node.start(["--machine", new_plugin, "--substitute-for", old_sha256])
-            cluster.ready()
+    def wait_until_halted(self):
+        until(lambda: "halted" in self.node.readyz()[1], settings.timeout(60), self.node.tail)
 
-        buy_until_snapshot()
-        restart_with_substitute()
-        buy_until_snapshot()
-        restart_with_substitute()
-        buy()
+    def halt(self, *words):
+        client = process.start([self.old.path, *words, *self.reach()], self.folder / "client.log")
+        self.addCleanup(process.end, client)
+        self.wait_until_halted()
+        process.end(client)
 
+    def start_old_shop(self):
+        """Returns the old plugin, which crashes on the largest price, and a fixed one with the new runtime."""
+        source = (self.old.source / "examples/shop/order.c").read_text()
+        old_plugin = self.build(self.old, "old.c", source.replace(PLACING, PLACING + CHANGES))
+        self.start(old_plugin, **SNAPSHOTS)
+        return old_plugin, self.build(self.new, "new.c", source)
+
+    def restart_with_new_binary(self, *flags):
+        self.node.kill()
+        self.node.program = self.new.path
+        self.node.start(list(flags))
+
+    def test_rebuilt_entities_take_over_at_a_command_from_before_finalizing(self):
+        _, new_plugin = self.start_old_shop()
+        self.ask("ask", "customer/1", "bought", "cents=7")
+        index = self.node.status_now().last_index
+
+        def has_snapshot():
+            self.ask("ask", "customer/2", "bought")
+            return self.node.metric("snapshot_index") > index
+
+        until(has_snapshot, settings.timeout(60), self.node.tail, pause=0.2)
+        self.halt("ask", "order/1", "place", f"cents={2**32 - 1}")
+
+        self.restart_with_new_binary()
+        self.wait_until_halted()
         self.ask("cluster", "finalize-upgrade")
-        self.ask("machine", "upgrade", "--configured", "--confirm", cluster.name)
-        buy()
+        self.ask("machine", "upgrade", new_plugin, "--confirm", self.node.cluster.name, program=self.new)
+        self.restart_with_new_binary()
+        self.node.cluster.ready()
+
+        for address, cents in (("customer/1", 7), ("order/1", 2**32 - 1)):
+            entity = json.loads(self.ask("show", address, "-o", "json"))
+            self.assertEqual(int(entity["fields"]["cents"]), cents)
+
+    def test_a_substitute_with_another_snapshot_format_is_rejected(self):  # U7
+        old_plugin, new_plugin = self.start_old_shop()
+        old_sha256 = hashlib.sha256(old_plugin.read_bytes()).hexdigest()
+
+        self.restart_with_new_binary("--machine", new_plugin, "--substitute-for", old_sha256)
+
+        self.assertEqual(self.node.wait_exit(), 2, self.node.tail())
+        self.assertIn("build the substitute with that release", self.node.tail())
+
+    def test_the_dry_run_sees_pending_work_that_is_in_no_snapshot(self):  # MS15
+        old, self.old = self.old, self.new
+        source = (settings.SOURCE / "tests/system/pending.c").read_text()
+        self.start(self.build(self.new, "new.c", source))
+        self.assertEqual(self.node.write(b"job").code, 0)
+        self.halt("propose", "crash")
+
+        for program in (self.new, old):
+            plugin = self.build(program, "forgetful.c", "#define FORGETFUL\n" + source)
+            self.assertIn("add --force", self.ask("machine", "upgrade", plugin, code=5))
+
+        self.ask("machine", "upgrade", plugin, "--force", program=self.new)
+        self.node.cluster.ready()
 
 
 class Samples(Case):

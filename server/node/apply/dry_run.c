@@ -38,6 +38,7 @@ struct node_dry_run {
     struct child *candidate;        /* runs the new version */
     struct child *reader;           /* runs the new version too, and restores a snapshot that `candidate` writes */
     struct child *active;           /* runs the current version, for verification or comparison */
+    struct child *replay;           /* runs the current version up to the entry at which the replica fails */
     unsigned starts;                /* the attempts so far */
     struct machine_version version; /* of the candidate, once it has passed */
     raft_index compared; /* all answers up to this entry are compared; UINT64_MAX = up to the dry run's end */
@@ -67,6 +68,7 @@ static void dry_run_close_children(struct apply *apply)
     node_child_close(apply, &apply->dry_run->reader);
     node_child_close(apply, &apply->dry_run->candidate);
     node_child_close(apply, &apply->dry_run->active);
+    node_child_close(apply, &apply->dry_run->replay);
     apply->dry_run->details.checking_ns = 0;
 }
 
@@ -109,6 +111,33 @@ static void dry_run_fail_active(struct apply *apply, const char *why)
     dry_run_fail(apply, "the active version ", text);
 }
 
+/* A replica that fails at a command offers no state, and its newest snapshot lacks the recent timers, jobs and rows
+ * that the candidate has to check (MS15). So a child replays the log up to that command's entry. Returns false while
+ * that goes on. If the replay fails, t->replay is NULL and the snapshot must do, because the upgrade may be the fix. */
+static bool dry_run_replay_is_over(struct apply *apply)
+{
+    struct node_dry_run *t = apply->dry_run;
+    if (t->replay == NULL) {
+        const bool has_work_to_check = t->checks_work && node_record(apply)->active.runtime.format != 0;
+        if (!has_work_to_check || apply->machine->suspects_last == 0 || t->starts > 0) return true;
+
+        const struct child_plan plan = {
+            .is_dry_run = true, .applies = true, .end = {apply->machine->fault_at.index, 0}, .answer_from = UINT64_MAX};
+        t->replay = node_child_open(apply, &plan);
+        return t->replay == NULL;
+    }
+
+    const struct runner_status *status = &t->replay->status;
+    const struct log_point end = t->replay->plan.end;
+    const bool has_entries_left = !status->at_end && status->applied_index + 1 < end.index;
+    if (!child_has_ended(t->replay) && (!status->started || has_entries_left)) return false;
+
+    /* An earlier upgrade gives the child another end, perhaps within an entry, where it takes no snapshot. */
+    const bool has_arrived = child_runs(t->replay) && log_point_compare(t->replay->end, end) == 0;
+    if (!has_arrived || status->applied_index == 0) node_child_close(apply, &t->replay);
+    return true;
+}
+
 /* Opens the dry run's next child. Called in each iteration until the candidate exists. */
 static void dry_run_start(struct apply *apply)
 {
@@ -117,10 +146,11 @@ static void dry_run_start(struct apply *apply)
     struct child_plan plan = {.is_dry_run = true, .applies = t->is_try, .end = t->end, .answer_from = t->next_position};
 
     /* The upgrade will need a snapshot of the running state machine, so a dry run without that snapshot would prove
-     * less. But a state machine that fails at a command may never take that snapshot, so then the newest snapshot must
-     * do. */
+     * less. But a state machine that fails at a command may never take that snapshot, so then a replay or the newest
+     * snapshot must do. */
     if (!t->is_try && !running->started && !node_machine_fails(apply)) return;
     if (t->active != NULL && !child_runs(t->active) && !child_has_ended(t->active)) return;
+    if (!dry_run_replay_is_over(apply)) return;
 
     /* `active`, if any, has now tried to restore the running version's snapshot. A fault of that child does not
      * block the upgrade, which may be the fix. Only a snapshot that silently loses state does. */
@@ -143,6 +173,9 @@ static void dry_run_start(struct apply *apply)
 
     if (t->is_try) {
         t->active = node_child_open(apply, &plan);
+    } else if (t->replay != NULL) {
+        plan.source = CHILD_FROM_PARENT;
+        plan.parent = t->replay;
     } else if (uses_live_state) {
         plan.source = CHILD_FROM_PARENT;
         plan.parent = apply->machine->child;
@@ -403,6 +436,10 @@ void node_dry_run_step(struct apply *apply)
     if (!t->is_own) dry_run_follow_leader(apply);
     dry_run_renew_try(apply);
     if (t->report.number != 0 && t->report.state == DRY_RUN_RUNS && t->candidate == NULL) dry_run_start(apply);
+
+    /* Free the replay once it has handed its state over. If it has failed instead, closing it restarts the dry run. */
+    const bool has_handed_over = t->candidate != NULL && t->candidate->plan.parent == NULL;
+    if (has_handed_over || child_has_ended(t->replay)) node_child_close(apply, &t->replay);
 
     if (child_has_ended(t->candidate)) dry_run_child_ended(apply, t->candidate);
     if (child_has_ended(t->reader)) dry_run_child_ended(apply, t->reader);
