@@ -186,9 +186,11 @@ longest_tests = [
   'machine_faults',
   'page',
   'peer_tls',
+  'sessions',
   'shard_clients',
   'shards',
   'shards_tickets',
+  'snapshot',
 ]
 sanitized_tests = {
   # These tests feed every parser, and run each kind of state machine until its node shuts down cleanly.
