@@ -10,6 +10,8 @@
 #include <inttypes.h>
 #include <string.h>
 
+enum { PLAN_CHUNK_BYTES_MAX = 64 << 10 };
+
 static const struct {
     const char *name;
     uint32_t in_of_100; /* percentage of seeds with this fault */
@@ -77,7 +79,7 @@ static void plan_sizes(struct sim_plan *plan, struct random *r)
     plan->journal_bytes = plan->ring_bytes * random_between(r, 4, 8);
     plan->entry_bytes_max = (uint32_t)(plan->ring_bytes / 4 >> random_below(r, 3));
     if (random_chance(r, 3, 4)) plan->snapshot_after_bytes = plan_log_uniform(r, 4096, 4 * plan->ring_bytes);
-    plan->chunk_bytes = (uint32_t)plan_log_uniform(r, 512, 65536);
+    plan->chunk_bytes = (uint32_t)plan_log_uniform(r, 512, PLAN_CHUNK_BYTES_MAX);
     plan->command_bytes_max = plan->entry_bytes_max / 2;
 }
 
@@ -310,6 +312,11 @@ static void plan_slowness(struct sim_plan *plan, struct random *r)
     if (is_slow[LINK_DELAY]) slow->link.delay_ns = plan_log_uniform(r, timeout_ns / 8, 3 * timeout_ns / 2);
     if (is_slow[LINK_BANDWIDTH])
         slow->link.bytes_per_second = plan_log_uniform(r, plan->ring_bytes / 4, plan->ring_bytes);
+
+    /* The previous format level transfers one chunk per round trip, and slow.c expects a window of entries in that
+     * time. So a tiny chunk, which no real cluster has, would miss the bound of L13. */
+    const bool must_catch_up = slow->happens && !is_slow[LINK_BANDWIDTH];
+    if (must_catch_up && plan->format_level < FORMAT_LEVEL) plan->chunk_bytes = PLAN_CHUNK_BYTES_MAX;
 }
 
 void plan_spare_machine(struct sim_plan *plan)
