@@ -711,6 +711,7 @@ TEST_LOOP(install_of_the_leader_replaces_a_state_transfer, 0, 2) /* D3 */
 
     cluster_files_full(cluster, follower, false);
     isolate(follower, false);
+    run_until(status_of(cluster, follower).ready, 20 * SECOND); /* a disk counts as full for a few more seconds */
     expect_healthy(CLUSTER_V1);
     ck_assert_uint_eq(status_of(cluster, follower).counters.state_transfers, 0);
 }
