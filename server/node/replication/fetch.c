@@ -210,7 +210,11 @@ static void fetch_stream_open(struct replication *replication, struct fetch_stre
     bool is_due = replication->now_ns - stream->opened_ns >= FETCH_RETRY_NS_MIN + stream->backoff_ns;
     if (!advances && !is_due && from == stream->from) return;
 
-    unsigned peer = stream->peer;
+    /* At first, only the leader has a new plugin. The others would not answer, which costs a timeout each. */
+    unsigned peer = stream->peer, first_peer = advances ? peer : peer + 1;
+    bool is_new_plugin = request->kind == FETCH_FILE && !version_same(&request->sha256, &stream->opening.sha256);
+    if (is_new_plugin && replication->leader != 0) first_peer = node_peer_of(replication, replication->leader);
+
     free(stream->buffer);
     *stream = (struct fetch_stream){.state = STREAM_OPENING,
                                     .opening = *request,
@@ -224,7 +228,7 @@ static void fetch_stream_open(struct replication *replication, struct fetch_stre
 
     /* Without a range, the first reply is a whole chunk, and its duplicates are expensive. */
     if (!stream->has_ranges) stream->latency_ns = replication->options.election_timeout_ns;
-    (void)fetch_opening_send(replication, stream, advances ? peer : peer + 1);
+    (void)fetch_opening_send(replication, stream, first_peer);
 }
 
 /* --- the caller ------------------------------------------------------------------------------------------------- */

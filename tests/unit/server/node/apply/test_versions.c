@@ -368,7 +368,7 @@ TEST_LOOP(file_is_deleted_after_an_hour_unless_a_start_needs_it, 0, 2) /* U2 */
     expect_healthy(CLUSTER_V3);
 }
 
-TEST_LOOP(upgrades_of_an_idle_cluster_wait_for_no_timer, 1, 4)
+TEST_LOOP(upgrades_of_an_idle_cluster_wait_for_no_timer, 1, 6)
 {
     begin_with((struct cluster_options){.nodes = (unsigned)_i});
     const enum cluster_version versions[] = {CLUSTER_V2, CLUSTER_V3, CLUSTER_V2};
