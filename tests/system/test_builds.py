@@ -79,6 +79,11 @@ def contents(folder):
     }
 
 
+def trusted_build(node):
+    """The field `build` of struct replay_record: the last build whose replica has passed the comparison."""
+    return (node.data / "hashes").read_bytes()[16:24]
+
+
 class Upgrade(Case):
     """A subclass sets `clusters`, and has goes_on(), which waits for the load, and while_mixed(), which may add to the
     load."""
@@ -113,7 +118,7 @@ class Upgrade(Case):
     def while_mixed(self):
         pass
 
-    def wait_compared_and_ready(self, node):
+    def wait_compared_and_ready(self, node, previous_build):
         """Another thread writes the log, so a line may appear after /readyz has answered.
 
         Its time tells what came first.
@@ -128,6 +133,9 @@ class Upgrade(Case):
             node.tail,
         )
         self.assertLessEqual(datetime.datetime.fromisoformat(line[1]), ready, node.tail())
+
+        # The node stores the result a little later. Until then, it would return to the previous build uncompared.
+        until(lambda: trusted_build(node) != previous_build, settings.timeout(30), node.tail)
 
     def wait_for_versions(self):
         """Wait until every node knows which release each member runs."""
@@ -155,11 +163,12 @@ class Upgrade(Case):
             for node in nodes:
                 self.assertEqual(node.terminate(), 0, node.tail())
             self.goes_on()
+            previous_builds = [trusted_build(node) for node in nodes]
             for node in nodes:
                 node.program = program.path
                 node.start()
-            for node in nodes:
-                self.wait_compared_and_ready(node)
+            for node, previous_build in zip(nodes, previous_builds):
+                self.wait_compared_and_ready(node, previous_build)
             self.goes_on()
             if number == 1:
                 self.check_not_finalized()
