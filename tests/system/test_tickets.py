@@ -17,6 +17,7 @@ from concurrent import futures
 from harness import node, ports, process, settings
 from harness.browser import Browser
 from harness.case import Case, main
+from harness.cluster import STEADY_SECONDS
 from harness.waiting import until
 
 SCREENSHOTS = settings.BUILD / "screenshots"
@@ -37,6 +38,9 @@ class Tickets(Case):
             "PATH": f"{settings.PROGRAM.parent}:{os.environ['PATH']}",
             "PORT": "0",
             "TMPDIR": str(self.temporary),
+            # Every election restarts the lease of a job that never reached its worker (Y16), so stalls must cause none.
+            "LOCKSTEP_RAFT_ELECTION_TIMEOUT": f"{STEADY_SECONDS}s",
+            "LOCKSTEP_TESTING_HEARTBEAT": "60ms",
         }
         command = [
             "setpriv",
