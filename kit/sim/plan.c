@@ -288,6 +288,16 @@ static void plan_machine(struct sim_plan *plan, struct random *r)
     plan->call_timeout_ns = plan_log_uniform(r, 1 * SIM_S, 7 * SIM_S);
 }
 
+static void plan_add_slow_phase(struct sim_plan *plan)
+{
+    plan->slow.happens = true;
+
+    /* The previous format level transfers one chunk per round trip, and slow.c expects a window of entries in that
+     * time. So a tiny chunk, which no real cluster has, would miss the bound of L13. */
+    const bool must_catch_up = plan->slow.link.bytes_per_second == 0;
+    if (must_catch_up && plan->format_level < FORMAT_LEVEL) plan->chunk_bytes = PLAN_CHUNK_BYTES_MAX;
+}
+
 /* One resource is always slow, and each of the others sometimes. Disks and links may be slower than the election
  * timeout. A loop iteration may not: a node that is silent for that long cannot be told from a dead one. */
 static void plan_slowness(struct sim_plan *plan, struct random *r)
@@ -296,7 +306,7 @@ static void plan_slowness(struct sim_plan *plan, struct random *r)
     struct plan_slowness *slow = &plan->slow;
     const uint64_t timeout_ns = plan->election_timeout_ns;
 
-    slow->happens = random_chance(r, 1, 3);
+    const bool happens = random_chance(r, 1, 3);
     slow->is_everywhere = random_chance(r, 1, 2);
 
     bool is_slow[RESOURCES];
@@ -313,10 +323,7 @@ static void plan_slowness(struct sim_plan *plan, struct random *r)
     if (is_slow[LINK_BANDWIDTH])
         slow->link.bytes_per_second = plan_log_uniform(r, plan->ring_bytes / 4, plan->ring_bytes);
 
-    /* The previous format level transfers one chunk per round trip, and slow.c expects a window of entries in that
-     * time. So a tiny chunk, which no real cluster has, would miss the bound of L13. */
-    const bool must_catch_up = slow->happens && !is_slow[LINK_BANDWIDTH];
-    if (must_catch_up && plan->format_level < FORMAT_LEVEL) plan->chunk_bytes = PLAN_CHUNK_BYTES_MAX;
+    if (happens) plan_add_slow_phase(plan);
 }
 
 void plan_spare_machine(struct sim_plan *plan)
@@ -338,7 +345,7 @@ void plan_only_slow(struct sim_plan *plan)
 
     plan->shares_memory = false; /* it would bypass the slow links */
     plan->observers = 0;
-    plan->slow.happens = true;
+    plan_add_slow_phase(plan);
 }
 
 void plan_of_seed(struct sim_plan *plan, uint64_t seed)
