@@ -178,21 +178,39 @@ class Corruption(StateCase):
             node = cluster.leader()
             until(lambda: node.metrics()["sstables"] > 0, LONG_SECONDS, node.tail)
             transfers = node.metrics()["state_transfers_total"]
-            for path in node.data.glob("state/*.sst"):
-                with contextlib.suppress(FileNotFoundError), path.open("r+b") as file:
-                    damage(file)
 
-            with Client(node.client_endpoint) as client, contextlib.suppress(grpc.RpcError):
-                for key, number in writers.acknowledged.items():
-                    self.assertTrue(client.propose(b"get " + key).reply == value_of(key, number), key)
+            def is_noticed():
+                if node.metrics()["state_transfers_total"] > transfers:
+                    return True
+                self.corrupt(node, damage)
+                return not self.reads_all(node, writers.acknowledged)
+
+            # A flush or a compaction that is under way can supersede the corrupt values before they are read.
+            until(is_noticed, settings.timeout(60), node.tail)
 
             until(lambda: node.metrics()["state_transfers_total"] > transfers, LONG_SECONDS, node.tail)
             self.expect_writes(node, writers.acknowledged)
             self.assertEqual(node.metrics()["commands_skipped_total"], 0)
 
+    def reads_all(self, node, acknowledged):
+        """Returns whether the node answers for every key. Each answer must be correct."""
+        with Client(node.client_endpoint) as client, contextlib.suppress(grpc.RpcError):
+            for key, number in acknowledged.items():
+                self.assertTrue(client.propose(b"get " + key).reply == value_of(key, number), key)
+            return True
+        return False
+
+    @staticmethod
+    def corrupt(node, damage):
+        for path in node.data.glob("state/*.sst"):
+            with contextlib.suppress(FileNotFoundError), path.open("r+b") as file:
+                damage(file)
+
     @staticmethod
     def overwrite(file):
-        file.write(b"x" * (os.fstat(file.fileno()).st_size // 2))
+        """Change every value, because some of them are obsolete and never read."""
+        for offset in range(0, os.fstat(file.fileno()).st_size, VALUE_BYTES // 2):
+            os.pwrite(file.fileno(), b"!", offset)
 
     @staticmethod
     def truncate(file):
