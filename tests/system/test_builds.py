@@ -6,14 +6,17 @@ import contextlib
 import datetime
 import hashlib
 import json
+import os
 import pathlib
 import re
 import shutil
+import signal
 import subprocess
 import sys
 import threading
 
 from harness import etcd, process, programs, settings
+from harness.api import Client, pb
 from harness.case import Case, main, say
 from harness.cluster import until
 from harness.etcd_history import judge
@@ -644,6 +647,13 @@ class Halted(Upgrade):
         self.wait_until_halted()
         process.end(client)
 
+    def append_unanswered(self, command):
+        appended = self.node.metric("commands_appended_total")
+        with Client(self.node.client_endpoint) as client:
+            call = client.lockstep.Propose.future(pb.ProposeRequest(command=command))
+            until(lambda: self.node.metric("commands_appended_total") > appended, settings.timeout(60), self.node.tail)
+            call.cancel()
+
     def start_old_shop(self):
         """Returns the old plugin, which crashes on the largest price, and a fixed one with the new runtime."""
         source = (self.old.source / "examples/shop/order.c").read_text()
@@ -700,6 +710,28 @@ class Halted(Upgrade):
             self.assertIn("add --force", self.ask("machine", "upgrade", plugin, code=5))
 
         self.ask("machine", "upgrade", plugin, "--force", program=self.new)
+        self.node.cluster.ready()
+
+    def test_the_dry_run_warns_if_it_cannot_replay_the_log(self):  # MS15
+        self.old = self.new
+        source = (settings.SOURCE / "tests/system/pending.c").read_text()
+        half_fixed = self.build(self.new, "half.c", source.replace('"crash"', '"stumble"'))
+        fixed = self.build(self.new, "fixed.c", source.replace('"crash"', '"unused"'))
+        self.start(self.build(self.new, "new.c", source))
+        self.assertEqual(self.node.write(b"job").code, 0)
+
+        # Both commands are appended before the first one halts the node, so an upgrade will lie between them.
+        (runner,) = process.machines(self.node.data)
+        os.kill(runner, signal.SIGSTOP)
+        for command in (b"crash", b"stumble"):
+            self.append_unanswered(command)
+        os.kill(runner, signal.SIGCONT)
+        self.wait_until_halted()
+
+        upgrade = ("machine", "upgrade", "--confirm", self.node.cluster.name)
+        self.ask(*upgrade, half_fixed, code=5)
+
+        self.assertIn("warning: the dry run could not check", self.ask(*upgrade, fixed))
         self.node.cluster.ready()
 
 

@@ -340,6 +340,7 @@ struct dry_run_details {
     uint64_t checking_ns; /* for how long the rows have been checked; 0 before and after the check (DK17) */
     uint64_t checked_rows, check_total;
     char warning[384];                  /* from that check */
+    bool misses_recent_work;            /* the replica fails, and only its newest snapshot could be checked (MS15) */
     char why[NODE_WHY_BYTES_MAX + 128]; /* the reason of a failure, which a report may truncate */
 };
 

@@ -111,6 +111,11 @@ static void dry_run_fail_active(struct apply *apply, const char *why)
     dry_run_fail(apply, "the active version ", text);
 }
 
+static bool dry_run_has_work_to_check(const struct apply *apply)
+{
+    return apply->dry_run->checks_work && node_record(apply)->active.runtime.format != 0;
+}
+
 /* A replica that fails at a command offers no state, and its newest snapshot lacks the recent timers, jobs and rows
  * that the candidate has to check (MS15). So a child replays the log up to that command's entry. Returns false while
  * that goes on. If the replay fails, t->replay is NULL and the snapshot must do, because the upgrade may be the fix. */
@@ -118,8 +123,7 @@ static bool dry_run_replay_is_over(struct apply *apply)
 {
     struct node_dry_run *t = apply->dry_run;
     if (t->replay == NULL) {
-        const bool has_work_to_check = t->checks_work && node_record(apply)->active.runtime.format != 0;
-        if (!has_work_to_check || apply->machine->suspects_last == 0 || t->starts > 0) return true;
+        if (!dry_run_has_work_to_check(apply) || apply->machine->suspects_last == 0 || t->starts > 0) return true;
 
         const struct child_plan plan = {
             .is_dry_run = true, .applies = true, .end = {apply->machine->fault_at.index, 0}, .answer_from = UINT64_MAX};
@@ -186,6 +190,8 @@ static void dry_run_start(struct apply *apply)
             return;
         }
     }
+
+    t->details.misses_recent_work = dry_run_has_work_to_check(apply) && node_machine_fails(apply) && t->replay == NULL;
 
     plan.runs_candidate = true;
     plan.candidate = t->report.id;

@@ -225,8 +225,12 @@ static bool upgrade_collect(struct requests *requests)
         if (resident_bytes < report->dry_run.resident_bytes) resident_bytes = report->dry_run.resident_bytes;
     }
 
-    const char *rows_warning = node_dry_run_details(&requests->apply)->warning;
-    if (rows_warning[0] != 0) text_append(u->warning, sizeof u->warning, "\nwarning: %s", rows_warning);
+    const struct dry_run_details *details = node_dry_run_details(&requests->apply);
+    if (details->warning[0] != 0) text_append(u->warning, sizeof u->warning, "\nwarning: %s", details->warning);
+    if (details->misses_recent_work)
+        text_append(u->warning, sizeof u->warning,
+                    "\nwarning: the dry run could not check the timers, jobs and rows that are newer than the last "
+                    "snapshot; watch `lockstep status` for dead letters");
 
     snprintf(u->tried, sizeof u->tried,
              "starts on %s in %" PRIu64 " ms with %" PRIu64 " MiB of memory, from %" PRIu64 " KiB of state; ", names,
