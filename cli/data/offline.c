@@ -199,12 +199,18 @@ void offline_print_restored(const struct cli *cli, const struct server_options *
 
     for (const struct node_member_options *m = o->members; m < o->members + o->member_count; m++) {
         if (m == self) continue;
+
+        offline_write_start(line, sizeof line, config, m->name);
+        OUTPUT_ADD(output, next, output_text(line));
+        if (!cli->json) printf("  %s   # with an empty data directory\n", line);
+
         line[0] = 0;
         text_append(line, sizeof line, "lockstep member add %s --client %s --peer %s --to %s", m->name, m->client,
                     m->peer, self->client);
         OUTPUT_ADD(output, next, output_text(line));
-        if (!cli->json) printf("  %s   # started with an empty directory\n", line);
+        if (!cli->json) printf("  %s\n", line);
     }
+
     if (cli->json) output_print(output);
 }
 

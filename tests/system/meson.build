@@ -26,6 +26,7 @@ system_tests = {
   'backtraces': ['backtraces'],
   'backups': ['backups', 'Single'],
   'backups_continuous': ['backups', 'Continuous'],
+  'backups_guide': ['guide', 'Backups'],
   'backups_on_disk': ['backups', 'OnDisk'],
   'bad_disk': ['bad_disk'],
   'bench': ['demo', 'Bench'],

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Runs the commands that the documents show in an empty folder, and compares their output with the text."""
 
+import json
 import os
 import pathlib
 import re
@@ -398,6 +399,57 @@ class FindingABug(GuideCase):
                 (f"{gdb} <<<'{typed}'", re.sub(r"(?m)^\(gdb\) .*\n", "(gdb) ", in_gdb).replace("(gdb) ...\n", "...")),
             ]
         )
+
+
+class Backups(GuideCase):
+    def try_command(self, command):
+        return process.run(command.split(), settings.timeout(90), self.environment, self.directory)
+
+    def run_command(self, command):
+        code, out, errors = self.try_command(command)
+        self.assertEqual(code, 0, f"{command}: {errors}")
+        return out
+
+    def start_command(self, command):
+        output = pathlib.Path(self.directory, f"{command.split()[-1]}.out")
+        started = process.start(command.split(), output, self.environment, self.directory)
+        self.addCleanup(process.end, started)
+        return started
+
+    def test_the_guide_undoes_a_deletion_and_the_printed_steps_complete_the_cluster(self):
+        (listing, _), (tail, _), (restore, shown) = steps("docs/backups.md", "Restoring")
+        self.start_local("lockstep local")
+        backup = self.start_command("lockstep backup follow backup")
+        self.run_command("lockstep propose put a 1")
+        deletion = json.loads(self.run_command("lockstep propose del a -o json"))["position"]
+
+        def has_deletion():
+            listed = self.try_command(listing)[1]
+            last = re.search(r"to +position (\d+)", listed)
+            return last is not None and int(last[1]) >= deletion and listed
+
+        listed = until(has_deletion, settings.timeout(60), "the backup has the deletion", pause=0.2)
+        cluster_id = re.search(r"backup/0001-(\w+)", listed)[1]
+        tail = re.sub(r"[0-9a-f]{16}", cluster_id, tail).replace("--from 8", f"--from {deletion}")
+        self.assertIn("del a", self.run_command(tail))
+
+        process.end(backup)
+        self.stop_local()
+        for name in ("n1", "n2", "n3"):
+            pathlib.Path(self.directory, "lockstep-data", name).rename(pathlib.Path(self.directory, f"{name}-old"))
+
+        printed = self.run_command(restore.replace("--until 7", f"--until {deletion - 1}"))
+        self.assertEqual(blurred(printed), blurred(shown))
+
+        for line in printed.partition("next, in this order:\n")[2].splitlines():
+            command = line.partition("#")[0]
+            if "lockstep serve" in command:
+                self.start_command(command)
+                until(lambda: self.try_command("lockstep status")[0] == 0, settings.timeout(60), "n1 leads")
+            else:
+                self.run_command(command)
+
+        self.assertEqual(self.run_command("lockstep query get a"), "1\n")
 
 
 class Plain(GuideCase):
