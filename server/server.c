@@ -353,8 +353,11 @@ static int folder_make(const char *what, const char *path, char *why, size_t why
     int rc = folder_check_mount(path, why, why_capacity);
     if (rc != 0) return rc;
     if (mkdir(path, 0700) == 0 || errno == EEXIST) return 0;
-    return text_fail(LOCKSTEP_EIO, why, why_capacity, "%s %.800s: cannot be created: %s; create its parent directory",
-                     what, path, strerror(errno));
+
+    const char *advice =
+        errno == ENOENT ? "create its parent directory" : "create it for this user, or configure another path";
+    return text_fail(LOCKSTEP_EIO, why, why_capacity, "%s %.800s: cannot be created: %s; %s", what, path,
+                     strerror(errno), advice);
 }
 
 /* Check the plugin and the credentials before creating any directory, so that a configuration error leaves nothing

@@ -104,9 +104,9 @@ int follow_begin(const struct cli *cli, const char *things, struct follow *ret)
 
     if (ret->start.position > 1 && ret->start.cluster_id == 0)
         return cli_fail(
-            cli, EXIT_USAGE, "--from", "",
-            "a restored or recovered cluster reuses positions for other commands; add --cluster-id with the "
-            "id that was printed with this position ('lockstep status --wide' shows the current id)");
+            cli, EXIT_USAGE, "--from",
+            "give the id that was printed with this position; 'lockstep status --wide' shows the current id",
+            "a position after 1 needs --cluster-id, because a restore would reuse it for another command");
     return EXIT_OK;
 }
 

@@ -99,8 +99,8 @@ int cli_fail_result(const struct cli *cli, const char *what, const struct lockst
     const char *advice = "";
     if (result->error == LOCKSTEP_EHANDSHAKE) advice = "check --ca, --certificate and --key";
     if (result->error == LOCKSTEP_EUNREACHABLE)
-        advice = cli->command->reads_from ? "is it running? --from HOST:PORT or LOCKSTEP_ENDPOINTS sets the address"
-                                          : "is it running? --to HOST:PORT or LOCKSTEP_ENDPOINTS sets the address";
+        advice = cli->command->reads_from ? "is it running? --from or LOCKSTEP_ENDPOINTS must give its client address"
+                                          : "is it running? --to or LOCKSTEP_ENDPOINTS must give its client address";
     if (code == EXIT_NOT_READY) advice = "nothing was changed; run 'lockstep status' to find the cause";
     if (result->error == LOCKSTEP_ESKIPPED || result->error == LOCKSTEP_EQUARANTINED ||
         result->error == LOCKSTEP_EMACHINE)

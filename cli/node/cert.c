@@ -142,6 +142,10 @@ static int cert_hosts(const struct cli *cli, const struct config_value *root, co
         text_append(hosts, capacity, "%s", previous.hosts);
 
     if (hosts[0] != 0) return EXIT_OK;
+
+    if (node == NULL && cert_setting(root, "node", CONFIG_TABLE) != NULL)
+        return cli_fail(cli, EXIT_USAGE, cli->command->name, "check the name; for a new node, give --host HOST",
+                        "the configuration file has no node %.64s", cli->words[0]);
     return cli_fail(cli, EXIT_USAGE, cli->command->name,
                     "give --host HOST, or --config with a file that lists the node",
                     "the address of node %.64s is not known", cli->words[0]);

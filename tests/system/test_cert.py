@@ -48,6 +48,14 @@ class Certificates(Case):
         self.cert("node", "n1", "--new-key")
         self.assertNotEqual(key.read_bytes(), before)
 
+    def test_a_mistyped_node_name_is_reported_as_such(self):
+        self.cluster(nodes=1)
+        self.cert("ca")
+
+        code, _, errors = process.run([settings.PROGRAM, "cert", "node", "node1"], directory=self.directory)
+        self.assertEqual(code, 2)
+        self.assertIn("the configuration file has no node node1", errors)
+
     def test_openssl_reads_our_revocation_list(self):  # TL6
         self.cert("ca", "--cluster", "demo")
         for name in "ab":

@@ -414,7 +414,7 @@ static void dial_step(struct membership *membership)
                         is_replaced ? " (if it is elsewhere, give --client and --peer)" : "",
                         peer.reason[0] != 0 ? peer.reason : "waiting for it to dial back");
         if (membership->now_ns < c->dial_deadline_ns) return;
-        change_end(membership, LOCKSTEP_EUNAVAILABLE, "%s", c->progress);
+        change_end(membership, LOCKSTEP_EUNAVAILABLE, "%s; check that %s is running", c->progress, c->request.name);
         return;
     }
 

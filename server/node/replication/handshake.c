@@ -148,11 +148,13 @@ int node_handshake_compare(struct replication *replication, const struct transpo
 
     /* If either side has no cluster yet, bootstrap.c decides. */
     if (replication->identity.state != IDENTITY_COMPLETE || handshake->cluster_id == 0) return 0;
+
+    /* Neither side knows which has the wanted data, so the advice must not point to the named node. */
     if (handshake->cluster_id != replication_cluster_id(replication))
         return node_handshake_refuse(
             replication, reason, LOCKSTEP_EFOREIGN,
-            "%s belongs to cluster %016llx, the other node does not; one of them has a foreign directory, "
-            "or one from before a restore or recover: empty it, and member add",
+            "%s belongs to cluster %016llx, the other node does not; if you restored or recovered one node, "
+            "start the rest with empty directories and add them; otherwise check the addresses",
             handshake->name, (unsigned long long)handshake->cluster_id);
 
     return 0;

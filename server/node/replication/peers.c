@@ -1112,9 +1112,12 @@ static void warn_of_differences(const struct replication *replication, struct no
 
     for (uint32_t k = 0; k < replication->listed_count; k++) {
         const char *name = replication->peers->listed[k].name;
-        if (!configuration_has_name(known, name))
-            node_warn(ret, PROBLEM_SETTINGS_CHANGING,
-                      "%.63s is in the configuration file, but is not a member of the cluster", name);
+        if (configuration_has_name(known, name)) continue;
+
+        /* After a restore, the file is right and the cluster is incomplete. After a removal, it is the reverse. */
+        node_warn_advising(ret, PROBLEM_SETTINGS_CHANGING,
+                           "add it with `lockstep member add`, or remove it from the file",
+                           "%.63s is in the configuration file, but is not a member of the cluster", name);
     }
 }
 

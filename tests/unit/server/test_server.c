@@ -309,6 +309,12 @@ TEST(data_directory_that_cannot_be_made_exits_1)
     ends_with(start("log"), "log", 1, "cannot be created: No such file or directory\n  create its parent directory");
 }
 
+TEST(data_directory_below_a_file_gets_no_advice_about_its_parent)
+{
+    snprintf(options.node.data_directory, sizeof options.node.data_directory, "/dev/null/data");
+    ends_with(start("log"), "log", 1, "cannot be created: Not a directory\n  create it for this user, or configure");
+}
+
 TEST(peer_port_in_use_exits_1)
 {
     int fd = unit_listen(atoi(strrchr(options.listen_peer, ':') + 1));

@@ -359,6 +359,7 @@ TEST(nobody_there_is_told_and_nothing_appended)
     ck_assert_ptr_nonnull(
         strstr(status_of(cluster, leader_of(cluster)).change, "dialling n4 at 3:2: connection refused"));
     ck_assert_int_eq(cluster_change_wait(cluster, number, 10 * SECOND), LOCKSTEP_EUNAVAILABLE);
+    ck_assert_ptr_nonnull(strstr(why_of(cluster, number), "check that n4 is running"));
     ck_assert_uint_eq(status_of(cluster, leader_of(cluster)).configuration_index, index);
     ck_assert_uint_eq(role_of(cluster, 3), 0);
     cluster_close(cluster);
