@@ -95,6 +95,11 @@ static int link_ask(void *context, const struct backup_request *request, struct 
         } else if (!r->gone && !is_foreign) {
             return 0;
         } else if (++refusals >= client_endpoint_leave(link->client)) {
+            /* The search has come back to the member that has lost its snapshot, perhaps to corruption. It would offer
+             * the same one again, so the next attempt must begin at another member. */
+            if (request->part == BACKUP_SNAPSHOT || request->part == BACKUP_PAIRS)
+                (void)client_endpoint_leave(link->client);
+
             return is_gone ? LOCKSTEP_EGONE : 0;
         }
     }

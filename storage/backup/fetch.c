@@ -44,7 +44,8 @@ static int fetch_part(struct backup_fetch *f, struct backup_request request, str
     request.cluster_id = f->cluster_id;
     int rc = f->client->ask(f->client->context, &request, ret, f->why, f->why_capacity);
     if (rc == LOCKSTEP_EGONE && names[request.part] != NULL)
-        return text_fail(rc, f->why, f->why_capacity, "no reachable member has %s; make the backup again",
+        return text_fail(rc, f->why, f->why_capacity,
+                         "no reachable member has %s; check `lockstep status`, and make the backup again",
                          names[request.part]);
 
     /* The first request establishes the cluster id. All other answers must come from that same incarnation. */

@@ -178,6 +178,33 @@ class OnDisk(BackupCase):
             if verb == b"put":
                 self.assertEqual(node.read(b"get " + key).reply, value, key)
 
+    def test_a_backup_starts_over_at_another_member_if_an_sstable_is_corrupt(self):
+        cluster = self.start()
+        cluster.machine_may_fail = True
+        file = cluster.directory / "one"
+
+        # Another member could continue the backup if it had a snapshot of the same entry.
+        source = cluster.followers(cluster.settled())[0]
+        source.kill()
+        source.environment = {"LOCKSTEP_STORAGE_MEMTABLE": "3MiB"}
+        source.start()
+        cluster.ready()
+
+        for number in range(40):  # so much that the member's own repair takes longer than the backup's attempts
+            cluster.leader().write(b"put large%d %s" % (number, self.random.randbytes(250_000).hex().encode()))
+        cluster.wait_equal()
+        self.backup_with_pairs(source, file)
+        file.unlink()
+
+        for path in source.data.glob("state/*.sst"):
+            with contextlib.suppress(FileNotFoundError), path.open("r+b") as sstable:
+                for offset in range(0, path.stat().st_size // 2, 250_000):
+                    os.pwrite(sstable.fileno(), b"!", offset)
+
+        members = ",".join(node.client_endpoint for node in sorted(cluster.nodes, key=lambda node: node is not source))
+        self.lockstep("backup", "create", "--from", members, "--to", file)
+        self.lockstep("backup", "verify", file)
+
     def test_a_replay_flushes_and_upgrades_and_leaves_no_files(self):
         cluster = self.start(nodes=1)
         node, folder = cluster["n1"], cluster.directory / "continuous"
