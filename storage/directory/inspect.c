@@ -578,6 +578,8 @@ int inspect_verify_tables(struct inspection *i)
         if (rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_ENOTFOUND)
             issue_add(i, LOCKSTEP_ECORRUPT, name, UINT64_MAX, 0, "is %s; %s",
                       rc == LOCKSTEP_ECORRUPT ? "corrupt" : "missing", ADVICE_REPAIR);
+        else if (rc == LOCKSTEP_EINVAL)
+            issue_add(i, LOCKSTEP_EIO, name, UINT64_MAX, 0, "cannot be opened; check its owner and permissions");
         else
             issue_add(i, rc, name, UINT64_MAX, 0, "cannot be read: %s; %s", lockstep_error_text(rc), ADVICE_DISK);
     }

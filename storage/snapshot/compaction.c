@@ -272,7 +272,7 @@ uint64_t storage_tables_work(struct storage *s, uint64_t cache_bytes, uint64_t n
     if (storage_tables_delete_step(s)) return 0;
 
     storage_tables_scrub_if_due(s, now_ns);
-    bool has_worked = storage_tables_check_step(s);
+    bool has_worked = storage_tables_check_step(s, now_ns);
     has_worked |= storage_tables_read_ahead_step(s, cache_bytes);
     has_worked |= compactions_step(s, now_ns);
 

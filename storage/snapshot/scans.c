@@ -26,23 +26,26 @@ void storage_tables_scrub_if_due(struct storage *s, uint64_t now_ns)
     t->scrub_ns = now_ns + SCRUB_INTERVAL_NS;
 }
 
-/* The id is 0 if no file is suspect. */
-static struct sstable_info scan_find_suspect(struct storage *s)
+/* The id is 0 if no file is due for a check. */
+static struct sstable_info scan_find_suspect(struct storage *s, uint64_t now_ns)
 {
+    const bool reopens = now_ns >= s->tables.reopen_ns;
     struct sstable_info suspect = {0};
 
     pthread_mutex_lock(&s->newest_lock);
-    for (size_t i = 0; i < s->tables.file_count; i++)
-        if (s->tables.files[i].health == TABLE_SUSPECT) suspect = s->tables.files[i].info;
+    for (size_t i = 0; i < s->tables.file_count; i++) {
+        const struct table_file *file = &s->tables.files[i];
+        if (file->health == TABLE_SUSPECT || (reopens && file->health == TABLE_INACCESSIBLE)) suspect = file->info;
+    }
     pthread_mutex_unlock(&s->newest_lock);
 
     return suspect;
 }
 
-bool storage_tables_check_step(struct storage *s)
+bool storage_tables_check_step(struct storage *s, uint64_t now_ns)
 {
     struct table_check *check = &s->tables.check;
-    const struct sstable_info info = check->table != NULL ? *sstable_about(check->table) : scan_find_suspect(s);
+    const struct sstable_info info = check->table != NULL ? *sstable_about(check->table) : scan_find_suspect(s, now_ns);
     if (info.id == 0) return false;
 
     int rc = 0;
@@ -54,7 +57,12 @@ bool storage_tables_check_step(struct storage *s)
     *check = (struct table_check){0};
     if (rc == LOCKSTEP_ENOMEM) return false; /* the file stays suspect */
 
-    storage_table_set_health(s, info.id, rc == 0 ? TABLE_TRUSTED : TABLE_CORRUPT);
+    if (rc == LOCKSTEP_ENOTFOUND || rc == LOCKSTEP_EINVAL) {
+        storage_table_set_health(s, info.id, TABLE_INACCESSIBLE);
+        s->tables.reopen_ns = now_ns + STORAGE_STALL_RETRY_NS;
+    } else {
+        storage_table_set_health(s, info.id, rc == 0 ? TABLE_TRUSTED : TABLE_CORRUPT);
+    }
     return true;
 }
 

@@ -15,9 +15,14 @@ int storage_file_error(struct storage *s, int rc)
 {
     if (rc == 0 || rc == LOCKSTEP_ENOSPC || rc == LOCKSTEP_ENOMEM || rc == LOCKSTEP_EPROTO) return rc;
 
-    storage_fail(
-        s, LOCKSTEP_EIO,
-        "a snapshot file could not be written, flushed, renamed or removed: replace the disk, then start again");
+    if (rc == LOCKSTEP_EINVAL)
+        storage_fail(s, LOCKSTEP_EIO,
+                     "a snapshot file or an SSTable may not be written: check the owner and the permissions of the "
+                     "data directory's contents, and that the disk is not read-only, then start again");
+    else
+        storage_fail(
+            s, LOCKSTEP_EIO,
+            "a snapshot file could not be written, flushed, renamed or removed: replace the disk, then start again");
     s->wake(s->wake_context, STORAGE_LOOP);
     return LOCKSTEP_EIO;
 }
@@ -130,7 +135,10 @@ void storage_table_set_health(struct storage *s, uint64_t id, enum table_health 
 {
     pthread_mutex_lock(&s->newest_lock);
     struct table_file *file = storage_table_find(s, id);
-    if (file != NULL && file->health != TABLE_CORRUPT) file->health = health;
+    if (file != NULL && file->health != TABLE_CORRUPT) {
+        const bool is_known_to_be_worse = health == TABLE_SUSPECT && file->health == TABLE_INACCESSIBLE;
+        if (!is_known_to_be_worse) file->health = health;
+    }
     pthread_mutex_unlock(&s->newest_lock);
 
     s->wake(s->wake_context, STORAGE_LOOP);
@@ -230,7 +238,12 @@ void storage_tables_status_read(const struct storage *s, struct storage_tables_s
 
     for (const struct sstable_info *table = t->newest.tables; table < t->newest.tables + t->newest.count; table++) {
         ret->bytes += table->file_bytes;
-        if (storage_table_find(s, table->id)->health == TABLE_CORRUPT) ret->corrupt_id = table->id;
+
+        const enum table_health health = storage_table_find(s, table->id)->health;
+        if (health == TABLE_CORRUPT || health == TABLE_INACCESSIBLE) {
+            ret->corrupt_id = table->id;
+            ret->is_inaccessible = health == TABLE_INACCESSIBLE;
+        }
     }
 
     const bool compacts_fully = t->flushed_bytes_max != 0;

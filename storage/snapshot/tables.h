@@ -20,6 +20,7 @@ struct storage_tables_status {
     uint64_t changes;      /* rises whenever another manifest comes into force */
     uint64_t flushes, flushed_bytes, compactions, compacted_bytes; /* since the start; the bytes were written */
     uint64_t corrupt_id;                                           /* the newest corrupt file in force; 0 = none */
+    bool is_inaccessible;                                          /* that file cannot even be opened */
     bool compaction_full;                                          /* a compaction is due, but lacks disk space */
     bool delays_flushes;                                           /* compaction must catch up first (DK9) */
 };

@@ -6,7 +6,12 @@
 #include "storage/directory/record_file.h"
 #include "storage/snapshot/tables.h"
 
-enum table_health { TABLE_TRUSTED, TABLE_SUSPECT, TABLE_CORRUPT };
+enum table_health {
+    TABLE_TRUSTED,
+    TABLE_SUSPECT,      /* waits for a check */
+    TABLE_INACCESSIBLE, /* missing, or without permission. Counts as corrupt until the operator fixes that */
+    TABLE_CORRUPT,      /* for good */
+};
 
 struct table_file {
     struct sstable_info info; /* only the id until the file is part of a manifest */
@@ -66,6 +71,7 @@ struct storage_tables {
         struct sstable *table; /* NULL = no check runs */
         uint64_t position;
     } check;
+    uint64_t reopen_ns;           /* when to try an inaccessible file again */
     uint64_t oldest_id, scrub_ns; /* if this table is still the oldest at that time, all tables are checked */
 
     struct table_read_ahead {
@@ -129,7 +135,7 @@ bool storage_compacts_fully(const struct storage *storage);
 void storage_tables_scrub_if_due(struct storage *storage, uint64_t now_ns);
 
 /* Each returns false if it has nothing to do. */
-bool storage_tables_check_step(struct storage *storage);
+bool storage_tables_check_step(struct storage *storage, uint64_t now_ns);
 bool storage_tables_read_ahead_step(struct storage *storage, uint64_t cache_bytes);
 
 #endif

@@ -20,6 +20,7 @@ struct node_flushes {
     uint64_t sampled_ns;   /* when the newest sample was taken */
     uint64_t disk_samples; /* a bit for each recent sample: the state machine was waiting for the disk */
     uint64_t corrupt_id;   /* as in the storage's status */
+    bool is_inaccessible;  /* the same */
     uint64_t corruption_shown_until_ns;
     struct problem_text corruption;
 };
@@ -96,22 +97,31 @@ static void flushes_sample_disk_wait(struct apply *apply, const struct child *ch
 
 /* --- corrupt SSTables --- */
 
-static void corruption_report(struct apply *apply, uint64_t id)
+static void corruption_report(struct apply *apply, const struct storage_tables_status *tables)
 {
     struct node_flushes *f = apply->flushes;
+    const uint64_t id = tables->corrupt_id;
     char name[SSTABLE_NAME_BYTES];
     sstable_name(name, id != 0 ? id : f->corrupt_id);
 
-    f->corruption = problem_fact("%.200s/" MANIFEST_DIRECTORY "/%s %s", apply->options.data_directory, name,
-                                 id != 0 ? "is corrupt or missing" : "was corrupt, and has been replaced");
-    if (id != 0)
-        problem_advise(&f->corruption, "this node fetches the state of a healthy member. If there is none, restore a "
-                                       "backup. Check that disk");
-    else
-        problem_advise(&f->corruption, "check that disk");
+    const char *fact = "is corrupt";
+    const char *advice = "this node fetches the state of a healthy member. If there is none, restore a backup. Check "
+                         "that disk";
+    if (id == 0) {
+        fact = f->is_inaccessible ? "could not be opened, and is back or has been replaced"
+                                  : "was corrupt, and has been replaced";
+        advice = "check that disk";
+    } else if (tables->is_inaccessible) {
+        fact = "is missing or cannot be opened";
+        advice = "check its owner and permissions. If it is lost and no member is healthy, restore a backup";
+    }
+
+    f->corruption = problem_fact("%.200s/" MANIFEST_DIRECTORY "/%s %s", apply->options.data_directory, name, fact);
+    problem_advise(&f->corruption, "%s", advice);
     node_log(apply, id != 0 ? NODE_LOG_ERROR : NODE_LOG_WARN, "%s", f->corruption.line);
 
     f->corrupt_id = id;
+    f->is_inaccessible = tables->is_inaccessible;
     f->corruption_shown_until_ns = id != 0 ? UINT64_MAX : apply->now_ns + PROBLEM_INCIDENT_NS;
     apply->changed = true;
 }
@@ -128,7 +138,9 @@ static bool corruption_has_donor(const struct apply *apply, raft_index snapshot)
  * serves what it can still read (DK30). */
 static void corruption_step(struct apply *apply, const struct storage_status *status)
 {
-    if (status->tables.corrupt_id != apply->flushes->corrupt_id) corruption_report(apply, status->tables.corrupt_id);
+    const struct node_flushes *f = apply->flushes;
+    if (status->tables.corrupt_id != f->corrupt_id || status->tables.is_inaccessible != f->is_inaccessible)
+        corruption_report(apply, &status->tables);
 
     apply->awaits_tables = status->tables.corrupt_id != 0 && corruption_has_donor(apply, status->snapshot);
     if (apply->awaits_tables && child_runs(apply->machine->child)) node_child_lose_tables(apply, apply->machine->child);

@@ -708,6 +708,27 @@ TEST(a_cluster_without_writes_finds_a_corrupt_table_within_a_week)
     run_until(tables_of(0).corrupt_id != 0, 5 * SECOND);
 }
 
+TEST(a_missing_table_is_used_again_when_it_is_back) /* DK30 */
+{
+    begin_on_disk(1);
+    struct storage *storage = cluster_node(cluster, 0)->storage;
+    const struct disk *disk = storage->disk;
+    char name[SSTABLE_NAME_BYTES], path[STORAGE_PATH_BYTES_MAX], aside[STORAGE_PATH_BYTES_MAX];
+    sstable_name(name, manifest_of(0)->tables[0].id);
+    ck_assert_int_eq(storage_path(path, storage->tables.directory, name), 0);
+    ck_assert_int_eq(storage_path(aside, storage->tables.directory, "aside"), 0);
+
+    ck_assert_int_eq(disk->rename(disk->context, path, aside), 0);
+    cluster_machine_kill(cluster, 0);
+    cluster_run(cluster, 5 * SECOND);
+    expect_words(warnings_of(0), "is missing or cannot be opened");
+
+    ck_assert_int_eq(disk->rename(disk->context, aside, path), 0);
+    run_until(tables_of(0).corrupt_id == 0, 5 * SECOND);
+    expect_healthy(CLUSTER_V1);
+    expect_words(warnings_of(0), "is back");
+}
+
 enum { FOUND_BY_COMMAND, FOUND_AT_START, FILE_IS_MISSING, TOTALS_ARE_WRONG, CORRUPTIONS };
 
 TEST_LOOP(a_state_transfer_replaces_a_corrupt_table, 0, CORRUPTIONS) /* DK30 */
