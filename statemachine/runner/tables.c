@@ -157,6 +157,11 @@ void runner_memtable_publish(struct runner *runner)
     if (bytes >= limit_bytes && board->memtable_bytes < limit_bytes) runner->unannounced++;
     atomic_store_explicit(&board->memtable_bytes, bytes, memory_order_relaxed);
 
+    if (map_has_tables(runner->map)) {
+        const struct lsm_totals live = map_all_totals(runner->map);
+        atomic_store_explicit(&board->live_bytes, lsm_totals_sum(&live).bytes, memory_order_relaxed);
+    }
+
     /* Only a flush ends a stall, so the runner stalls only where it can take a snapshot. */
     const uint64_t stall_bytes = board->stall_bytes;
     runner->tables.must_stall = stall_bytes != 0 && bytes >= stall_bytes;

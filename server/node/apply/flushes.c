@@ -49,13 +49,24 @@ static bool flush_must_wait(const struct apply *apply, const struct child *child
     return apply->delays_flushes || node_install_runs(apply);
 }
 
+/* Tombstones are tiny, so deleting large values hardly fills the memtable. But until they are flushed, those values
+ * keep their disk space, and are part of every state transfer and backup. */
+static bool flush_frees_most_data(const struct apply *apply, const struct child *child)
+{
+    const uint64_t flushed_bytes = lsm_totals_sum(&child->tables.manifest.state).bytes;
+    const bool keeps_log = apply->disputed_ns != 0; /* an absent voter needs it to break the tie (D7) */
+
+    return !keeps_log && child->channel.board->live_bytes < flushed_bytes / 2;
+}
+
 static void flushes_control(struct apply *apply, struct child *child, raft_index snapshot)
 {
     const uint64_t full_bytes = node_memtable_bytes(apply);
     if (full_bytes == 0 || !child->status.uses_map) return;
 
     const bool is_full = child->channel.board->memtable_bytes >= full_bytes;
-    const bool is_possible = is_full && flush_is_possible(apply, child, snapshot);
+    const bool is_due = is_full || flush_frees_most_data(apply, child);
+    const bool is_possible = is_due && flush_is_possible(apply, child, snapshot);
     if (is_possible && !flush_must_wait(apply, child)) node_snapshot_request(apply);
 
     /* Commands wait for the disk, but not for a state machine whose snapshots are broken (X8). */
