@@ -19,6 +19,7 @@ enum { QUOTA_PER_STEP_MIN = 16 }; /* the estimates are too noisy for smaller cha
 
 struct node_quota {
     uint64_t due_ns;
+    uint64_t logged_bytes;          /* the proposed quota that the last log line has named; 0 once it is applied */
     raft_index snapshot;            /* the newest, */
     uint64_t snapshot_usage_bytes;  /* and the usage when it came into force */
     struct quota_lowering lowering; /* that has set the present quota */
@@ -71,10 +72,18 @@ static bool quota_is_overdrawn(const struct application_totals *totals)
     return totals->bytes - totals->bytes / QUOTA_PER_STEP_MIN > totals->quota_bytes;
 }
 
-/* Estimates the size of the state on disk. */
-static uint64_t quota_stored_bytes(const struct node_quota *q, const struct node_status *status,
-                                   const struct application_totals *totals)
+/* Estimates the size of the state on disk. wanted_bytes: the quota before any lowering. */
+static uint64_t quota_stored_bytes(const struct health *health, const struct node_status *status,
+                                   const struct application_totals *totals, uint64_t wanted_bytes)
 {
+    const struct node_quota *q = health->quota;
+
+    /* Snapshots are compressed, but SSTables are not. So the size of a snapshot says nothing about a state that may
+     * still grow to its first flush. */
+    const uint64_t memtable_bytes = health->options.memtable_bytes;
+    const bool may_flush = status->runner.uses_map && memtable_bytes != 0 && memtable_bytes < wanted_bytes;
+    if (may_flush && status->storage.tables.count == 0) return totals->bytes;
+
     uint64_t bytes = status->storage.snapshot_bytes + status->storage.tables.bytes;
 
     /* The next snapshot may come too late to show the growth, so assume that new data does not compress.
@@ -136,7 +145,7 @@ static struct quota_lowering quota_find_lowering(const struct health *health, ui
 static uint64_t quota_choose_bytes(const struct health *health, const struct node_status *status,
                                    const struct application_totals *totals, uint64_t wanted_bytes)
 {
-    uint64_t stored_bytes = quota_stored_bytes(health->quota, status, totals);
+    uint64_t stored_bytes = quota_stored_bytes(health, status, totals, wanted_bytes);
 
     /* Act at half of the limit, because the state can grow a lot before the next snapshot is complete. */
     uint64_t sustained_bytes = quota_outgrown_bytes(health, status, 2 * stored_bytes);
@@ -161,6 +170,7 @@ void node_quota_check(struct health *health, const struct node_status *status, c
 
     q->lowering = quota_find_lowering(health, totals->quota_bytes);
     if (q->proposed.to_bytes == totals->quota_bytes) q->proposed = (struct quota_lowering){0};
+    if (q->logged_bytes == totals->quota_bytes) q->logged_bytes = 0;
 
     /* A replica that replays the log shows quotas of the past. */
     if (status->raft.role != RAFT_LEADER || node_machine_is_starting(&health->apply)) return;
@@ -173,6 +183,10 @@ void node_quota_check(struct health *health, const struct node_status *status, c
     if (bytes < wanted_bytes) q->proposed = (struct quota_lowering){.from_bytes = wanted_bytes, .to_bytes = bytes};
     q->due_ns = health->now_ns + QUOTA_RETRY_NS;
     node_wake(health, NODE_LOOP);
+
+    /* While the replica applies nothing, the proposal is repeated, but one log line is enough. */
+    if (bytes == q->logged_bytes) return;
+    q->logged_bytes = bytes;
 
     if (bytes < totals->quota_bytes)
         node_log(health, NODE_LOG_WARN,
