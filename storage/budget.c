@@ -25,6 +25,11 @@ uint64_t budget_quota_bytes(uint64_t space_bytes)
     return MAX(space_bytes / BUDGET_SHARES / MIB, 1) * MIB;
 }
 
+uint64_t budget_minimum_bytes(uint64_t sstable_bytes)
+{
+    return 2 * MIN(sstable_bytes, UINT64_MAX / 4) + LOG_FILE_BYTES_MIN;
+}
+
 uint64_t budget_log_bytes(uint64_t space_bytes)
 {
     uint64_t file_bytes = space_bytes / BUDGET_SHARES * (BUDGET_SHARES - STATE_SHARES);

@@ -28,6 +28,10 @@ uint64_t budget_space_bytes(const struct budget_usage *usage);
 /* The largest state that this space sustains under any load, in whole MiB. At least 1 MiB. */
 uint64_t budget_quota_bytes(uint64_t space_bytes);
 
+/* The least space in which SSTables of this size can shrink again. Deleted data leaves the disk only through a full
+ * compaction, which needs a second copy, and the deletions need a log. */
+uint64_t budget_minimum_bytes(uint64_t sstable_bytes);
+
 /* The size of the log's entries at which a snapshot is due, and above which none is retained for readers. */
 uint64_t budget_log_bytes(uint64_t space_bytes);
 

@@ -14,6 +14,7 @@
 #include "base/assert.h"
 #include "base/text.h"
 #include "lockstep/errors.h"
+#include "storage/budget.h"
 #include "storage/directory/builder.h"
 #include "storage/snapshot/file.h"
 #include "storage/snapshot/tables.h"
@@ -73,14 +74,37 @@ struct restoring {
     struct storage_snapshot snapshot;
     struct manifest manifest;                           /* of the snapshot's pairs */
     struct storage_install_configuration configuration; /* at the snapshot */
+    bool is_disk_too_small;
     char *why;
     size_t why_capacity;
 };
+
+/* A node whose SSTables only just fit would start, but could never compact them. Deleting data would then take the rest
+ * of its disk, instead of freeing any (J11). */
+static int restore_check_space(struct restoring *r, const struct backup_head *head)
+{
+    const struct storage_options *o = &r->options->storage;
+    uint64_t free_bytes, size_bytes;
+    if (!head->has_pairs || o->disk->space(o->disk->context, o->directory, &free_bytes, &size_bytes) != 0) return 0;
+
+    const uint64_t sstable_bytes = sstable_estimate_bytes(lsm_totals_sum(&head->pairs));
+    const uint64_t journal_bytes = o->journal_directory == NULL ? o->journal_bytes : 0;
+    const uint64_t needed_bytes = budget_minimum_bytes(sstable_bytes) + journal_bytes;
+    if (free_bytes >= needed_bytes) return 0;
+
+    r->is_disk_too_small = true;
+    return text_fail(LOCKSTEP_ENOSPC, r->why, r->why_capacity,
+                     "data directory %s: the disk has %s free, but this state needs at least %s to be compacted, so "
+                     "nothing was restored; free some space or use a larger disk, and repeat the command",
+                     o->directory, text_about_bytes(free_bytes).text, text_about_bytes(needed_bytes).text);
+}
 
 /* Create the empty storage. This has to wait for the backup's head, which holds the cluster's settings. */
 static int take_head(void *context, const struct backup_head *head)
 {
     struct restoring *r = context;
+    int rc = restore_check_space(r, head);
+    if (rc != 0) return rc;
 
     /* Keep the bootstrap record, which the log builds on. Only the cluster's name may change. */
     r->identity.bootstrap = head->bootstrap;
@@ -232,7 +256,7 @@ int restore_from_backup(const struct restore_options *options, struct backup_pla
     }
 
     /* Whichever file found no space, the remedy is the same. */
-    if (rc == LOCKSTEP_ENOSPC)
+    if (rc == LOCKSTEP_ENOSPC && !r.is_disk_too_small)
         snprintf(why, why_capacity,
                  "data directory %s: the disk is full, so nothing was restored; free some space for the journal of %s, "
                  "the state and the log, and repeat the command",
