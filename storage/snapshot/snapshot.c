@@ -76,6 +76,7 @@ int storage_snapshot_begin(struct storage *s, const struct entry_base *base)
     if (rc == 0) rc = snapshot_file_create(s->disk, s->directory, SNAPSHOT_NAME_TAKEN, &s->taking.file);
     if (rc != 0) {
         taking_free(s);
+        atomic_store_explicit(&s->snapshot_failed, true, memory_order_relaxed);
         return storage_file_error(s, rc);
     }
 
