@@ -50,6 +50,7 @@ system_tests = {
   'disk_as_root': ['disk', 'CopyingDisks'],
   'disk_full': ['disk', 'FullDisks'],
   'disk_small': ['disk', 'SmallDisks'],
+  'disk_sstables': ['disk', 'SstablesOnSmallDisks'],
   'entities_commands': ['entities', 'Commands'],
   'entities_faults': ['entities', 'Faults'],
   'entities_guide': ['guide', 'Guide'],

@@ -5,6 +5,7 @@ import base64
 import contextlib
 import errno
 import fcntl
+import itertools
 import os
 import shutil
 import struct
@@ -279,6 +280,84 @@ class SmallDisks(DiskCase):
 
         (node.data / "somebody-elses-0").unlink()
         until(lambda: node.metric("state_quota_bytes") == quota_bytes, settings.timeout(60), node.tail)
+
+
+class SstablesOnSmallDisks(Case):
+    def make(self, memtable, mount_options):
+        storage = {"memtable": memtable, "snapshot_after": "256MiB"}
+        cluster = self.cluster(nodes=1, ring=8 << 20, sections={"storage": storage})
+        privileges.mount_tmpfs(self, cluster["n1"].data, mount_options)
+        return cluster
+
+    def put_values(self, node, count):
+        for n in range(count):
+            self.assertEqual(node.write(b"put key%d %s" % (n, self.random.randbytes(50_000).hex().encode())).code, 0)
+
+    def lockstep(self, *words):
+        code, out, errors = process.run_through_stalls([settings.PROGRAM, *words], settings.timeout(60))
+        return code, out + errors
+
+    def test_deleted_values_leave_the_disk_without_further_writes(self):  # DK3
+        node = self.make("1MiB", "size=200m").start().leader()
+        self.put_values(node, 100)
+        until(lambda: node.metric("sstable_bytes") > 8 << 20, settings.timeout(60), node.tail)
+
+        for n in range(100):
+            self.assertEqual(node.write(b"del key%d" % n).code, 0)
+
+        until(lambda: node.metric("sstable_bytes") < 1 << 20, settings.timeout(60), node.tail)
+
+    def test_a_raised_quota_is_lowered_although_the_snapshots_compress_well(self):  # J11
+        node = self.make("64MiB", "size=150m").start().leader()
+        self.assertEqual(self.lockstep("state", "quota", "1GiB", "--to", node.client_endpoint)[0], 0)
+
+        def overwrite_until_snapshot():
+            snapshot_index = node.metric("snapshot_index")
+            while node.metric("snapshot_index") == snapshot_index:
+                self.assertEqual(node.write(b"put key0 %s" % bytes(200_000)).code, 0)
+
+        # The disk sustains 23 MiB. The leader acts at half of that.
+        for n in range(45):
+            self.assertEqual(node.write(b"put key%d %s" % (n, bytes(400_000))).code, 0)
+        overwrite_until_snapshot()
+        overwrite_until_snapshot()
+
+        until(lambda: node.metric("state_quota_bytes") < 32 << 20, settings.timeout(60), node.tail)
+        time.sleep(2.5)  # the leader reconsiders the quota every second
+        self.assertLess(node.metric("state_quota_bytes"), 32 << 20)
+        self.assertNotIn("quota is raised", node.output.read_text())
+
+    def test_a_flush_that_cannot_create_its_files_is_shown_as_a_lack_of_space(self):
+        node = self.make("1MiB", "size=200m,nr_inodes=64").start().leader()
+        with contextlib.suppress(OSError):
+            for n in itertools.count():
+                (node.data / f"somebody-elses-{n}").touch()
+
+        # These values fill the memtable twice over, so further commands would wait for the flush.
+        for n in range(3):
+            self.assertEqual(node.write(b"put key%d %s" % (n, bytes(900_000))).code, 0)
+
+        until(lambda: node.has_problem("disk_space"), settings.timeout(60), node.tail)
+
+    def test_a_restore_is_rejected_if_the_state_could_never_be_compacted(self):  # J11
+        cluster = self.make("1MiB", "size=200m")
+        node, backup = cluster.start().leader(), cluster.directory / "backup"
+        self.put_values(node, 100)
+        until(lambda: node.metric("sstable_bytes") > 8 << 20, settings.timeout(60), node.tail)
+        self.assertEqual(self.lockstep("backup", "create", "--from", node.client_endpoint, "--to", backup)[0], 0)
+        cluster.stop()
+        for path in node.data.iterdir():
+            (shutil.rmtree if path.is_dir() else os.unlink)(path)
+        restore = ("backup", "restore", backup, "--config", cluster.config, "--node", "n1")
+
+        privileges.resize_tmpfs(node.data, "52m")  # enough for the journal and one copy of the state
+        code, said = self.lockstep(*restore)
+        self.assertNotEqual(code, 0)
+        self.assertIn("to be compacted, so nothing was restored", said)
+
+        privileges.resize_tmpfs(node.data, "80m")
+        code, said = self.lockstep(*restore)
+        self.assertEqual(code, 0, said)
 
 
 class FullDisks(DiskCase):
