@@ -77,6 +77,7 @@ static int link_ask(void *context, const struct backup_request *request, struct 
 
     /* Members compact their logs independently, so data is gone only if no endpoint can serve it. */
     bool is_gone = false;
+    const uint32_t first_endpoint = client_endpoint_current(link->client);
     for (uint32_t refusals = 0;;) {
         int rc = link_call(link, &message, why, why_capacity);
         if (rc != 0) return rc;
@@ -95,10 +96,10 @@ static int link_ask(void *context, const struct backup_request *request, struct 
         } else if (!r->gone && !is_foreign) {
             return 0;
         } else if (++refusals >= client_endpoint_leave(link->client)) {
-            /* The search has come back to the member that has lost its snapshot, perhaps to corruption. It would offer
-             * the same one again, so the next attempt must begin at another member. */
+            /* The first member has lost its snapshot, perhaps to corruption. It could offer the same one again, so the
+             * next attempt must begin at another member. */
             if (request->part == BACKUP_SNAPSHOT || request->part == BACKUP_PAIRS)
-                (void)client_endpoint_leave(link->client);
+                client_endpoint_select_after(link->client, first_endpoint);
 
             return is_gone ? LOCKSTEP_EGONE : 0;
         }

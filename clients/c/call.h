@@ -74,6 +74,12 @@ void client_endpoint_learn(struct lockstep_client *client, const char *address);
 /* Send the next calls to the next endpoint that works. Returns the number of endpoints. */
 uint32_t client_endpoint_leave(struct lockstep_client *client);
 
+/* The number of the endpoint that gets the next call. After an answer, that is the endpoint that gave it. */
+uint32_t client_endpoint_current(const struct lockstep_client *client);
+
+/* Send the next calls to the first endpoint after this one that works. */
+void client_endpoint_select_after(struct lockstep_client *client, uint32_t number);
+
 /* Whether a proposal may have this idempotency key. */
 bool client_key_is_valid(const char *key);
 

@@ -708,8 +708,18 @@ void client_endpoint_learn(struct lockstep_client *client, const char *address)
 
 uint32_t client_endpoint_leave(struct lockstep_client *client)
 {
-    client->current = (client->current + 1) % client->endpoint_count;
+    client_endpoint_select_after(client, client->current);
     return client->endpoint_count;
+}
+
+uint32_t client_endpoint_current(const struct lockstep_client *client)
+{
+    return client->current;
+}
+
+void client_endpoint_select_after(struct lockstep_client *client, uint32_t number)
+{
+    client->current = (number + 1) % client->endpoint_count;
 }
 
 /* --- the presumed leader --- */
