@@ -26,26 +26,44 @@ void storage_tables_scrub_if_due(struct storage *s, uint64_t now_ns)
     t->scrub_ns = now_ns + SCRUB_INTERVAL_NS;
 }
 
-/* The id is 0 if no file is due for a check. */
-static struct sstable_info scan_find_suspect(struct storage *s, uint64_t now_ns)
+/* The id is 0 if no file is suspect. */
+static struct sstable_info scan_find_suspect(struct storage *s)
 {
-    const bool reopens = now_ns >= s->tables.reopen_ns;
     struct sstable_info suspect = {0};
 
     pthread_mutex_lock(&s->newest_lock);
-    for (size_t i = 0; i < s->tables.file_count; i++) {
-        const struct table_file *file = &s->tables.files[i];
-        if (file->health == TABLE_SUSPECT || (reopens && file->health == TABLE_INACCESSIBLE)) suspect = file->info;
-    }
+    for (size_t i = 0; i < s->tables.file_count; i++)
+        if (s->tables.files[i].health == TABLE_SUSPECT) suspect = s->tables.files[i].info;
     pthread_mutex_unlock(&s->newest_lock);
 
     return suspect;
 }
 
+/* Every second, the inaccessible files are tried again in the order of their ids. The id is 0 if none is due. */
+static struct sstable_info scan_next_inaccessible(struct storage *s, uint64_t now_ns)
+{
+    struct storage_tables *t = &s->tables;
+    struct sstable_info next = {0};
+    if (now_ns < t->reopen_ns) return next;
+
+    pthread_mutex_lock(&s->newest_lock);
+    for (size_t i = 0; i < t->file_count; i++) {
+        const struct table_file *file = &t->files[i];
+        if (file->health != TABLE_INACCESSIBLE || file->info.id <= t->reopened_id) continue;
+        if (next.id == 0 || file->info.id < next.id) next = file->info;
+    }
+    pthread_mutex_unlock(&s->newest_lock);
+
+    t->reopened_id = next.id;
+    if (next.id == 0) t->reopen_ns = now_ns + STORAGE_STALL_RETRY_NS;
+    return next;
+}
+
 bool storage_tables_check_step(struct storage *s, uint64_t now_ns)
 {
     struct table_check *check = &s->tables.check;
-    const struct sstable_info info = check->table != NULL ? *sstable_about(check->table) : scan_find_suspect(s, now_ns);
+    struct sstable_info info = check->table != NULL ? *sstable_about(check->table) : scan_find_suspect(s);
+    if (info.id == 0) info = scan_next_inaccessible(s, now_ns);
     if (info.id == 0) return false;
 
     int rc = 0;
@@ -57,12 +75,9 @@ bool storage_tables_check_step(struct storage *s, uint64_t now_ns)
     *check = (struct table_check){0};
     if (rc == LOCKSTEP_ENOMEM) return false; /* the file stays suspect */
 
-    if (rc == LOCKSTEP_ENOTFOUND || rc == LOCKSTEP_EINVAL) {
-        storage_table_set_health(s, info.id, TABLE_INACCESSIBLE);
-        s->tables.reopen_ns = now_ns + STORAGE_STALL_RETRY_NS;
-    } else {
-        storage_table_set_health(s, info.id, rc == 0 ? TABLE_TRUSTED : TABLE_CORRUPT);
-    }
+    const bool is_inaccessible = rc == LOCKSTEP_ENOTFOUND || rc == LOCKSTEP_EINVAL;
+    const enum table_health failure = is_inaccessible ? TABLE_INACCESSIBLE : TABLE_CORRUPT;
+    storage_table_set_health(s, info.id, rc == 0 ? TABLE_TRUSTED : failure);
     return true;
 }
 

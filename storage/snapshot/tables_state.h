@@ -71,7 +71,8 @@ struct storage_tables {
         struct sstable *table; /* NULL = no check runs */
         uint64_t position;
     } check;
-    uint64_t reopen_ns;           /* when to try an inaccessible file again */
+    uint64_t reopened_id;         /* the inaccessible file that was tried last; 0 = begin a new round */
+    uint64_t reopen_ns;           /* when the next round is due */
     uint64_t oldest_id, scrub_ns; /* if this table is still the oldest at that time, all tables are checked */
 
     struct table_read_ahead {
