@@ -188,7 +188,7 @@ struct channel_board {
     _Atomic uint64_t snapshot_interval, apply_ns;
     _Atomic uint64_t manifest_taken; /* the runner uses no file of an earlier offer any more */
     _Atomic uint64_t memtable_bytes; /* without a memtable that is being flushed; 0 if none can be flushed */
-    _Atomic uint64_t live_bytes;     /* of the map's keys and values; only kept current while it has SSTables */
+    _Atomic uint64_t live_bytes;     /* of the map's keys and values; 0 before its first flush */
     _Atomic uint32_t stalled;        /* commands wait because of stall_bytes */
     _Atomic uint64_t corrupt_table;  /* with CAUSE_STATE: the unreadable SSTable; UINT64_MAX = unknown; 0 = none */
     struct hash_board hashes, checkpoint, replayed;

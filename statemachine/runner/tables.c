@@ -157,7 +157,8 @@ void runner_memtable_publish(struct runner *runner)
     if (bytes >= limit_bytes && board->memtable_bytes < limit_bytes) runner->unannounced++;
     atomic_store_explicit(&board->memtable_bytes, bytes, memory_order_relaxed);
 
-    if (map_has_tables(runner->map)) {
+    /* The node needs this as soon as it has stored the first flush, which is before the runner takes that manifest. */
+    if (map_has_tables(runner->map) || runner->tables.awaits_flush) {
         const struct lsm_totals live = map_all_totals(runner->map);
         atomic_store_explicit(&board->live_bytes, lsm_totals_sum(&live).bytes, memory_order_relaxed);
     }
