@@ -561,7 +561,7 @@ class Ends(TailCase):
         self.assertIn("16 hexadecimal digits", errors)
         code, _, errors = self.run_tail(node, "--from", "5")
         self.assertEqual(code, 2, errors)
-        self.assertIn("add --cluster-id", errors)
+        self.assertIn("needs --cluster-id", errors)
 
 
 if __name__ == "__main__":
