@@ -82,14 +82,14 @@ static uint64_t quota_stored_bytes(const struct health *health, const struct nod
      * still grow to its first flush. */
     const uint64_t memtable_bytes = health->options.snapshot_after_bytes != 0 ? health->options.memtable_bytes : 0;
     const bool may_flush = status->runner.uses_map && memtable_bytes != 0 && memtable_bytes < wanted_bytes;
-    if (may_flush && status->storage.tables.count == 0) return totals->bytes;
+    const bool awaits_first_flush = may_flush && status->storage.tables.count == 0;
 
     uint64_t bytes = status->storage.snapshot_bytes + status->storage.tables.bytes;
 
     /* The next snapshot may come too late to show the growth, so assume that new data does not compress.
      * A node that keeps its whole log plans no snapshot, so only runaway timers count there. */
-    if (!status->storage.keeps_whole_log || quota_is_overdrawn(totals))
-        bytes += totals->bytes - MIN(q->snapshot_usage_bytes, totals->bytes);
+    const uint64_t measured_usage_bytes = awaits_first_flush ? 0 : MIN(q->snapshot_usage_bytes, totals->bytes);
+    if (!status->storage.keeps_whole_log || quota_is_overdrawn(totals)) bytes += totals->bytes - measured_usage_bytes;
 
     /* The files need at most a little more than the quota counts. Any more is data that has been deleted since. */
     return MIN(bytes, totals->bytes);
