@@ -78,11 +78,13 @@ static void slow_hardware_set(struct world *world, const struct plan_slowness *s
 }
 
 /* The estimated capacity allows for two flushes of the disk per window, but a tiny memtable needs a whole snapshot
- * per entry. So on a slow disk, give the memtables their default proportion: the size of the ring. */
+ * per entry, which also takes several loop iterations. So with a slow disk or CPU, give the memtables their default
+ * proportion: the size of the ring. */
 static void slow_memtables_grow(struct world *world)
 {
     struct sim_plan *plan = &world->plan;
-    if (plan->slow.host.flush_ns == 0 && plan->slow.host.disk_bytes_per_second == 0) return;
+    const bool has_slow_disk = plan->slow.host.flush_ns != 0 || plan->slow.host.disk_bytes_per_second != 0;
+    if (!has_slow_disk && plan->slow.host.cpu_ns == 0) return;
 
     for (unsigned i = 0; i < plan->nodes; i++) {
         struct node *node = world->members[i].host.node;
