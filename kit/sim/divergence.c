@@ -45,7 +45,14 @@ bool divergence_changes_reply(struct member *m, const struct lockstep_command *c
         world->changes_next_reply = false;
         world->changed_reply = command->position;
     }
-    return command->position == world->changed_reply && !raft_is_leader(m->host.node->raft);
+    if (command->position != world->changed_reply) return false;
+
+    /* A replay must repeat the first run, whatever the member's role is by then. Otherwise it is stopped (D5). */
+    if (m->first_reply.position != command->position) {
+        m->first_reply.position = command->position;
+        m->first_reply.is_changed = !raft_is_leader(m->host.node->raft);
+    }
+    return m->first_reply.is_changed;
 }
 
 void divergence_expect_outvoted(struct world *world)

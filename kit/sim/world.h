@@ -99,6 +99,12 @@ struct member {
         raft_index goal, change_index, base;
         uint64_t starts, machine_starts;
     } replay;
+
+    /* How this member first answered world->changed_reply; position 0 = it has not applied that command yet. */
+    struct {
+        log_position position;
+        bool is_changed;
+    } first_reply;
     bool has_lacked_hash;   /* a state machine has run without hash() on this host (X8) */
     bool lost_skip_promise; /* a process of this node has died while it held a skip promise */
     uint64_t starts;        /* counts the node's starts, and so identifies the current process */
