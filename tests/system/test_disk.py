@@ -287,6 +287,9 @@ class SstablesOnSmallDisks(Case):
         storage = {"memtable": memtable, "snapshot_after": "256MiB"}
         cluster = self.cluster(nodes=1, ring=8 << 20, sections={"storage": storage})
         privileges.mount_tmpfs(self, cluster["n1"].data, mount_options)
+
+        # A flush or a compaction that is still under way must not find the disk unmounted.
+        self.addCleanup(lambda: [node.kill() for node in cluster.running()])
         return cluster
 
     def put_values(self, node, count):

@@ -232,6 +232,9 @@ class SmallDisk(StateCase):
         for key in writers.acknowledged:
             self.assertEqual(node.write(b"del " + key).code, 0)
 
+        # The deletions cause a flush and a compaction, which must not find the disk unmounted.
+        cluster.stop()
+
 
 class LargerThanMemory(StateCase):
     def timed(self, what, step, *arguments):
