@@ -485,6 +485,12 @@ static int restore_part(const struct cli *cli, const struct backup_input *in, ui
     if (only_checks) return EXIT_OK;
 
     restore_warn_of_architecture(&options.storage, &result.configuration.configuration.machine.active);
+    if (result.missing_bytes != 0)
+        fprintf(stderr,
+                "warning: the state may outgrow the disk of %s while the node replays the backup's log, and the node "
+                "would then wait for space; free another %s to rule that out\n",
+                options.storage.directory, text_about_bytes(result.missing_bytes).text);
+
     const uint64_t old_id = summary->configuration.configuration.cluster_id;
     if (!cli->json) {
         printf("%s: restored from %s: all that was committed up to position %" PRIu64 ", %s\n",

@@ -74,6 +74,7 @@ struct restoring {
     struct storage_snapshot snapshot;
     struct manifest manifest;                           /* of the snapshot's pairs */
     struct storage_install_configuration configuration; /* at the snapshot */
+    uint64_t sstable_bytes, log_bytes;                  /* of the snapshot's pairs; of the entries after it */
     bool is_disk_too_small;
     char *why;
     size_t why_capacity;
@@ -87,9 +88,9 @@ static int restore_check_space(struct restoring *r, const struct backup_head *he
     uint64_t free_bytes, size_bytes;
     if (!head->has_pairs || o->disk->space(o->disk->context, o->directory, &free_bytes, &size_bytes) != 0) return 0;
 
-    const uint64_t sstable_bytes = sstable_estimate_bytes(lsm_totals_sum(&head->pairs));
+    r->sstable_bytes = sstable_estimate_bytes(lsm_totals_sum(&head->pairs));
     const uint64_t journal_bytes = o->journal_directory == NULL ? o->journal_bytes : 0;
-    const uint64_t needed_bytes = budget_minimum_bytes(sstable_bytes) + journal_bytes;
+    const uint64_t needed_bytes = budget_minimum_bytes(r->sstable_bytes) + journal_bytes;
     if (free_bytes >= needed_bytes) return 0;
 
     r->is_disk_too_small = true;
@@ -97,6 +98,18 @@ static int restore_check_space(struct restoring *r, const struct backup_head *he
                      "data directory %s: the disk has %s free, but this state needs at least %s to be compacted, so "
                      "nothing was restored; free some space or use a larger disk, and repeat the command",
                      o->directory, text_about_bytes(free_bytes).text, text_about_bytes(needed_bytes).text);
+}
+
+/* The space that the finished directory lacks if every command in its log adds to the state. The commands may as well
+ * overwrite each other, and only the state machine knows, so this is no reason to reject a restore. */
+static uint64_t restore_missing_bytes(const struct restoring *r)
+{
+    const struct storage_options *o = &r->options->storage;
+    uint64_t free_bytes, size_bytes;
+    if (o->disk->space(o->disk->context, o->directory, &free_bytes, &size_bytes) != 0) return 0;
+
+    const uint64_t needed_bytes = budget_minimum_bytes(r->sstable_bytes + r->log_bytes) - r->sstable_bytes;
+    return needed_bytes > free_bytes ? needed_bytes - free_bytes : 0;
 }
 
 /* Create the empty storage. This has to wait for the backup's head, which holds the cluster's settings. */
@@ -161,6 +174,7 @@ static int take_snapshot_end(void *context)
 static int restore_take_entry(void *context, const uint8_t *entry, const struct entry_header *header)
 {
     struct restoring *r = context;
+    r->log_bytes += header->bytes;
     return restore_builder_result(r, builder_entry(r->builder, entry, header));
 }
 
@@ -254,6 +268,8 @@ int restore_from_backup(const struct restore_options *options, struct backup_pla
             snprintf(why, why_capacity, "data directory %s: its identity cannot be stored: %s; check the disk",
                      options->storage.directory, lockstep_error_text(rc));
     }
+
+    if (rc == 0) ret->missing_bytes = restore_missing_bytes(&r);
 
     /* Whichever file found no space, the remedy is the same. */
     if (rc == LOCKSTEP_ENOSPC && !r.is_disk_too_small)

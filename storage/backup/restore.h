@@ -26,6 +26,7 @@ struct restore_result {
     raft_member member_id;
     struct storage_configuration configuration; /* the only member, and the new cluster id */
     struct entry_base last;                     /* the configuration's entry */
+    uint64_t missing_bytes; /* the disk space that the node may lack when it replays the backup's log; else 0 */
 };
 
 /* Make a data directory from a backup. The directory must be new, or hold no files of a node. Its identity is written

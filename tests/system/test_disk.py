@@ -342,25 +342,45 @@ class SstablesOnSmallDisks(Case):
 
         until(lambda: node.has_problem("disk_space"), settings.timeout(60), node.tail)
 
+    def back_up_and_stop(self, cluster):
+        endpoint, backup = cluster["n1"].client_endpoint, cluster.directory / "backup"
+        self.assertEqual(self.lockstep("backup", "create", "--from", endpoint, "--to", backup)[0], 0)
+        cluster.stop()
+
+    def restore_on_empty_disk(self, cluster, size):
+        for path in cluster["n1"].data.iterdir():
+            (shutil.rmtree if path.is_dir() else os.unlink)(path)
+        privileges.resize_tmpfs(cluster["n1"].data, size)
+
+        backup = cluster.directory / "backup"
+        return self.lockstep("backup", "restore", backup, "--config", cluster.config, "--node", "n1")
+
     def test_a_restore_is_rejected_if_the_state_could_never_be_compacted(self):  # J11
         cluster = self.make("1MiB", "size=200m")
-        node, backup = cluster.start().leader(), cluster.directory / "backup"
+        node = cluster.start().leader()
         self.put_values(node, 100)
         until(lambda: node.metric("sstable_bytes") > 8 << 20, settings.timeout(60), node.tail)
-        self.assertEqual(self.lockstep("backup", "create", "--from", node.client_endpoint, "--to", backup)[0], 0)
-        cluster.stop()
-        for path in node.data.iterdir():
-            (shutil.rmtree if path.is_dir() else os.unlink)(path)
-        restore = ("backup", "restore", backup, "--config", cluster.config, "--node", "n1")
+        self.back_up_and_stop(cluster)
 
-        privileges.resize_tmpfs(node.data, "52m")  # enough for the journal and one copy of the state
-        code, said = self.lockstep(*restore)
+        code, said = self.restore_on_empty_disk(cluster, "52m")  # enough for the journal and one copy of the state
         self.assertNotEqual(code, 0)
         self.assertIn("to be compacted, so nothing was restored", said)
 
-        privileges.resize_tmpfs(node.data, "80m")
-        code, said = self.lockstep(*restore)
+        code, said = self.restore_on_empty_disk(cluster, "80m")
         self.assertEqual(code, 0, said)
+
+    def test_a_restore_warns_if_the_log_may_add_more_than_fits(self):  # J11
+        cluster = self.make("64MiB", "size=400m")
+        self.put_values(cluster.start().leader(), 100)
+        self.back_up_and_stop(cluster)
+
+        code, said = self.restore_on_empty_disk(cluster, "62m")  # enough for the journal and the log
+        self.assertEqual(code, 0, said)
+        self.assertIn("the state may outgrow the disk", said)
+
+        code, said = self.restore_on_empty_disk(cluster, "100m")
+        self.assertEqual(code, 0, said)
+        self.assertNotIn("the state may outgrow the disk", said)
 
 
 class FullDisks(DiskCase):
