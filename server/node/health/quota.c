@@ -80,7 +80,7 @@ static uint64_t quota_stored_bytes(const struct health *health, const struct nod
 
     /* Snapshots are compressed, but SSTables are not. So the size of a snapshot says nothing about a state that may
      * still grow to its first flush. */
-    const uint64_t memtable_bytes = health->options.snapshot_after_bytes != 0 ? health->options.memtable_bytes : 0;
+    const uint64_t memtable_bytes = node_memtable_bytes(&health->apply);
     const bool may_flush = status->runner.uses_map && memtable_bytes != 0 && memtable_bytes < wanted_bytes;
     const bool awaits_first_flush = may_flush && status->storage.tables.count == 0;
 
