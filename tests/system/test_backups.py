@@ -179,6 +179,12 @@ class OnDisk(BackupCase):
                 self.assertEqual(node.read(b"get " + key).reply, value, key)
 
     def test_a_backup_starts_over_at_another_member_if_an_sstable_is_corrupt(self):
+        self.back_up_despite_corruption(with_dead_member=False)
+
+    def test_a_backup_starts_over_at_another_member_while_a_third_is_down(self):
+        self.back_up_despite_corruption(with_dead_member=True)
+
+    def back_up_despite_corruption(self, with_dead_member):
         cluster = self.start()
         cluster.machine_may_fail = True
         file = cluster.directory / "one"
@@ -195,6 +201,9 @@ class OnDisk(BackupCase):
         cluster.wait_equal()
         self.backup_with_pairs(source, file)
         file.unlink()
+
+        if with_dead_member:
+            next(node for node in cluster.followers(cluster.leader()) if node is not source).kill()
 
         for path in source.data.glob("state/*.sst"):
             with contextlib.suppress(FileNotFoundError), path.open("r+b") as sstable:

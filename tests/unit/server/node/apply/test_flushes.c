@@ -708,11 +708,27 @@ TEST(a_cluster_without_writes_finds_a_corrupt_table_within_a_week)
     run_until(tables_of(0).corrupt_id != 0, 5 * SECOND);
 }
 
-TEST(a_missing_table_is_used_again_when_it_is_back) /* DK30 */
+static const struct disk *real_disk;
+
+/* The simulated disk has no permissions, so a missing file stands for one that may not be read. */
+static int forbidding_open(void *context, const char *path, int flags, struct disk_file **ret)
 {
+    int rc = real_disk->open(context, path, flags, ret);
+    return rc == LOCKSTEP_ENOTFOUND ? LOCKSTEP_EINVAL : rc;
+}
+
+enum { TABLE_IS_MISSING, TABLE_IS_FORBIDDEN, INACCESSIBLE_KINDS };
+
+TEST_LOOP(an_inaccessible_table_is_used_again_when_it_is_back, 0, INACCESSIBLE_KINDS) /* DK30 */
+{
+    static struct disk forbidding_disk;
     begin_on_disk(1);
     struct storage *storage = cluster_node(cluster, 0)->storage;
-    const struct disk *disk = storage->disk;
+    const struct disk *disk = real_disk = storage->disk;
+    forbidding_disk = *disk;
+    forbidding_disk.open = forbidding_open;
+    if (_i == TABLE_IS_FORBIDDEN) storage->disk = &forbidding_disk;
+
     char name[SSTABLE_NAME_BYTES], path[STORAGE_PATH_BYTES_MAX], aside[STORAGE_PATH_BYTES_MAX];
     sstable_name(name, manifest_of(0)->tables[0].id);
     ck_assert_int_eq(storage_path(path, storage->tables.directory, name), 0);
@@ -723,6 +739,7 @@ TEST(a_missing_table_is_used_again_when_it_is_back) /* DK30 */
     cluster_run(cluster, 5 * SECOND);
     expect_words(warnings_of(0), "is missing or cannot be opened");
 
+    storage->disk = disk;
     ck_assert_int_eq(disk->rename(disk->context, aside, path), 0);
     run_until(tables_of(0).corrupt_id == 0, 5 * SECOND);
     expect_healthy(CLUSTER_V1);

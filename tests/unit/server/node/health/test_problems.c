@@ -862,6 +862,22 @@ TEST(growth_lowers_the_quota_before_a_snapshot_shows_it) /* J11 */
     expect_words(warnings_of(leader), "the quota is lowered from 100 MiB to 80 MiB");
 }
 
+TEST(a_lowering_that_is_not_applied_is_logged_once) /* J11 */
+{
+    begin();
+    const uint64_t size_bytes = (400 << 20) + cluster_node(cluster, leader)->options.journal_bytes;
+    for (unsigned i = 0; i < 3; i++)
+        set_host(i, (struct node_host){.data = {.free_bytes = 400 << 20, .size_bytes = size_bytes}});
+    for (int second = 0; second < 5; second++) state_of_mib(64);
+
+    const uint64_t warnings = cluster_warning_count(cluster, leader);
+    const raft_index commit = status_of(cluster, leader).raft.commit;
+    for (int second = 0; second < 5; second++) state_of_mib(64);
+
+    ck_assert_uint_gt(status_of(cluster, leader).raft.commit, commit + 2); /* the proposal is repeated */
+    ck_assert_uint_eq(cluster_warning_count(cluster, leader), warnings);
+}
+
 TEST_LOOP(a_state_without_a_quota_is_reported_when_it_exceeds_its_share, 0, 2) /* J11 */
 {
     static struct node_status status;
