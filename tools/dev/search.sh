@@ -1,9 +1,20 @@
 # SPDX-License-Identifier: Apache-2.0
 # The commands that search for bugs: fuzzers, the simulator, model checkers, power cuts and mutants.
 
+# fuzz_target NAME SECONDS: each line of the output begins with the name, because targets run side by side
+fuzz_target() {
+    local corpora=("build/fuzz/corpus/$1")
+    if [ -d "tests/fuzz/corpus/$1" ]; then corpora+=("tests/fuzz/corpus/$1"); fi
+    mkdir -p "${corpora[0]}" build/fuzz/findings
+
+    "build/fuzz/tests/fuzz/fuzz_$1" -max_total_time="$2" -timeout=10 -rss_limit_mb=2048 -print_final_stats=1 \
+        -verbosity=0 -artifact_prefix="build/fuzz/findings/$1-" "${corpora[@]}" 2>&1 | sed --unbuffered "s/^/$1: /"
+    return "${PIPESTATUS[0]}"
+}
+
 # fuzz [TARGET] [SECONDS]
 fuzz() {
-    local wanted=${1:-} seconds=${2:-10} found=0 status=0 program name
+    local wanted=${1:-} seconds=${2:-10} status=0 names=() program name
     if [[ $wanted =~ ^[0-9]+$ ]]; then seconds=$wanted wanted=; fi
     [[ $seconds =~ ^[0-9]+$ ]] || die "fuzz: '$seconds' is not a number of seconds; run ./dev help"
 
@@ -15,19 +26,16 @@ fuzz() {
     for program in build/fuzz/tests/fuzz/fuzz_*; do
         if [ ! -f "$program" ]; then continue; fi # the directories of object files have such names too
         name=${program##*/fuzz_}
-        if [ -n "$wanted" ] && [ "$name" != "$wanted" ]; then continue; fi
-        found=$((found + 1))
-
-        mkdir -p "build/fuzz/corpus/$name" build/fuzz/findings
-        say "fuzz $name for $seconds s; the corpus is kept in build/fuzz/corpus/$name"
-        local corpora=("build/fuzz/corpus/$name")
-        if [ -d "tests/fuzz/corpus/$name" ]; then corpora+=("tests/fuzz/corpus/$name"); fi
-        "${no_aslr[@]}" "$program" -max_total_time="$seconds" -timeout=10 -rss_limit_mb=2048 \
-            -print_final_stats=1 -verbosity=0 \
-            -artifact_prefix="build/fuzz/findings/$name-" "${corpora[@]}" || status=1
+        if [ -z "$wanted" ] || [ "$name" = "$wanted" ]; then names+=("$name"); fi
     done
+    [ ${#names[@]} -gt 0 ] || die "fuzz: no target '$wanted'; they are tests/fuzz/fuzz_NAME.c"
 
-    [ "$found" -gt 0 ] || die "fuzz: no target '$wanted'; they are tests/fuzz/fuzz_NAME.c"
+    # A fuzzer uses only one CPU, so several targets run at a time.
+    say "fuzz each target for $seconds s; the corpora are kept in build/fuzz/corpus/"
+    export -f fuzz_target
+    printf '%s\n' "${names[@]}" |
+        "${no_aslr[@]}" xargs --max-procs "$processors" -I NAME bash -c "fuzz_target NAME $seconds" || status=1
+
     [ "$status" -eq 0 ] || say "the failing inputs are in build/fuzz/findings/"
     return "$status"
 }

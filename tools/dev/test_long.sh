@@ -71,7 +71,8 @@ long_endurance() {
 
 long_fuzz() {
     local targets=(tests/fuzz/fuzz_*.c) seconds=60
-    if [ -n "$minutes" ]; then seconds=$(((60 * minutes + ${#targets[@]} - 1) / ${#targets[@]})); fi
+    local rounds=$(((${#targets[@]} + processors - 1) / processors))
+    if [ -n "$minutes" ]; then seconds=$(((60 * minutes + rounds - 1) / rounds)); fi
     ensure build test sanitize
     check "fuzz each target for $seconds s" ./dev fuzz "$seconds"
 }
