@@ -210,9 +210,10 @@ class Copies:
         return list(self.pool.map(call, items))
 
     def require_innocence(self, finders):
-        for found, said in self.map(Copy.find, sorted(set(finders))):
-            if found:
-                raise RuntimeError(f"a test fails without a mutant: {found}\n{said[-3000:]}")
+        results = self.map(Copy.find, sorted(set(finders)))
+        failures = [f"a test fails without a mutant: {found}\n{said[-3000:]}" for found, said in results if found]
+        if failures:
+            raise RuntimeError("\n".join(failures))
 
 
 def hunt(copies, mutants, by):

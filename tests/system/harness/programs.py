@@ -34,6 +34,12 @@ def git(directory, *words, **options):
     return run("git", "-c", "safe.directory=*", "-C", directory, *words, **options)
 
 
+def git_here(*words):
+    """Run git with today's sources as its work tree, even if they are the mutation tests' copy below build/."""
+    repository = git(settings.SOURCE, "rev-parse", "--absolute-git-dir").strip()
+    return git(settings.SOURCE, "--git-dir", repository, "--work-tree", settings.SOURCE, *words)
+
+
 @dataclasses.dataclass(frozen=True)
 class Program:
     source: pathlib.Path
@@ -117,14 +123,7 @@ def source_of(commit):
     with alone():
         if not source.exists():
             with tempfile.TemporaryDirectory(dir=FOLDER) as work:
-                git(
-                    settings.SOURCE,
-                    "archive",
-                    f"--add-virtual-file=.commit:{commit}",
-                    "--output",
-                    f"{work}/source.tar",
-                    commit,
-                )
+                git_here("archive", f"--add-virtual-file=.commit:{commit}", "--output", f"{work}/source.tar", commit)
                 shutil.unpack_archive(f"{work}/source.tar", f"{work}/source")
                 os.rename(f"{work}/source", source)
     return source
@@ -170,14 +169,14 @@ def next_level_source():
     """
     source = FOLDER / "next"
     with alone(), tempfile.TemporaryDirectory(dir=FOLDER) as work:
-        for name in git(settings.SOURCE, "ls-files", "--cached", "--others", "--exclude-standard").splitlines():
+        for name in git_here("ls-files", "--cached", "--others", "--exclude-standard").splitlines():
             if os.path.lexists(settings.SOURCE / name):
                 pathlib.Path(work, name).parent.mkdir(parents=True, exist_ok=True)
                 shutil.copy(settings.SOURCE / name, pathlib.Path(work, name), follow_symlinks=False)
         git(work, "init")
         raise_level(pathlib.Path(work))
         git(work, "add", "--all")
-        date = git(settings.SOURCE, "log", "-1", "--format=%cI").strip()  # so equal sources give an equal commit
+        date = git_here("log", "-1", "--format=%cI").strip()  # so equal sources give an equal commit
         git(
             work,
             "-c",
