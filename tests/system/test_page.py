@@ -74,6 +74,10 @@ class PageCase(Case):
             self.browser.do("layOut", settings.FULL and str(SCREENSHOTS / screenshot))
         return seen
 
+    def knows_all_shards(self):
+        """Looks only at the shards' table, because a build without git also shows its commit as unknown."""
+        return not any("unknown" in row for row in self.browser.do("texts", "#shards tbody tr"))
+
     def see_health(self, screenshot=None):
         return self.see(
             lambda view: (
@@ -547,7 +551,7 @@ class OfShards(PageCase):
         self.open(one)
         view = self.see(
             lambda view: (
-                "1,023" in view.text and view.application.get("runner", [0])[0] == "2" and "unknown" not in view.text
+                "1,023" in view.text and view.application.get("runner", [0])[0] == "2" and self.knows_all_shards()
             ),
             "shards",
         )
@@ -576,7 +580,7 @@ class OfShards(PageCase):
         self.see(lambda view: "relay.pem cannot be read" in view.text)
         shards[1].authority.client("relay")
         self.assertEqual(
-            self.see(lambda view: view.links and "unknown" not in view.text).links, [f"http://{two.monitor}/"]
+            self.see(lambda view: view.links and self.knows_all_shards()).links, [f"http://{two.monitor}/"]
         )
 
 
