@@ -207,10 +207,18 @@ class Search(WithFakeLeaders):  # C12
         self.wait(lambda: client.ask(address="a/b", message="c") and leader.requests)
 
     @behaviour
-    def test_a_client_with_short_deadlines_leaves_a_frozen_leader(self, client):
+    def test_commands_with_short_deadlines_leave_a_frozen_leader(self, client):
+        self.outlast_a_frozen_leader(client, lambda: client.propose(command="a", timeout=0.3))
+
+    @behaviour
+    def test_queries_with_short_deadlines_leave_a_frozen_leader(self, client):  # C12
+        """Unlike commands, queries have no session, whose own requests wait long enough to notice the silence."""
+        self.outlast_a_frozen_leader(client, lambda: client.query(query="a", timeout=0.3))
+
+    def outlast_a_frozen_leader(self, client, request):
         def is_answered():
             with contextlib.suppress(Failure):
-                return client.propose(command="a", timeout=0.3)
+                return request()
 
         leader, address = self.start_fake()
         relay = self.enterContext(contextlib.closing(Relay(address)))
