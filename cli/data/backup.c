@@ -488,7 +488,7 @@ static int restore_part(const struct cli *cli, const struct backup_input *in, ui
     if (result.missing_bytes != 0)
         fprintf(stderr,
                 "warning: the state may outgrow the disk of %s while the node replays the backup's log, and the node "
-                "would then wait for space; free another %s to rule that out\n",
+                "would then wait for space; free at least another %s\n",
                 options.storage.directory, text_about_bytes(result.missing_bytes).text);
 
     const uint64_t old_id = summary->configuration.configuration.cluster_id;
