@@ -72,12 +72,12 @@ class Mutant:
         self.files = re.findall(r"^\+\+\+ b/(.*)$", text, re.M)
 
     def faults(self, tests):
-        """Yield the errors in the patch's header lines. tests: the names of all tests."""
+        """Yield the errors in the patch's header lines. tests: the names of all tests, or None if they are unknown."""
         for field in ("What", "Rule", "By"):
             if field not in self.fields:
                 yield f"{self.path.name}: no line `{field}:`"
         for finder in self.by:
-            if finder not in tests:
+            if tests is not None and finder not in tests:
                 yield f"{self.path.name}: there is no test {finder}"
 
     def apply(self, tree, *options):
@@ -107,7 +107,9 @@ def introspect(build, what):
 
 
 def check(mutants, build):
-    wrong, tests = 0, {test["name"] for test in introspect(build, "tests")}
+    """build: a build directory that has every test, or None."""
+    tests = {test["name"] for test in introspect(build, "tests")} if build else None
+    wrong = 0
     for mutant in mutants:
         faults = list(mutant.faults(tests))
         applies, said = mutant.apply(ROOT, "--check")
@@ -267,8 +269,9 @@ def main():
     parser.add_argument(
         "--record", action="store_true", help="write a whole run into README.md, if every mutant is found"
     )
+    parser.add_argument("--check", action="store_true", help="only check that each patch is complete and applies")
     parser.add_argument(
-        "--check", type=pathlib.Path, metavar="BUILD", help="only check that each patch applies and names tests"
+        "--tests-of", type=pathlib.Path, metavar="BUILD", help="with --check: each finder must be a test of this build"
     )
     parser.add_argument(
         "--transcripts", action="store_true", help="show which mutants of raft/ change each of tests/unit/scenario"
@@ -278,7 +281,7 @@ def main():
         parser.error("--record needs a whole run")
     mutants, begun = read_mutants(options.names), time.monotonic()
     if options.check:
-        return check(mutants + [Mutant(HARMLESS)], options.check)
+        return check(mutants + [Mutant(HARMLESS)], options.tests_of)
     copies = Copies(min(len(os.sched_getaffinity(0)), len(mutants)))
     if options.transcripts:
         return transcripts(copies, mutants)
