@@ -89,15 +89,19 @@ static uint64_t election_timeout_ns(const struct raft *r)
     return r->backoff_ns != 0 ? r->backoff_ns : r->options.election_timeout_ns_min;
 }
 
-/* Draws a timeout from [T, 2T), or from [2T, 3T) if any voter has a higher priority. T is the configured timeout,
- * unless this node has backed off (R13). */
-static void restart_election_timer(struct raft *r)
+/* Draws a timeout from [T, 2T), or from [2T, 3T) if any voter has a higher priority. T is timeout_ns. */
+static void set_election_timer(struct raft *r, uint64_t timeout_ns)
 {
-    uint64_t timeout_ns = election_timeout_ns(r);
     uint64_t handicap_ns = is_outranked(r) ? timeout_ns : 0;
     uint64_t jitter_ns = random_below(&r->random, timeout_ns);
 
     r->election_deadline_ns = r->now_ns + timeout_ns + handicap_ns + jitter_ns;
+}
+
+/* Uses the configured timeout, unless this node has backed off (R13). */
+static void restart_election_timer(struct raft *r)
+{
+    set_election_timer(r, election_timeout_ns(r));
 }
 
 void raft_election_open(struct raft *r, uint64_t promise_ns)
@@ -389,12 +393,23 @@ static raft_term campaign_term(const struct raft *r)
     return r->role == RAFT_PRECANDIDATE ? r->hard_state.term + 1 : r->hard_state.term;
 }
 
+/* Adopts a higher term without a sign of a leader or a candidate. A precandidate has already waited out its backoff,
+ * and its pre-vote has failed only because its term was outdated. So it asks again after the configured timeout.
+ * Otherwise each step towards a distant term (R12) would cost a whole backoff, with no election to protect. */
+static void catch_up_to_term(struct raft *r, raft_term term)
+{
+    bool has_waited_out_backoff = r->role == RAFT_PRECANDIDATE && r->backoff_ns != 0;
+
+    raft_become_follower(r, term, 0);
+    if (has_waited_out_backoff) set_election_timer(r, r->options.election_timeout_ns_min);
+}
+
 /* Handles RequestVoteResponse and PreVoteResponse (paper 5.2; thesis 3.4, 9.6): counts the vote. */
 void raft_handle_vote_response(struct raft *r, const struct raft_message *m)
 {
     /* This is how a node with an outdated term catches up, although its pre-votes are rejected (T3). */
     if (m->term > r->hard_state.term) {
-        raft_become_follower(r, m->term, 0);
+        catch_up_to_term(r, m->term);
         return;
     }
 
@@ -427,7 +442,7 @@ void raft_election_far_term(struct raft *r, raft_member from)
     bool is_member = raft_configuration_find(&r->configuration, from) < r->configuration.count;
     bool rises = r->role == RAFT_LEADER ? is_member && !raft_lead_hears(r, from) : !has_leader_apart_from(r, 0);
 
-    if (rises) raft_become_follower(r, r->hard_state.term + RAFT_TERM_RISE_MAX, 0);
+    if (rises) catch_up_to_term(r, r->hard_state.term + RAFT_TERM_RISE_MAX);
 }
 
 /* Records a sign of life from r->leader, which postpones the next election. */

@@ -107,6 +107,39 @@ TEST(failover_is_fast_again_once_the_disks_are)
     ck_assert_uint_eq(fail_over(400 * MS), 1);
 }
 
+/* Returns how long core 1 stays in its term. */
+static uint64_t await_next_term(void)
+{
+    const uint64_t start_ns = c->now_ns;
+    for (raft_term term = cores_status(c, 1).term; cores_status(c, 1).term == term; tick())
+        ck_assert_msg(c->now_ns < start_ns + 30 * SECOND, "the term does not rise");
+
+    return c->now_ns - start_ns;
+}
+
+TEST(outdated_term_does_not_cost_another_backoff)
+{
+    /* Only core 1 campaigns. Core 2's term is several steps ahead (R12), and the last step is an ordinary one. */
+    enum { STEPS = 4 };
+    const raft_term log[] = {1}, far_term = 1 + STEPS * RAFT_TERM_RISE_MAX;
+    c = cores_open(2, 0, 1);
+    cores_lay_log(c, 1, log, 1, 0, (struct raft_hard_state){.term = 1});
+    cores_lay_log(c, 2, log, 1, 0, (struct raft_hard_state){.term = far_term});
+    cores_start_all(c);
+    struct raft_event decline = {.type = RAFT_EVENT_DECLINE_LEADERSHIP, .as.decline_leadership = {true}};
+    cores_step(cores_core(c, 2), &decline, false);
+
+    /* One slow write makes core 1 back off to 4 s. */
+    set_hardware(2 * SECOND, 0);
+    await_next_term();
+    tick();
+    set_hardware(0, 0);
+    ck_assert_uint_gt(await_next_term(), 4 * SECOND);
+
+    /* The remaining steps and the campaign each follow after a configured timeout, which is below 600 ms. */
+    while (cores_status(c, 1).term <= far_term) ck_assert_uint_lt(await_next_term(), 700 * MS);
+}
+
 TEST(transfer_under_load_succeeds_with_slow_disks)
 {
     open_with_leader(3, 0);
