@@ -700,6 +700,12 @@ class CppStarters(Starters):
     language_flag = "--cpp"
     service_diagnostics = ["library"]  # libprotobuf
 
+    def test_a_behaviour_may_omit_its_optional_members(self):
+        """Old versions of clang, which builds for the sandbox, do not warn about omitted members. g++ does."""
+        self.machine("new tally --entities --cpp")
+
+        self.machine("build tally.cpp --native '--flags=-Wextra -Werror'")
+
     def test_the_table_of_the_plain_c_template_is_valid_cpp(self):
         self.machine("new sum --plain")
 

@@ -135,24 +135,24 @@ struct lockstep_behaviour {
     uint32_t size; /* sizeof(struct lockstep_behaviour) */
     const char *type;
     const struct lockstep_layout *record;
-    const char *const *phases;         /* their names, ended by NULL; an entity begins in the first phase */
-    const struct lockstep_rule *rules; /* ended by {0} */
-    uint32_t on_fault;                 /* enum lockstep_strategy */
-    const char *supervisor;            /* for LOCKSTEP_ESCALATE: a type. The supervisor has the same key. */
-    uint64_t count_max;                /* further entities of this type are rejected; 0 = 100 million */
+    const char *const *phases;                /* their names, ended by NULL; an entity begins in the first phase */
+    const struct lockstep_rule *rules;        /* ended by {0} */
+    uint32_t on_fault LOCKSTEP_OPTIONAL;      /* enum lockstep_strategy */
+    const char *supervisor LOCKSTEP_OPTIONAL; /* for LOCKSTEP_ESCALATE: a type. The supervisor has the same key. */
+    uint64_t count_max LOCKSTEP_OPTIONAL;     /* further entities of this type are rejected; 0 = 100 million */
 
     /* An upgrade is rejected if a field with data is missing, unless one of these lists names the field. Both may be
      * NULL. */
-    const char *renamed; /* "fine->fee, name->title": the values move to the new name */
-    const char *dropped; /* "note, colour": the values are erased */
+    const char *renamed LOCKSTEP_OPTIONAL; /* "fine->fee, name->title": the values move to the new name */
+    const char *dropped LOCKSTEP_OPTIONAL; /* "note, colour": the values are erased */
 
     /* The orders in which entities can be listed, such as "key, phase, customer, phase+cents". May be NULL. */
-    const char *indexes;
+    const char *indexes LOCKSTEP_OPTIONAL;
 
     /* Check what must be true after every command and tick; otherwise return lockstep_broken(). The function may read
      * entities of all types. Only the kit, the simulator and `lockstep machine replay` call the function. May be
      * NULL. */
-    int (*invariant)(struct lockstep_view *view);
+    int (*invariant)(struct lockstep_view *view) LOCKSTEP_OPTIONAL;
 };
 
 struct lockstep_entities {
