@@ -7,12 +7,13 @@ for each answer."""
 
 import http.client
 import json
+import os
 import pathlib
 import shutil
 import socket
 import sys
 
-from harness import ports, process, settings
+from harness import ports, process, programs, settings
 from harness.case import Case, main
 from harness.cluster import STEADY
 from harness.waiting import until
@@ -20,10 +21,11 @@ from test_machine import build
 
 SOURCE = settings.SOURCE / "tests/system"
 SECONDS = settings.timeout(60)
+GO_CLIENT = settings.BUILD / "tests/system/http_client_in_go"
 CLIENTS = {
     "node": ["node", "client.mjs"],
     "python": [sys.executable, "client.py"],
-    "go": ["go", "run", "client.go"],
+    "go": [GO_CLIENT],
     "java": ["java", "-XX:TieredStopAtLevel=1", "Client.java"],
 }
 # name: the arguments, and the file of settings
@@ -48,6 +50,12 @@ PROXIES = {
 }
 
 
+def build_go_client():
+    """Since version 1.20, Go compiles its standard library first. That must not count against the client's deadline."""
+    environment = {**os.environ, "GOCACHE": str(settings.BUILD / "go-cache")}
+    programs.run("go", "build", "-o", GO_CLIENT, "client.go", directory=SOURCE / "http_clients", env=environment)
+
+
 def is_listening(port):
     with socket.socket() as probe:
         return probe.connect_ex(("127.0.0.1", port)) == 0
@@ -69,15 +77,11 @@ class Proxies(Case):
         return addresses
 
     def test_the_usual_clients_send_chunks_and_get_events_at_once(self):  # SV13
+        build_go_client()
         addresses = self.begin(build(SOURCE / "openapi/board.c", f"{self.directory}/board.so"))
         for client, command in CLIENTS.items():
             entities = [f"http://{address}/v1/entities/note/{client}-{name}%2F1" for name, address in addresses.items()]
-            code, output, errors = process.run(
-                [*command, *entities],
-                SECONDS,
-                directory=SOURCE / "http_clients",
-                environment={"GOCACHE": str(settings.BUILD / "go-cache")},
-            )
+            code, output, errors = process.run([*command, *entities], SECONDS, directory=SOURCE / "http_clients")
             self.assertEqual(code, 0, output + errors)
             lines = iter(output.splitlines())
             for name in addresses:
