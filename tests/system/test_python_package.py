@@ -127,10 +127,16 @@ class Package(Case):
         self.service.write_text(re.search(r"```python\n(.*?)```", (PACKAGE / "README.md").read_text(), re.S)[1])
         self.succeed("/usr/bin/python3", "-m", "venv", "--system-site-packages", "--without-pip", self.folder / "venv")
         self.copy = python_client.copy_sources(self.folder / "copy")  # pip builds in the source folder
-        code, out, errors = process.run(
-            [self.python, "-m", "pip", "install", "--no-index", "--no-build-isolation", self.copy], settings.timeout(60)
-        )
+
+        # Debian 13's h2 declares a newer hyperframe than Debian has, so pip cannot resolve the indirect dependencies
+        # without a network. `pip check` then reports on the package's own.
+        install = "-m", "pip", "install", "--no-index", "--no-build-isolation", "--no-deps"
+        code, out, errors = process.run([self.python, *install, self.copy], settings.timeout(60))
         self.assertEqual(code, 0, out + errors)
+
+        _, report, errors = process.run([self.python, "-m", "pip", "check"], settings.timeout(60))
+        self.assertTrue(report, errors)
+        self.assertNotRegex(report, r"(?m)^lockstep ")
 
     def check_types(self):
         mypy = "/usr/bin/python3", "-m", "mypy", "--cache-dir", self.folder / "cache"
