@@ -61,7 +61,7 @@ struct loop {
     _Atomic uint64_t writing_since_ns; /* when the caller of loop_run() began a journal write; 0 = not writing */
 };
 
-static _Thread_local const struct loop *own; /* the loop that runs on this thread */
+static _Thread_local const struct loop *this_thread_loop; /* the loop that runs on this thread */
 
 /* --- node_env --- */
 
@@ -93,7 +93,7 @@ static void env_wake(void *context, enum node_thread thread)
     struct loop *loop = context;
 
     /* Defer the journal write to the end of the iteration, so that the entries are sent to the peers first. */
-    if (thread == NODE_JOURNAL && loop == own) {
+    if (thread == NODE_JOURNAL && loop == this_thread_loop) {
         loop->journal_due = true;
         return;
     }
@@ -104,12 +104,12 @@ static void env_wake(void *context, enum node_thread thread)
     }
 
     /* Every command wakes the loop, so avoid the locked instruction where possible. */
-    if (loop == own && loop->woken) return;
+    if (loop == this_thread_loop && loop->woken) return;
     bool was_woken = atomic_exchange(&loop->woken, true);
 
     /* Only the first waker has to ring. The loop's own thread never rings, because before_sleep() checks `woken`
      * before sleeping. */
-    if (!was_woken && loop != own && atomic_load(&loop->asleep)) (void)uv_async_send(&loop->doorbell);
+    if (!was_woken && loop != this_thread_loop && atomic_load(&loop->asleep)) (void)uv_async_send(&loop->doorbell);
 }
 
 /* Sleep on a worker thread. Returns false if the threads are shutting down, and the caller should abandon the work. */
@@ -163,7 +163,7 @@ static void journal_write_here(struct loop *loop)
     loop->is_watched = true;
 
     /* Give up the loop for the duration of the write. */
-    own = NULL;
+    this_thread_loop = NULL;
     loop->writing_since_ns = env_now_ns(loop);
     pthread_mutex_unlock(&loop->running);
     (void)loop->work(loop->work_context, NODE_JOURNAL); /* the journal thread handles work that is due later */
@@ -175,7 +175,7 @@ static void journal_write_here(struct loop *loop)
         (void)uv_async_send(&loop->doorbell);
         pthread_mutex_lock(&loop->running);
     }
-    own = loop;
+    this_thread_loop = loop;
 }
 
 /* Run the loop on the journal thread if the loop thread is stuck in a write. Returns whether the loop ran. */
@@ -187,9 +187,9 @@ static bool loop_stand_in(struct loop *loop)
 
     const bool runs = !loop->ending;
     loop->is_stand_in = runs;
-    own = loop;
+    this_thread_loop = loop;
     if (runs) (void)uv_run(&loop->uv, UV_RUN_DEFAULT);
-    own = NULL;
+    this_thread_loop = NULL;
     loop->is_stand_in = false;
 
     pthread_mutex_unlock(&loop->running);
@@ -370,7 +370,7 @@ void loop_run(struct loop *loop, const struct loop_owner *owner)
     (void)uv_signal_start(&loop->interrupt, loop_signal_received, SIGINT);
 
     pthread_mutex_lock(&loop->running);
-    own = loop;
+    this_thread_loop = loop;
     loop->ending = false;
 
     /* uv_run() returns either after loop_end(), or because journal_dispatch() wants this thread to write the
@@ -379,7 +379,7 @@ void loop_run(struct loop *loop, const struct loop_owner *owner)
         (void)uv_run(&loop->uv, UV_RUN_DEFAULT);
         if (loop->journal_due && loop->threads != NULL) journal_write_here(loop);
     }
-    own = NULL;
+    this_thread_loop = NULL;
     pthread_mutex_unlock(&loop->running);
 
     (void)uv_prepare_stop(&loop->prepare);

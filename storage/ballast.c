@@ -9,7 +9,7 @@
 #include <sys/param.h>
 #include <unistd.h>
 
-enum { STEP_BYTES = 1 << 20 }; /* another program can take whatever is released, so release little at a time */
+enum { BALLAST_STEP_BYTES = 1 << 20 }; /* another program can take whatever is released, so release little at a time */
 
 static struct {
     int fd; /* -1 = there is no ballast */
@@ -63,7 +63,8 @@ static void ballast_approach(uint64_t available_bytes)
     const uint64_t bytes = MIN(ballast.full_bytes, available_bytes);
 
     /* Some file systems need a part of the free space to record the allocation. */
-    if (!ballast_set(bytes) && bytes > ballast.bytes + STEP_BYTES) (void)ballast_set(bytes - STEP_BYTES);
+    if (!ballast_set(bytes) && bytes > ballast.bytes + BALLAST_STEP_BYTES)
+        (void)ballast_set(bytes - BALLAST_STEP_BYTES);
 }
 
 /* Whether the files have only grown into plenty of free space. This common case needs no system call. The caller holds
@@ -71,7 +72,8 @@ static void ballast_approach(uint64_t available_bytes)
 static bool ballast_still_suits(uint64_t wanted_bytes, uint64_t files_bytes)
 {
     const uint64_t bytes = ballast.bytes;
-    if (bytes != ballast.full_bytes || bytes + STEP_BYTES <= wanted_bytes || bytes / 2 > wanted_bytes) return false;
+    if (bytes != ballast.full_bytes || bytes + BALLAST_STEP_BYTES <= wanted_bytes || bytes / 2 > wanted_bytes)
+        return false;
 
     return files_bytes + bytes >= ballast.claimed_bytes && files_bytes + 2 * bytes <= ballast.space_bytes;
 }
@@ -84,7 +86,7 @@ static void ballast_choose_size(uint64_t wanted_bytes, uint64_t files_bytes)
     if (kept_bytes / 2 > wanted_bytes) kept_bytes = wanted_bytes;
 
     const uint64_t available_bytes = ballast_available_bytes();
-    const uint64_t fair_bytes = MIN(wanted_bytes, available_bytes / 2) / STEP_BYTES * STEP_BYTES;
+    const uint64_t fair_bytes = MIN(wanted_bytes, available_bytes / 2) / BALLAST_STEP_BYTES * BALLAST_STEP_BYTES;
     ballast.full_bytes = MAX(kept_bytes, fair_bytes);
     ballast.space_bytes = files_bytes + available_bytes;
 
@@ -123,7 +125,7 @@ bool ballast_yields(void)
     if (ballast.fd < 0 || (error != ENOSPC && error != EDQUOT)) return false;
 
     pthread_mutex_lock(&ballast.lock);
-    const bool has_shrunk = ballast_set(ballast.bytes - MIN(ballast.bytes, STEP_BYTES));
+    const bool has_shrunk = ballast_set(ballast.bytes - MIN(ballast.bytes, BALLAST_STEP_BYTES));
     pthread_mutex_unlock(&ballast.lock);
 
     errno = error;

@@ -20,9 +20,9 @@
 #include "base/little.h"
 #include "lockstep/errors.h"
 
-enum { MAGIC = 0x4743534c /* "LSCG" */, CRC_FROM = 8 };
+enum { CONFIGURATION_MAGIC = 0x4743534c /* "LSCG" */, CRC_FROM = 8 };
 
-struct head_bytes {
+struct configuration_head {
     uint32_t magic, crc, version, bytes;
     uint64_t uncommitted_bytes_max;
     uint32_t level;
@@ -41,9 +41,9 @@ struct member_bytes {
     char client[CONFIGURATION_ADDRESS_BYTES_MAX];
     char peer[CONFIGURATION_ADDRESS_BYTES_MAX];
 };
-static_assert(sizeof(struct head_bytes) == 112, "as documented");
+static_assert(sizeof(struct configuration_head) == 112, "as documented");
 static_assert(sizeof(struct member_bytes) == 624, "as documented");
-static_assert(sizeof(struct head_bytes) + RAFT_MEMBERS_MAX * sizeof(struct member_bytes) +
+static_assert(sizeof(struct configuration_head) + RAFT_MEMBERS_MAX * sizeof(struct member_bytes) +
                       sizeof((struct configuration *)0)->removed + sizeof(struct machine_record) ==
                   CONFIGURATION_BYTES_MAX,
               "the header promises space for every configuration");
@@ -164,8 +164,8 @@ uint32_t configuration_write(const struct configuration *c, uint8_t to[CONFIGURA
 {
     lk_assert(configuration_valid(c));
 
-    struct head_bytes head = {
-        .magic = MAGIC,
+    struct configuration_head head = {
+        .magic = CONFIGURATION_MAGIC,
         .version = FORMAT_WRITTEN(CONFIGURATION, c->format_level),
         .bytes = (uint32_t)(sizeof head + c->member_count * sizeof(struct member_bytes)),
         .uncommitted_bytes_max = c->uncommitted_bytes_max,
@@ -211,7 +211,7 @@ uint32_t configuration_write(const struct configuration *c, uint8_t to[CONFIGURA
 
 uint32_t configuration_unread_version(const uint8_t *at)
 {
-    struct head_bytes head;
+    struct configuration_head head;
     memcpy(&head, at, sizeof head);
     if (!FORMAT_IS_READ(CONFIGURATION, head.version)) return head.version != 0 ? head.version : 1;
     return head.format_level > FORMAT_LEVEL_READ_MAX ? head.format_level : 0;
@@ -243,12 +243,12 @@ static bool member_read(const uint8_t *at, struct configuration_member *ret)
 
 int configuration_read(const uint8_t *at, uint64_t bytes, struct configuration *ret)
 {
-    struct head_bytes head;
+    struct configuration_head head;
     if (bytes < sizeof head) return LOCKSTEP_ECORRUPT;
     memcpy(&head, at, sizeof head);
 
     /* Verify the checksum before the version, so that corruption is not reported as a newer format. */
-    if (head.magic != MAGIC || head.bytes != bytes) return LOCKSTEP_ECORRUPT;
+    if (head.magic != CONFIGURATION_MAGIC || head.bytes != bytes) return LOCKSTEP_ECORRUPT;
     if (head.crc != crc32c(at + CRC_FROM, head.bytes - CRC_FROM)) return LOCKSTEP_ECORRUPT;
     if (configuration_unread_version(at) != 0) return LOCKSTEP_EVERSION;
 

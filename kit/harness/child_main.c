@@ -51,7 +51,7 @@ static struct {
     struct buffer watched;          /* in a real log: the code and the reply that were sent last */
 } self;
 
-static const struct lockstep_machine *const table = &self.plugin.machine;
+static const struct lockstep_machine *const unwrapped = &self.plugin.machine;
 
 /* --- poisoning: differences between processes that a correct state machine cannot observe --- */
 
@@ -96,13 +96,13 @@ static void wrap_check_invariant(log_position position)
 {
     struct child_page *page = self.page;
     char caller[sizeof page->report.function], why[sizeof page->broken.why] = "";
-    if (table->invariant == NULL || !page->setup.checks_invariant) return;
+    if (unwrapped->invariant == NULL || !page->setup.checks_invariant) return;
     if (page->broken.position != 0 || (self.board->flags & RUNNER_FAILED) != 0) return;
 
     /* The runner believes that apply() is running. Name the invariant, so that a crash is attributed correctly. */
     memcpy(caller, page->report.function, sizeof caller);
     strcpy(page->report.function, "invariant()");
-    int result = table->invariant(self.machine, why, sizeof why);
+    int result = unwrapped->invariant(self.machine, why, sizeof why);
     memcpy(page->report.function, caller, sizeof caller);
 
     if (result == 0) return;
@@ -115,7 +115,7 @@ static void wrap_check_invariant(log_position position)
 static void wrap_check_and_schedule(log_position position)
 {
     struct child_checks *checks = &self.page->checks;
-    if (table->invariant == NULL || !self.page->setup.checks_invariant || self.page->broken.position != 0) return;
+    if (unwrapped->invariant == NULL || !self.page->setup.checks_invariant || self.page->broken.position != 0) return;
 
     const uint64_t began_ns = clock_read_ns(CLOCK_MONOTONIC);
     wrap_check_invariant(position);
@@ -173,23 +173,23 @@ static int wrap_apply(void *machine, struct lockstep_batch *batch, struct lockst
 {
     self.batch = batch;
     self.machine = machine;
-    if (runtime_of(table)->shuffle != NULL)
-        runtime_of(table)->shuffle(machine, self.page->setup.mix_seed, self.page->setup.delays_messages);
+    if (runtime_of(unwrapped)->shuffle != NULL)
+        runtime_of(unwrapped)->shuffle(machine, self.page->setup.mix_seed, self.page->setup.delays_messages);
 
     if (!self.page->setup.is_unwrapped) poison_fill_stack();
-    return table->apply(machine, &(struct lockstep_batch){batch->size, 0, wrap_next, wrap_peek}, replies);
+    return unwrapped->apply(machine, &(struct lockstep_batch){batch->size, 0, wrap_next, wrap_peek}, replies);
 }
 
 static int wrap_query(void *machine, const uint8_t *bytes, size_t count, struct lockstep_replies *replies)
 {
     poison_fill_stack();
-    return table->query(machine, bytes, count, replies);
+    return unwrapped->query(machine, bytes, count, replies);
 }
 
 static int wrap_serve(void *machine, struct lockstep_call *call)
 {
     poison_fill_stack();
-    return table->serve(machine, call);
+    return unwrapped->serve(machine, call);
 }
 
 /* Short reads expose a restore() that assumes every read fills the buffer. */
@@ -211,8 +211,9 @@ static int wrap_restore(void *machine, struct lockstep_reader *reader)
 {
     self.reader = reader;
     poison_fill_stack();
-    return table->restore(machine, &(struct lockstep_reader){reader->size, 0, wrap_read, reader->version, wrap_explain,
-                                                             reader->tries_upgrade, .checks_pending_work = false});
+    return unwrapped->restore(machine,
+                              &(struct lockstep_reader){reader->size, 0, wrap_read, reader->version, wrap_explain,
+                                                        reader->tries_upgrade, .checks_pending_work = false});
 }
 
 /* --- the kit's requests --- */
@@ -267,9 +268,9 @@ static void child_main_note_handler(uintptr_t address)
 /* Collect the user's handlers, for gdb's breakpoints. */
 static void child_main_note_handlers(void)
 {
-    const struct lockstep_entities *entities = runtime_definition(table, RUNTIME_ENTITIES);
-    const struct lockstep_managed *managed = runtime_definition(table, RUNTIME_MANAGED);
-    if (entities == NULL && managed == NULL) child_main_note_handler((uintptr_t)table->apply);
+    const struct lockstep_entities *entities = runtime_definition(unwrapped, RUNTIME_ENTITIES);
+    const struct lockstep_managed *managed = runtime_definition(unwrapped, RUNTIME_MANAGED);
+    if (entities == NULL && managed == NULL) child_main_note_handler((uintptr_t)unwrapped->apply);
 
     for (size_t i = 0; entities != NULL && entities->behaviours[i] != NULL; i++)
         for (const struct lockstep_rule *rule = entities->behaviours[i]->rules; rule->kind != 0; rule++)
@@ -285,8 +286,8 @@ static void child_main_note_handlers(void)
             child_main_note_handler(member);
     }
 
-    for (size_t i = 0; managed != NULL && table->service != NULL && i < table->service->method_count; i++)
-        child_main_note_handler((uintptr_t)table->service->methods[i].handler);
+    for (size_t i = 0; managed != NULL && unwrapped->service != NULL && i < unwrapped->service->method_count; i++)
+        child_main_note_handler((uintptr_t)unwrapped->service->methods[i].handler);
 }
 
 /* Handle CHILD_LOAD: load the plugin from shared memory, and build the table of wrappers. A failure exits the
@@ -305,8 +306,8 @@ static void child_main_do_load(uint8_t *memory)
     int rc = plugin_load(&file, self.page->path, NULL, &self.plugin, why, sizeof why);
     if (rc != 0) child_main_fail(CAUSE_FILE, rc, why);
 
-    self.wrapped = *table;
-    if (table->invariant != NULL) self.wrapped.apply = wrap_apply;
+    self.wrapped = *unwrapped;
+    if (unwrapped->invariant != NULL) self.wrapped.apply = wrap_apply;
 
     /* A real log must be applied exactly as in a node, so nothing is poisoned or guarded. */
     if (self.page->setup.is_unwrapped) {
@@ -317,11 +318,11 @@ static void child_main_do_load(uint8_t *memory)
     if (self.page->setup.has_wrong_clock)
         plugin_redirect(&self.plugin, "clock_gettime", (void (*)(void))poison_read_clock);
     self.wrapped.apply = wrap_apply;
-    if (table->query != NULL) self.wrapped.query = wrap_query;
-    if (table->serve != NULL) self.wrapped.serve = wrap_serve;
+    if (unwrapped->query != NULL) self.wrapped.query = wrap_query;
+    if (unwrapped->serve != NULL) self.wrapped.serve = wrap_serve;
     self.wrapped.restore = wrap_restore;
-    if (runtime_definition(table, RUNTIME_MANAGED) != NULL)
-        self.wrapped.definition = guard_open(runtime_definition(table, RUNTIME_MANAGED), &self.page->report,
+    if (runtime_definition(unwrapped, RUNTIME_MANAGED) != NULL)
+        self.wrapped.definition = guard_open(runtime_definition(unwrapped, RUNTIME_MANAGED), &self.page->report,
                                              self.page->setup.poison_seed != 0);
 
     /* A state machine that allocates without bound must not exhaust the user's computer. */
@@ -351,8 +352,8 @@ static void child_main_watch(void)
             runner_ask(self.runner, &orders->query, (const uint8_t *)orders->watched, orders->watched_bytes);
         code = reply.error != 0 ? CHILD_UNANSWERED : reply.code;
         body = (struct lockstep_bytes){reply.body, reply.body_bytes};
-    } else if (!runtime_of(table)->find(self.machine, (struct lockstep_bytes){orders->watched, orders->watched_bytes},
-                                        &body)) {
+    } else if (!runtime_of(unwrapped)->find(self.machine,
+                                            (struct lockstep_bytes){orders->watched, orders->watched_bytes}, &body)) {
         code = CHILD_UNANSWERED;
     }
 
@@ -461,14 +462,14 @@ static void child_main_do_describe(void)
 {
     static uint8_t service[SERVICE_TABLE_BYTES_MAX];
     char why[CHANNEL_TEXT_BYTES_MAX];
-    const struct lockstep_entities *entities = runtime_definition(table, RUNTIME_ENTITIES);
-    const struct lockstep_managed *managed = runtime_definition(table, RUNTIME_MANAGED);
+    const struct lockstep_entities *entities = runtime_definition(unwrapped, RUNTIME_ENTITIES);
+    const struct lockstep_managed *managed = runtime_definition(unwrapped, RUNTIME_MANAGED);
     struct machine_info info = {.linkage = plugin_linkage(&self.plugin),
-                                .queries_see_time = runtime_queries_see_time(table),
-                                .has_query = table->query != NULL,
-                                .uses_map = runtime_uses_map(runtime_of(table)),
-                                .has_invariant = table->invariant != NULL,
-                                .finds_keys = LOCKSTEP_HAS(runtime_of(table), find),
+                                .queries_see_time = runtime_queries_see_time(unwrapped),
+                                .has_query = unwrapped->query != NULL,
+                                .uses_map = runtime_uses_map(runtime_of(unwrapped)),
+                                .has_invariant = unwrapped->invariant != NULL,
+                                .finds_keys = LOCKSTEP_HAS(runtime_of(unwrapped), find),
                                 .is_managed = managed != NULL,
                                 .has_convert = managed != NULL && managed->convert != NULL,
                                 .has_on_timer = managed != NULL && managed->on_timer != NULL,
@@ -478,12 +479,13 @@ static void child_main_do_describe(void)
     struct buffer rules = {0}, layouts = {0};
     struct mailbox state = channel_at(self.board, &self.board->setup).state;
 
-    strcpy(info.name, table->name);
-    strcpy(info.version, table->version);
+    strcpy(info.name, unwrapped->name);
+    strcpy(info.version, unwrapped->version);
     for (size_t i = 0; entities != NULL && entities->behaviours[i] != NULL; i++)
         child_main_describe_type(entities->behaviours[i], &info, &rules, &layouts);
     info.layouts_bytes = buffer_count(&layouts);
-    if (table->service != NULL) info.service_bytes = service_table_encode(table->service, service, why, sizeof why);
+    if (unwrapped->service != NULL)
+        info.service_bytes = service_table_encode(unwrapped->service, service, why, sizeof why);
 
     child_main_send(&state, &info, sizeof info);
     child_main_send(&state, service, info.service_bytes);

@@ -23,8 +23,8 @@
 
 enum { AUDIT_REQUEST_BYTES = 512, AUDIT_LINE_BYTES = 1024 };
 
-static char reply[LOCKSTEP_REPLY_BYTES_MAX + 1];
-static size_t reply_bytes;
+static char query_reply[LOCKSTEP_REPLY_BYTES_MAX + 1];
+static size_t query_reply_bytes;
 static int32_t reply_code;
 
 static bool audit_is_of(const struct audit *audit, const char *machine)
@@ -38,8 +38,8 @@ static void audit_answer(struct lockstep_replies *replies, enum lockstep_outcome
     (void)replies;
     (void)outcome;
     reply_code = code;
-    reply_bytes = count;
-    memcpy(reply, bytes, count);
+    query_reply_bytes = count;
+    memcpy(query_reply, bytes, count);
 }
 
 /* Query the state machine directly, without going through the node. The reply is valid until the next query. */
@@ -50,7 +50,7 @@ static struct word audit_send(const struct audit *audit, enum pb_kind kind, stru
     int rc =
         audit->table->runtime->answer(audit->machine, kind, (const uint8_t *)request.text, request.bytes, &replies);
     lk_assert(rc == 0);
-    return word_of_bytes(reply, reply_bytes);
+    return word_of_bytes(query_reply, query_reply_bytes);
 }
 
 void audit_call(const struct audit *audit, enum pb_kind kind, const void *request, void *ret)
@@ -77,8 +77,8 @@ char *audit_query(const struct audit *audit, const char *query, int32_t *ret_cod
     free(operation.payload);
 
     *ret_code = reply_code;
-    (void)workload_copy_reply(operation.kind, reply_code, response, reply, sizeof reply);
-    return reply;
+    (void)workload_copy_reply(operation.kind, reply_code, response, query_reply, sizeof query_reply);
+    return query_reply;
 }
 
 char *audit_ask(const struct audit *audit, const char *query)

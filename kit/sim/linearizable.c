@@ -42,7 +42,7 @@ struct choice {
     struct state before;
 };
 
-struct search {
+struct order_search {
     const struct linearizable_operation *operations;
     uint32_t count;
     struct moment head, *moments;
@@ -95,7 +95,7 @@ static bool tried_equals(const struct tried *tried, const uint64_t done[SET_WORD
            memcmp(tried->done, done, sizeof tried->done) == 0;
 }
 
-static void table_grow(struct search *s)
+static void table_grow(struct order_search *s)
 {
     struct tried *old = s->table;
     uint64_t old_capacity = s->table_capacity;
@@ -113,7 +113,7 @@ static void table_grow(struct search *s)
 }
 
 /* Record the current combination as tried. Returns false if it was tried before. */
-static bool search_mark_tried(struct search *s, const struct state *state)
+static bool search_mark_tried(struct order_search *s, const struct state *state)
 {
     if (2 * s->table_used >= s->table_capacity) table_grow(s);
 
@@ -152,7 +152,7 @@ static int moment_compare(const void *left, const void *right)
 
 /* Build the list of calls and returns in time order, and count the operations with a known outcome. The others get
  * no return, so the search may place them at any later point, or never. */
-static void list_build(struct search *s, uint32_t *ret_known)
+static void list_build(struct order_search *s, uint32_t *ret_known)
 {
     static struct moment a_return; /* marks calls while the list is being sorted */
     uint32_t used = 0;
@@ -193,7 +193,7 @@ enum linearizable_result linearizable(const struct linearizable_operation *opera
                                       uint64_t steps_max)
 {
     lk_assert(count <= LINEARIZABLE_OPERATIONS_MAX);
-    struct search s = {.operations = operations, .count = count};
+    struct order_search s = {.operations = operations, .count = count};
     uint32_t known, depth = 0;
     struct state state = {.there = false};
     enum linearizable_result result = LINEARIZABLE_YES;

@@ -250,17 +250,17 @@ FILE *pem_open(const char *path, bool is_secret, char *why)
 }
 
 /* Without a passphrase, OpenSSL would ask at the terminal. */
-static char no_passphrase[] = "";
+static char empty_passphrase[] = "";
 
 int x509_list_read(const char *path, struct x509_list *list, char *why)
 {
     FILE *file = pem_open(path, false, why);
     if (file == NULL) return LOCKSTEP_EINVAL;
 
-    X509 *x509 = PEM_read_X509(file, NULL, NULL, no_passphrase);
+    X509 *x509 = PEM_read_X509(file, NULL, NULL, empty_passphrase);
     while (x509 != NULL && list->count < CERTIFICATES_MAX) {
         list->at[list->count++] = x509;
-        x509 = PEM_read_X509(file, NULL, NULL, no_passphrase);
+        x509 = PEM_read_X509(file, NULL, NULL, empty_passphrase);
     }
     (void)fclose(file);
 
@@ -291,7 +291,7 @@ int x509_key_read(const char *path, bool may_be_open, EVP_PKEY **ret, char *why)
     FILE *file = pem_open(path, !may_be_open, why);
     if (file == NULL) return LOCKSTEP_EINVAL;
 
-    *ret = PEM_read_PrivateKey(file, NULL, NULL, no_passphrase);
+    *ret = PEM_read_PrivateKey(file, NULL, NULL, empty_passphrase);
     (void)fclose(file);
     if (*ret != NULL) return 0;
     return tls_explain(why, LOCKSTEP_EINVAL, "%s has no key; name a PEM file with a private key and no passphrase",

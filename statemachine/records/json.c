@@ -207,18 +207,18 @@ bool word_is_json_object(struct word text)
 /* --- reading by a layout --- */
 
 /* The place in a record that the next value is for: a whole field, or an item of a list. */
-struct target {
+struct scan_target {
     const struct lockstep_field *field;
     char *record; /* the struct that has the field */
     struct path path;
 };
 
-static bool target_is_list(const struct target *target)
+static bool target_is_list(const struct scan_target *target)
 {
     return target->field->items_max != 0 && target->path.item == 0;
 }
 
-static char *target_item(const struct target *target)
+static char *target_item(const struct scan_target *target)
 {
     return target->record + field_item_offset(target->field, target->path.item - 1);
 }
@@ -230,7 +230,7 @@ static uint64_t field_max(const struct lockstep_field *field)
 }
 
 /* Fail with a reason that describes the values that the target accepts. */
-static bool scan_fail_value(const struct scan *scan, const struct target *target)
+static bool scan_fail_value(const struct scan *scan, const struct scan_target *target)
 {
     const struct lockstep_field *field = target->field;
     char *why = scan->why;
@@ -248,7 +248,7 @@ static bool scan_fail_value(const struct scan *scan, const struct target *target
     }
 }
 
-static bool scan_text(struct scan *scan, const struct target *target, char *to, uint32_t capacity)
+static bool scan_text(struct scan *scan, const struct scan_target *target, char *to, uint32_t capacity)
 {
     const char *flaw = NULL;
     if (scan_characters(scan, to, capacity, &flaw)) return true;
@@ -300,11 +300,11 @@ static inline bool scan_digits(struct scan *scan, const struct lockstep_field *f
     return true;
 }
 
-static bool scan_value(struct scan *scan, const struct target *target);
+static bool scan_value(struct scan *scan, const struct scan_target *target);
 static bool scan_fields(struct scan *scan, const struct lockstep_layout *layout, char *record, const struct path *path);
 
 /* Read one unquoted item of a list of texts such as `red,green`, up to the next comma. */
-static bool scan_bare_text(struct scan *scan, const struct target *target)
+static bool scan_bare_text(struct scan *scan, const struct scan_target *target)
 {
     struct word text = word_before(word_between(scan->at, scan->end), ',');
     if (text.bytes >= target->field->item_bytes) return scan_fail_value(scan, target);
@@ -315,9 +315,9 @@ static bool scan_bare_text(struct scan *scan, const struct target *target)
 
 /* Parse a list and set its count. A list that is given as a string may be "bare": without brackets, and then without
  * quotes around its texts. */
-static bool scan_list(struct scan *scan, const struct target *list)
+static bool scan_list(struct scan *scan, const struct scan_target *list)
 {
-    struct target item = *list;
+    struct scan_target item = *list;
     bool is_bare = !scan_take(scan, '[');
     if (is_bare && (scan->quotes == 0 || scan->at != scan->begin)) return scan_fail_value(scan, list);
 
@@ -338,7 +338,7 @@ static bool scan_list(struct scan *scan, const struct target *list)
 
 /* Decode a string, and parse its content as the target's value. QUOTES_MAX bounds the recursion. Not inlined, so
  * that other values do not pay for the large stack frame. */
-__attribute__((noinline)) static bool scan_quoted_value(struct scan *scan, const struct target *target)
+__attribute__((noinline)) static bool scan_quoted_value(struct scan *scan, const struct scan_target *target)
 {
     char content[LINE_BYTES_MAX];
     if (scan->quotes == QUOTES_MAX) return scan_fail_value(scan, target);
@@ -351,7 +351,7 @@ __attribute__((noinline)) static bool scan_quoted_value(struct scan *scan, const
     return scan_value(&inside, target) && (scan_is_at_end(&inside) || scan_fail_value(scan, target));
 }
 
-static bool scan_value(struct scan *scan, const struct target *target)
+static bool scan_value(struct scan *scan, const struct scan_target *target)
 {
     const struct lockstep_field *field = target->field;
     bool is_list = target_is_list(target);
@@ -427,7 +427,7 @@ static bool scan_fields(struct scan *scan, const struct lockstep_layout *layout,
         if (field == NULL && !scan_unknown_field(scan, layout, name, path)) return false;
         if (field == NULL) continue;
 
-        const struct target target = {field, record, {path, field->name, 0}};
+        const struct scan_target target = {field, record, {path, field->name, 0}};
         uint32_t bit = 1u << (field - layout->fields);
         if ((named & bit) != 0) return why_say(scan->why, "`%s` is given twice", path_format(&target.path).text);
         named |= bit;

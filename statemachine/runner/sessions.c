@@ -111,7 +111,7 @@ struct frozen_array {
 };
 
 /* The frozen state, while it is converted to bytes. */
-struct frozen {
+struct frozen_table {
     struct frozen_array slots, buckets;
     uint32_t slot;      /* the next session to write; NONE = all are written */
     uint64_t next, end; /* offsets of the replies that are still to write */
@@ -140,10 +140,10 @@ struct sessions {
     struct kept_reply *last_reply; /* the reply at the ring's end; NULL = there is none */
     uint64_t *reply_buckets;
     uint64_t reply_bucket_mask;
-    struct lockstep_hash hash; /* of all sessions except the one in the slot `unhashed` */
-    uint32_t unhashed;         /* the slot that changed last, or NONE; see slot_leave_hash() */
-    struct frozen *frozen;     /* NULL = the state is not frozen */
-    struct tally *tallies;     /* numbered from 1; tally 0 stays empty */
+    struct lockstep_hash hash;   /* of all sessions except the one in the slot `unhashed` */
+    uint32_t unhashed;           /* the slot that changed last, or NONE; see slot_leave_hash() */
+    struct frozen_table *frozen; /* NULL = the state is not frozen */
+    struct tally *tallies;       /* numbered from 1; tally 0 stays empty */
     uint32_t *tally_buckets;
     uint32_t tallies_used, tally_free;
     struct keys *keys;
@@ -195,7 +195,7 @@ static const void *frozen_array_item(const struct frozen_array *array, uint32_t 
     return from + item * array->item_bytes;
 }
 
-static void sessions_frozen_free(struct frozen *frozen)
+static void sessions_frozen_free(struct frozen_table *frozen)
 {
     if (frozen == NULL) return;
     frozen_array_close(&frozen->slots);
@@ -682,7 +682,7 @@ static bool reply_fits_ring(const struct sessions *s, uint64_t bytes)
     return reply_capacity(bytes) <= s->limits.replies_bytes / 2;
 }
 
-static void frozen_write_replies(const struct sessions *s, struct frozen *frozen, uint64_t to);
+static void frozen_write_replies(const struct sessions *s, struct frozen_table *frozen, uint64_t to);
 
 /* Move the ring's end to `end`. Replies that are then too old no longer exist. */
 static void reply_ring_advance(struct sessions *s, uint64_t end)
@@ -920,7 +920,7 @@ uint64_t sessions_state_bytes_max(const struct session_limits *limits)
 int sessions_freeze(struct sessions *sessions)
 {
     lk_assert(sessions->frozen == NULL);
-    struct frozen *frozen = calloc(1, sizeof *frozen);
+    struct frozen_table *frozen = calloc(1, sizeof *frozen);
     if (frozen == NULL) return LOCKSTEP_ENOMEM;
 
     struct state_header header = {
@@ -962,13 +962,13 @@ int sessions_freeze(struct sessions *sessions)
     return 0;
 }
 
-static const struct session *frozen_session(const struct frozen *frozen, uint32_t slot)
+static const struct session *frozen_session(const struct frozen_table *frozen, uint32_t slot)
 {
     return frozen_array_item(&frozen->slots, slot);
 }
 
 /* Find a session in the frozen state. NULL = it had ended. */
-static const struct session *frozen_find(const struct sessions *s, const struct frozen *frozen, uint64_t id)
+static const struct session *frozen_find(const struct sessions *s, const struct frozen_table *frozen, uint64_t id)
 {
     const uint32_t *bucket = frozen_array_item(&frozen->buckets, (uint32_t)(session_id_hash(s, id) & s->bucket_mask));
     uint32_t slot = *bucket - 1;
@@ -977,7 +977,7 @@ static const struct session *frozen_find(const struct sessions *s, const struct 
 }
 
 /* Whether a client could ask for this reply in the frozen state. */
-static bool frozen_needs(const struct sessions *s, const struct frozen *frozen, const struct kept_reply *reply)
+static bool frozen_needs(const struct sessions *s, const struct frozen_table *frozen, const struct kept_reply *reply)
 {
     if (session_is_key(reply->session)) return reply->position >= frozen->keys_from;
     const struct session *session = frozen_find(s, frozen, reply->session);
@@ -986,7 +986,7 @@ static bool frozen_needs(const struct sessions *s, const struct frozen *frozen, 
 
 /* Copy the replies before offset `to` into the snapshot, continuing where the previous call stopped. Replies that no
  * client can request any more, because the session has ended or the window has moved on, are left out. */
-static void frozen_write_replies(const struct sessions *s, struct frozen *frozen, uint64_t to)
+static void frozen_write_replies(const struct sessions *s, struct frozen_table *frozen, uint64_t to)
 {
     while (frozen->next < to && frozen->next < frozen->end) {
         struct kept_reply reply;
@@ -1019,7 +1019,7 @@ static void frozen_write_replies(const struct sessions *s, struct frozen *frozen
 
 bool sessions_freeze_step(struct sessions *sessions, uint64_t bytes)
 {
-    struct frozen *frozen = sessions->frozen;
+    struct frozen_table *frozen = sessions->frozen;
     for (; frozen->slot != NONE; bytes -= sizeof(struct state_session)) {
         if (bytes < sizeof(struct state_session)) return false;
 
@@ -1057,7 +1057,7 @@ static void replies_forget(struct sessions *s, uint64_t end)
 
 uint8_t *sessions_thaw(struct sessions *sessions, uint64_t *ret_bytes)
 {
-    struct frozen *frozen = sessions->frozen;
+    struct frozen_table *frozen = sessions->frozen;
     lk_assert(frozen->slot == NONE && frozen->next == frozen->end);
 
     uint8_t *bytes = frozen->bytes;

@@ -26,9 +26,9 @@
 #include "storage/snapshot/compress.h"
 
 enum {
-    LOG_MAGIC = 0x4c42534c, /* "LSBL" */
-    STEP_BYTES = 64 << 10,  /* compressed bytes per read or write */
-    NAMES_BYTES_MAX = 160,  /* path length reserved for the folder name and the file name */
+    LOG_MAGIC = 0x4c42534c,        /* "LSBL" */
+    ARCHIVE_STEP_BYTES = 64 << 10, /* compressed bytes per read or write */
+    NAMES_BYTES_MAX = 160,         /* path length reserved for the folder name and the file name */
 };
 
 /* The size limit of the catalogue's lists. Every buffer needs a limit, but these are bounded only by memory. */
@@ -396,7 +396,7 @@ const uint8_t *archive_entry_next(const struct archive *a, size_t *offset, struc
 /* Decompress a log file into a->entries. ret_version: the file's format version. */
 static int archive_log_expand(struct archive *a, struct disk_file *file, uint32_t *ret_version)
 {
-    uint8_t bytes[STEP_BYTES];
+    uint8_t bytes[ARCHIVE_STEP_BYTES];
     struct log_head head;
     struct expand *stream = NULL;
     struct compress_in in = {bytes, 0, 0};
@@ -476,7 +476,7 @@ int archive_log_read(struct archive *a, const struct archive_log *log, struct en
 /* Write the content of a log file: the header, followed by a->entries as one zstd stream. */
 static int archive_log_compress(const struct archive *a, struct backup_writer *writer)
 {
-    uint8_t bytes[STEP_BYTES];
+    uint8_t bytes[ARCHIVE_STEP_BYTES];
     const struct log_head head = {LOG_MAGIC, FORMAT_WRITTEN(BACKUP_LOG, FORMAT_LEVEL_MIN), buffer_count(&a->entries)};
     struct compress_in in = {buffer_bytes(&a->entries), buffer_count(&a->entries), 0};
     struct compress *stream = NULL;

@@ -14,7 +14,7 @@
 static_assert(FRAME_HEADER_BYTES_MAX <= 512, "a header is one sector: whole or not there");
 static_assert(FRAME_FIXED_BYTES % 8 == 0 && FRAME_GROUP_BYTES % 8 == 0, "entries after it are 8-byte aligned");
 
-enum { CRC_FROM = 8 };
+enum { FRAME_CRC_FROM = 8 };
 
 struct fixed {
     uint32_t magic, header_crc;
@@ -67,7 +67,7 @@ void frame_header_write(struct frame_header *header, uint8_t to[FRAME_HEADER_BYT
     }
     if (header->has_repeat) memcpy(at, &header->repeat, sizeof header->repeat);
 
-    header->header_crc = crc32c(to + CRC_FROM, header->header_bytes - CRC_FROM);
+    header->header_crc = crc32c(to + FRAME_CRC_FROM, header->header_bytes - FRAME_CRC_FROM);
     memcpy(to + offsetof(struct fixed, header_crc), &header->header_crc, sizeof header->header_crc);
 }
 
@@ -84,7 +84,7 @@ int frame_header_read(const uint8_t *at, size_t capacity, struct frame_header *r
     memcpy(&fixed, at, sizeof fixed);
     if (fixed.magic != FRAME_MAGIC) return LOCKSTEP_ECORRUPT;
     if (fixed.header_bytes < FRAME_FIXED_BYTES || fixed.header_bytes > capacity) return LOCKSTEP_ECORRUPT;
-    if (fixed.header_crc != crc32c(at + CRC_FROM, fixed.header_bytes - CRC_FROM)) return LOCKSTEP_ECORRUPT;
+    if (fixed.header_crc != crc32c(at + FRAME_CRC_FROM, fixed.header_bytes - FRAME_CRC_FROM)) return LOCKSTEP_ECORRUPT;
 
     /* The checksum has matched, so a higher version is really a newer format and not a flipped bit. */
     if (fixed.version > FRAME_VERSION) {

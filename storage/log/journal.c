@@ -26,7 +26,7 @@ struct file_header {
 };
 static_assert(sizeof(struct file_header) == FRAME_PAGE_BYTES, "one page");
 
-static uint8_t zeros[JOURNAL_FILL_STEP_BYTES]; /* never written */
+static uint8_t fill_zeros[JOURNAL_FILL_STEP_BYTES]; /* never written */
 
 static uint64_t page_up(uint64_t bytes)
 {
@@ -157,7 +157,7 @@ static int fill_up_to(struct journal *journal, uint64_t end)
 
     while (filled < end) {
         uint64_t step = MIN(journal->shape.bytes - filled, (uint64_t)JOURNAL_FILL_STEP_BYTES);
-        const struct iovec part = {.iov_base = zeros, .iov_len = step};
+        const struct iovec part = {.iov_base = fill_zeros, .iov_len = step};
         int rc = journal->disk->pwritev(journal->file, &part, 1, filled);
         if (rc != 0) return rc;
         filled += step;
@@ -195,7 +195,7 @@ int journal_append(struct journal *journal, struct frame_header *header, struct 
 
     /* Pad to a whole page, so that the next frame never rewrites a page that holds acknowledged data (J1). */
     uint64_t padding = bytes - header->header_bytes - header->entries_bytes;
-    parts[part_count + 1] = (struct iovec){.iov_base = zeros, .iov_len = padding};
+    parts[part_count + 1] = (struct iovec){.iov_base = fill_zeros, .iov_len = padding};
 
     int rc = fill_up_to(journal, offset + bytes);
     if (rc != 0) return rc;

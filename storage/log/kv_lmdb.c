@@ -78,7 +78,7 @@ struct kv_map {
     bool has_erased;   /* in the present write transaction */
 };
 
-static uint8_t zeros[GROW_STEP_BYTES]; /* never written */
+static uint8_t grow_zeros[GROW_STEP_BYTES]; /* never written */
 
 /* Set while this thread runs LMDB code that follows data from the file. The crash handler reads the flag. */
 static _Thread_local volatile sig_atomic_t is_in_lmdb;
@@ -709,7 +709,7 @@ static int lmdb_grow(struct kv_map *map, uint64_t bytes, uint64_t left_bytes)
         rc = lmdb_disk_space_check(map, step, left_bytes);
         if (rc != 0) break;
 
-        ssize_t n = pwrite(map->fd, zeros, step, (off_t)size);
+        ssize_t n = pwrite(map->fd, grow_zeros, step, (off_t)size);
         if (n < 0 && (errno == EINTR || ballast_yields())) continue;
         if (n < 0) {
             rc = from_mdb(errno);
@@ -762,8 +762,8 @@ static bool data_file_copy(struct kv_map *map, int fd, uint64_t tail_bytes)
     disk_posix_overwrite(fd);
     if (IN_LMDB(mdb_env_copyfd2(map->env, fd, MDB_CP_COMPACT)) != 0) return false;
 
-    for (uint64_t done = 0; done < tail_bytes; done += sizeof zeros)
-        if (write(fd, zeros, sizeof zeros) != sizeof zeros) return false;
+    for (uint64_t done = 0; done < tail_bytes; done += sizeof grow_zeros)
+        if (write(fd, grow_zeros, sizeof grow_zeros) != sizeof grow_zeros) return false;
 
     struct stat status;
     if (fsync(fd) != 0 || fstat(fd, &status) != 0) return false;

@@ -17,8 +17,8 @@
  * could clear O_NONBLOCK and fill or empty the counter, and then our write or read would block forever.
  * MSG_DONTWAIT belongs to our call alone, so no process can make us wait (S6). A process that does not read its
  * doorbells gets no more of them: a single unread doorbell is enough.
- * Bounded: LOCAL_UNIDENTIFIED_MAX unidentified connections for HANDSHAKE_MS each, DOORBELLS_MAX doorbells at a time, a
- * single other packet in an iteration.
+ * Bounded: LOCAL_UNIDENTIFIED_MAX unidentified connections for LOCAL_HANDSHAKE_MS each, DOORBELLS_MAX doorbells at a
+ * time, a single other packet in an iteration.
  * Source: unix(7): abstract names, SO_PEERCRED, SCM_RIGHTS. */
 #include "transport/shm/local_unix.h"
 
@@ -35,13 +35,13 @@
 #include "proto/peer/local_dial.h"
 
 enum {
-    HANDSHAKE_MS = 2000,   /* for the handshake on an accepted connection, and for the answer to ours */
-    LATE_MS = 100,         /* a timer that is later than this means that this process was stopped */
-    LISTEN_PAUSE_MS = 100, /* after accept() failed for lack of descriptors */
-    ACCEPTS_PER_ITERATION_MAX = 16,
+    LOCAL_HANDSHAKE_MS = 2000,   /* for the handshake on an accepted connection, and for the answer to ours */
+    LATE_MS = 100,               /* a timer that is later than this means that this process was stopped */
+    LOCAL_LISTEN_PAUSE_MS = 100, /* after accept() failed for lack of descriptors */
+    LOCAL_ACCEPTS_PER_ITERATION_MAX = 16,
     DOORBELLS_MAX = 64,   /* most unread doorbells; an honest process needs only one */
     DOORBELLS_QUICK = 16, /* doorbells in a millisecond, after which all unread doorbells are counted */
-    BACKLOG = 4096,       /* any user can connect, and is rejected only after accept() */
+    LOCAL_BACKLOG = 4096, /* any user can connect, and is rejected only after accept() */
     PLACES_MAX = 2 * LOCAL_CONNECTIONS_MAX, /* as many again for connections that close in this iteration */
 };
 
@@ -117,7 +117,7 @@ static struct place *place_open(struct unix_link *link, int fd, enum place_state
         place->fd = fd;
         place->number = number;
         place->doorbells = 0;
-        place->deadline_ms = uv_now(link->loop) + HANDSHAKE_MS;
+        place->deadline_ms = uv_now(link->loop) + LOCAL_HANDSHAKE_MS;
 
         link->numbers[number] = place;
         link->handles++;
@@ -245,13 +245,13 @@ static void unix_listener_event(uv_poll_t *poll, int status, int events)
     (void)events;
     struct unix_link *link = poll->data;
 
-    for (unsigned i = 0; i < ACCEPTS_PER_ITERATION_MAX; i++) {
+    for (unsigned i = 0; i < LOCAL_ACCEPTS_PER_ITERATION_MAX; i++) {
         int fd = accept4(link->listen_fd, NULL, NULL, SOCK_NONBLOCK | SOCK_CLOEXEC);
         if (fd < 0) {
             if (errno == ECONNABORTED || errno == EINTR) continue;
             if (errno != EAGAIN) { /* no descriptors or memory: polling would report the same again immediately */
                 (void)uv_poll_stop(link->listener);
-                link->listen_paused_until_ms = uv_now(link->loop) + LISTEN_PAUSE_MS;
+                link->listen_paused_until_ms = uv_now(link->loop) + LOCAL_LISTEN_PAUSE_MS;
                 unix_timer_arm(link);
             }
             return;
@@ -393,7 +393,7 @@ static void unix_tick(uv_timer_t *timer)
         if (now < place->deadline_ms + LATE_MS)
             place_lost(place, "it does not answer");
         else
-            place->deadline_ms = now + HANDSHAKE_MS;
+            place->deadline_ms = now + LOCAL_HANDSHAKE_MS;
     }
 
     if (link->listen_paused_until_ms != 0 && now >= link->listen_paused_until_ms) {
@@ -461,7 +461,7 @@ static int unix_listen(struct local_link *base, uint64_t cluster_id, raft_member
         rc = errno == EADDRINUSE ? LOCKSTEP_EEXIST : LOCKSTEP_EIO;
         goto fail;
     }
-    if (listen(fd, BACKLOG) != 0 || uv_poll_init(link->loop, listener, fd) != 0) goto fail;
+    if (listen(fd, LOCAL_BACKLOG) != 0 || uv_poll_init(link->loop, listener, fd) != 0) goto fail;
 
     listener->data = link;
     link->handles++;

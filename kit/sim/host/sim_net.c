@@ -38,7 +38,7 @@ struct packet {
     uint8_t body[];
 };
 
-struct end {
+struct net_end {
     struct transport transport; /* first, so that the ops can cast to the end */
     struct sim_net *net;
     unsigned peer;
@@ -64,7 +64,7 @@ struct sim_net {
     struct sim_net_faults faults;
     struct sim_net_watch watch;
     void (*edit_report[RAFT_MEMBERS_MAX])(uint8_t *body, size_t *bytes);
-    struct end ends[RAFT_MEMBERS_MAX];
+    struct net_end ends[RAFT_MEMBERS_MAX];
     bool is_in_handshake; /* a handshake is being checked; the callback may ask for a peer's status */
     bool partitioned[RAFT_MEMBERS_MAX][RAFT_MEMBERS_MAX];
     struct shaped_link links[RAFT_MEMBERS_MAX][RAFT_MEMBERS_MAX];
@@ -79,7 +79,7 @@ struct sim_net *sim_net_open(struct random *random, const uint64_t *now_ns)
     return net;
 }
 
-static void inbox_clear(struct end *end)
+static void inbox_clear(struct net_end *end)
 {
     free(end->handed);
     end->handed = NULL;
@@ -123,7 +123,7 @@ void sim_net_shape(struct sim_net *net, unsigned from, unsigned to, struct sim_n
     net->links[from][to].shape = shape;
 }
 
-static void inbox_insert(struct end *to, struct packet *packet, uint64_t due_ns)
+static void inbox_insert(struct net_end *to, struct packet *packet, uint64_t due_ns)
 {
     packet->due_ns = due_ns;
     struct packet **at = &to->inbox;
@@ -133,7 +133,8 @@ static void inbox_insert(struct end *to, struct packet *packet, uint64_t due_ns)
 }
 
 /* Let the receiver see the packet's header at intervals, while the body arrives. */
-static void deliver_partials(struct end *to, const struct packet *packet, uint64_t first_byte_ns, uint64_t last_byte_ns)
+static void deliver_partials(struct net_end *to, const struct packet *packet, uint64_t first_byte_ns,
+                             uint64_t last_byte_ns)
 {
     for (uint64_t at_ns = first_byte_ns + PARTIAL_INTERVAL_NS; at_ns < last_byte_ns; at_ns += PARTIAL_INTERVAL_NS) {
         struct packet *header = malloc(sizeof *header);
@@ -146,7 +147,7 @@ static void deliver_partials(struct end *to, const struct packet *packet, uint64
 }
 
 /* Queue the packet for the time at which it arrives. The network owns the packet from now on. */
-static void deliver(struct sim_net *net, struct end *to, struct packet *packet)
+static void deliver(struct sim_net *net, struct net_end *to, struct packet *packet)
 {
     struct shaped_link *link = &net->links[packet->from][to->peer];
     const struct sim_net_shape shape = link->shape;
@@ -193,7 +194,7 @@ void sim_net_watch_set(struct sim_net *net, const struct sim_net_watch *watch)
 /* Make a message without a body from `from` to `to`. Returns NULL if `to` is not attached or has no such peer. */
 static struct packet *packet_between(const struct sim_net *net, unsigned from, unsigned to, uint8_t type)
 {
-    const struct end *end = &net->ends[to];
+    const struct net_end *end = &net->ends[to];
     unsigned peer = 0;
     while (peer < RAFT_MEMBERS_MAX && end->end_of[peer] != from) peer++;
     if (!end->attached || peer == RAFT_MEMBERS_MAX) return NULL;
@@ -240,20 +241,20 @@ void sim_net_hang_up(struct sim_net *net, unsigned from, unsigned to)
 }
 
 /* Whether a node listens at this peer's address. The port must also match the port in that node's handshake. */
-static bool listens(const struct end *end, unsigned peer)
+static bool listens(const struct net_end *end, unsigned peer)
 {
-    const struct end *to = &end->net->ends[end->end_of[peer]];
+    const struct net_end *to = &end->net->ends[end->end_of[peer]];
     const char *dialled = strchr(end->peers[peer], ' '); /* NULL: no address was set */
     return to->attached && to != end && (dialled == NULL || strcmp(dialled + 1, to->handshake.address) == 0);
 }
 
 /* Exchange handshakes, and return whether both ends accept. *ret_peer is the dialler's number at the dialled end. Ends
  * that exchanged handshakes before their link was partitioned stay connected. */
-static bool net_exchange_handshakes(struct end *end, unsigned peer, unsigned *ret_peer)
+static bool net_exchange_handshakes(struct net_end *end, unsigned peer, unsigned *ret_peer)
 {
     if (end->end_of[peer] == RAFT_MEMBERS_MAX) return false;
 
-    struct end *to = &end->net->ends[end->end_of[peer]];
+    struct net_end *to = &end->net->ends[end->end_of[peer]];
     char *reason = end->reason[peer];
     unsigned dialled = peer;
     *ret_peer = RAFT_MEMBERS_MAX;
@@ -292,7 +293,7 @@ static bool net_exchange_handshakes(struct end *end, unsigned peer, unsigned *re
     return accepted;
 }
 
-static struct packet *packet_of(const struct end *end, const struct transport_send *send, unsigned peer,
+static struct packet *packet_of(const struct net_end *end, const struct transport_send *send, unsigned peer,
                                 uint32_t generation)
 {
     size_t bytes = send->body_bytes + send->more_bytes + send->ring_bytes + send->entries_bytes;
@@ -323,7 +324,7 @@ static struct packet *packet_of(const struct end *end, const struct transport_se
 
 static int net_send(struct transport *t, const struct transport_send *send)
 {
-    struct end *end = (struct end *)t;
+    struct net_end *end = (struct net_end *)t;
     struct sim_net *net = end->net;
     unsigned peer, to = end->end_of[send->peer];
     if (end->mute) return LOCKSTEP_EUNREACHABLE;
@@ -335,7 +336,7 @@ static int net_send(struct transport *t, const struct transport_send *send)
 
     /* A lost message still counts as sent. Only Raft messages are duplicated, because a node relies on a forwarded
      * command arriving at most once. */
-    struct end *other = &net->ends[to];
+    struct net_end *other = &net->ends[to];
     bool lost = net->partitioned[end->peer][to] || random_chance(net->random, net->faults.loss_per_1000, 1000);
     struct packet *packet = lost ? NULL : packet_of(end, send, peer, other->generation[peer]);
     if (!lost) deliver(net, other, packet);
@@ -360,7 +361,7 @@ static bool net_entries_idle(struct transport *t, unsigned peer)
 
 static bool net_next(struct transport *t, struct transport_message *ret)
 {
-    struct end *end = (struct end *)t;
+    struct net_end *end = (struct net_end *)t;
     lk_assert(end->handed == NULL);
 
     struct packet *packet;
@@ -385,7 +386,7 @@ static bool net_next(struct transport *t, struct transport_message *ret)
 
 static void net_consume(struct transport *t)
 {
-    struct end *end = (struct end *)t;
+    struct net_end *end = (struct net_end *)t;
     lk_assert(end->handed != NULL);
     free(end->handed);
     end->handed = NULL;
@@ -398,7 +399,7 @@ static void net_flush(struct transport *t)
 
 static int net_peer_set(struct transport *t, unsigned number, const char *name, const char *address)
 {
-    struct end *end = (struct end *)t;
+    struct net_end *end = (struct net_end *)t;
     char peer[sizeof end->peers[0]];
     snprintf(peer, sizeof peer, "%s %s", name, address);
     if (strcmp(peer, end->peers[number]) == 0) return 0;
@@ -415,12 +416,12 @@ static int net_peer_set(struct transport *t, unsigned number, const char *name, 
 
 static void net_handshake_set(struct transport *t, const struct transport_handshake *handshake)
 {
-    ((struct end *)t)->handshake = *handshake;
+    ((struct net_end *)t)->handshake = *handshake;
 }
 
 static void net_peer_status(struct transport *t, unsigned peer, struct transport_peer_status *ret)
 {
-    struct end *end = (struct end *)t;
+    struct net_end *end = (struct net_end *)t;
     unsigned there;
     *ret = (struct transport_peer_status){0};
 
@@ -443,7 +444,7 @@ static uint64_t net_frames_refused(struct transport *t)
 
 static void net_close(struct transport *t)
 {
-    struct end *end = (struct end *)t;
+    struct net_end *end = (struct net_end *)t;
     sim_net_detach(end->net, end->peer);
 }
 
@@ -464,9 +465,9 @@ static const struct transport_ops net_ops = {
 struct transport *sim_net_attach(struct sim_net *net, unsigned peer, const struct transport_owner *owner,
                                  const struct transport_handshake *handshake)
 {
-    struct end *end = &net->ends[peer];
+    struct net_end *end = &net->ends[peer];
     lk_assert(!end->attached);
-    *end = (struct end){.transport.ops = &net_ops, .net = net, .peer = peer, .attached = true};
+    *end = (struct net_end){.transport.ops = &net_ops, .net = net, .peer = peer, .attached = true};
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) end->end_of[i] = i;
     end->owner = *owner;
     end->handshake = *handshake;

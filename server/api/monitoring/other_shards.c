@@ -10,7 +10,7 @@
 #include "server/api/monitoring/monitoring.h"
 #include "statemachine/runtime.h"
 
-enum { ANSWER_FRESH_MS = 900, ANSWER_BYTES_MAX = 256 << 10 };
+enum { ANSWER_FRESH_MS = 900, SHARD_ANSWER_BYTES_MAX = 256 << 10 };
 
 /* There is one for each of the first APPLICATION_SHARDS_MAX shards. */
 struct shard_answer {
@@ -30,7 +30,7 @@ static void shard_answer_take(void *context, const struct lockstep_result *resul
 
     answer->is_asked = false;
     buffer_close(&answer->json);
-    buffer_open(&answer->json, ANSWER_BYTES_MAX);
+    buffer_open(&answer->json, SHARD_ANSWER_BYTES_MAX);
     if (whole == NULL) {
         json_text(&json, NULL, result->error != 0 ? result->text : "the reply is not a valid message");
         return;

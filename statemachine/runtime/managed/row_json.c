@@ -8,7 +8,7 @@
 #include "base/text.h"
 #include "statemachine/runtime/managed/managed_internal.h"
 
-enum { ROW_DEPTH_MAX = 1000, LOW_SURROGATE = 0xdc00 };
+enum { ROW_DEPTH_MAX = 1000, ROW_LOW_SURROGATE = 0xdc00 };
 
 struct row_json {
     const char *at, *end;
@@ -83,7 +83,7 @@ static void row_json_high_character(struct row_json *json)
     const size_t bytes = text_utf8_bytes(at, (size_t)(json->end - json->at));
 
     if (bytes == 0) {
-        buffer_print(json->to, "\\u%04x", (unsigned)LOW_SURROGATE + at[0]);
+        buffer_print(json->to, "\\u%04x", (unsigned)ROW_LOW_SURROGATE + at[0]);
         json->at++;
     } else if (at[0] == 0x7f || (at[0] == 0xc2 && at[1] < 0xa0)) {
         buffer_print(json->to, "\\u%04x", (unsigned)at[bytes - 1]);

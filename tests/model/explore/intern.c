@@ -8,7 +8,7 @@
 
 #include "base/assert.h"
 
-enum { CHUNK_BYTES = 1 << 20 };
+enum { INTERN_CHUNK_BYTES = 1 << 20 };
 
 void *explore_resize(void *memory, size_t bytes)
 {
@@ -70,7 +70,7 @@ static void intern_grow(struct intern *in)
 
 uint32_t intern_add(struct intern *in, const void *bytes, uint32_t length, bool *ret_new)
 {
-    lk_assert(length <= CHUNK_BYTES);
+    lk_assert(length <= INTERN_CHUNK_BYTES);
     if (2 * (in->count + 1) > in->table_size) intern_grow(in);
     uint32_t at = intern_slot(in, bytes, length);
     *ret_new = in->table[at] == 0;
@@ -79,9 +79,9 @@ uint32_t intern_add(struct intern *in, const void *bytes, uint32_t length, bool 
         in->items_max = in->items_max == 0 ? 256 : in->items_max * 2;
         in->items = explore_resize(in->items, in->items_max * sizeof in->items[0]);
     }
-    if (in->chunk_count == 0 || in->chunk_used + length > CHUNK_BYTES) {
+    if (in->chunk_count == 0 || in->chunk_used + length > INTERN_CHUNK_BYTES) {
         in->chunks = explore_resize(in->chunks, (in->chunk_count + 1) * sizeof in->chunks[0]);
-        in->chunks[in->chunk_count++] = explore_allocate(CHUNK_BYTES);
+        in->chunks[in->chunk_count++] = explore_allocate(INTERN_CHUNK_BYTES);
         in->chunk_used = 0;
     }
     uint8_t *place = in->chunks[in->chunk_count - 1] + in->chunk_used;

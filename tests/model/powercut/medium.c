@@ -13,7 +13,7 @@
 #include "base/assert.h"
 #include "base/random.h"
 
-enum { SECTOR_BYTES = 512, NAME_BYTES = 256, PATH_BYTES = 1024, IMAGE_FILES_MAX = 256 };
+enum { SECTOR_BYTES = 512, NAME_BYTES = 256, MEDIUM_PATH_BYTES = 1024, IMAGE_FILES_MAX = 256 };
 
 /* The content of one sector after a write. */
 struct version {
@@ -298,10 +298,10 @@ static bool is_scratch(const char *name)
     return bytes >= 5 && strcmp(name + bytes - 5, "-lock") == 0;
 }
 
-static void path_in(char to[PATH_BYTES], const char *directory, const char *name)
+static void path_in(char to[MEDIUM_PATH_BYTES], const char *directory, const char *name)
 {
-    int bytes = snprintf(to, PATH_BYTES, "%s/%s", directory, name);
-    lk_assert(bytes > 0 && bytes < PATH_BYTES);
+    int bytes = snprintf(to, MEDIUM_PATH_BYTES, "%s/%s", directory, name);
+    lk_assert(bytes > 0 && bytes < MEDIUM_PATH_BYTES);
 }
 
 static void read_file(const char *path, struct file *file, uint64_t bytes)
@@ -324,7 +324,7 @@ static void scan(struct medium *m, const char *directory, uint64_t inode)
     DIR *list = opendir(directory);
     lk_assert(list != NULL);
     for (struct dirent *entry; (entry = readdir(list)) != NULL;) {
-        char path[PATH_BYTES];
+        char path[MEDIUM_PATH_BYTES];
         struct stat status;
         if (strcmp(entry->d_name, ".") == 0 || strcmp(entry->d_name, "..") == 0 || is_scratch(entry->d_name)) continue;
         path_in(path, directory, entry->d_name);
@@ -487,7 +487,7 @@ struct image {
     struct names names;
     struct {
         uint64_t inode;
-        char path[PATH_BYTES];
+        char path[MEDIUM_PATH_BYTES];
     } files[IMAGE_FILES_MAX]; /* files that already have a name in the image */
     size_t file_count;
 };
@@ -496,7 +496,7 @@ static void image_directory(struct image *image, uint64_t inode, const char *dir
 {
     for (size_t i = 0; i < image->names.count; i++) {
         const struct name *name = &image->names.list[i];
-        char path[PATH_BYTES];
+        char path[MEDIUM_PATH_BYTES];
         if (name->parent != inode) continue;
         path_in(path, directory, name->name);
         if (name->is_directory) {

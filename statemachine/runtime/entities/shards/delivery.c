@@ -9,7 +9,7 @@
  * Rules, defined in ../README.md: SH3 exactly-once-in-order; SH6 full-shard. */
 #include "statemachine/runtime/entities/shards/shards.h"
 
-struct delivery {
+struct shard_delivery {
     struct word text; /* of message_format_carried() */
     struct bucket_pair pair;
     uint64_t seq;
@@ -21,7 +21,7 @@ struct delivery {
  * first as a dry run, so it parses the text itself to set up the cause and the client afresh. */
 static void delivery_run(struct entities *e, const void *context)
 {
-    const struct delivery *delivery = context;
+    const struct shard_delivery *delivery = context;
     struct envelope envelope;
     struct word message;
     (void)message_read_carried(e, delivery->text, &envelope, &message);
@@ -36,7 +36,7 @@ static void delivery_run(struct entities *e, const void *context)
 }
 
 /* Parse a message of the batch into *ret. Returns false if it is malformed, or of a kind that never crosses shards. */
-static bool delivery_read(struct entities *e, const struct pb_carried_message *carried, struct delivery *ret)
+static bool delivery_read(struct entities *e, const struct pb_carried_message *carried, struct shard_delivery *ret)
 {
     struct envelope envelope;
     struct word message;
@@ -68,7 +68,7 @@ static void delivery_report(struct entities *e, struct bucket_pair pair)
 /* A message that cannot be read ends the batch. No state machine writes such a message. */
 int32_t outbox_deliver(struct entities *e, const struct pb_batch *batch)
 {
-    struct delivery delivery = {.is_blamed = batch->broken};
+    struct shard_delivery delivery = {.is_blamed = batch->broken};
     struct bucket_pair previous = {BUCKET_NONE, BUCKET_NONE};
     struct pb_list messages = batch->messages;
     struct pb_carried_message carried;
