@@ -3,9 +3,15 @@
 """calls.py BUILD: checks the calls between the files of the product, by the symbols of their objects.
 
 No cycle of calls has more than CYCLE_FILES_MAX files, and no file of server/node/ or server/api/ calls a layer above
-its own. Prints every cycle, the largest first. First it shows itself that both rules still bite.
+its own. Prints every cycle, the largest first.
+
+No two files of a library define a static variable of the same name. A unity build would merge them without a warning,
+if one of them has no initialiser. So BUILD must have an object for each file.
+
+The script first checks that it still detects a violation of each rule.
 """
 
+import collections
 import json
 import os
 import subprocess
@@ -33,17 +39,20 @@ def read_objects(build):
     }
 
 
-def read_calls(objects):
+def read_symbols(objects):
+    """[(object, name, nm's letter for its kind)]"""
+    listing = subprocess.run(["nm", "-A", "-P", *objects], stdout=subprocess.PIPE, text=True, check=True).stdout
+    rows = (line.rsplit(": ", 1) for line in listing.splitlines())
+    return [(path, *symbol.split()[:2]) for path, symbol in rows]
+
+
+def read_calls(objects, symbols):
     """{file: {file that it calls: [symbols]}}"""
     homes, uses = {}, {file: set() for file in objects.values()}
-    for line in subprocess.run(
-        ["nm", "-A", "-P", "-g", *objects], stdout=subprocess.PIPE, text=True, check=True
-    ).stdout.splitlines():
-        path, symbol = line.rsplit(": ", 1)
-        name, kind = symbol.split()[:2]
+    for path, name, kind in symbols:
         if kind == "U":
             uses[objects[path]].add(name)
-        else:
+        elif kind.isupper():
             homes[name] = objects[path]
     return {
         file: {
@@ -86,6 +95,19 @@ def violations(calls):
             )
 
 
+def shared_variables(objects, symbols):
+    definitions = collections.defaultdict(dict)
+    for path, name, kind in symbols:
+        # nm marks static variables with b if they start as zero, and otherwise with d.
+        if kind in "bd":
+            definitions[os.path.dirname(path), name][objects[path]] = kind
+
+    for (_, name), kinds in definitions.items():
+        is_in_function = "." in name
+        if len(kinds) > 1 and "b" in kinds.values() and not is_in_function:
+            yield f"{' and '.join(sorted(kinds))} each define the static variable {name}; rename one"
+
+
 def self_test():
     def ring(count):
         return {f"server/node/apply/{i}.c": {f"server/node/apply/{(i + 1) % count}.c": ["f"]} for i in range(count)}
@@ -102,10 +124,16 @@ def self_test():
         violations({"server/api/port/a.c": {"server/api/grpc/b.c": ["f"]}, "server/api/grpc/b.c": {}})
     )
 
+    objects = {"lib/a.o": "a.c", "lib/b.o": "b.c", "other/c.o": "c.c"}
+    assert not list(shared_variables(objects, [("lib/a.o", "zeros", "b"), ("other/c.o", "zeros", "b")]))
+    assert "zeros" in next(shared_variables(objects, [("lib/a.o", "zeros", "b"), ("lib/b.o", "zeros", "d")]))
+
 
 def main():
     self_test()
-    calls = read_calls(read_objects(os.path.abspath(sys.argv[1])))
+    objects = read_objects(os.path.abspath(sys.argv[1]))
+    symbols = read_symbols(objects)
+    calls = read_calls(objects, symbols)
     assert all(
         calls[file]
         for file in (
@@ -117,7 +145,7 @@ def main():
     ), "nm shows no calls"
     for cycle in cycles(calls):
         print(f"cycle of {len(cycle)}: {' '.join(cycle)}")
-    found = list(violations(calls))
+    found = [*violations(calls), *shared_variables(objects, symbols)]
     for violation in found:
         print(violation)
     pairs = sum(file in calls[called] for file in calls for called in calls[file]) // 2
