@@ -44,6 +44,13 @@ add_project_arguments('-fno-omit-frame-pointer', '-Wconversion', language: 'cpp'
 # Optimising instrumented code triples its compile time. That does not pay for targets in which tests spend little time.
 cold_code = get_option('b_sanitize') == 'none' or get_option('fuzz') ? [] : ['optimization=0']
 
+# ./dev builds with -O1 where a short wait matters more than speed. There, code outside a node's data path is not
+# optimised even without a sanitizer.
+tool_code = get_option('optimization') == '1' ? ['optimization=0'] : cold_code
+
+# Those builds also compile several files of a target as one (-Dunity=on), unless the target has this option.
+separate_objects = ['unity=off']
+
 inc = include_directories('.', 'sdk/include')
 
 dep_threads = dependency('threads')
@@ -76,7 +83,7 @@ if not dep_llhttp.found() # some distributions have only the generated sources, 
       '/usr/share/llhttp/llhttp.c',
       include_directories: llhttp_include,
       c_args: ['-w', '-DLLHTTP_STRICT_MODE=1'],
-      override_options: cold_code,
+      override_options: tool_code + separate_objects,
     ),
   )
 endif
@@ -151,6 +158,7 @@ foreach name, sources : machine_sources
     name_prefix: '',
     dependencies: name == 'sql' ? dep_sql : dep_machine,
     gnu_symbol_visibility: 'hidden',
+    override_options: separate_objects,
     install: true,
     install_dir: machines_directory,
   )

@@ -23,5 +23,6 @@ lib_base = static_library(
   c_args: base_args,
   dependencies: dep_isal,
   include_directories: inc,
+  override_options: separate_objects, # a plugin links only some of the objects, and must not need ISA-L
 )
 dep_base = declare_dependency(include_directories: inc, link_with: lib_base, dependencies: [dep_isal, dep_threads])

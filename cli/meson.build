@@ -22,7 +22,14 @@ output_headers = [
     capture: true,
   ),
 ]
-lib_output_pb = static_library('output_pb', output_pb[0], output_pb[1], dependencies: dep_protobuf_c, c_args: '-w')
+lib_output_pb = static_library(
+  'output_pb',
+  output_pb[0],
+  output_pb[1],
+  dependencies: dep_protobuf_c,
+  c_args: '-w',
+  override_options: tool_code,
+)
 
 # All but main.c is a library, so that the tests can link it.
 lib_cli = static_library(
@@ -96,7 +103,7 @@ lib_cli = static_library(
   c_args: '-DLOCKSTEP_VERSION="' + meson.project_version() + '"',
   dependencies: [dep_server, dep_client, dep_shards, dep_kit],
   include_directories: inc,
-  override_options: cold_code,
+  override_options: tool_code + separate_objects, # each command's file has its own `flags` and enumerators
 )
 cli_sources = files('main.c')
 dep_cli = declare_dependency(

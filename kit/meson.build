@@ -20,7 +20,7 @@ lib_kit = static_library(
   'testing/shrink.c',
   dependencies: dep_server,
   include_directories: inc,
-  override_options: cold_code,
+  override_options: tool_code,
 )
 dep_kit = declare_dependency(include_directories: inc, link_with: lib_kit, dependencies: dep_server)
 

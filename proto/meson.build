@@ -36,7 +36,13 @@ lockstep_pb = custom_target(
     '--c_out=@OUTDIR@', '@INPUT@',
   ],
 )
-lib_lockstep_pb = static_library('lockstep_pb', lockstep_pb, dependencies: dep_protobuf_c, c_args: '-w')
+lib_lockstep_pb = static_library(
+  'lockstep_pb',
+  lockstep_pb,
+  dependencies: dep_protobuf_c,
+  c_args: '-w',
+  override_options: tool_code,
+)
 
 reflection_v1alpha = custom_target(
   input: 'grpc/reflection/v1/reflection.proto',
@@ -92,17 +98,14 @@ proto_sources = files(
   'tls/tls.c',
   'tls/context.c',
   'tls/socket.c',
-  'transcode_load.c',
   'unpack.c',
   'validator.c',
 )
-transcode_directory = get_option('prefix') / get_option('libdir') / 'lockstep'
 lib_proto = static_library(
   'proto',
   proto_sources,
   descriptor_source,
-  c_args: '-DTRANSCODE_DIRECTORY="' + transcode_directory + '"',
-  dependencies: [dep_base, dep_dl, dep_nghttp2, dep_protobuf_c, dep_ssl, dep_crypto],
+  dependencies: [dep_base, dep_nghttp2, dep_protobuf_c, dep_ssl, dep_crypto],
   include_directories: inc,
 )
 dep_proto = declare_dependency(
@@ -125,8 +128,16 @@ lib_transcode = static_library(
   dependencies: dep_protobuf,
   include_directories: inc,
   cpp_args: meson.get_compiler('cpp').get_supported_arguments('-fno-sanitize=vptr', '-fno-sanitize=function'),
+  override_options: tool_code,
 )
+transcode_directory = get_option('prefix') / get_option('libdir') / 'lockstep'
 dep_transcode_load = declare_dependency(
   dependencies: dep_dl,
+  link_with: static_library(
+    'transcode_load',
+    'transcode_load.c',
+    c_args: '-DTRANSCODE_DIRECTORY="' + transcode_directory + '"',
+    dependencies: dep_base,
+  ),
   link_args: get_option('b_sanitize') != 'none' ? ['-Wl,--push-state,--no-as-needed,-lstdc++,--pop-state'] : [],
 )

@@ -6,7 +6,7 @@ runtime_objects = []
 prelink_args = get_option('b_lto') ? ['-flto'] + cc.get_supported_arguments('-flinker-output=nolto-rel') : []
 foreach name : ['managed', 'entities']
   runtime_objects += custom_target(
-    input: [lib_runtime, lib_pb, lib_base],
+    input: [runtime_libraries, lib_pb, lib_base],
     output: name + '.o',
     command: [
       find_program('prelink.sh'),

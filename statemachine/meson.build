@@ -9,25 +9,30 @@ subdir('records')
 subdir('runtime/background')
 subdir('runtime/entities')
 subdir('runtime/managed')
-# sdk/ builds the state machine runtimes from this library. The server uses only records/.
-lib_runtime = static_library(
-  'runtime',
-  'runtime/hash.c',
-  'runtime/hash_avx2.c',
-  'runtime/tree.c',
-  background_sources,
-  records_sources,
-  entities_sources,
-  managed_sources,
-  c_args: [
-    '-DLOCKSTEP_VERSION="' + meson.project_version() + '"',
-    '-DXXH_NAMESPACE=runtime_',
-    '-ffunction-sections',
-  ] + embedding_args,
-  gnu_symbol_visibility: 'hidden',
-  include_directories: inc,
-  dependencies: [dep_xxhash.partial_dependency(compile_args: true), dep_pb.partial_dependency(sources: true)],
-)
+# sdk/ builds the state machine runtimes from these libraries, each of which calls only those after it. The server uses
+# only records/. The files of the last one configure xxHash or the instruction set, so each needs its own object.
+runtime_libraries = []
+foreach name, sources : {
+  'entities': entities_sources,
+  'managed': managed_sources,
+  'background': background_sources,
+  'records': records_sources,
+  'tree': files('runtime/hash.c', 'runtime/hash_avx2.c', 'runtime/tree.c'),
+}
+  runtime_libraries += static_library(
+    name,
+    sources,
+    c_args: [
+      '-DLOCKSTEP_VERSION="' + meson.project_version() + '"',
+      '-DXXH_NAMESPACE=runtime_',
+      '-ffunction-sections',
+    ] + embedding_args,
+    gnu_symbol_visibility: 'hidden',
+    include_directories: inc,
+    dependencies: [dep_xxhash.partial_dependency(compile_args: true), dep_pb.partial_dependency(sources: true)],
+    override_options: name == 'tree' ? separate_objects : [],
+  )
+endforeach
 
 lib_statemachine = static_library(
   'statemachine',
@@ -63,7 +68,7 @@ lib_statemachine = static_library(
 )
 dep_statemachine = declare_dependency(
   include_directories: inc,
-  link_with: [lib_statemachine, lib_runtime],
+  link_with: [lib_statemachine, runtime_libraries],
   compile_args: embedding_args,
   dependencies: [dep_base, dep_proto, dep_storage, dep_xxhash, dep_threads, dep_dl, dep_seccomp],
 )

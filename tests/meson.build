@@ -65,5 +65,13 @@ if get_option('b_sanitize') == 'none'
     suite: 'unit',
   )
   test('version', python3, args: files('../dist/version.py'), suite: 'unit')
-  test('calls', python3, args: [files('calls.py'), meson.project_build_root()], depends: lockstep_exe, suite: 'unit')
+  if get_option('unity') == 'off'
+    test(
+      'calls',
+      python3,
+      args: [files('calls.py'), meson.project_build_root()],
+      depends: [lockstep_exe, lockstep_sim],
+      suite: 'unit',
+    )
+  endif
 endif

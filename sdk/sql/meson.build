@@ -23,7 +23,7 @@ lib_sql_runtime = static_library(
   include_directories: inc,
   dependencies: dep_sqlite_header,
   c_args: '-fno-lto',
-  override_options: ['optimization=2'],
+  override_options: ['optimization=2'] + separate_objects,
   pic: true,
   gnu_symbol_visibility: 'hidden',
 )

@@ -36,7 +36,7 @@ if has_typescript
     'steps.c',
     include_directories: inc,
     dependencies: dep_quickjs_header,
-    override_options: ['optimization=2'],
+    override_options: ['optimization=2'] + separate_objects,
     pic: true,
     gnu_symbol_visibility: 'hidden',
   )

@@ -30,7 +30,7 @@ fuzz_targets = {
   'sessions': [dep_statemachine],
   'service_table': [dep_statemachine, dep_service_machine],
   'snapshot_file': [dep_storage, dep_sim],
-  'observer': [dep_cluster, dep_transport],
+  'observer': [dep_cluster, dep_transport, dep_own_copy],
   'tail': [dep_client, dep_storage, dep_entries],
 }
 

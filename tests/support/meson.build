@@ -24,6 +24,9 @@ dep_unit_threads = declare_dependency(
   link_with: static_library('unit', 'unit.c', dependencies: dep_check, include_directories: inc),
 )
 dep_unit = declare_dependency(dependencies: [dep_unit_threads, dep_one_thread])
+# For a test that defines the functions of a product file itself, usually by including that file. In a unity build, the
+# library's copy shares an object with files that the test needs. The linker takes the first definition, the test's.
+dep_own_copy = declare_dependency(link_args: '-Wl,--allow-multiple-definition')
 # Replaces the monotonic clock of the whole program with a clock that the test moves.
 dep_clock = declare_dependency(link_whole: static_library('clock', 'clock.c', include_directories: inc))
 dep_fault_filter = declare_dependency(
@@ -74,6 +77,7 @@ dep_etcd_inside = declare_dependency(
     machine_sources['etcd-api'],
     dependencies: dep_pb,
     include_directories: inc,
+    override_options: separate_objects,
   ),
 )
 dep_heap = declare_dependency(

@@ -39,7 +39,7 @@ common=(-Dwerror=false -Ddebug=false -Db_lto=false)
 if [ "${CI:-}" = true ]; then common[0]=-Dwerror=true; fi
 
 # The demo and the tests share build/, whose flags are chosen for a short wait. -g1 gives backtraces their lines.
-quick=("${common[@]}" -Doptimization=1 -Dc_args=-g1)
+quick=("${common[@]}" -Doptimization=1 -Dc_args=-g1 -Dunity=on -Dunity_size=16)
 optimised=("${common[@]}" -Doptimization=2 -Dc_args=-g1)
 
 # compile_quick enabled|disabled [TARGET...]: the first argument says whether the tests are built, too

@@ -68,7 +68,7 @@ else
       ['-ffp-contract=off', '-fno-math-errno', '-funsigned-char', '-fwrapv'],
       ['-DNDEBUG', '-D__STDC_NO_ATOMICS__', '-Dhidden='],
     ],
-    override_options: ['werror=false', 'warning_level=0', 'optimization=2', 'debug=false'],
+    override_options: ['werror=false', 'warning_level=0', 'optimization=2', 'debug=false'] + separate_objects,
     pic: true,
     gnu_symbol_visibility: 'hidden',
   )

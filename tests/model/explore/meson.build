@@ -30,7 +30,8 @@ ring_exe = executable(
   'steps.c',
   files('../../../storage/log/ring.c', '../../../proto/log/ring_reader.c', '../../../proto/log/ring_segment.c'),
   c_args: '-DRING_STEPPED',
-  dependencies: [dep_proto, dep_entries, dep_one_thread],
+  dependencies: [dep_proto, dep_entries, dep_one_thread, dep_own_copy],
+  override_options: separate_objects,
 )
 test('ring_short', ring_exe, args: '--short', suite: 'explore', env: cpu_limit['120s'], timeout: blocked_timeout)
 # The search must find planted bugs: sleeping without a second look, and checking for sleepers too early.

@@ -8,6 +8,7 @@ dep_zoo = declare_dependency(
     'play.c',
     'transcript.c',
     dependencies: [dep_statemachine, dep_direct, dep_check.partial_dependency(compile_args: true)],
+    override_options: separate_objects, # the fuzz targets do not link check, which transcript.c needs
   ),
 )
 foreach name : ['rows', 'indexes', 'migrations', 'report', 'requests', 'schema', 'transcripts', 'types']

@@ -87,7 +87,11 @@ slow_node_tests = [
 foreach name, source : node_tests
   test(
     'server_' + name,
-    executable('test_server_' + name, source, dependencies: [dep_cluster, dep_unit]),
+    executable(
+      'test_server_' + name,
+      source,
+      dependencies: [dep_cluster, dep_unit, name == 'replication_fetch' ? dep_own_copy : []],
+    ),
     suite: name in slow_node_tests ? ['unit', 'slow'] : 'unit',
     env: node_env + cpu_limit['600s'],
     timeout: blocked_timeout,
@@ -97,7 +101,7 @@ endforeach
 process_env = {'CK_FORK': 'no', 'LOCKSTEP_MACHINES': meson.project_build_root()}
 test(
   'server_process',
-  executable('test_server_process', 'test_server.c', dependencies: [dep_server, dep_unit_threads]),
+  executable('test_server_process', 'test_server.c', dependencies: [dep_server, dep_own_copy, dep_unit_threads]),
   depends: machine_kv,
   suite: 'unit',
   env: process_env,

@@ -6,13 +6,14 @@ test(
   env: test_env,
   timeout: 60,
 )
+ends = static_library('ends', 'ends.c', dependencies: [dep_fault_filter, dep_certificates, dep_unit_threads])
 foreach name : ['tcp', 'tcp_tls', 'fault']
   test(
     'transport_' + name,
     executable(
       'test_transport_' + name,
       'test_' + name + '.c',
-      'ends.c',
+      link_whole: ends,
       dependencies: [dep_fault_filter, dep_certificates, dep_clock, name == 'tcp' ? dep_unit_threads : dep_unit],
       link_args: '-Wl,--wrap=setsockopt',
     ),
