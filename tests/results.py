@@ -9,7 +9,7 @@ import argparse
 import json
 import re
 
-NOT_FAILED = ("OK", "EXPECTEDFAIL", "SKIP")
+NOT_FAILED = ("OK", "EXPECTEDFAIL", "SKIP", "UNFINISHED")
 REASON_CHARACTERS_MAX = 600
 
 SKIP_REASON = re.compile(r"(?m)^skipped: (.*)")
@@ -29,6 +29,9 @@ def streams(test):
 
 
 def reason(test):
+    if test["result"] == "UNFINISHED":  # from tests/budget.py
+        return f"stopped after {test['duration']:.0f} s"
+
     output = "\n".join(streams(test))
     causes = SKIP_REASON.findall(output) + C_FAILURE.findall(output)
     for case, stack, error in PYTHON_FAILURE.findall(output):
