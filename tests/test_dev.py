@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""./dev on hosts with and without apt, where meson, ninja and the other tools are fakes; and tests/timed."""
+"""./dev on hosts with and without apt, where meson, ninja and the other tools are fakes; and the test runners."""
 
 import contextlib
 import fcntl
@@ -13,10 +13,12 @@ import signal
 import subprocess
 import sys
 import tempfile
+import time
 import unittest
 
 DEV = pathlib.Path(__file__).resolve().parent.parent / "dev"
 MODULES = DEV.parent / "tools/dev"
+BUDGET = DEV.parent / "tests/budget.py"
 TIMED = DEV.parent / "tests/timed"
 REAL_TOOLS = (
     "awk",
@@ -38,7 +40,6 @@ REAL_TOOLS = (
     "rm",
     "sed",
     "seq",
-    "shuf",
     "sleep",
     "tail",
     "xargs",
@@ -159,13 +160,6 @@ class Dev(FakeHost):
             [(f"t{n}", f"{n}000.5", f"{n}00.5") for n in range(7, 2, -1)],
         )
         self.assertRegex(output, r"(?m)^  total +[\d.]+ +[\d.]+$")
-
-    def test_the_weekly_workflow_runs_every_long_form(self):
-        workflow = (DEV.parent / ".github/workflows/test.yml").read_text()
-        self.assertEqual(
-            re.search(r"part: \[(.*)\]", workflow)[1].split(", "),
-            re.search(r"long_parts=\(([^)]*)\)", (MODULES / "test_long.sh").read_text())[1].split(),
-        )
 
     def test_a_skipped_test_is_reported_with_its_reason(self):
         code, output = self.dev("test", results=[PASSED, SKIPPED])
@@ -380,7 +374,59 @@ class Apt(FakeHost):
 
 
 class ExtendedSuites(FakeHost):
+    def setUp(self):
+        """The host has root, micromamba and plenty of space, and every test passes immediately."""
+        super().setUp()
+        record = 'echo "${0##*/} $*${LOCKSTEP_MINUTES:+ for $LOCKSTEP_MINUTES minutes}" >>calls'
+        programs = ("tests/arm64.sh", "tests/new_debian.sh", "dist/tarball.py", "build/O2/kit/sim/lockstep-sim")
+        for program in (*programs, "bin/system-python", "bin/micromamba"):
+            (self.tree / program).parent.mkdir(parents=True, exist_ok=True)
+            self.fake_tool(f"../{program}", record)
+        self.fake_tool("id", "echo 0")
+        self.fake_tool("df", "echo 1000000")
+        self.fake_tool("nproc", "echo 2")
+
+        # Both test runners leave the given results in each build directory.
+        results = "for b in build build/asan build/tsan; do mkdir -p $b/meson-logs"
+        results += "; cat results >$b/meson-logs/testlog-timed.json; done"
+        self.fake_tool("meson", f"{record}; {results}")
+        self.fake_tool(
+            "python3", f'case $* in *budget.py*) {record}; {results} ;; *) exec {sys.executable} "$@" ;; esac'
+        )
+        (self.tree / "tests/mutants").mkdir()
+        (self.tree / "tests/mutants/run.py").touch()
+
+        # Once it is unset, SECONDS is an ordinary variable, so no time passes for the suites.
+        with open(self.tree / "tools/dev/steps.sh", "a", encoding="utf-8") as steps:
+            steps.write("unset SECONDS; SECONDS=0\n")
+
+        # A suite runs other commands of ./dev as programs.
+        (self.tree / "dev").rename(self.tree / "real-dev")
+        self.fake_tool("../dev", f'[ "$1" != test ] || exec {self.tree}/real-dev "$@"; {record}')
+
+    def long(self, *words, results=(PASSED,), **environment):
+        code, output = self.dev("test", "long", *words, results=results, **{"LOCKSTEP_OBJECTS_MB": "1"} | environment)
+        self.assertEqual(code, 0, output)
+        return output
+
+    def numbers(self, pattern):
+        return [int(number) for number in re.findall(pattern, self.calls())]
+
+    def test_the_weekly_workflow_and_the_help_name_every_suite_and_each_can_run(self):
+        suites = self.dev("test", "long", "unknown")[1].partition("choose from:")[2].split()
+        workflow = (DEV.parent / ".github/workflows/test.yml").read_text()
+
+        self.assertEqual(re.search(r"suite: \[(.*)\]", workflow)[1].split(", "), suites)
+        self.assertEqual(re.findall(r"(?m)^ {6}(\w+)", (MODULES / "help.txt").read_text()), suites)
+        self.assertNotIn("command not found", self.long(CI="true"))
+
+        # The workflow installs micromamba for exactly the suites that need it.
+        (self.tree / "bin/micromamba").unlink()
+        in_need = {suite for suite in ("etcd", "packages", "platforms") if "install micromamba" in self.long(suite)}
+        self.assertEqual(set(re.findall(r"matrix.suite == '(\w+)'", workflow)), in_need)
+
     def test_a_second_run_on_the_host_waits_for_the_first(self):
+        (self.tree / "results").touch()
         with open(self.tree / "lockstep-long-tests.lock", "w", encoding="utf-8") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
             second = subprocess.Popen(
@@ -390,35 +436,168 @@ class ExtendedSuites(FakeHost):
                 text=True,
             )
             self.assertIn("waiting", second.stdout.readline())
-            self.assertFalse((self.tree / "build").exists())
+            self.assertFalse((self.tree / "build/logs").exists())
 
-        self.assertIn("2 passed, 0 failed", second.communicate()[0])
+        self.assertIn("4 passed, 0 failed", second.communicate()[0])
 
     def test_the_lock_is_held_while_a_suite_runs(self):
         self.fake_tool("ninja", "! flock --nonblock lockstep-long-tests.lock env")
         self.assertEqual(self.dev("test", "long", "endurance")[0], 0)
 
-    def test_the_simulations_share_the_time_budget(self):
-        (self.tree / "build/O2/kit/sim").mkdir(parents=True)
-        self.fake_tool("../build/O2/kit/sim/lockstep-sim", 'echo "$*" >>calls')
+    def test_a_part_that_the_host_cannot_run_is_skipped_and_the_others_run(self):
+        self.assertRegex(self.long("etcd", LOCKSTEP_OBJECTS_MB="1000000000"), "skipped: a large Kubernetes.* memory")
+        self.assertIn("test_etcd_kubernetes.py", self.calls())
+        self.assertNotIn("test_etcd_large.py", self.calls())
 
-        self.assertEqual(self.dev("test", "long", "seeds", "--minutes", "8")[0], 0)
-        self.assertEqual(re.findall(r"--minutes (\d+)", self.calls()), ["4", "2", "2"])
+        self.fake_tool("df", "echo 1000")
+        self.assertRegex(self.long("endurance"), "skipped: a state of .* disk space")
+        self.assertNotIn("test_large_state.py", self.calls())
 
-    def test_no_batch_of_tests_starts_after_the_time_budget(self):
-        # Functions run inside ./dev's shell, so each test result can move its clock by a minute.
-        clock = {"BASH_FUNC_read%%": '() { [[ $* != *reason ]] || SECONDS=$((SECONDS + 60)); builtin read "$@"; }'}
-        self.fake_tool("nproc", "echo 1")
-        self.fake_tool("meson", MESON.replace("seq 1000", "seq -f 'lockstep:system / t%g' 50"))
+        self.fake_tool("id", "echo 1000")
+        self.assertEqual(self.long("endurance", "packages", "platforms").count("this needs root"), 3)
+        self.assertEqual(
+            re.findall(r"test_(\w+)\.py|new_debian", self.calls()), ["endurance", "tarball", "architecture"]
+        )
 
-        code, output = self.dev("test", "long", "--minutes", "1", "soak", results=[PASSED], **clock)
-        self.assertEqual(code, 0, output)
-        self.assertIn("10 of 50 tests ran", output)
-        self.assertEqual(len(re.findall(r" t\d+", self.calls())), 10)
+    def test_the_parts_of_seeds_share_the_time_budget(self):
+        # The other parts take no time here, so the simulations get all of it.
+        for minutes, simulations in ((1, [1]), (4, [2, 1, 1]), (30, [10, 4, 4, 4, 4, 4])):
+            output = self.long("seeds", "--minutes", str(minutes))
+            self.assertEqual(self.numbers(r"--seconds (\d+)"), [9 * minutes, 18 * minutes])
+            self.assertEqual(self.numbers(r"--minutes (\d+)"), simulations)
+            self.assertEqual(output.count("no time was left"), 6 - len(simulations))
+
+    def test_endurance_runs_the_tests_of_a_large_state_only_if_they_fit(self):
+        self.assertIn("not finished: the tests of a large state", self.long("endurance", "--minutes", "20"))
+        self.assertNotIn("test_large_state.py", self.calls())
+
+        self.long("endurance", "--minutes", "30")
+        self.assertRegex(self.calls(), r"test_large_state.py\n.*test_endurance.py for 30 minutes")
+
+    def test_soak_and_stalls_include_the_extended_tests_and_always_have_a_budget(self):
+        self.long("soak", "stalls", "--minutes", "2")
+        self.assertRegex(self.calls(), r"(?s)--seconds 120 --jobs[^\n]* --suite extended\n.*--seconds 120 .* all\n")
+
+        self.long("soak", "stalls")
+        self.assertEqual(self.numbers(r"--seconds (\d+) --once"), [75 * 60] * 2)
+
+    def test_the_sanitizers_run_all_their_tests_or_share_the_time_budget(self):
+        self.long("sanitizers")
+        self.assertEqual(
+            re.findall(r"meson test -C (\S+) .* --setup all\n", self.calls()), ["build/asan", "build/tsan"]
+        )
+
+        self.long("sanitizers", "--minutes", "5")
+        self.assertEqual(self.numbers(r"(?:--seconds|dev fuzz) (\d+)"), [120, 60, 120])
+
+    def test_an_unfinished_test_neither_passes_nor_fails(self):
+        passed = re.search(r"\d+ passed", self.long("soak"))[0]
+
+        unfinished = {"name": "two", "result": "UNFINISHED", "duration": 7.2}
+        output = self.long("soak", results=[PASSED, unfinished], CI="true")
+        self.assertIn(f"not finished: build: two: stopped after 7 s\n{passed}, 0 failed, 1 not finished\n", output)
 
     def test_a_time_budget_that_cannot_be_used_is_rejected(self):
         for words in (["--minutes"], ["--minutes", "0"], ["--minutes", "seeds"], ["--minutes", "5", "packages"]):
             self.assertEqual(self.dev("test", "long", *words)[0], 2, words)
+
+
+class Budget(unittest.TestCase):
+    """tests/budget.py, on a real meson project whose tests are shell scripts."""
+
+    SCRIPTS = {
+        "passes": 'echo "${LOCKSTEP_SEED:-default} $COLOUR" >>seeds',
+        "fails": "exit 1",
+        "skips": "exit 77",
+        "should_fail": "exit 1",
+        "times_out": 'trap "" TERM; sleep 600',
+        "third_run_fails": 'echo "${LOCKSTEP_SEED:-default}" >>seeds; [ $(wc -l <seeds) -lt 3 ]',
+        "hangs": "mkdir -p tests/system/tmp/data; setsid sleep 600 & echo $! >orphan; mv orphan started; sleep 600",
+        "hangs_too": "sleep 600",
+        "hangs_after_a_failure": 'echo "test_a (b) ... FAIL" >&2; touch failed; sleep 600',
+    }
+
+    @classmethod
+    def setUpClass(cls):
+        source = pathlib.Path(cls.enterClassContext(tempfile.TemporaryDirectory()))
+        lines = ["project('fake')"]
+        for name, script in cls.SCRIPTS.items():
+            lines.append(
+                f"test('{name}', find_program('sh'), args: ['-c', '{script}'], suite: 'fake', env: ['COLOUR=red'], "
+                f"should_fail: {str(name == 'should_fail').lower()}, timeout: {1 if name == 'times_out' else 600})"
+            )
+        (source / "meson.build").write_text("\n".join(lines))
+        cls.build = source / "build"
+        subprocess.run(["meson", "setup", cls.build, source], check=True, capture_output=True)
+
+    def start(self, options, *tests):
+        for name in ("seeds", "started", "failed"):
+            (self.build / name).unlink(missing_ok=True)
+        environment = {name: value for name, value in os.environ.items() if not name.startswith("LOCKSTEP_")}
+        command = [sys.executable, "-B", BUDGET, *options.split(), self.build, *tests]
+        return subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+
+    def finish(self, runner):
+        """Return the exit code, and the sorted names and results."""
+        self.output = runner.communicate()[0]
+        entries = map(json.loads, (self.build / "meson-logs/testlog-timed.json").read_text().splitlines())
+        return runner.returncode, sorted((entry["name"], entry["result"]) for entry in entries)
+
+    def wait_for(self, name, runner):
+        while not (self.build / name).exists():
+            self.assertIsNone(runner.poll())
+            time.sleep(0.02)
+
+    def test_one_round_has_the_results_and_the_environment_of_meson(self):
+        results = {
+            "fails": "FAIL",
+            "passes": "OK",
+            "should_fail": "EXPECTEDFAIL",
+            "skips": "SKIP",
+            "times_out": "TIMEOUT",
+        }
+        runner = self.start("--seconds 3600 --once --jobs 2", *results)
+
+        self.assertEqual(self.finish(runner), (1, list(results.items())))
+        self.assertEqual((self.build / "seeds").read_text(), "default red\n")
+
+    def test_further_rounds_have_new_seeds_and_a_failure_prints_its_seed(self):
+        code, results = self.finish(self.start("--seconds 3600 --jobs 2", "third_run_fails", "skips"))
+
+        seeds = (self.build / "seeds").read_text().split()
+        self.assertEqual((code, [result for _, result in results]), (1, ["SKIP", "FAIL", "OK", "OK"]))
+        self.assertEqual(len(set(seeds)), 3)
+        self.assertIn(f"LOCKSTEP_SEED={seeds[2]}\n", self.output)
+
+    def test_a_test_that_runs_at_the_deadline_is_not_finished_and_no_other_starts(self):
+        code, results = self.finish(self.start("--seconds 0.1", "hangs", "hangs_too"))
+        self.assertEqual((code, [result for _, result in results]), (0, ["UNFINISHED"]))
+        self.assertIn("0 of 2 tests finished", self.output)
+
+    def test_a_test_that_has_run_for_too_long_at_the_deadline_fails(self):
+        runner = self.start("--seconds 0.2 --hang-seconds 0.1", "hangs")
+        self.assertEqual(self.finish(runner), (1, [("hangs", "TIMEOUT")]))
+
+    def test_one_round_starts_no_test_whose_hang_it_could_not_detect(self):
+        self.finish(self.start("--seconds 3600 --hang-seconds 3600 --once", "passes", "should_fail"))
+        self.assertIn("1 of 2 tests finished", self.output)
+
+    def test_a_case_that_has_failed_before_the_deadline_fails_its_test(self):
+        runner = self.start("--seconds 3600", "hangs_after_a_failure")
+        self.wait_for("failed", runner)
+
+        runner.send_signal(signal.SIGALRM)
+        self.assertEqual(self.finish(runner), (1, [("hangs_after_a_failure", "FAIL")]))
+
+    def test_no_process_and_no_data_directory_outlasts_the_deadline_or_a_termination(self):
+        for number in (signal.SIGALRM, signal.SIGTERM):
+            runner = self.start("--seconds 3600", "hangs")
+            self.wait_for("started", runner)
+
+            runner.send_signal(number)
+            self.finish(runner)
+            self.assertFalse(pathlib.Path("/proc", (self.build / "started").read_text().strip()).exists())
+            self.assertEqual(list(self.build.glob("tests/system/tmp/*")), [])
 
 
 class Timed(unittest.TestCase):

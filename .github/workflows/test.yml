@@ -84,21 +84,21 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [mutants, seeds, loops, soak, stalls, asan, endurance, fuzz, etcd, programs, large, state, upgrade, packages, kubernetes, debian13, tarball, arm64]
+        suite: [seeds, soak, stalls, endurance, sanitizers, mutants, upgrade, etcd, packages, platforms]
     container:
       image: debian:12
       options: --privileged --init --volume /dev:/dev
     steps:
       - *git
       - *checkout
-      - if: contains('programs large kubernetes packages tarball', matrix.part)
+      - if: matrix.suite == 'etcd' || matrix.suite == 'packages'
         run: apt-get install -y -q --no-install-recommends bzip2 curl
-      - if: contains('programs large kubernetes packages tarball', matrix.part)
+      - if: matrix.suite == 'etcd' || matrix.suite == 'packages'
         uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
-      - run: ./dev test long ${{ matrix.part }}
+      - run: ./dev test long ${{ matrix.suite }}
         env:
-          LOCKSTEP_OBJECTS_MB: 500 # the full size of `large` exceeds a runner's memory and disk
-          LOCKSTEP_MEMORY_MIB: 256 # likewise for `state`
+          LOCKSTEP_OBJECTS_MB: 500 # the large Kubernetes of `etcd` would exceed a runner's memory and disk
+          LOCKSTEP_MEMORY_MIB: 256 # likewise the large state of `endurance`

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """A Kubernetes API server with 1.5 GB of objects, which move from etcd-api to etcd and back.
 
-Prints how both stores bear the same data. `./dev test long large` runs this test. LOCKSTEP_OBJECTS_MB sets another
+Prints how both stores bear the same data. `./dev test long etcd` runs this test. LOCKSTEP_OBJECTS_MB sets another
 size.
 """
 

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """grpcurl, Traefik, CoreDNS and Patroni, unchanged, on a cluster of etcd-api.
 
-`./dev test long programs` runs these tests.
+`./dev test long etcd` runs these tests.
 """
 
 import contextlib

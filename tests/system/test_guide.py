@@ -524,7 +524,7 @@ class Service(GuideCase):
 
 
 class ServiceWithGrpcurl(Service):
-    """For `./dev test long programs`."""
+    """For `./dev test long etcd`."""
 
     left_out = ()
 

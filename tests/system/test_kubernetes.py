@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The chart dist/chart and the image of `./dev package`. `./dev test long kubernetes` runs this file.
+"""The chart dist/chart and the image of `./dev package`. `./dev test long packages` runs this file.
 The class Pods runs them on a real Kubernetes, with the commands and the values of docs/kubernetes.md."""
 
 import json

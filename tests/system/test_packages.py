@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The packages of `./dev package`, in a new Debian root that systemd boots.
 
-`./dev test long` runs this file, because it needs Debian's servers and some minutes.
+`./dev test long packages` runs this file, because it needs Debian's servers and some minutes.
 """
 
 import json

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The archive of `./dev package tarball`, as an ordinary user. `./dev test long tarball` runs this file."""
+"""The archive of `./dev package tarball`, as an ordinary user. `./dev test long packages` runs this file."""
 
 import json
 import os

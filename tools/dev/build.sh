@@ -52,6 +52,15 @@ compile_optimised() {
     configure build/O2 gcc "${optimised[@]}" -Dtests=enabled && ninja -C build/O2 -j "$processors" "$@"
 }
 
+# compile_sanitized DIRECTORY SANITIZERS OPTIMISATION
+compile_sanitized() {
+    make "$1" clang "${common[@]}" -Dtests=enabled "-Db_sanitize=$2" "-Doptimization=$3" -Db_lundef=false \
+        '-Dc_args=-fno-sanitize-recover=all -g1'
+}
+
+compile_asan() { compile_sanitized build/asan address,undefined 1; }
+compile_tsan() { compile_sanitized build/tsan thread 0; }
+
 # The published figures are measured with the optimisation settings of the released packages.
 compile_as_released() {
     configure build/lto gcc -Dtests=disabled -Ddebug=false -Db_lto=true &&

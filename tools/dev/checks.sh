@@ -6,11 +6,11 @@ timeout_multiplier=3 # meson's timeouts must catch hangs, but tolerate a slow ho
 before_tests=()
 setup=all                       # a test setup of tests/meson.build
 title=tests                     # names the step of `suites`, and so its log
-minutes=''                      # the time budget of an extended suite; empty means its full length
+budget=()                       # options of tests/budget.py, which then runs the tests in place of meson
 jobs=$((processors + 1))        # most tests compute, and a few wait
 system_jobs=$((processors * 3)) # system tests wait for two thirds of their time
 
-passed=0 failures=() skips=()
+passed=0 failures=() skips=() unfinished=()
 parts=() # rows for tests/times.py: NAME=MILLISECONDS of CPU time
 
 # Sets children_ms to the CPU time of all ended children of this shell or subshell.
@@ -84,16 +84,23 @@ suites() {
     local -x LOCKSTEP_TIMEOUT_MULTIPLIER=$timeout_multiplier
     shift 2
 
+    local runner=(meson test -C "$directory" --no-rebuild --print-errorlogs --num-processes "$jobs"
+        --wrapper "$PWD/tests/timed" --timeout-multiplier "$timeout_multiplier")
+    if [ ${#budget[@]} -gt 0 ]; then
+        runner=(python3 -B tests/budget.py "${budget[@]}" --jobs "$jobs" --timeout-multiplier "$timeout_multiplier"
+            "$directory")
+    fi
+
     : >"$results"
-    logged "$directory: $title" "${before_tests[@]}" meson test -C "$directory" --setup "$setup" --no-rebuild \
-        --print-errorlogs --num-processes "$jobs" --wrapper "$PWD/tests/timed" \
-        --timeout-multiplier "$timeout_multiplier" "$@" || status=$?
+    logged "$directory: $title" "${before_tests[@]}" "${runner[@]}" --setup "$setup" "$@" || status=$?
+    if [ ${#budget[@]} -gt 0 ]; then say "$(tail -n 1 "$log")"; fi
 
     while IFS=$'\t' read -r result name ms reason; do
         parts+=("$directory: $name=$ms")
         case $result in
         OK | EXPECTEDFAIL) passed=$((passed + 1)) ;;
         SKIP) skip "$directory: $name" "$reason" ;;
+        UNFINISHED) unfinished+=("$directory: $name: $reason") ;;
         *) failures+=("$directory: $name${reason:+: $reason}") ;;
         esac
     done < <(python3 tests/results.py "$results")
@@ -107,21 +114,6 @@ suites() {
     fi
 }
 
-# sample_suites [OPTION...]: runs these tests of build/ in random order, and starts no batch after the time budget
-sample_suites() {
-    local end=$((SECONDS + 60 * minutes)) started=0 tests batch
-    mapfile -t tests < <(meson test -C build --setup all --no-rebuild --list "$@" | sed 's/.*[ :]//' | shuf)
-    [ ${#tests[@]} -gt 0 ] || failures+=("build: meson test --list $*")
-
-    while [ "$started" -lt ${#tests[@]} ] && [ "$SECONDS" -lt "$end" ]; do
-        batch=("${tests[@]:started:system_jobs*5}")
-        title="$title $((started + 1)) to $((started + ${#batch[@]})) of ${#tests[@]}" \
-            suites build "$system_jobs" "${batch[@]}"
-        started=$((started + ${#batch[@]}))
-    done
-    say "$started of ${#tests[@]} tests ran within the time budget"
-}
-
 # summary [--record] LEVEL
 summary() {
     echo
@@ -129,12 +121,14 @@ summary() {
     report_counts
 }
 
-# Prints the skips, the failures and the totals, and returns false if anything has failed.
+# Prints the checks that have not passed and the totals, and returns false if anything has failed.
 report_counts() {
     local line
     for line in "${skips[@]}"; do say "skipped: $line"; done
+    for line in "${unfinished[@]}"; do say "not finished: $line"; done
     for line in "${failures[@]}"; do say "failed: $line"; done
-    printf '%d passed, %d failed%s\n' "$passed" ${#failures[@]} "${skips[0]:+, ${#skips[@]} skipped}"
+    printf '%d passed, %d failed%s%s\n' "$passed" ${#failures[@]} "${skips[0]:+, ${#skips[@]} skipped}" \
+        "${unfinished[0]:+, ${#unfinished[@]} not finished}"
     [ ${#failures[@]} -eq 0 ]
 }
 

@@ -21,7 +21,7 @@ test_system() {
     check "Prometheus: Debian's package, unpacked" system_python -m harness.prometheus
     check "etcd: Debian's package, unpacked" system_python -m harness.etcd
     check "other versions for the upgrade tests" system_python -m harness.programs
-    if [ -n "$minutes" ]; then sample_suites "$@"; else suites build "$system_jobs" "$@"; fi
+    suites build "$system_jobs" "$@"
 }
 
 # start_sanitized_build DIRECTORY SANITIZERS OPTIMISATION
@@ -77,7 +77,7 @@ run_tests() {
     all) test_all ;;
     system) ensure build test typescript node system && built && test_system --suite smoke --suite system ;;
     long | 'long '*) test_long "${@:2}" ;;
-    *) die "test: there is no level '$*'; run ./dev test, ./dev test all, or ./dev test long [PART...]" ;;
+    *) die "test: there is no level '$*'; run ./dev test, ./dev test all, or ./dev test long [SUITE...]" ;;
     esac
     summary "${record[@]}" "$level"
 }

@@ -1,15 +1,52 @@
 # SPDX-License-Identifier: Apache-2.0
-# ./dev test long: the extended test suites. Each PART is a function long_PART.
+# ./dev test long: the extended test suites. Each SUITE is a function long_SUITE. A part of a suite that cannot run on
+# this host is skipped, and the other parts still run.
+#
+# The weekly workflow gives each suite 90 minutes on two cores, so its checks may take 75 and its builds the rest.
 
-long_parts=(mutants seeds loops soak stalls asan endurance fuzz etcd programs large state upgrade
-    packages kubernetes debian13 tarball arm64)
-randomised_parts=(seeds soak stalls endurance fuzz) # these accept a time budget
+long_suites=(seeds soak stalls endurance sanitizers mutants upgrade etcd packages platforms)
+randomised_suites=(seeds soak stalls endurance sanitizers) # these accept --minutes
 
-# has_root PART: counts the part as skipped unless this is root
+minutes='' # the value of --minutes; empty means the full length
+full_minutes=75
+
+# has_root NAME: counts the check as skipped unless this is root
 has_root() {
     [ "$(id -u)" != 0 ] || return 0
-    skip "$1" "this suite needs root: sudo ./dev test long $1"
+    skip "$1" "this needs root: sudo ./dev test long $suite"
     return 1
+}
+
+# has_memory NAME MIB: counts the check as skipped unless the host has this much memory
+has_memory() {
+    [ "$(awk '/^MemTotal:/ { print int($2 / 1024) }' /proc/meminfo)" -lt "$2" ] || return 0
+    skip "$1" "this needs $2 MiB of memory"
+    return 1
+}
+
+# has_disk NAME MIB: counts the check as skipped unless this much space is free in build/
+has_disk() {
+    [ "$(df --block-size=1M --output=avail build | tail -n 1)" -lt "$2" ] || return 0
+    skip "$1" "this needs $2 MiB of free disk space"
+    return 1
+}
+
+# set_budget PERCENT [FULL_MINUTES]: the following tests are repeated for this share of --minutes. Without that option
+# they run once, for at most FULL_MINUTES if that is given.
+set_budget() {
+    if [ -n "$minutes" ]; then
+        budget=(--seconds $((60 * minutes * $1 / 100)))
+    elif [ -n "${2:-}" ]; then
+        budget=(--seconds $((60 * $2)) --once)
+    else
+        budget=()
+    fi
+}
+
+# minutes_until END: prints the time until this value of $SECONDS, rounded to whole minutes, and at least 1
+minutes_until() {
+    local left=$((($1 - SECONDS + 30) / 60))
+    echo $((left > 1 ? left : 1))
 }
 
 long_mutants() {
@@ -17,109 +54,111 @@ long_mutants() {
     check "mutants" python3 tests/mutants/run.py
 }
 
-long_seeds() {
-    local seed=$SRANDOM budget=${minutes:-20}
-    local sim=(./dev sim --seeds 100000 --first-seed "$seed") machines=build/O2/tests/model/sim
-    local half=$(((budget + 1) / 2)) quarter=$(((budget + 3) / 4))
-    ensure build test
-    built || return
+# simulate NAME DIVISOR OPTION...: runs seeds from $seed on, for this fraction of $minutes_left. The simulator accepts
+# only whole minutes, so the share is rounded up, and the last simulations of a short run get none.
+simulate() {
+    local share=$(((minutes_left + $2 - 1) / $2))
+    minutes_left=$((minutes_left - share))
 
-    check "sim: kv from seed $seed" "${sim[@]}" --minutes "$half"
-    check "sim: entities from seed $seed" "${sim[@]}" --minutes "$quarter" \
-        --machine "$machines/accounts1.so" --second "$machines/accounts2.so"
-    check "sim: timers and jobs from seed $seed" "${sim[@]}" --minutes "$quarter" \
-        --machine "$machines/locks1.so" --second "$machines/locks2.so"
-
-    # The remaining checks have a fixed length, so a time budget goes to the simulator alone.
-    [ -z "$minutes" ] || return 0
-    LOCKSTEP_SEED=$seed suites build "$jobs" --no-suite system
-    check "power cuts from seed $seed" ./dev powercut --images 10000 --first-seed "$seed"
-    check "sim: the same runs with gcc and clang, -O2 and -O0" ./dev sim --same 50
+    if [ "$share" = 0 ]; then
+        unfinished+=("sim: $1: no time was left")
+    else
+        check "sim: $1 from seed $seed" \
+            build/O2/kit/sim/lockstep-sim --seeds 1000000 --first-seed "$seed" --minutes "$share" "${@:3}"
+    fi
 }
 
-long_loops() {
+long_seeds() {
+    local budget end minutes_left seed=$SRANDOM machines=build/O2/tests/model/sim
+    local total=${minutes:-$full_minutes} outside_system=(--no-suite system --no-suite extended)
     ensure build test
-    built && LOCKSTEP_FULL=1 timeout_multiplier=15 suites build "$jobs" --no-suite system --no-suite smoke
+    built || return
+    check "build/O2: gcc" compile_optimised kit/sim/lockstep-sim kv.so counter.so \
+        tests/model/sim/{accounts,backfill,locks}{1,2}.so || return
+    end=$((SECONDS + 60 * total))
+
+    set_budget 15
+    LOCKSTEP_SEED=$seed title="tests from seed $seed" suites build "$jobs" "${outside_system[@]}"
+
+    # A given seed would make some loops repeat one case, so these tests start with their own seeds.
+    set_budget 30 60
+    LOCKSTEP_FULL=1 timeout_multiplier=15 title="loops at full length" \
+        suites build "$jobs" "${outside_system[@]}" --no-suite smoke
+
+    check "power cuts from seed $seed" ./dev powercut --images $((10000 * total / full_minutes)) --first-seed "$seed"
+
+    # kv gets a third of the remaining time, and the others share the rest equally.
+    minutes_left=$(minutes_until "$end")
+    simulate "kv" 3 --machine build/O2/kv.so
+    simulate "entities" 5 --machine "$machines/accounts1.so" --second "$machines/accounts2.so"
+    simulate "timers and jobs" 4 --machine "$machines/locks1.so" --second "$machines/locks2.so"
+    simulate "slow hosts" 3 --machine build/O2/kv.so --slow
+    simulate "backfills" 2 --machine "$machines/backfill1.so" --second "$machines/backfill2.so"
+    simulate "a plain state machine" 1 --machine build/O2/counter.so
 }
 
 long_soak() {
     local -x LOCKSTEP_FULL=1
-    local timeout_multiplier=15 system_jobs=$jobs
+    local budget timeout_multiplier=15 system_jobs=$jobs
     ensure build test typescript node system soak
-    built || return
-    test_system --suite smoke --suite system
+    set_budget 100 "$full_minutes"
+    built && test_system --suite smoke --suite system --suite extended
 }
 
 long_stalls() {
-    local before_tests=(python3 tests/stall.py)
+    local budget before_tests=(python3 tests/stall.py)
     has_root stalls || return 0
     ensure build test typescript node system
+    set_budget 100 "$full_minutes"
     built && test_system
 }
 
-long_asan() {
-    ensure build test sanitize typescript node system
-    start_sanitized_build build/asan address,undefined 1
-    finish_check && test_sanitized build/asan
+# These tests cannot be shortened, and take about a quarter of an hour.
+check_large_state() {
+    local name="a state of four times the memory"
+    if [ "${minutes:-$full_minutes}" -lt 30 ]; then
+        unfinished+=("the tests of a large state: they need --minutes 30 or more")
+        return
+    fi
+
+    has_root "the tests of a large state" || return 0
+    check "little memory and a slow disk" system_python tests/system/test_state_faults.py
+    has_disk "$name" $((40 * 1024 * ${LOCKSTEP_MEMORY_MIB:-768} / 768)) || return 0
+    check "$name" system_python tests/system/test_large_state.py
 }
 
 long_endurance() {
-    local -x LOCKSTEP_FULL=1 LOCKSTEP_MINUTES=${minutes:-60}
+    local -x LOCKSTEP_FULL=1
+    local end minutes_left
     ensure build test
-    built && check "$LOCKSTEP_MINUTES minutes of load with faults" system_python tests/system/test_endurance.py
+    built || return
+
+    end=$((SECONDS + 60 * ${minutes:-$full_minutes}))
+    check_large_state
+    minutes_left=$(minutes_until "$end")
+    LOCKSTEP_MINUTES=$minutes_left check "$minutes_left minutes of load with faults" \
+        system_python tests/system/test_endurance.py
 }
 
-long_fuzz() {
+# fuzz_all PERCENT: each target gets a minute, or all together get this share of --minutes
+fuzz_all() {
     local targets=(tests/fuzz/fuzz_*.c) seconds=60
     local rounds=$(((${#targets[@]} + processors - 1) / processors))
-    if [ -n "$minutes" ]; then seconds=$(((60 * minutes + rounds - 1) / rounds)); fi
-    ensure build test sanitize
+    if [ -n "$minutes" ]; then seconds=$(((60 * minutes * $1 / 100 + rounds - 1) / rounds)); fi
     check "fuzz each target for $seconds s" ./dev fuzz "$seconds"
 }
 
-long_etcd() {
-    local -x LOCKSTEP_FULL=1
-    ensure build test typescript node system
-    built || return
-    check "etcd 3.4 and 3.5: Debian's packages, unpacked" system_python -m harness.etcd 3.4 3.5
-    check "etcd-api beside etcd 3.4" system_python tests/system/test_etcd_compare.py Etcd34
-    check "etcd-api beside etcd 3.5" system_python tests/system/test_etcd_compare.py Etcd35
-    check "etcd-api under faults" system_python tests/system/test_etcd_faults.py ManyFaults
-    check "import from etcd 3.5" system_python tests/system/test_etcd_import.py Import
-    check "export to etcd 3.5" system_python tests/system/test_etcd_export.py
-    check "the benchmark of etcd's troubles, briefly" system_python tests/system/test_etcd_import.py Troubles
-    check "the benchmarks of docs/performance.md, briefly" \
-        system_python tests/system/test_etcd_import.py PerformancePage
-}
+long_sanitizers() {
+    local budget
+    ensure build test sanitize typescript node system
 
-long_programs() {
-    local -x LOCKSTEP_FULL=1
-    ensure build test typescript node system programs postgres
-    built || return
-    check "services of Dapr, Google and gRPC (npm's registry)" system_python tests/system/test_published.py
-    has_micromamba programs || return 0
-    check "Kubernetes, Traefik and grpcurl: from conda-forge" system_python -m harness.conda || return
-    check "grpcurl, Traefik and Patroni" system_python tests/system/test_etcd_programs.py
-    check "docs/service.md, with grpcurl" system_python tests/system/test_guide.py ServiceWithGrpcurl
-    check "etcd 3.4: Debian's package, unpacked" system_python -m harness.etcd 3.4
-    check "Kubernetes and kubeadm" system_python tests/system/test_etcd_kubernetes.py
-}
+    set_budget 40
+    check "build/asan: clang" compile_asan && test_sanitized build/asan
 
-long_large() {
-    local -x LOCKSTEP_FULL=1
-    ensure build test typescript node system
-    has_micromamba large || return 0
-    built && check "Kubernetes: from conda-forge" system_python -m harness.conda || return
-    check "etcd 3.5: Debian's package, unpacked" system_python -m harness.etcd 3.5
-    check "a large Kubernetes, moved to etcd and back" system_python tests/system/test_etcd_large.py
-}
+    set_budget 20
+    check "build/tsan: clang" compile_tsan && test_sanitized build/tsan
 
-long_state() {
-    local -x LOCKSTEP_FULL=1
-    has_root state || return 0
-    ensure build test
-    built && check "little memory and a slow disk" system_python tests/system/test_state_faults.py
-    built && check "a state of four times the memory" system_python tests/system/test_large_state.py
+    fuzz_all 40
 }
 
 long_upgrade() {
@@ -133,45 +172,81 @@ long_upgrade() {
     done
 }
 
-long_packages() {
-    local -x LOCKSTEP_FULL=1
-    has_root packages || return 0
-    has_micromamba packages || return 0
-    ensure build test typescript node system debs root image install release
-    built && check "packages and image: build" ./dev package || return
-    check "packages: lintian, and systemd in a new root" system_python tests/system/test_packages.py
+check_beside_etcd() {
+    check "etcd-api beside etcd 3.4" system_python tests/system/test_etcd_compare.py Etcd34
+    check "etcd-api beside etcd 3.5" system_python tests/system/test_etcd_compare.py Etcd35
+    check "etcd-api under faults" system_python tests/system/test_etcd_faults.py ManyFaults
+    check "import from etcd 3.5" system_python tests/system/test_etcd_import.py Import
+    check "export to etcd 3.5" system_python tests/system/test_etcd_export.py
+    check "the benchmark of etcd's troubles, briefly" system_python tests/system/test_etcd_import.py Troubles
+    check "the benchmarks of docs/performance.md, briefly" \
+        system_python tests/system/test_etcd_import.py PerformancePage
 }
 
-long_kubernetes() {
+check_other_programs() {
+    local large="a large Kubernetes, moved to etcd and back"
+    check "services of Dapr, Google and gRPC (npm's registry)" system_python tests/system/test_published.py
+
+    has_micromamba "Kubernetes, Patroni, Traefik and grpcurl" || return 0
+    ensure programs postgres
+    check "Kubernetes, Traefik and grpcurl: from conda-forge" system_python -m harness.conda || return
+    check "grpcurl, Traefik and Patroni" system_python tests/system/test_etcd_programs.py
+    check "docs/service.md, with grpcurl" system_python tests/system/test_guide.py ServiceWithGrpcurl
+    check "Kubernetes and kubeadm" system_python tests/system/test_etcd_kubernetes.py
+
+    has_memory "$large" $((20 * 1024 * ${LOCKSTEP_OBJECTS_MB:-1500} / 1500)) || return 0
+    check "$large" system_python tests/system/test_etcd_large.py
+}
+
+long_etcd() {
     local -x LOCKSTEP_FULL=1
-    has_root kubernetes || return 0
-    has_micromamba kubernetes || return 0
-    ensure build test typescript node system debs root image kubelet
-    built && check "Kubernetes and Helm: from conda-forge" system_python -m harness.conda || return
+    ensure build test typescript node system
+    built || return
+
+    check "etcd 3.4 and 3.5: Debian's packages, unpacked" system_python -m harness.etcd 3.4 3.5
+    check_beside_etcd
+    check_other_programs
+}
+
+check_packages_and_chart() {
+    local -x LOCKSTEP_FULL=1
+    has_root "the packages, the image and the chart" || return 0
+    ensure system debs root image install release kubelet
+    built && check "packages and image: build" ./dev package || return
+    check "packages: lintian, and systemd in a new root" system_python tests/system/test_packages.py
+
+    check "Kubernetes and Helm: from conda-forge" system_python -m harness.conda || return
     check "Prometheus: Debian's package, unpacked" system_python -m harness.prometheus
-    check "packages and image: build" ./dev package || return
     check "the chart on Kubernetes" system_python tests/system/test_kubernetes.py
 }
 
-long_debian13() {
-    has_root debian13 || return 0
-    ensure root
-    check "Debian 13" tests/new_debian.sh trixie './dev demo && ./dev test && ./dev test system'
-}
-
-long_tarball() {
-    has_micromamba tarball || return 0
+long_packages() {
+    has_micromamba packages || return 0
     ensure build test typescript node tarball bare
+    check_packages_and_chart
+
     check "the archive: build" dist/tarball.py build/package || return
     check "the archive: as an ordinary user in a bare root" system_python tests/system/test_tarball.py
 }
 
-long_arm64() {
+check_arm64() {
     ensure build test root arm64
     check "arm64: cross-build" tests/arm64.sh build || return
     check "arm64: the demo under qemu-user" tests/arm64.sh run build/arm64/lockstep-demo
     built && check "arm64: move a cluster to this host" tests/arm64.sh run \
         env LOCKSTEP_BUILD="$PWD/build" /usr/bin/python3 -B tests/system/test_architecture.py
+}
+
+long_platforms() {
+    if has_root "Debian 13"; then
+        ensure root
+        check "Debian 13" tests/new_debian.sh trixie './dev demo && ./dev test && ./dev test system'
+    fi
+
+    check_arm64
+
+    ensure sanitize # for clang
+    check "sim: the same runs with gcc and clang, -O2 and -O0" ./dev sim --same 50
 }
 
 # Extended suites that share a host starve each other and then miss deadlines. So all checkouts and users share one
@@ -186,14 +261,14 @@ lock_host() {
     flock 9 || die "test long: cannot lock $file"
 }
 
-# test_long [--minutes N] [PART...]
+# test_long [--minutes N] [SUITE...]
 test_long() {
-    local part chosen=() allowed=("${long_parts[@]}")
+    local suite chosen=() allowed=("${long_suites[@]}")
     while [ $# -gt 0 ]; do
         if [ "$1" = --minutes ]; then
             [[ ${2:-} =~ ^[1-9][0-9]*$ ]] || die "test long: --minutes needs a whole number, such as --minutes 15"
             minutes=$2
-            allowed=("${randomised_parts[@]}")
+            allowed=("${randomised_suites[@]}")
             shift
         else
             chosen+=("$1")
@@ -202,12 +277,12 @@ test_long() {
     done
 
     [ ${#chosen[@]} -gt 0 ] || chosen=("${allowed[@]}")
-    for part in "${chosen[@]}"; do
-        [[ " ${allowed[*]} " == *" $part "* ]] ||
-            die "test long: there is no part '$part'${minutes:+ with a time budget}; choose from: ${allowed[*]}"
+    for suite in "${chosen[@]}"; do
+        [[ " ${allowed[*]} " == *" $suite "* ]] ||
+            die "test long: there is no suite '$suite'${minutes:+ with a time budget}; choose from: ${allowed[*]}"
     done
 
     lock_host
     # Children do not inherit the lock, so a process that a test leaves behind cannot block the next run.
-    for part in "${chosen[@]}"; do title="$part tests" "long_$part" 9<&-; done
+    for suite in "${chosen[@]}"; do title="$suite tests" "long_$suite" 9<&-; done
 }

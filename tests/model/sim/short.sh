@@ -4,5 +4,4 @@
 set -euo pipefail
 seeds=$1
 [ -z "${LOCKSTEP_SHORT:-}" ] || seeds=3
-[ -z "${LOCKSTEP_FULL:-}" ] || seeds=$((40 * $1))
 exec "${@:2}" --seeds "$seeds"

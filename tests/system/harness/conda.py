@@ -18,7 +18,7 @@ FOLDER = settings.BUILD / "tests" / "system" / "conda"
 
 def program(name):
     path = FOLDER / "bin" / name
-    assert path.exists(), f"{name} is missing; ./dev test long programs, large or kubernetes installs it"
+    assert path.exists(), f"{name} is missing; ./dev test long etcd or packages installs it"
     return path
 
 
