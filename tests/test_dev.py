@@ -373,13 +373,14 @@ class Apt(FakeHost):
         self.assertEqual(set(self.calls().splitlines()), {"sudo -n"})
 
 
-class ExtendedSuites(FakeHost):
+class EquippedHost(FakeHost):
+    """The host has root, micromamba and plenty of space, and every test passes immediately."""
+
     def setUp(self):
-        """The host has root, micromamba and plenty of space, and every test passes immediately."""
         super().setUp()
         record = 'echo "${0##*/} $*${LOCKSTEP_MINUTES:+ for $LOCKSTEP_MINUTES minutes}" >>calls'
-        programs = ("tests/arm64.sh", "tests/new_debian.sh", "dist/tarball.py", "build/O2/kit/sim/lockstep-sim")
-        for program in (*programs, "bin/system-python", "bin/micromamba"):
+        scripts = ("tests/arm64.sh", "tests/new_debian.sh", "tests/model/sim/same.sh", "dist/tarball.py")
+        for program in (*scripts, "build/O2/kit/sim/lockstep-sim", "bin/system-python", "bin/micromamba"):
             (self.tree / program).parent.mkdir(parents=True, exist_ok=True)
             self.fake_tool(f"../{program}", record)
         self.fake_tool("id", "echo 0")
@@ -387,7 +388,7 @@ class ExtendedSuites(FakeHost):
         self.fake_tool("nproc", "echo 2")
 
         # Both test runners leave the given results in each build directory.
-        results = "for b in build build/asan build/tsan; do mkdir -p $b/meson-logs"
+        results = "for b in build build/asan build/tsan build/O2; do mkdir -p $b/meson-logs"
         results += "; cat results >$b/meson-logs/testlog-timed.json; done"
         self.fake_tool("meson", f"{record}; {results}")
         self.fake_tool(
@@ -404,6 +405,35 @@ class ExtendedSuites(FakeHost):
         (self.tree / "dev").rename(self.tree / "real-dev")
         self.fake_tool("../dev", f'[ "$1" != test ] || exec {self.tree}/real-dev "$@"; {record}')
 
+
+class PartsOfCi(EquippedHost):
+    def setUp(self):
+        super().setUp()
+        with open(self.tree / "tools/dev/lint.sh", "a", encoding="utf-8") as lint:
+            lint.write("lint_all() { echo lint >>calls; }\n")
+
+    def checks(self, level):
+        code, output = self.dev("test", level, results=[PASSED], CI="true")
+        self.assertEqual(code, 0, output)
+        return {call for call in self.calls().splitlines() if not call.startswith("meson setup")}
+
+    def test_the_jobs_of_the_workflow_together_run_every_check(self):
+        workflow = (DEV.parent / ".github/workflows/test.yml").read_text()
+        jobs = re.search(r"part: \[(.*)\]", workflow)[1].split(", ")
+
+        self.assertEqual(set().union(*map(self.checks, jobs)), self.checks("all"))
+
+    def test_a_failed_build_fails_its_part_and_the_other_parts_still_run(self):
+        self.fake_tool("ninja", '[ "$2" != build/asan ]')
+
+        code, output = self.dev("test", "all", results=[PASSED])
+        self.assertEqual(code, 1)
+        self.assertRegex(output, r"failed: build/asan: clang\n\d+ passed, 1 failed\n$")
+        self.assertNotIn("test -C build/asan", self.calls())
+        self.assertIn("test -C build/tsan", self.calls())
+
+
+class ExtendedSuites(EquippedHost):
     def long(self, *words, results=(PASSED,), **environment):
         code, output = self.dev("test", "long", *words, results=results, **{"LOCKSTEP_OBJECTS_MB": "1"} | environment)
         self.assertEqual(code, 0, output)

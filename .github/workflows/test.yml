@@ -61,21 +61,28 @@ jobs:
       - run: ./dev test
       - run: meson setup build/plain && meson test -C build/plain --print-errorlogs
 
+  # Together, these jobs run what `./dev test all` and .ci/run do.
   all:
     runs-on: ubuntu-latest
-    timeout-minutes: 45
+    timeout-minutes: 30
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [lint, system, asan, tsan, cost, unit]
     container:
       image: debian:12
       options: --privileged --init --volume /dev:/dev
     steps:
       - *git
       - *checkout
-      - run: apt-get install -y -q --no-install-recommends bzip2 curl
-      - uses: mamba-org/setup-micromamba@v2 # for the pinned formatters and linters
+      - if: matrix.part == 'lint'
+        run: apt-get install -y -q --no-install-recommends bzip2 curl
+      - if: matrix.part == 'lint'
+        uses: mamba-org/setup-micromamba@v2 # for the pinned formatters and linters
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
-      - run: .ci/run
+      - run: ./dev test ${{ matrix.part }}
 
   long:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'

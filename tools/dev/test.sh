@@ -24,12 +24,6 @@ test_system() {
     suites build "$system_jobs" "$@"
 }
 
-# start_sanitized_build DIRECTORY SANITIZERS OPTIMISATION
-start_sanitized_build() {
-    start_check "$1: clang" make "$1" clang "${common[@]}" -Dtests=enabled "-Db_sanitize=$2" "-Doptimization=$3" \
-        -Db_lundef=false '-Dc_args=-fno-sanitize-recover=all -g1'
-}
-
 # test_sanitized DIRECTORY [OPTION...]: the options choose the tests
 test_sanitized() {
     local timeout_multiplier=$((3 * timeout_multiplier)) before_tests=("${no_aslr[@]}")
@@ -40,29 +34,80 @@ test_sanitized() {
     suites "$1" $((jobs + 1)) "${@:2}"
 }
 
-# Linters, downloads and tests all leave CPUs idle, so the next build always runs beside them.
-test_all() {
-    local has_asan=true has_o2=true
-    ensure build fmt fmt13 rust go shell test sanitize typescript node system docs
+# ---- the parts of ./dev test all ----
 
-    start_check "build: gcc" compile_quick enabled
-    lint_all
-    finish_check || return
+# Each PART is a function part_PART, which also runs alone: the workflow gives each a job of its own.
+ci_parts=(lint system asan tsan cost unit)
 
-    start_sanitized_build build/asan address,undefined 1
+declare -A part_packages=(
+    [lint]="build fmt fmt13 rust go shell"
+    [system]="build test typescript node system"
+    [asan]="build test typescript node system sanitize"
+    [tsan]="build test typescript node system sanitize"
+    [cost]="build test typescript"
+    [unit]="build test typescript docs"
+)
+
+# The build that a part needs, as "NAME=COMMAND".
+declare -A part_build=(
+    [system]="build: gcc=compile_quick enabled"
+    [asan]="build/asan: clang=compile_asan"
+    [tsan]="build/tsan: clang=compile_tsan"
+    [cost]="build/O2: gcc=compile_optimised cost kit/sim/lockstep-sim"
+    [unit]="build: gcc=compile_quick enabled"
+)
+
+# same_simulations DIRECTORY: the simulator of this build must make exactly the same runs as that of build/
+same_simulations() {
+    compile_quick enabled kit/sim/lockstep-sim kv.so && "${no_aslr[@]}" tests/model/sim/same.sh 6 build "$1"
+}
+
+part_lint() { lint_all; }
+
+part_system() { test_system --suite smoke --suite system; }
+
+part_asan() {
+    test_sanitized build/asan --no-suite slow --no-suite explore --no-suite extended
+    check "sim: the same runs with gcc and clang" same_simulations build/asan
+}
+
+part_tsan() { test_sanitized build/tsan --no-suite extended; }
+
+# `calls` is here because only this build has an object for each source file.
+part_cost() {
+    suites build/O2 1 cost calls
+    check "sim: the same runs with -O1 and -O2" same_simulations build/O2
+}
+
+part_unit() {
     check "documentation site" build_site
-    test_system
-    finish_check || has_asan=false
-    check "build/O2: gcc" compile_optimised cost kit/sim/lockstep-sim || has_o2=false
+    title="tests outside tests/system" suites build "$jobs" --no-suite smoke --no-suite system --no-suite extended
+}
 
-    start_sanitized_build build/tsan thread 0
-    if "$has_o2"; then suites build/O2 1 cost; fi
-    if "$has_asan"; then
-        test_sanitized build/asan --no-suite slow --no-suite explore
-        check "sim: the same runs with gcc and clang" \
-            "${no_aslr[@]}" tests/model/sim/same.sh 6 build build/O2 build/asan
-    fi
-    finish_check && test_sanitized build/tsan
+# start_build_for PART: starts the part's build in the background, if it needs one
+start_build_for() {
+    local build=${part_build[$1]:-} compile
+    [ -n "$build" ] || return 0
+
+    read -ra compile <<<"${build#*=}"
+    start_check "${build%%=*}" "${compile[@]}"
+}
+
+# test_parts PART...: linters, downloads and tests all leave CPUs idle, so the next part's build runs beside them
+test_parts() {
+    local part is_built packages=()
+    for part; do read -ra packages <<<"${packages[*]} ${part_packages[$part]}"; done
+    ensure "${packages[@]}"
+
+    start_build_for "$1"
+    for part; do
+        is_built=true
+        if [ -n "${part_build[$part]:-}" ]; then finish_check || is_built=false; fi
+
+        shift
+        if [ $# -gt 0 ]; then start_build_for "$1"; fi
+        if "$is_built"; then "part_$part"; fi
+    done
 }
 
 run_tests() {
@@ -74,10 +119,13 @@ run_tests() {
     set +e                   # a failure is counted, and the other checks continue
     case $* in
     '') test_quick ;;
-    all) test_all ;;
-    system) ensure build test typescript node system && built && test_system --suite smoke --suite system ;;
+    all) test_parts "${ci_parts[@]}" ;;
     long | 'long '*) test_long "${@:2}" ;;
-    *) die "test: there is no level '$*'; run ./dev test, ./dev test all, or ./dev test long [SUITE...]" ;;
+    *)
+        [[ $# = 1 && " ${ci_parts[*]} " == *" $1 "* ]] ||
+            die "test: there is no level '$*'; choose from: all ${ci_parts[*]} long"
+        test_parts "$1"
+        ;;
     esac
     summary "${record[@]}" "$level"
 }
