@@ -46,7 +46,8 @@ void past_write_result(struct past *past, const struct interaction *interaction,
 
 /* Find the first command after which the invariant is broken. */
 int search_invariant(struct past *past, bool checks_every_command);
-/* Find the first command that past->replay.substitute answers differently from the build that ran. */
+/* Find the commands that past->replay.substitute answers differently from the build that ran. The first of them is the
+ * culprit. */
 int search_difference(struct past *past);
 /* Print each command that changes a key or an entity. */
 int search_key(struct past *past, const char *key);

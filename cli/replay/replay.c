@@ -298,7 +298,8 @@ static const struct cli_flag replay_flags[] = {
     [FLAG_QUERY] = {"query", "QUERY", "print each command that changed the answer to this query"},
     [FLAG_EXPECT] = {"expect", "ANSWER",
                      "with --query: find the first command that makes this right answer wrong; ... is any text"},
-    [FLAG_MACHINE] = {"machine", "FILE.so", "replay with this build, and say where its answers first differ"},
+    [FLAG_MACHINE] = {"machine", "FILE.so",
+                      "replay with this build, and show the commands that it answers differently"},
     [FLAG_GDB] = {"gdb", NULL, "stop in the handler of the command of --until, or of the command that is found"},
     [FLAG_EVERY_COMMAND] = {"every-command", NULL, "check the invariant after every command, however long that takes"},
     [FLAG_SHARD] = {"shard", "N", "the shard to replay, in a sharded application"},
@@ -323,6 +324,7 @@ const struct command command_machine_replay = {
         "Exit status: 1 if an offending command was found, --machine alone found a difference, or a line at the prompt "
         "failed; 5 if the point cannot be reached; 7 if the backup is corrupt.\n"
         "\n"
+        "  lockstep machine replay --machine bank-2.so    # before an upgrade\n"
         "  lockstep machine replay /backup --key account/ann\n"
         "  lockstep machine replay /backup --query total --expect 0\n"
         "  lockstep machine replay /backup --until 4711 --gdb\n",

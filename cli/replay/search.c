@@ -96,22 +96,24 @@ int search_invariant(struct past *past, bool checks_every_command)
 
 /* --- another build --- */
 
-/* Print the first of these results that differ. They belong to the commands from `position` on. */
-static void difference_find(struct past *past, const struct replay *ran, log_position position, struct word results[2])
+enum { DIFFERENCES_SHOWN_MAX = 10 };
+
+struct comparison {
+    struct past *past;
+    struct replay ran; /* of the build that the cluster ran; past->replay has the new build */
+    int ran_error;
+    uint64_t differences;
+};
+
+/* Print a command with its two results: that of the build that ran, and that of the new build. */
+static void difference_print(struct comparison *comparison, log_position position, const struct kit_message result[2])
 {
-    const struct machine_under_test *machines[2] = {ran->child->machine, past->replay.child->machine};
-    struct kit_message result[2];
+    struct past *past = comparison->past;
+    const struct machine_under_test *machines[2] = {comparison->ran.child->machine, past->replay.child->machine};
     struct buffer texts[2] = {0};
     struct replay_command command;
-
-    for (;; position++) {
-        if (!kit_message_take(&results[0], &result[0]) || !kit_message_take(&results[1], &result[1])) return;
-        if (result[0].number != result[1].number || !word_equals(result[0].head, result[1].head) ||
-            !word_equals(result[0].body, result[1].body))
-            break;
-    }
-
     if (!replay_find(&past->replay, position, &command)) return;
+
     for (int i = 0; i < 2; i++) {
         struct interaction interaction = past_interaction(&command, result[i]);
         past->prompt.runner.machine = machines[i];
@@ -119,52 +121,92 @@ static void difference_find(struct past *past, const struct replay *ran, log_pos
         interaction_close(&interaction);
     }
 
-    past->culprit = position;
     past_print(past, "different", position,
                OUTPUT(Replayed, .before = output_word(word_of_buffer(&texts[0])),
                       .after = output_word(word_of_buffer(&texts[1]))),
-               "the answers first differ at this command:");
+               "%s", position == past->culprit ? "the answers first differ at this command:" : "and at this command:");
     for (int i = 0; i < 2; i++) {
         if (!past->prompt.cli->json) search_print_value(i == 0 ? "ran" : "now", word_of_buffer(&texts[i]));
         buffer_close(&texts[i]);
     }
 }
 
-/* Advance the new build and the build that ran over the same commands, and compare their results. Returns the error
- * of the new build; *ret_error is the error of `ran`. */
-static int difference_compare(struct past *past, struct replay *ran, int *ret_error)
+/* Count the results that differ, and print the first few. They belong to the commands from `position` on. */
+static void difference_find(struct comparison *comparison, log_position position, struct word results[2])
 {
-    struct replay *r = &past->replay;
+    struct kit_message result[2];
+    for (; kit_message_take(&results[0], &result[0]) && kit_message_take(&results[1], &result[1]); position++) {
+        if (result[0].number == result[1].number && word_equals(result[0].head, result[1].head) &&
+            word_equals(result[0].body, result[1].body))
+            continue;
+
+        comparison->differences++;
+        if (comparison->differences == 1) comparison->past->culprit = position;
+        if (comparison->differences <= DIFFERENCES_SHOWN_MAX) difference_print(comparison, position, result);
+    }
+}
+
+/* Advance the new build and the build that ran over the same commands, and compare their results. An intended
+ * difference must not hide a later one, so this continues to the end. Returns the error of the new build. */
+static int difference_compare(struct comparison *comparison)
+{
+    struct replay *r = &comparison->past->replay, *ran = &comparison->ran;
     struct buffer results = {0};
     int rc = 0;
     r->orders.answers = true;
     ran->orders.answers = true;
 
     r->has_arrived = false;
-    while (rc == 0 && *ret_error == 0 && past->culprit == 0 && !r->has_arrived) {
+    while (rc == 0 && comparison->ran_error == 0 && !r->has_arrived) {
         const log_position first = r->position;
-        rc = replay_advance(r, past->until);
+        rc = replay_advance(r, comparison->past->until);
 
         /* The other replay may need several calls to reach the same position. */
         buffer_clear(&results);
         ran->has_arrived = false;
-        while (*ret_error == 0 && !ran->has_arrived) {
-            *ret_error = replay_advance(ran, r->position);
+        while (comparison->ran_error == 0 && !ran->has_arrived) {
+            comparison->ran_error = replay_advance(ran, r->position);
             kit_append(&results, ran->answer);
         }
 
         if (r->answer.bytes > 0 && ran->child->machine != NULL)
-            difference_find(past, ran, first, (struct word[]){word_of_buffer(&results), r->answer});
+            difference_find(comparison, first, (struct word[]){word_of_buffer(&results), r->answer});
     }
 
     buffer_close(&results);
     return rc;
 }
 
+static void difference_print_same(const struct comparison *comparison, uint64_t count)
+{
+    struct past *past = comparison->past;
+    const char *remark = "", *why = "";
+    if (comparison->ran_error != 0) {
+        remark = "; in the log, ";
+        why = comparison->ran.why;
+    } else if (!word_equals(BYTES_OF(comparison->ran.child->state.hash), BYTES_OF(past->replay.child->state.hash))) {
+        remark = ", but their states differ";
+    }
+
+    past_print(past, "same", 0, OUTPUT(Replayed, .count = count),
+               "both builds give the same answers and events for %s%s%s", search_count(count, "command"), remark, why);
+}
+
+static void difference_print_count(const struct comparison *comparison, uint64_t count)
+{
+    char compared[64];
+    snprintf(compared, sizeof compared, "%s", search_count(count, "command"));
+
+    const uint64_t differences = comparison->differences;
+    past_print(comparison->past, "differences", 0, OUTPUT(Replayed, .count = differences),
+               "%s compared, %s answered differently%s", compared, show_count(differences),
+               differences > DIFFERENCES_SHOWN_MAX ? "; --since shows the later ones" : "");
+}
+
 int search_difference(struct past *past)
 {
-    static struct replay ran; /* large */
-    struct replay *r = &past->replay;
+    static struct comparison comparison; /* large */
+    struct replay *r = &past->replay, *ran = &comparison.ran;
     struct child_process child = {0};
 
     int rc = past_seek(past, past->first);
@@ -177,22 +219,21 @@ int search_difference(struct past *past)
     if (rc != 0) return past_fail(past, rc);
 
     /* The log has no replies, so a second replay computes those of the build that ran. */
-    ran = (struct replay){.plan = r->plan, .child = &child, .call_timeout_ns = r->call_timeout_ns, .describes = true};
-    int error = replay_start(&ran);
-    while (error == 0 && !ran.has_arrived) error = replay_advance(&ran, first);
-    rc = difference_compare(past, &ran, &error);
+    comparison = (struct comparison){
+        .past = past,
+        .ran = {.plan = r->plan, .child = &child, .call_timeout_ns = r->call_timeout_ns, .describes = true}};
+    comparison.ran_error = replay_start(ran);
+    while (comparison.ran_error == 0 && !ran->has_arrived) comparison.ran_error = replay_advance(ran, first);
+    rc = difference_compare(&comparison);
 
-    const uint64_t count = MIN(r->position, MAX(ran.position, first)) - first;
-    const bool has_same_state = error != 0 || word_equals(BYTES_OF(child.state.hash), BYTES_OF(r->child->state.hash));
-    const char *remark = has_same_state ? "" : ", but their states differ";
-    if (error != 0) remark = "; in the log, ";
-    if (past->culprit == 0 && rc == 0)
-        past_print(past, "same", 0, OUTPUT(Replayed, .count = count),
-                   "both builds give the same answers and events for %s%s%s", search_count(count, "command"), remark,
-                   error != 0 ? ran.why : "");
+    const uint64_t count = MIN(r->position, MAX(ran->position, first)) - first;
+    if (comparison.differences > 0)
+        difference_print_count(&comparison, count);
+    else if (rc == 0)
+        difference_print_same(&comparison, count);
 
-    replay_close(&ran);
-    ran.child = NULL;
+    replay_close(ran);
+    ran->child = NULL;
     return past->culprit != 0 ? EXIT_FAILED : EXIT_OK; /* the next replay reports a failure of the substitute */
 }
 

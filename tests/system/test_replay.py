@@ -212,6 +212,25 @@ class Managed(ReplayCase):
         out = self.replay("--machine", self.version(2), "--until", crash, lines=[".unskip", "? k", "= 2"])
         self.assertRegex(out, r"takes the place of version 1(.*\n)*.*add k 1\n  ran     1\n(.*\n)*  now     2\n")
 
+    def test_a_new_build_is_compared_with_all_commands_of_a_running_cluster(self):
+        self.start()
+        positions = self.propose(*["add k 1", "add other 0"] * 12)[::2]
+        second = ("--machine", self.version(2))
+
+        self.assertIn("12 answered differently; --since", self.replay(*second, code=1))
+        shown = [record["command"]["position"] for record in self.records("different", *second, code=1)]
+        self.assertEqual(shown, positions[:10])
+        (total,) = self.records("differences", *second, "--since", positions[10], code=1)
+        self.assertEqual(total["count"], 2)
+        self.assertEqual(self.lockstep("query", "k", "--to", self.source), "12\n")
+
+    def test_a_crash_of_a_new_build_is_found_after_a_difference(self):
+        self.start(self.version(2))
+        different, crash = self.propose("add k 1", "crash k 0")
+
+        self.assertEqual(self.found("different", "--machine", self.version(1)), different)
+        self.assertEqual(self.found("fails", "--machine", self.version(1)), crash)
+
     def test_gdb_stops_in_the_handler_of_a_timer_with_its_arguments(self):
         self.start()
         self.propose("later bad 12")
