@@ -53,6 +53,9 @@ static int no_such_command(const struct cli *cli, char **argv, int argc)
         if (strcmp(argv[0], "import") == 0)
             return cli_fail(cli, EXIT_USAGE, given, "'lockstep help import' lists the other imports",
                             "to load rows, pass one command per line to 'lockstep propose -'");
+        if (strcmp(given, "machine try") == 0)
+            return cli_fail(cli, EXIT_USAGE, given, "'lockstep help machine replay' has the details",
+                            "to compare a new version's replies, run 'lockstep machine replay --machine FILE.so'");
 
         const char *nearest = help_nearest_command(given);
         return cli_fail(cli, EXIT_USAGE, given, "", "there is no such command; did you mean '%s'?",

@@ -1,6 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* machine.c - `lockstep machine try`, `upgrade`, `store`, `versions`, `skip`, and `lockstep cluster
- * finalize-upgrade`.
+/* machine.c - `lockstep machine upgrade`, `store`, `versions`, `skip`, and `lockstep cluster finalize-upgrade`.
  *
  * Except for the listings, each command is an *action* of the ChangeMachine RPC. The command first checks the plugin
  * file locally, and compares it with the node's answer to DescribeMachine. It then repeats the same ChangeMachine
@@ -31,11 +30,11 @@
 #define ACTION(name) LOCKSTEP__V1__MACHINE_ACTION__MACHINE_ACTION_##name
 #define MS_NS        UINT64_C(1000000)
 
-enum { CHUNK_BYTES = 32 << 10, ASK_AGAIN_US = 25000, PROGRESS_MS = 1000, FOLLOWER_MS = 1000, LAST_ANSWER_SECONDS = 3 };
+enum { CHUNK_BYTES = 32 << 10, ASK_AGAIN_US = 25000, PROGRESS_MS = 1000 };
 enum { PROGRESS_REPEAT_MS = 10000, UNCONFIRMED_PAUSE_MS_MAX = 2000 };
 
 /* Places in the commands' tables of flags. */
-enum { FOLLOW = 0, CONFIRM = 0, CONFIGURED = 1, LIST = 1, FORCE = 2, DETACH = 3 };
+enum { CONFIRM = 0, CONFIGURED = 1, LIST = 1, FORCE = 2, DETACH = 3 };
 
 /* The range of releases among the members that `finalize-upgrade` has seen, as from release_of_version(). */
 struct releases {
@@ -59,17 +58,6 @@ struct action {
     struct releases releases;
 };
 
-static volatile sig_atomic_t follow_is_over;
-
-/* The handler stays, because a wrapper such as timeout(1) delivers the signal twice. The alarm ends the process if the
- * node does not answer. */
-static void follow_on_signal(int number)
-{
-    (void)number;
-    if (!follow_is_over) alarm(LAST_ANSWER_SECONDS);
-    follow_is_over = 1;
-}
-
 /* Tell the user that Ctrl-C does not cancel the upgrade, and then exit by the same signal. */
 static void upgrade_on_signal(int number)
 {
@@ -88,8 +76,7 @@ static void action_progress(struct action *a, const char *text)
     if (text[0] == 0 || cli_now_ns() < a->progress_ns + PROGRESS_MS * MS_NS) return;
 
     /* A long step of an upgrade is repeated, so that it does not look like a hang. */
-    const bool repeats =
-        a->request.action != ACTION(TRY) && cli_now_ns() >= a->progress_ns + PROGRESS_REPEAT_MS * MS_NS;
+    const bool repeats = cli_now_ns() >= a->progress_ns + PROGRESS_REPEAT_MS * MS_NS;
     if (!repeats && strncmp(a->progress, text, sizeof a->progress - 1) == 0) return;
 
     snprintf(a->progress, sizeof a->progress, "%s", text);
@@ -111,8 +98,7 @@ static int action_ask(struct action *a, const Lockstep__V1__ChangeMachineRequest
     admin_free(a->response);
     a->response = NULL;
 
-    if (request->follow || !action_is_late(a))
-        a->response = admin_ask(cli, a->client, RPC_CHANGE_MACHINE, &request->base, &failure);
+    if (!action_is_late(a)) a->response = admin_ask(cli, a->client, RPC_CHANGE_MACHINE, &request->base, &failure);
     if (a->response != NULL)
         return a->response->failed ? cli_fail(cli, EXIT_REFUSED, cli->command->name, "", "%s", a->response->text)
                                    : EXIT_OK;
@@ -179,23 +165,6 @@ static int action_confirm(struct action *a)
     return code;
 }
 
-/* Print the differences that `machine try` has just received. After Ctrl-C or --timeout, the next request asks the
- * node to stop following. */
-static void try_show(struct action *a)
-{
-    char text[128], *rest;
-    for (char *line = strtok_r(a->response->text, "\n", &rest); line != NULL; line = strtok_r(NULL, "\n", &rest))
-        action_print_step(a, "difference", line);
-
-    snprintf(text, sizeof text, "%s has compared %s commands", a->node->node, show_count(a->response->commands));
-    if (!a->response->done) action_progress(a, text);
-
-    if (a->request.follow && (follow_is_over || action_is_late(a))) {
-        a->request.follow = false;
-        a->began_ns = cli_now_ns();
-    }
-}
-
 /* Repeat the request until the action is done, supplying the plugin or a confirmation when the node asks. */
 static int action_repeat(struct action *a)
 {
@@ -210,11 +179,6 @@ static int action_repeat(struct action *a)
                             "the leader has not stored version %.12s", version_hex(&a->plugin.file.id).text);
         } else if (a->response->needs_confirmation) {
             code = action_confirm(a);
-        } else if (a->request.action == ACTION(TRY)) {
-            bool is_last = a->response->done || (follow_is_over && !a->request.follow);
-            if (!is_last) usleep(ASK_AGAIN_US);
-            try_show(a);
-            if (is_last) return EXIT_OK;
         } else if (a->response->done) {
             return EXIT_OK;
         } else {
@@ -228,20 +192,13 @@ static int action_repeat(struct action *a)
 
 static void action_print_result(const struct action *a)
 {
-    const Lockstep__V1__ChangeMachineResponse *r = a->response;
     const struct version_hex id = version_hex(&a->plugin.file.id);
     char text[2048];
-    if (a->request.action == ACTION(TRY))
-        snprintf(text, sizeof text, "%s %s on %s, %s answered differently%s", show_count(r->commands),
-                 r->commands == 1 ? "command" : "commands", a->node->node, show_count(r->differences),
-                 r->commands == 0 && a->cli->values[FOLLOW] == NULL
-                     ? "; no command is newer than the snapshot, so add --follow to compare live commands"
-                     : "");
-    else if (a->request.action == ACTION(STORE))
+    if (a->request.action == ACTION(STORE))
         snprintf(text, sizeof text, "%s %s (%.12s) is stored on %s", a->plugin.name, a->plugin.version, id.text,
                  a->node->node);
     else
-        snprintf(text, sizeof text, "%s", r->text);
+        snprintf(text, sizeof text, "%s", a->response->text);
 
     if (!a->cli->json) {
         if (a->shard != 0) printf("shard %" PRIu32 ": ", a->shard);
@@ -250,18 +207,16 @@ static void action_print_result(const struct action *a)
         return;
     }
 
-    bool has_file = a->plugin.file.bytes != NULL, is_try = a->request.action == ACTION(TRY);
+    bool has_file = a->plugin.file.bytes != NULL;
     output_print(OUTPUT(MachineStep, .step = a->request.dry_run ? "dry_run" : "done", .shard = a->shard, .text = text,
                         .version = has_file ? a->plugin.version : NULL, .sha256 = has_file ? id.text : NULL,
-                        .map = a->map, .node = is_try ? a->node->node : NULL, .commands = r->commands,
-                        .differences = r->differences));
+                        .map = a->map));
 }
 
 /* Return whether the action may upload code, which needs the "deploy" permission or the node's Unix socket. */
 static bool action_needs_deploy(const struct action *a)
 {
-    return a->request.action == ACTION(STORE) || a->request.action == ACTION(TRY) ||
-           a->request.action == ACTION(UPGRADE);
+    return a->request.action == ACTION(STORE) || a->request.action == ACTION(UPGRADE);
 }
 
 /* Connect anew, and describe the node that answers first. */
@@ -292,40 +247,6 @@ static int action_connect_as_user(struct action *a)
     if (code != EXIT_OK || a->user != 0 || a->node->may_change || !action_needs_deploy(a)) return code;
     a->user = a->node->user_id; /* root can open any socket, but must trust only those of the node's user */
     return action_connect(a);
-}
-
-/* Switch the action to the node at this address, if that node is a follower of the same cluster and accepts our
- * plugin. Returns whether it has switched. The probe uses a short timeout, so that a dead member costs little time. */
-static bool try_switch_to_follower(struct action *a, const char *address)
-{
-    struct lockstep_client *client;
-    struct admin_failure failure;
-    if (cli_open_client(address, FOLLOWER_MS, &client, NULL, 0) != 0) return false;
-
-    client_prefer_own_sockets(client, a->user);
-    Lockstep__V1__DescribeMachineResponse *node = admin_ask(a->cli, client, RPC_DESCRIBE_MACHINE, NULL, &failure);
-    lockstep_client_close(client);
-    if (node == NULL || node->active == NULL || node->leads || !node->may_change ||
-        node->cluster_id != a->node->cluster_id ||
-        cli_open_client(address, a->cli->timeout_ms, &client, NULL, 0) != 0) {
-        admin_free(node);
-        return false;
-    }
-
-    lockstep_client_close(a->client);
-    admin_free(a->node);
-    client_prefer_own_sockets(client, a->user);
-    a->client = client;
-    a->node = node;
-    return true;
-}
-
-/* A comparison runs two more state machines, so keep that load off the leader if possible. */
-static void try_prefer_follower(struct action *a)
-{
-    if (!a->node->leads && a->node->may_change) return;
-    for (size_t i = 0; i < a->node->n_members; i++)
-        if (a->node->members[i]->heard && try_switch_to_follower(a, a->node->members[i]->client)) return;
 }
 
 /* Return whether the argument is a SHA-256 prefix, as `machine versions` prints it. An existing file with that name
@@ -374,7 +295,7 @@ static int action_announce_map(struct action *a)
     } else {
         a->map = "no_convert";
         fprintf(stderr, "warning: version %s has no convert(), so it takes the map of version %s as it is\n", new, old);
-        if (a->request.action == ACTION(UPGRADE) && !a->cli->json && a->cli->terminal && isatty(STDIN_FILENO))
+        if (!a->cli->json && a->cli->terminal && isatty(STDIN_FILENO))
             return cli_confirm(a->cli, CONFIRM, a->node->cluster);
     }
     return EXIT_OK;
@@ -391,7 +312,7 @@ static int action_announce_format(struct action *a, uint32_t format)
             "warning: the active version's runtime, %s, cannot read the new file's snapshots, so only a backup leads "
             "back\n",
             active->runtime);
-    return a->request.action == ACTION(TRY) ? EXIT_OK : cli_confirm(a->cli, CONFIRM, a->node->cluster);
+    return cli_confirm(a->cli, CONFIRM, a->node->cluster);
 }
 
 static uint32_t members_newest_level(const Lockstep__V1__DescribeMachineResponse *node)
@@ -473,7 +394,6 @@ static int action_prepare(struct action *a, const char *word)
                         "%s is the machine %s, but cluster %s runs %s", path, a->plugin.name, a->node->cluster,
                         a->node->machine);
 
-    if (a->request.action == ACTION(TRY)) try_prefer_follower(a);
     if (path != NULL) lint_warn(&a->plugin);
     if (a->request.action == ACTION(CONFIGURED)) return action_announce_format(a, a->node->configured->snapshot_format);
     if (a->request.action == ACTION(FINALIZE_UPGRADE)) return finalize_check_releases(a);
@@ -568,12 +488,10 @@ static int action_run(const struct cli *cli, Lockstep__V1__MachineAction kind, c
     const struct shard_map *map = NULL;
     a.request.action = kind;
     a.request.position = position;
-    a.request.follow = kind == ACTION(TRY) && cli->values[FOLLOW] != NULL;
     a.request.force = is_upgrade && cli->values[FORCE] != NULL;
 
     int code = action_prepare(&a, path);
     if (code == EXIT_OK && is_upgrade) a.request.pause_ms_max = upgrade_pause_ms_max(&a);
-    if (a.request.follow) signal(SIGINT, follow_on_signal);
     if (is_upgrade) signal(SIGINT, upgrade_on_signal);
 
     if (code == EXIT_OK && (is_upgrade || kind == ACTION(FINALIZE_UPGRADE)) && cli->shard == 0)
@@ -713,11 +631,6 @@ static int machine_skip_run(struct cli *cli)
     return action_run(cli, ACTION(SKIP), NULL, position);
 }
 
-static const struct cli_flag try_flags[] = {
-    [FOLLOW] = {"follow", NULL, "keep comparing new commands until Ctrl-C or --timeout"},
-    {NULL, NULL, NULL},
-};
-
 static const struct cli_flag skip_flags[] = {
     [CONFIRM] = {"confirm", "CLUSTER", "confirm with the cluster name instead of being prompted"},
     [LIST] = {"list", NULL, "only list the last 64 skipped commands, newest first, with reasons and backtraces"},
@@ -743,28 +656,6 @@ static const struct cli_flag upgrade_flags[] = {
     "Exit status: 5 if the change is rejected or not confirmed; 6 if the outcome is unknown, in which "                \
     "case you can safely run the command again.\n"
 
-const struct command command_machine_try = {
-    .name = "machine try",
-    .words = "FILE.so",
-    .text = "show which commands a new version would answer differently",
-    .details = "Replays the commands since the latest snapshot through both the active version and FILE.so, in "
-               "separate processes, and compares the replies. The cluster's state does not change.\n"
-               "  lockstep machine try ./bank-2.so\n"
-               "The comparison runs on a follower if one accepts the plugin. All differences are counted, but only "
-               "some are printed if they occur in quick succession.\n"
-               "This command does not test restore() against the current state. 'lockstep machine upgrade' does "
-               "that in its dry run.\n" DETAILS_DEPLOY "Exit status:\n"
-               "  0  the comparison ran, even if replies differ\n"
-               "  2  the file is not a state machine plugin\n"
-               "  5  the new version failed or did not start\n",
-    .talks = true,
-    .takes_shard = true,
-    .timeout = "no limit while the cluster answers",
-    .flags = try_flags,
-    .variant = ACTION(TRY),
-    .run = machine_action_run,
-};
-
 const struct command command_machine_upgrade = {
     .name = "machine upgrade",
     .words = "[FILE.so|SHA256]",
@@ -774,6 +665,8 @@ const struct command command_machine_upgrade = {
                "commands wait during the switch, and earlier commands keep their effects and replies.\n"
                "  lockstep machine upgrade ./bank-2.so\n"
                "  lockstep machine upgrade --configured     # after a new package or image\n"
+               "The dry run applies no commands. To see which replies would change, first run 'lockstep machine "
+               "replay --machine FILE.so'.\n"
                "If the dry run shows that commands would wait for more than 2 s, you must confirm the upgrade. If the "
                "new version migrates rows in the background, the command shows the progress of these backfills "
                "until they are complete. It exits with status 6 if one stops.\n"

@@ -97,7 +97,6 @@ struct command {
     X(command_machine_test)                                                                                            \
     X(command_machine_replay)                                                                                          \
     X(command_machine_schema)                                                                                          \
-    X(command_machine_try)                                                                                             \
     X(command_machine_upgrade)                                                                                         \
     X(command_machine_store)                                                                                           \
     X(command_machine_calls)                                                                                           \

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* admin.c - an operator who looks after the state machine: raises the format level, stores, tries and upgrades
+/* admin.c - an operator who looks after the state machine: raises the format level, stores and upgrades
  * versions, and helps a halted leader. Like the command line, the operator repeats one request until it ends.
  * The operator confirms a machine change only if the simulator knows that no replica can ever pass the place.
  *
@@ -62,24 +62,22 @@ static void admin_store(struct member *m, unsigned version)
 }
 
 /* Prepare a request, which admin_work() then repeats until the request ends or five seconds have passed. */
-static void admin_begin(struct member *m, enum node_machine_action action, unsigned version)
+static void admin_begin(struct world *world, enum node_machine_action action, unsigned version)
 {
-    struct world *world = m->world;
     struct admin *admin = &world->admin;
     admin->request = (struct node_machine_request){
         .action = action, .id = world->files[version].file.id, .ticket = random_u64(&world->random) | 1};
-    admin->request.follows = random_chance(&world->random, 1, 4);
-    admin->asked = m;
+    admin->is_busy = true;
     admin->give_up_ns = world->now_ns + 5 * SIM_S;
 }
 
-/* Send the pending request again. A dry run stays with its member; all other requests go to the current leader. */
+/* Send the pending request again, to the current leader. */
 static void admin_poll_request(struct world *world)
 {
     struct admin *admin = &world->admin;
-    struct member *m = admin->request.action == NODE_MACHINE_TRY ? admin->asked : admin_leader(world);
+    struct member *m = admin_leader(world);
     struct node_machine_result result;
-    if (world->now_ns >= admin->give_up_ns) admin->asked = NULL;
+    if (world->now_ns >= admin->give_up_ns) admin->is_busy = false;
     if (m == NULL || !world_serves(m)) return;
 
     unsigned version = world_version_number(world, &admin->request.id);
@@ -88,9 +86,7 @@ static void admin_poll_request(struct world *world)
     admin_send_request(m, &admin->request, version, &result);
 
     if (result.error == LOCKSTEP_ENOTFOUND) admin_store(m, version);
-    if (result.done || result.error == LOCKSTEP_EINVAL) admin->asked = NULL;
-    if (result.differences > 0 && copies_second(world->copies) == NULL) /* real versions may reply differently */
-        world_violated(world, "A8: in a dry run, n%u's state machine replies differently at %s", m->i + 1, result.text);
+    if (result.done || result.error == LOCKSTEP_EINVAL) admin->is_busy = false;
 }
 
 static void admin_restart(struct member *m)
@@ -107,22 +103,21 @@ static void admin_install_build(struct world *world)
         if (m->host.node != NULL && !world_serves(m)) admin_restart(m);
 }
 
-void admin_happen(struct member *m)
+void admin_happen(struct world *world)
 {
-    struct world *world = m->world;
     unsigned version = (unsigned)random_below(&world->random, SIM_VERSIONS);
     uint64_t pick = random_below(&world->random, 8);
 
     if (world->plan.gets_new_build && !world->admin.has_new_build && admin_leader(world) != NULL)
         admin_install_build(world);
     else if (world->admin.has_new_build && !world->admin.is_raised && pick < 6)
-        admin_begin(m, NODE_MACHINE_FINALIZE_UPGRADE, 0);
+        admin_begin(world, NODE_MACHINE_FINALIZE_UPGRADE, 0);
     else if (pick == 0)
         world->admin.configured = version;
     else if (pick == 2 && world->admin.configured != machine_changes_version(world, UINT64_MAX))
-        admin_begin(m, NODE_MACHINE_CONFIGURED, world->admin.configured);
+        admin_begin(world, NODE_MACHINE_CONFIGURED, world->admin.configured);
     else
-        admin_begin(m, pick == 1 ? NODE_MACHINE_TRY : NODE_MACHINE_UPGRADE, version);
+        admin_begin(world, NODE_MACHINE_UPGRADE, version);
 }
 
 /* Restart the next member with the newly configured file, or with the new build. */
@@ -150,7 +145,7 @@ static void admin_help_leader(struct world *world)
     bool skips = m->host.node->machine->halt.fault.call == CALL_APPLY &&
                  (!world->faults_on || random_chance(&world->random, 2, 3));
     unsigned other = machine_changes_version(world, UINT64_MAX) + 1 + (unsigned)random_below(&world->random, 2);
-    admin_begin(m, skips ? NODE_MACHINE_SKIP : NODE_MACHINE_UPGRADE, other % SIM_VERSIONS_SOUND);
+    admin_begin(world, skips ? NODE_MACHINE_SKIP : NODE_MACHINE_UPGRADE, other % SIM_VERSIONS_SOUND);
 }
 
 /* Restart the diverged members if they may form the majority and the plan has no snapshots. The other members could
@@ -216,10 +211,10 @@ void admin_work(struct world *world)
     for (unsigned i = 0; i < world->plan.nodes && !world->faults_on; i++)
         if (world_serves(&world->members[i])) admin_help_member(&world->members[i]);
 
-    if (admin->asked == NULL) admin_help_leader(world);
-    if (admin->asked != NULL) admin_poll_request(world);
+    if (!admin->is_busy) admin_help_leader(world);
+    if (admin->is_busy) admin_poll_request(world);
 
-    admin->due_ns = world->now_ns + random_between(&world->random, SIM_MS, admin->asked != NULL ? 200 * SIM_MS : SIM_S);
+    admin->due_ns = world->now_ns + random_between(&world->random, SIM_MS, admin->is_busy ? 200 * SIM_MS : SIM_S);
 }
 
 /* --- a bad release under load --- */
@@ -267,7 +262,7 @@ void admin_roll_back(struct world *world, uint64_t bound_ns)
     const unsigned bad = (good + 1) % SIM_VERSIONS_SOUND;
 
     /* Suspend the regular operator, who would skip the failing commands. */
-    world->admin.asked = NULL;
+    world->admin.is_busy = false;
     world->admin.due_ns = SIM_NEVER;
     memset(world->defects, 0, sizeof world->defects);
 

@@ -334,7 +334,7 @@ static void fault_inject(struct world *world, enum plan_fault kind)
     case FAULT_CHILDREN: kill_children(world, i); break;
     case FAULT_VERSION_FILE: defects_break_file(m); break;
     case FAULT_DIVERGENCE: inject_divergence(world, m); break;
-    case FAULT_UPGRADE: admin_happen(m); break;
+    case FAULT_UPGRADE: admin_happen(world); break;
     case FAULTS: lk_unreachable();
     }
 }

@@ -51,7 +51,7 @@ enum plan_fault {
     FAULT_CHILDREN,     /* the state machine's processes are killed, on one host or on all */
     FAULT_VERSION_FILE, /* a version's file is corrupt or lost */
     FAULT_DIVERGENCE,   /* the state of one replica gets another hash; once in a run */
-    FAULT_UPGRADE,      /* an operator raises the format level, or tries or installs a version */
+    FAULT_UPGRADE,      /* an operator raises the format level, or installs a version */
     FAULTS,
 };
 

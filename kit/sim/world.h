@@ -259,7 +259,7 @@ struct defect {
 /* The operator who looks after the state machine. */
 struct admin {
     uint64_t due_ns, give_up_ns;
-    struct member *asked; /* NULL: no request is under way */
+    bool is_busy; /* `request` is under way */
     struct node_machine_request request;
     unsigned configured; /* the version with which all members are to be restarted */
     bool has_new_build;  /* each node that starts reads the next format level */
@@ -636,7 +636,7 @@ bool defects_stop_everybody(const struct world *world, log_position position);
 void defects_end(struct world *world);
 
 /* admin.c */
-void admin_happen(struct member *m);
+void admin_happen(struct world *world);
 /* Let a bad release fail under load, and go back from it within the bound (L9). Nothing else may be broken. */
 void admin_roll_back(struct world *world, uint64_t bound_ns);
 void admin_work(struct world *world);

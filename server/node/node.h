@@ -364,20 +364,19 @@ int node_change_members(struct node *node, const struct node_change_request *req
  * EFULL or EUNAVAILABLE. */
 int node_backup(struct node *node, const struct backup_request *request, uint64_t tag);
 
+/* Numbered like MachineAction in admin.proto. */
 enum node_machine_action {
-    NODE_MACHINE_STORE = 1, /* any node: store a chunk of a plugin; the caller checks U8 */
-    NODE_MACHINE_TRY,       /* any node: compare the answers of a stored version with those of the active version */
-    NODE_MACHINE_UPGRADE,   /* the leader: try a stored version on all members, then make it the active version */
-    NODE_MACHINE_SKIP,      /* the leader: skip the command at which it is halted */
+    NODE_MACHINE_STORE = 1,   /* any node: store a chunk of a plugin; the caller checks U8 */
+    NODE_MACHINE_UPGRADE = 3, /* the leader: try a stored version on all members, then make it the active version */
+    NODE_MACHINE_SKIP,        /* the leader: skip the command at which it is halted */
     NODE_MACHINE_FINALIZE_UPGRADE, /* the leader: raise the format level */
     NODE_MACHINE_CONFIGURED,       /* as UPGRADE, to the file that all members are configured with */
 };
 
 struct node_machine_request {
     enum node_machine_action action;
-    struct version_id id;  /* STORE, TRY, UPGRADE */
-    uint64_t ticket;       /* TRY, UPGRADE: a random number, not 0; another ticket begins another attempt */
-    bool follows;          /* TRY: continue with new commands for as long as the request is repeated */
+    struct version_id id;  /* STORE, UPGRADE */
+    uint64_t ticket;       /* UPGRADE, CONFIGURED: a random number, not 0; another ticket begins another attempt */
     bool confirmed;        /* SKIP, UPGRADE: decide even though a member may have answered the command (X5) */
     bool is_dry_run;       /* UPGRADE, CONFIGURED: end after the dry run */
     bool is_forced;        /* UPGRADE, CONFIGURED: check neither pending work nor rows */
@@ -393,17 +392,15 @@ struct node_machine_request {
 struct node_machine_result {
     /* 0             done, or under way
      * EINVAL        rejected or failed, for the reason in `text`
-     * ENOTFOUND     TRY, UPGRADE: this node has not stored the file
+     * ENOTFOUND     UPGRADE: this node has not stored the file
      * ENOTLEADER, EUNAVAILABLE */
     int error;
     bool done;
-    bool needs_confirmation;        /* with EINVAL: the same request with `confirmed` would be carried out */
-    uint64_t pause_ms;              /* with needs_confirmation: the pause, if it exceeds pause_ms_max */
-    raft_index index;               /* UPGRADE, CONFIGURED, when done: of the entry that activated the version */
-    uint64_t offset;                /* STORE: where the next chunk must begin */
-    uint64_t commands, differences; /* TRY: the counts so far */
-    /* For people: the result, or the present step. TRY: a line for each difference since the last request. */
-    char text[4096];
+    bool needs_confirmation; /* with EINVAL: the same request with `confirmed` would be carried out */
+    uint64_t pause_ms;       /* with needs_confirmation: the pause, if it exceeds pause_ms_max */
+    raft_index index;        /* UPGRADE, CONFIGURED, when done: of the entry that activated the version */
+    uint64_t offset;         /* STORE: where the next chunk must begin */
+    char text[4096];         /* for people: the result, or the present step */
 };
 
 /* Start or continue an action, without blocking. Repeat the same request several times per second, until the result

@@ -303,14 +303,14 @@ bool channel_peek_answer(struct channel *channel, struct runner_answer *ret)
     if (!mailbox_peek(&channel->answers, &record)) return false;
     if (record.count >= sizeof head) memcpy(&head, record.bytes, sizeof head);
 
-    size_t body_bytes = record.count - sizeof head - head.echo_bytes; /* huge if the record is too short */
+    size_t body_bytes = record.count - sizeof head - head.duration_bytes; /* huge if the record is too short */
     bool is_large = record.type == RECORD_LARGE_CHUNK || record.type == RECORD_LARGE_END;
     bool is_whole = record.type == (head.copy_position != 0 ? RECORD_APPLIED : RECORD_QUERIED);
     bool is_chunk = (is_large || record.type == RECORD_CHUNK) && head.copy_position == 0 && head.error == 0;
 
     /* The record is untrusted input: its type must agree with its header, and all lengths must be within bounds. */
     channel->answers.broken = !(is_whole || is_chunk) || body_bytes > LOCKSTEP_REPLY_BYTES_MAX ||
-                              head.echo_bytes > CHANNEL_ECHO_BYTES_MAX || head.error > 0;
+                              head.duration_bytes > sizeof ret->query_ns || head.error > 0;
     if (channel->answers.broken) return false;
 
     const uint8_t *body = record.bytes + sizeof head;
@@ -319,16 +319,10 @@ bool channel_peek_answer(struct channel *channel, struct runner_answer *ret)
         .reply = {head.error, head.code, head.index, head.position, body, body_bytes,
                   .is_repeated = head.copy_position != 0 && head.position != head.copy_position,
                   .is_partial = !is_whole && record.type != RECORD_LARGE_END},
-        .echo = body + body_bytes,
-        .echo_bytes = head.echo_bytes,
-        .kind = head.echo_kind,
         .is_large = is_large,
     };
 
-    /* A query has no command to echo, so its record uses the echo field for the query's duration. */
-    if (head.copy_position == 0 && head.echo_bytes == sizeof ret->query_ns)
-        memcpy(&ret->query_ns, ret->echo, sizeof ret->query_ns);
-
+    if (head.duration_bytes == sizeof ret->query_ns) memcpy(&ret->query_ns, body + body_bytes, sizeof ret->query_ns);
     return true;
 }
 

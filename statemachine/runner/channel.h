@@ -32,9 +32,8 @@ enum {
     /* Space for two of the longest answers, so that one always fits, even if the queue's end must stay unused. */
     RUNNER_REPLIES_BYTES_MIN = 4 * LOCKSTEP_REPLY_BYTES_MAX,
     CHANNEL_STATE_BYTES_MAX = 1 << 16, /* of a RECORD_STATE or a RECORD_MEMTABLE */
-    CHANNEL_ECHO_BYTES_MAX = 64,
-    CHANNEL_TAGS_MAX = 16384,     /* maximum number of open queries */
-    CHANNEL_TEXT_BYTES_MAX = 512, /* of a log line or a reason, with the final 0 */
+    CHANNEL_TAGS_MAX = 16384,          /* maximum number of open queries */
+    CHANNEL_TEXT_BYTES_MAX = 512,      /* of a log line or a reason, with the final 0 */
     CHANNEL_HASH_SLOTS = 4,
     /* The kind that a skipped command has in the inbox; never in the log. Its `mark` is the struct machine_fault. */
     COMMAND_SKIPPED = 0xffff,
@@ -80,7 +79,7 @@ struct runner_setup {
     bool has_reserve;       /* X3: the state machine may allocate a quarter more than memory_bytes */
     bool without_hash;      /* X8: hash() is never called */
     bool without_report;    /* the runtime's report() is never called (X8) */
-    bool is_dry_run;        /* answers carry the beginning of their command, and every run wakes the node */
+    bool is_dry_run;        /* every run wakes the node */
     bool verifies;          /* N5: the runner only restores a snapshot, and no client waits for that */
     bool tries_upgrade;     /* this restore is part of the dry run of an upgrade (MS7) */
     bool checks_work;       /* that dry run also checks pending work (MS15) and all rows (DK17) */
@@ -260,8 +259,7 @@ struct answer_record {
     log_position position; /* where the command was first applied */
     int32_t code;
     int16_t error;
-    uint8_t echo_bytes; /* after the reply */
-    uint8_t echo_kind;
+    uint16_t duration_bytes; /* the size of the query_ns that follows the reply; 0 = none */
 };
 
 /* A record in `events` counts only when applied_position has reached the record's position (W2). */
@@ -361,9 +359,6 @@ struct runner_answer {
      * query    EINVAL: the state machine has no queries, or this query failed; EUNAVAILABLE: parked before min_index
      * outcome  those of a query and of a command. Without an error, position 0 = the command was not applied. */
     struct reply reply;
-    const uint8_t *echo; /* in a dry run: the beginning of the command */
-    size_t echo_bytes;
-    uint32_t kind;     /* in a dry run: of the command */
     bool is_large;     /* SV21: the answer is a chunk of the large step */
     uint64_t query_ns; /* how long the runner needed for a query; 0 = not known */
 };

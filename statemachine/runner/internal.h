@@ -32,7 +32,7 @@ enum {
     RUNNER_MAP_LEVEL = 400, /* the format level from which a snapshot has sections for the map */
 };
 
-enum { ANSWER_BYTES_MAX = sizeof(struct answer_record) + LOCKSTEP_REPLY_BYTES_MAX + CHANNEL_ECHO_BYTES_MAX };
+enum { ANSWER_BYTES_MAX = sizeof(struct answer_record) + LOCKSTEP_REPLY_BYTES_MAX + sizeof(uint64_t) };
 static_assert(ANSWER_BYTES_MAX + MAILBOX_RECORD_HEADER_BYTES <= RUNNER_REPLIES_BYTES_MIN / 2, "one always fits");
 
 /* The progress of a command through the state machine. Brackets name the function that makes the transition. */

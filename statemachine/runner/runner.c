@@ -422,8 +422,7 @@ static void push_answer(struct runner *runner, enum record_type type, size_t byt
 
 /* Encode an answer at `place`, and return the encoded size. `command` is NULL if the answer is for a query. A
  * query's reply is already in place and is not copied again. */
-static size_t answer_write(const struct runner *runner, uint8_t *place, const struct reply *reply,
-                           const struct lockstep_command *command)
+static size_t answer_write(uint8_t *place, const struct reply *reply, const struct lockstep_command *command)
 {
     struct answer_record record = {.copy_position = command != NULL ? command->position : 0,
                                    .index = reply->index,
@@ -434,16 +433,8 @@ static size_t answer_write(const struct runner *runner, uint8_t *place, const st
     uint8_t *body = place + sizeof record;
     if (reply->body_bytes > 0 && reply->body != body) memcpy(body, reply->body, reply->body_bytes);
 
-    /* A dry run echoes the start of the command, so that the node can report which command got a different answer. */
-    if (command != NULL && runner->setup.is_dry_run) {
-        record.echo_kind = (uint8_t)command->kind;
-        record.echo_bytes = (uint8_t)(command->payload_bytes < CHANNEL_ECHO_BYTES_MAX ? command->payload_bytes
-                                                                                      : CHANNEL_ECHO_BYTES_MAX);
-        memcpy(body + reply->body_bytes, command->payload, record.echo_bytes);
-    }
-
     memcpy(place, &record, sizeof record);
-    return sizeof record + reply->body_bytes + record.echo_bytes;
+    return sizeof record + reply->body_bytes;
 }
 
 /* Answer the current command. The node sees the answer after publish_command(). */
@@ -451,7 +442,7 @@ static void answer_command(struct runner *runner, const struct reply *answer)
 {
     struct run *run = &runner->run;
     fold_reply(runner, answer->error != 0 ? answer->error : answer->code, answer->body, answer->body_bytes);
-    if (run->answer != NULL) run->answer_bytes = answer_write(runner, run->answer, answer, &run->command);
+    if (run->answer != NULL) run->answer_bytes = answer_write(run->answer, answer, &run->command);
     runner_events_add_command(runner, answer);
 }
 
@@ -698,8 +689,6 @@ static bool apply_in_runner(struct runner *runner)
         return true;
     }
 
-    /* A dry run compares only the answers that depend on the state machine's version. */
-    if (runner->setup.is_dry_run && !command_is_tick(command->kind)) runner->run.answer = NULL;
     answer_command(runner, &answer);
     publish_command(runner);
     return true;
@@ -970,8 +959,8 @@ static bool is_within_entry(const struct runner *runner)
 /* Append the duration of a query to its answer, which has the size `bytes`. Returns the new size. */
 static size_t answer_add_duration(uint8_t *place, size_t bytes, uint64_t query_ns)
 {
-    const uint8_t added = sizeof query_ns;
-    memcpy(place + offsetof(struct answer_record, echo_bytes), &added, sizeof added);
+    const uint16_t added = sizeof query_ns;
+    memcpy(place + offsetof(struct answer_record, duration_bytes), &added, sizeof added);
     memcpy(place + bytes, &query_ns, added);
     return bytes + added;
 }
@@ -1033,7 +1022,7 @@ static bool query_publish_next(struct runner *runner)
         if (reply.is_partial) type = runner_step_set_aside(runner) ? RECORD_LARGE_CHUNK : RECORD_CHUNK;
     }
 
-    size_t bytes = answer_write(runner, place, &reply, NULL);
+    size_t bytes = answer_write(place, &reply, NULL);
     const uint64_t now_ns = runner_clock_ns(runner);
     runner_profile_end_span(runner, now_ns);
     if (began_ns != 0) bytes = answer_add_duration(place, bytes, now_ns - began_ns);
@@ -1053,8 +1042,7 @@ static bool large_step_pass_chunk(struct runner *runner)
     if (place == NULL) return false;
 
     runner_step_take_chunk(&runner->large_step, place + sizeof(struct answer_record), &reply);
-    push_answer(runner, reply.is_partial ? RECORD_LARGE_CHUNK : RECORD_LARGE_END,
-                answer_write(runner, place, &reply, NULL));
+    push_answer(runner, reply.is_partial ? RECORD_LARGE_CHUNK : RECORD_LARGE_END, answer_write(place, &reply, NULL));
     return true;
 }
 

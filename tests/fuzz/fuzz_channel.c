@@ -37,10 +37,10 @@ static void wild_write(struct input *input, void *memory, size_t bytes)
 static void runner_answers(struct input *input, struct mailbox *box)
 {
     uint8_t record[CAPACITY] = {0}, choice = input_byte(input);
-    const struct answer_record head = {.copy_position = choice % 2u, .echo_bytes = choice / 4};
+    const struct answer_record head = {.copy_position = choice % 2u, .duration_bytes = choice / 4 % 10};
     memcpy(record, &head, sizeof head);
     (void)mailbox_put(box, head.copy_position != 0 ? RECORD_APPLIED : RECORD_QUERIED, record,
-                      sizeof head + head.echo_bytes + input_byte(input) / 4);
+                      sizeof head + head.duration_bytes + input_byte(input) / 4);
 }
 
 static void node_reads(struct channel *channel)
@@ -52,9 +52,7 @@ static void node_reads(struct channel *channel)
         lk_assert(!was_broken);
         lk_assert(count < CAPACITY / sizeof(struct answer_record));
         lk_assert(answer.reply.error <= 0);
-        lk_assert(answer.echo_bytes <= CHANNEL_ECHO_BYTES_MAX);
         check_within(answers, answer.reply.body, answer.reply.body_bytes);
-        check_within(answers, answer.echo, answer.echo_bytes);
         mailbox_pass(&channel->answers);
     }
     (void)mailbox_release(&channel->answers);

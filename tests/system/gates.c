@@ -1,6 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* gates.c - entities for test_replies.py. A gate lets one visitor wait, until a guard or an operator opens it.
- * With -DWASTEFUL, a knock uses up the number of a reply. */
+/* gates.c - entities for test_replies.py. A gate lets one visitor wait, until a guard or an operator opens it. */
 #include "lockstep/entity.h"
 
 /* clang-format off */
@@ -45,11 +44,7 @@ static int gate_demolish(struct lockstep_turn *turn, void *record, const void *m
 
 static int gate_knock(struct lockstep_turn *turn, void *record, const void *message)
 {
-#ifdef WASTEFUL
-    LOCKSTEP_ANSWER_DEFERRED(turn, lockstep_defer(turn, LOCKSTEP_SECONDS(1)), pass, .visitor = 0);
-#else
     LOCKSTEP_ANSWER(turn, pass, .visitor = 0);
-#endif
     return 0;
 }
 

@@ -383,9 +383,6 @@ class Faults(EntityCase):
         self.wait_level()
         before, second = self.json("show", "pump/1"), pumps(self.directory, 2)
         self.assertIn("level", self.lockstep("machine", "upgrade", pumps(self.directory, 3), code=5))
-        report = self.lockstep("machine", "try", second)
-        self.assertIn("1 answered differently", report)
-        self.assertIn('"pump/1 set {"level":"-1"}": pumps 1 rejects it (7: too low), pumps 2 answers "running"', report)
         self.lockstep("machine", "upgrade", second)
         for node in self.nodes.nodes:
             node.kill()

@@ -100,7 +100,9 @@ class GuideCase(Case):
         file.write_text(source)
 
     def exit_code(self, shown, out):
-        return 1 if "\nFAILED  " in shown else 5 if REFUSAL.search(out) and not re.search(r"(?m)^> ", shown) else 0
+        if "\nFAILED  " in shown or " answered differently" in shown:
+            return 1
+        return 5 if REFUSAL.search(out) and not re.search(r"(?m)^> ", shown) else 0
 
     def follow(self, shown_steps):
         """Run each command in a shell.

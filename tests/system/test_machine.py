@@ -260,7 +260,6 @@ class Crash(SharedFaulty):
     def test_an_upgrade_under_load_loses_no_command(self):  # U3
         mib = settings.by_length(1, 32, 1024)
         second = build(FAULTY, f"{self.directory}/second.so", '-DVERSION="2"')
-        self.assertEqual(self.json("machine", "try", second)["differences"], 0)
         self.leader.write(f"grow {mib}".encode())
         self.wait_level()
         with self.under_load(f"an upgrade with {mib} MiB of state"):
@@ -667,19 +666,6 @@ class Versions(BankCase):
     def test_a_refused_transfer_stays_refused_under_a_version_that_allows_it(self):  # U1, U3, U6
         self.start_bank()
         self.assertIn("is the machine kv", self.lockstep("machine", "upgrade", settings.BUILD / "kv.so", code=5))
-        canary = self.background(
-            self.command("machine", "try", self.second, "--follow", to=self.nodes.leader().client_endpoint)
-        )
-        self.assertIn(
-            '"transfer alice bob 500": bank 1 rejects it (4: lack of funds), bank 2 answers "-500"',
-            canary.stdout.readline(),
-        )
-        self.lockstep("propose", "transfer alice bob 7", code=5)
-        self.assertIn('bank 2 answers "-507"', canary.stdout.readline())
-        for _ in range(2):  # as timeout(1) does
-            canary.send_signal(signal.SIGINT)
-            time.sleep(0.001)
-        self.assertRegex(canary.stdout.readline(), "^4 commands on n., 2 answered differently")
 
         for _ in range(2):  # a repetition does no harm
             self.assertEqual(self.json("machine", "upgrade", self.second)["step"], "done")
@@ -821,8 +807,7 @@ class OtherUsers(BankCase):
         with unittest.mock.patch.object(settings, "PROGRAM", program):
             node.start()
         self.wait(lambda: process.run(self.command("machine", "store", self.second))[0] == 0)
-        for verb in ("try", "upgrade"):
-            self.lockstep("machine", verb, self.second)
+        self.lockstep("machine", "upgrade", self.second)
         self.assertEqual(self.enterContext(third.accept()[0]).recv(1), b"")
 
     def test_a_node_with_the_id_of_all_unmapped_users_takes_no_code(self):  # U8
@@ -846,12 +831,10 @@ class OtherComputers(BankCase):
         leader = self.nodes.start_steady()
         self.refuse_a_transfer()
         follower = self.nodes.followers(leader)[0]
-        for verb in ("store", "try", "upgrade"):
+        for verb in ("store", "upgrade"):
             self.assertIn("does not accept code over plaintext", self.lockstep("machine", verb, self.second, code=5))
         upgrade = {"prefix": leader.prefix, "to": follower.client_endpoint}
         self.assertIn("lockstep machine store", self.lockstep("machine", "upgrade", self.second, code=5, **upgrade))
-        tried = self.json("machine", "try", self.second, prefix=follower.prefix, to=leader.client_endpoint)
-        self.assertEqual((tried["node"], tried["differences"]), (follower.name, 1))
         for node in self.nodes.nodes:
             self.lockstep("machine", "store", self.second, prefix=node.prefix, to=node.client_endpoint)
         self.lockstep("machine", "upgrade", self.second, **upgrade)
@@ -871,7 +854,7 @@ class OtherComputers(BankCase):
         follower = self.nodes.followers(leader)[0]
         self.refuse_a_transfer()
         self.assertIn("does not accept code over plaintext", self.lockstep("machine", "upgrade", self.second, code=5))
-        for verb in ("store", "try", "upgrade"):
+        for verb in ("store", "upgrade"):
             self.assertIn('"deploy"', self.lockstep("machine", verb, self.second, *operator.flags(), code=5))
         self.assertIn('"operate"', self.lockstep("cluster", "finalize-upgrade", *builder.flags(), code=5))
         self.lockstep("machine", "upgrade", self.second, *builder.flags(), to=leader.client_endpoint)

@@ -253,8 +253,7 @@ class Mistakes(ManagedCase):
             timeout=settings.timeout(60),
         )
         self.assertRegex(asked.stderr, r"version 2 has no convert\(\).*\n.*nothing was changed")
-        for action in ("try", "upgrade"):
-            self.assertEqual(self.json("machine", action, second)["map"], "no_convert")
+        self.assertEqual(self.json("machine", "upgrade", second)["map"], "no_convert")
 
     def test_a_repeated_upgrade_has_no_note_about_convert(self):
         node = self.start_careless()

@@ -120,12 +120,6 @@ class Commands(EntityCase):
         self.assertIn("(code 1012)", self.lockstep("ask", "gate/key", "enter", "--idempotency-key", "k", code=5))
         self.assertIn("1 to 128", self.lockstep("ask", "gate/key", "knock", "--idempotency-key", "a b", code=2))
 
-    def test_other_numbers_of_replies_are_no_difference_between_versions(self):
-        self.lockstep("propose", "-", stdin=b"gate/try knock\ngate/try enter\n", code=6)
-        self.assertEqual(
-            self.json("machine", "try", build(GATES, f"{self.directory}/wasteful.so", "-DWASTEFUL"))["differences"], 0
-        )
-
 
 class Kit(KitCase):
     def setUp(self):

@@ -206,7 +206,7 @@ class Libraries(ToolchainCase):
 
         self.assertIn(warning, node.output.read_text())
         self.assertRegex(self.shell("lockstep propose which"), r"^\d+\.\d+")
-        self.assertIn(warning, self.shell("lockstep machine try exposed.so"))
+        self.assertIn(warning, self.shell("lockstep machine store exposed.so"))
 
         self.assertNotIn("warning", self.shell("lockstep machine upgrade hall.so"))
         self.assertRegex(self.shell("lockstep propose which"), "^mine")

@@ -12,6 +12,8 @@
 
 /* --- ChangeMachine --- */
 
+enum { REMOVED_ACTION_TRY = 2 }; /* reserved in admin.proto; the CLI of 0.4.0 still sends it */
+
 static const struct machine_action {
     enum node_machine_action action;
     enum permission permission; /* PERMISSION_DEPLOY: the action names a file */
@@ -19,7 +21,6 @@ static const struct machine_action {
     const char *verb; /* for the log; NULL = the action runs no code that the client has chosen */
 } machine_actions[] = {
     [LOCKSTEP__V1__MACHINE_ACTION__MACHINE_ACTION_STORE] = {NODE_MACHINE_STORE, PERMISSION_DEPLOY, false, NULL},
-    [LOCKSTEP__V1__MACHINE_ACTION__MACHINE_ACTION_TRY] = {NODE_MACHINE_TRY, PERMISSION_DEPLOY, false, "try"},
     [LOCKSTEP__V1__MACHINE_ACTION__MACHINE_ACTION_UPGRADE] = {NODE_MACHINE_UPGRADE, PERMISSION_DEPLOY, true,
                                                               "upgrade to"},
     [LOCKSTEP__V1__MACHINE_ACTION__MACHINE_ACTION_SKIP] = {NODE_MACHINE_SKIP, PERMISSION_OPERATE, true, NULL},
@@ -75,8 +76,6 @@ static void change_machine_answer(struct call *call, struct node_machine_result 
     response.pause_ms = result->pause_ms;
     response.index = result->index;
     response.offset = result->offset;
-    response.commands = result->commands;
-    response.differences = result->differences;
     response.failed = result->error == LOCKSTEP_EINVAL && !result->needs_confirmation;
     call->audit.will_repeat = result->error == 0 && !result->done;
 
@@ -96,6 +95,11 @@ static void change_machine_message(struct call *call, const uint8_t *bytes, size
 
     const struct connection *connection = call->connection;
     size_t row = (size_t)message->action;
+    if (row == REMOVED_ACTION_TRY) {
+        call_finish(call, GRPC_INVALID_ARGUMENT,
+                    "this node's release has no 'machine try'; run 'lockstep machine replay --machine FILE.so'");
+        return;
+    }
     if (row == 0 || row >= sizeof machine_actions / sizeof machine_actions[0]) {
         call_finish(call, GRPC_INVALID_ARGUMENT, "this build does not know the requested action");
         return;
@@ -114,7 +118,6 @@ static void change_machine_message(struct call *call, const uint8_t *bytes, size
 
     struct node_machine_request request = {.action = action->action,
                                            .ticket = message->ticket,
-                                           .follows = message->follow,
                                            .confirmed = message->confirmed,
                                            .is_dry_run = message->dry_run,
                                            .is_forced = message->force,

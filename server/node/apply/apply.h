@@ -352,9 +352,6 @@ void node_dry_run_end(struct apply *apply);
 /* The version that the dry run tests. Its text is known when the dry run has passed. */
 struct machine_version node_dry_run_version(const struct apply *apply);
 
-void node_dry_run_request(struct apply *apply, const struct node_machine_request *request,
-                          struct node_machine_result *ret);
-
 /* --- install.c: this node takes the snapshot of another member, in place of its log or beside it. */
 /* The core has accepted this InstallSnapshot message, and the log lacks its entry. */
 void node_install_announced(struct apply *apply, const struct raft_message *message);

@@ -283,7 +283,7 @@ uint64_t node_snapshot_worth_ns(const struct apply *apply)
  *
  * Sleeping lets urgent work run. A low priority would not: a thread that wakes up still waits until the running
  * thread sleeps or uses up its time slice. And an unprivileged process could not raise the priority again when the
- * snapshot must hurry. tests/bench/README.md has the measurements. */
+ * snapshot must hurry. */
 static uint64_t pace_rest_ns(uint64_t worked_ns)
 {
     return worked_ns < PACE_STEP_NS ? 0 : MIN(worked_ns, PACE_REST_NS_MAX);

@@ -148,10 +148,6 @@ void requests_machine_request(struct requests *requests, const struct node_machi
         request_skip(requests, request, ret);
     else if (request->ticket == 0)
         request_end(ret, LOCKSTEP_EINVAL, "the ticket is 0; choose a random number");
-    else if (request->action == NODE_MACHINE_UPGRADE || request->action == NODE_MACHINE_CONFIGURED)
-        node_upgrade_request(requests, *request, ret);
-    else if (!node_version_is_stored(&requests->apply, &request->id))
-        ret->error = LOCKSTEP_ENOTFOUND;
     else
-        node_dry_run_request(&requests->apply, request, ret);
+        node_upgrade_request(requests, *request, ret);
 }

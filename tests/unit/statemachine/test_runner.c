@@ -268,26 +268,6 @@ TEST(an_answer_carries_index_position_and_the_longest_reply)
     rig_close(&rig);
 }
 
-TEST(in_a_dry_run_an_answer_carries_the_beginning_of_its_command)
-{
-    char text[100] = "";
-    struct runner_answer answer;
-    memset(text, 'e', sizeof text - 1);
-    rig_open(&rig);
-    rig.setup.is_dry_run = true;
-    rig_start(&rig);
-    rig.channel.board->answer_from = 1;
-    entry(&rig, "b3", text);
-    run();
-    ck_assert(rig_answer(&rig, &answer));
-    ck_assert_uint_eq(answer.reply.body_bytes, 3);
-    ck_assert_uint_eq(answer.echo_bytes, 2);
-    ck_assert_mem_eq(answer.echo, "b3", 2);
-    ck_assert(rig_answer(&rig, &answer));
-    ck_assert_uint_eq(answer.echo_bytes, CHANNEL_ECHO_BYTES_MAX);
-    rig_close(&rig);
-}
-
 static int apply_and_look(void *machine, struct lockstep_batch *batch, struct lockstep_replies *replies)
 {
     (void)machine;

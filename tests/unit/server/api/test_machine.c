@@ -12,7 +12,7 @@
 
 static struct rig rig;
 static uid_t node_user_offset;
-static unsigned tries_logged;
+static unsigned attempts_logged;
 
 /* Lets the node take itself for another user, so that the test needs no second account. */
 uid_t geteuid(void)
@@ -31,7 +31,7 @@ TEST(only_a_whole_request_about_the_machine_reaches_the_node)
         {7, 32, 0, GRPC_INVALID_ARGUMENT},
         {-1, 32, 0, GRPC_INVALID_ARGUMENT},
         {NODE_MACHINE_STORE, 31, 0, GRPC_INVALID_ARGUMENT},
-        {NODE_MACHINE_TRY, 32, LOCKSTEP_ENOTFOUND, GRPC_OK},
+        {NODE_MACHINE_UPGRADE, 32, LOCKSTEP_ENOTFOUND, GRPC_OK},
         {NODE_MACHINE_UPGRADE, 32, LOCKSTEP_ENOTLEADER, GRPC_FAILED_PRECONDITION},
         {NODE_MACHINE_FINALIZE_UPGRADE, 0, LOCKSTEP_EUNAVAILABLE, GRPC_UNAVAILABLE},
         {NODE_MACHINE_CONFIGURED, 0, LOCKSTEP_ENOTLEADER, GRPC_FAILED_PRECONDITION},
@@ -73,30 +73,45 @@ TEST(plain_text_from_loopback_may_operate_but_brings_no_code) /* U8 */
     rig_init(&rig);
     rig_open(&rig);
     struct client *client = client_open(&rig, 0);
-    for (int action = NODE_MACHINE_STORE; action <= NODE_MACHINE_CONFIGURED; action++) {
-        bool names_file = action == NODE_MACHINE_STORE || action == NODE_MACHINE_TRY || action == NODE_MACHINE_UPGRADE;
-        ck_assert_int_eq(action_status(client, action, 1), names_file ? GRPC_PERMISSION_DENIED : GRPC_OK);
-    }
+    ck_assert_int_eq(action_status(client, NODE_MACHINE_STORE, 1), GRPC_PERMISSION_DENIED);
+    ck_assert_int_eq(action_status(client, NODE_MACHINE_UPGRADE, 1), GRPC_PERMISSION_DENIED);
+    for (int action = NODE_MACHINE_SKIP; action <= NODE_MACHINE_CONFIGURED; action++)
+        ck_assert_int_eq(action_status(client, action, 1), GRPC_OK);
     rig_close(&rig);
 }
 
-static void tries_count(void *context, enum node_log_level level, const char *module, const char *text)
+TEST(machine_try_from_an_older_binary_is_rejected_with_advice)
+{
+    enum { ACTION_TRY_OF_0_4_0 = 2 };
+    rig_init(&rig);
+    rig_open(&rig);
+    rig.by_own_socket = true;
+    struct client *client = client_open(&rig, 0);
+
+    ck_assert_int_eq(action_status(client, ACTION_TRY_OF_0_4_0, 1), GRPC_INVALID_ARGUMENT);
+
+    ck_assert_ptr_nonnull(strstr(client->calls[0].message, "lockstep machine replay --machine"));
+    ck_assert_uint_eq(rig.node.machine_request.ticket, 0);
+    rig_close(&rig);
+}
+
+static void attempts_count(void *context, enum node_log_level level, const char *module, const char *text)
 {
     (void)context, (void)level, (void)module;
     char start[96];
-    snprintf(start, sizeof start, "user %u, process %d asks to try the file ab00", getuid(), getpid());
-    tries_logged += strncmp(text, start, strlen(start)) == 0;
+    snprintf(start, sizeof start, "user %u, process %d asks to upgrade to the file ab00", getuid(), getpid());
+    attempts_logged += strncmp(text, start, strlen(start)) == 0;
 }
 
 TEST(each_attempt_to_run_a_file_is_logged_once_with_its_user) /* U8 */
 {
     rig_init(&rig);
-    rig.options.log = tries_count;
+    rig.options.log = attempts_count;
     rig_open(&rig);
     rig.by_own_socket = true;
     struct client *client = client_open(&rig, 0);
-    for (unsigned i = 0; i < 6; i++) ck_assert_int_eq(action_status(client, NODE_MACHINE_TRY, 1 + i / 3), GRPC_OK);
-    ck_assert_uint_eq(tries_logged, 2);
+    for (unsigned i = 0; i < 6; i++) ck_assert_int_eq(action_status(client, NODE_MACHINE_UPGRADE, 1 + i / 3), GRPC_OK);
+    ck_assert_uint_eq(attempts_logged, 2);
     rig_close(&rig);
 }
 

@@ -591,23 +591,6 @@ TEST(the_memtable_grows_between_a_command_and_its_skip) /* DK9, X6 */
     run_until(status_of(cluster, 0).memtable_bytes < MEMTABLE_BYTES, 5 * SECOND);
 }
 
-TEST(machine_try_starts_again_instead_of_growing) /* DK31 */
-{
-    begin_on_disk(1);
-    struct node_machine_request request = request_for(0, NODE_MACHINE_TRY, CLUSTER_V2);
-    request.follows = true;
-
-    for (unsigned round = 0; round < 10; round++) {
-        node_machine_request(cluster_node(cluster, 0), &request, &result);
-        expect_done(result.error);
-        write_some(30);
-    }
-
-    ck_assert_uint_gt(status_of(cluster, 0).counters.machine_starts, 12);
-    ck_assert_uint_ge(result.commands, 270);
-    ck_assert_uint_lt(result.commands, 300);
-}
-
 /* --- corruption --- */
 
 TEST(a_flush_of_an_overwritten_memtable_is_rejected) /* DK4 */

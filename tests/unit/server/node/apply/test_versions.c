@@ -643,31 +643,6 @@ TEST(configured_file_substitutes_for_a_version_that_cannot_hand_its_state_over) 
     expect_healthy(CLUSTER_V1);
 }
 
-/* --- comparing answers --- */
-
-TEST(try_names_the_answers_that_differ_and_changes_nothing)
-{
-    begin();
-    propose_to(CLUSTER_OVERDRAFT);
-    expect_healthy(CLUSTER_V1);
-    struct node_machine_request request = request_for(follower, NODE_MACHINE_TRY, CLUSTER_V2);
-    expect_done(operate(follower, request));
-    ck_assert_uint_eq(result.commands, 3);
-    ck_assert_uint_eq(result.differences, 1);
-    expect_words(result.text, "position 2 ");
-    expect_words(result.text, "witness 1 rejects it (4: ");
-    expect_words(result.text, "witness 2 answers");
-
-    request.follows = true;
-    ck_assert_int_eq(operate(follower, request), LOCKSTEP_ETIMEDOUT);
-    expect_refusal(operate(follower, request_for(follower, NODE_MACHINE_TRY, CLUSTER_V3)), "is trying another version");
-    cluster_machine_fault(cluster, follower, (struct cluster_fault){.call = CALL_APPLY, .version = CLUSTER_V2});
-    propose_to(CLUSTER_FAULTY);
-    expect_refusal(operate(follower, request), "at position 4, apply() ended with signal 11");
-    expect_healthy(CLUSTER_V1);
-    ck_assert_uint_eq(status_of(cluster, follower).counters.machine_faults, 0);
-}
-
 /* --- format levels --- */
 
 enum { NEXT_LEVEL = FORMAT_LEVEL + 1 }; /* of a build that exists only in tests */
