@@ -1,14 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* load.c - one client for the machine kv and for etcd's API, so that both get the same keys and values at the same price.
  *
- *   bench_load kv|sql|etcd|meters put|batch|get|list|watch PORT,... [NAME=VALUE...]
+ *   bench_load kv|sql|etcd put|batch|get PORT,... [NAME=VALUE...]
  *
  * `width` requests are in flight, and take turns among the keys and, in another order, the connections to 127.0.0.1.
  *   put, get  a unary call. The commands of kv have sessions, and reads are linearizable by default.
  *   batch     many puts: a message of ProposeStream for kv, and a transaction for etcd
- *   list      etcd only: one Range of all keys
- *   watch     etcd only: `width` streams watch the keys; one Put is in flight, and lasts until its last event has come
- * For the entities of meters.c, put is an Ask without an idempotency key, get is a Show, and the keys are the addresses.
  * For sql, put and get are those of kv, with the INSERT and the SELECT of sql_workload.h.
  * With LOCKSTEP_CA, LOCKSTEP_CERTIFICATE and LOCKSTEP_KEY in the environment, all connections use mutual TLS.
  * The program prints a line when it begins, and its figures as JSON when it has ended. SIGTERM ends it early.
@@ -34,18 +31,15 @@
 
 enum { PORTS_MAX = 8, STREAMS_PER_CONNECTION = 100, EVENTS_MAX = 256, SECOND_NS = 1000000000, SILENCE_MS_MAX = 60000 };
 enum { PREFIX_BYTES_MAX = 32, KEY_DIGITS = 8, VALUE_BYTES_MAX = 1 << 20, IO_BYTES = 256 << 10 };
-enum { WATCH_CREATED = 3, WATCH_CANCELED = 4, WATCH_EVENTS = 11, RANGE_KVS = 2, KV_CODE = 2, KV_APPLIED = 1 };
-enum { KV_EVENTS = 1 };
-enum mode { MODE_PUT, MODE_BATCH, MODE_GET, MODE_LIST, MODE_WATCH, MODES };
+enum { RANGE_KVS = 2, KV_CODE = 2, KV_APPLIED = 1, KV_EVENTS = 1 };
+enum mode { MODE_PUT, MODE_BATCH, MODE_GET, MODES };
 
 static const struct {
-    const char *name, *kv_path, *etcd_path, *meters_path;
+    const char *name, *kv_path, *etcd_path;
 } modes[MODES] = {
-    [MODE_PUT] = {"put", "/lockstep.v1.Lockstep/Propose", "/etcdserverpb.KV/Put", "/lockstep.v1.Entities/Ask"},
-    [MODE_BATCH] = {"batch", "/lockstep.v1.Lockstep/ProposeStream", "/etcdserverpb.KV/Txn", NULL},
-    [MODE_GET] = {"get", "/lockstep.v1.Lockstep/Query", "/etcdserverpb.KV/Range", "/lockstep.v1.Entities/Show"},
-    [MODE_LIST] = {"list", NULL, "/etcdserverpb.KV/Range", NULL},
-    [MODE_WATCH] = {"watch", NULL, "/etcdserverpb.KV/Put", NULL},
+    [MODE_PUT] = {"put", "/lockstep.v1.Lockstep/Propose", "/etcdserverpb.KV/Put"},
+    [MODE_BATCH] = {"batch", "/lockstep.v1.Lockstep/ProposeStream", "/etcdserverpb.KV/Txn"},
+    [MODE_GET] = {"get", "/lockstep.v1.Lockstep/Query", "/etcdserverpb.KV/Range"},
 };
 
 static const char *prefix = "small";
@@ -78,7 +72,7 @@ static const struct {
 
 struct flight {
     uint64_t began_ns;
-    uint64_t awaited;    /* the answer, and the events */
+    bool is_awaited;
     struct flight *next; /* among the idle flights, or in the order of a stream */
 };
 
@@ -94,12 +88,12 @@ struct connection {
     uint8_t out[IO_BYTES];
 };
 
-static bool is_kv, is_sql, is_meters, has_begun;
+static bool is_kv, is_sql, has_begun;
 static const char *mode_path;
 static enum mode mode;
 static struct connection *connections, *listed; /* listed: the connections that may have bytes to write */
 static struct flight *flights, *idle;
-static uint64_t connection_count, calling_count; /* the streams of `watch` have the connections after calling_count */
+static uint64_t connection_count, calling_count; /* the watchers have the connections after calling_count */
 static uint64_t began_ns, started, finished, prepared, key_number;
 static uint8_t *values; /* random characters, twice as many as a value can have */
 static size_t key_bytes;
@@ -176,18 +170,9 @@ static uint8_t *etcd_request_put(uint8_t *to)
     size_t put_bytes = lockstep_wire_bytes_bytes(key_bytes) + lockstep_wire_bytes_bytes(value_bytes);
     if (mode == MODE_BATCH) /* TxnRequest.success, and in it RequestOp.request_put */
         to = lockstep_wire_put_head(lockstep_wire_put_head(to, 2, lockstep_wire_bytes_bytes(put_bytes)), 2, put_bytes);
-    if (mode == MODE_LIST) key_number = 0;
     to = key_put(lockstep_wire_put_head(to, 1, key_bytes));
     if (mode == MODE_GET) return to;
-    if (mode != MODE_LIST) return lockstep_wire_put_bytes(to, 2, value_next(), value_bytes);
-    char range_end[PREFIX_BYTES_MAX + 2];
-    return lockstep_wire_put_bytes(to, 2, range_end, (size_t)sprintf(range_end, "%s0", prefix));
-}
-
-static uint8_t *meters_request_put(uint8_t *to)
-{
-    to = key_put(lockstep_wire_put_head(to, 1, key_bytes));
-    return mode == MODE_GET ? to : lockstep_wire_put_bytes(lockstep_wire_put_bytes(to, 2, "add", 3), 3, "{\"n\":1}", 7);
+    return lockstep_wire_put_bytes(to, 2, value_next(), value_bytes);
 }
 
 static void connection_list(struct connection *connection)
@@ -209,11 +194,10 @@ static struct grpc_client_call *call_start(struct connection *connection, const 
 static void flight_start(struct flight *flight, uint64_t due_ns)
 {
     /* A flight stays with its stream, so that no session exceeds its window. */
-    uint64_t number = started++, key = key_number % key_count;
+    uint64_t number = started++;
     uint64_t turn = mode == MODE_BATCH ? (uint64_t)(flight - flights) : number + number / calling_count;
     struct connection *connection = &connections[turn % calling_count];
-    *flight =
-        (struct flight){due_ns, 1 + (mode == MODE_WATCH ? width / key_count + (key < width % key_count) : 0), NULL};
+    *flight = (struct flight){.began_ns = due_ns, .is_awaited = true};
     struct grpc_client_call *call = connection->stream;
     if (call == NULL) {
         call = call_start(connection, mode_path, flight);
@@ -225,8 +209,7 @@ static void flight_start(struct flight *flight, uint64_t due_ns)
     uint8_t *request;
     need_success(grpc_client_claim(call, batch * (value_bytes + 4 * PREFIX_BYTES_MAX), &request));
     uint8_t *end = request;
-    for (uint64_t i = 0; i < batch; i++)
-        end = is_kv ? kv_request_put(end, connection) : is_meters ? meters_request_put(end) : etcd_request_put(end);
+    for (uint64_t i = 0; i < batch; i++) end = is_kv ? kv_request_put(end, connection) : etcd_request_put(end);
     grpc_client_commit(call, (size_t)(end - request));
     if (connection->stream == NULL) grpc_client_half_close(call);
 }
@@ -258,10 +241,10 @@ static void flight_rest(struct flight *flight)
 
 /* --- answers --- */
 
-static void flight_advance(struct flight *flight)
+static void flight_finish(struct flight *flight)
 {
-    need(flight != NULL && flight->awaited > 0, "an answer or an event has come that no request has caused");
-    if (--flight->awaited > 0) return;
+    need(flight != NULL && flight->is_awaited, "an answer has come that no request has caused");
+    flight->is_awaited = false;
     histogram_add(&latency, now_ns() - flight->began_ns, 1);
     finished++;
     flight_rest(flight);
@@ -288,22 +271,16 @@ static void kv_message_came(struct connection *connection, const uint8_t *bytes,
             need(field_find(result.bytes, result.count, 1).value == KV_APPLIED, "a command was not applied");
         struct flight *flight = connection->oldest;
         if (flight != NULL) connection->oldest = flight->next;
-        flight_advance(flight);
+        flight_finish(flight);
     }
 }
 
-static void etcd_message_came(bool is_watch, const uint8_t *bytes, size_t count)
+static void etcd_message_came(const uint8_t *bytes, size_t count)
 {
     uint64_t kvs = 0;
     struct lockstep_wire wire = lockstep_wire_of(bytes, count);
-    for (struct lockstep_wire_field field; lockstep_wire_next(&wire, &field) == 1;) {
-        kvs += field.number == RANGE_KVS;
-        if (!is_watch) continue;
-        need(field.number != WATCH_CANCELED, "a watch was cancelled");
-        prepared += field.number == WATCH_CREATED;
-        if (field.number == WATCH_EVENTS) flight_advance(&flights[0]);
-    }
-    if (mode == MODE_GET || mode == MODE_LIST) need(kvs == (mode == MODE_LIST ? key_count : 1), "keys are missing");
+    for (struct lockstep_wire_field field; lockstep_wire_next(&wire, &field) == 1;) kvs += field.number == RANGE_KVS;
+    if (mode == MODE_GET) need(kvs == 1, "a key is missing");
 }
 
 static void kv_events_came(const uint8_t *bytes, size_t count)
@@ -320,8 +297,8 @@ static void message_came(void *owner, struct grpc_client_call *call, const uint8
         kv_events_came(bytes, count);
     else if (is_kv)
         kv_message_came(owner, bytes, count);
-    else if (!is_meters)
-        etcd_message_came(grpc_client_user(call) == NULL, bytes, count);
+    else
+        etcd_message_came(bytes, count);
     grpc_client_consumed(call, count);
 }
 
@@ -330,7 +307,7 @@ static void call_ended(void *owner, struct grpc_client_call *call, const struct 
     (void)owner;
     if (result->status == GRPC_OK) {
         if (has_begun)
-            flight_advance(grpc_client_user(call));
+            flight_finish(grpc_client_user(call));
         else
             prepared++;
         return;
@@ -428,28 +405,15 @@ static void empty_call_start(struct connection *connection, const char *path)
     grpc_client_half_close(call);
 }
 
-static void watch_open(struct connection *connection)
-{
-    if (is_kv) {
-        empty_call_start(connection, "/lockstep.v1.Lockstep/Watch");
-        return;
-    }
-    uint8_t request[2 * PREFIX_BYTES_MAX];
-    uint8_t *end = lockstep_wire_put_head(request, 1, lockstep_wire_bytes_bytes(key_bytes));
-    end = key_put(lockstep_wire_put_head(end, 1, key_bytes));
-    need_success(grpc_client_message(call_start(connection, "/etcdserverpb.Watch/Watch", NULL), request,
-                                     (size_t)(end - request)));
-}
-
 static void connections_open(char *port_list)
 {
     static struct pool pool;
     uint16_t ports[PORTS_MAX];
-    uint64_t port_count = 0, watch_count = mode == MODE_WATCH ? width : watchers;
+    uint64_t port_count = 0;
     for (char *port; port_count < PORTS_MAX && (port = strsep(&port_list, ",")) != NULL;)
         ports[port_count++] = (uint16_t)atoi(port);
     connection_count = calling_count = port_count * connections_per_port;
-    while ((connection_count - calling_count) * STREAMS_PER_CONNECTION < watch_count) connection_count += port_count;
+    while ((connection_count - calling_count) * STREAMS_PER_CONNECTION < watchers) connection_count += port_count;
     connections = calloc(connection_count, sizeof *connections);
     need(connections != NULL, "out of memory");
     pool_open(&pool, (size_t)4 << 30);
@@ -459,9 +423,10 @@ static void connections_open(char *port_list)
         connection_open(&connections[i], &pool, ports[i % port_count]);
         if (i < session_count) empty_call_start(&connections[i], "/lockstep.v1.Lockstep/OpenSession");
     }
-    for (uint64_t i = 0; i < watch_count; i++)
-        watch_open(&connections[calling_count + i % (connection_count - calling_count)]);
-    while (prepared < session_count + watch_count) connections_step();
+    for (uint64_t i = 0; i < watchers; i++)
+        empty_call_start(&connections[calling_count + i % (connection_count - calling_count)],
+                         "/lockstep.v1.Lockstep/Watch");
+    while (prepared < session_count + watchers) connections_step();
     for (uint64_t i = 0; is_kv && mode == MODE_BATCH && i < calling_count; i++)
         connections[i].stream = call_start(&connections[i], modes[mode].kv_path, NULL);
 }
@@ -499,24 +464,22 @@ static void stop(int signal_number)
 
 int main(int argc, char **argv)
 {
-    need(argc >= 4, "usage: kv|sql|etcd|meters put|batch|get|list|watch PORT,... [NAME=VALUE...]");
+    need(argc >= 4, "usage: kv|sql|etcd put|batch|get PORT,... [NAME=VALUE...]");
     is_sql = strcmp(argv[1], "sql") == 0;
     is_kv = is_sql || strcmp(argv[1], "kv") == 0;
-    is_meters = strcmp(argv[1], "meters") == 0;
     while (mode < MODES && strcmp(argv[2], modes[mode].name) != 0) mode++;
-    if (mode < MODES)
-        mode_path = is_kv ? modes[mode].kv_path : is_meters ? modes[mode].meters_path : modes[mode].etcd_path;
-    need(mode_path != NULL, "the mode is unknown");
+    need(mode < MODES, "the mode is unknown");
+    mode_path = is_kv ? modes[mode].kv_path : modes[mode].etcd_path;
     for (int i = 4; i < argc; i++) setting_read(argv[i]);
     need(key_count > 0 && width > 0 && connections_per_port > 0 && value_bytes <= VALUE_BYTES_MAX &&
-             strlen(prefix) <= PREFIX_BYTES_MAX && (batch == 1 || mode == MODE_BATCH),
+             strlen(prefix) <= PREFIX_BYTES_MAX && (batch == 1 || mode == MODE_BATCH) && (watchers == 0 || is_kv),
          "a setting is out of range");
     key_bytes = strlen(prefix) + 1 + KEY_DIGITS;
     values = malloc(2 * VALUE_BYTES_MAX);
     flights = calloc(width, sizeof *flights);
     need(values != NULL && flights != NULL, "out of memory");
     for (size_t i = 0; i < 2 * VALUE_BYTES_MAX; i++) values[i] = (uint8_t)('0' + random() % 64);
-    for (uint64_t i = mode == MODE_WATCH ? 1 : width; i-- > 0;) flight_rest(&flights[i]);
+    for (uint64_t i = width; i-- > 0;) flight_rest(&flights[i]);
     signal(SIGTERM, stop);
     (void)prctl(PR_SET_TIMERSLACK, 1);
     setlinebuf(stdout);

@@ -1,36 +1,28 @@
 # SPDX-License-Identifier: Apache-2.0
+# Only the targets `benchmarks` and `cost` build these programs. system/test_benchmarks.py keeps them working.
 benchmarks = [lockstep_exe, lockstep_faults, transcode_module, machine_kv, machine_etcd_api, in_flight, dump_log]
-foreach name, dependencies : {
-  'delay': [dep_base, dep_threads],
-  'grpc_codec': dep_proto,
-  'load': [dep_base, dep_proto],
-  'log': [dep_storage, dep_entries, dep_workers],
-  'ring': dep_storage,
-  'slow_flush': dep_threads,
-  'storage': [dep_storage, dep_entries, dep_workers],
-  'turns': dep_statemachine,
-  'watchers': [dep_base, dep_client],
-}
-  set_variable('bench_' + name, executable('bench_' + name, name + '.c', dependencies: dependencies))
+bench_programs = {'delay': [dep_base, dep_threads], 'load': [dep_base, dep_proto], 'slow_flush': dep_threads}
+if has_sql
+  benchmarks += machine_sql
+  bench_programs += {'dqlite_load': dep_base, 'statements': [dep_direct, dep_sqlite]}
+endif
+foreach name, dependencies : bench_programs
+  set_variable(
+    'bench_' + name,
+    executable('bench_' + name, name + '.c', dependencies: dependencies, build_by_default: false),
+  )
   benchmarks += get_variable('bench_' + name)
 endforeach
-if has_sql
-  benchmarks += [
-    machine_sql,
-    executable('bench_dqlite_load', 'dqlite_load.c', dependencies: dep_base),
-    executable('bench_statements', 'statements.c', dependencies: [dep_direct, dep_sqlite]),
-  ]
-endif
-foreach name : ['chores', 'meters', 'players']
-  benchmarks += shared_module(name, name + '.c', name_prefix: '', dependencies: dep_machine)
+foreach name, source : {'meters': 'meters.c', 'poisoned_kv': '../system/poisoned_kv.c'}
+  benchmarks += shared_module(
+    name,
+    source,
+    name_prefix: '',
+    include_directories: inc,
+    dependencies: dep_machine,
+    build_by_default: false,
+  )
 endforeach
-benchmarks += shared_module(
-  'poisoned_kv',
-  '../system/poisoned_kv.c',
-  name_prefix: '',
-  include_directories: inc,
-  dependencies: dep_machine,
-)
 if not has_grpc
   subdir_done()
 endif
@@ -41,7 +33,7 @@ if cc.get_id() == 'gcc' and get_option('optimization') == '2' and cc.has_header(
   required: get_option('tests'),
 )
   cost = [
-    shared_module('baton', 'baton.c', name_prefix: '', dependencies: dep_dl),
+    shared_module('baton', 'baton.c', name_prefix: '', dependencies: dep_dl, build_by_default: false),
     bench_load,
     lockstep_exe,
     machine_kv,

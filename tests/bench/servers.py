@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Running clusters of lockstep and of etcd, and the load on them (load.c), for the scripts `run` and `etcd`."""
+"""Running clusters of lockstep and of etcd, and the load on them (load.c), for the benchmarks."""
 
 import collections
 import contextlib
@@ -20,12 +20,6 @@ from harness.tls import Authority  # noqa: E402
 
 # Under full load a node of a small host may be silent for a second, and an election would fail the calls in flight.
 ELECTION_MS = 10_000
-
-
-def replace_bytes(path, first, end, old, new):
-    with open(path, "r+b", buffering=0) as file:
-        for found in re.finditer(re.escape(old), os.pread(file.fileno(), end - first, first)):
-            os.pwrite(file.fileno(), new, first + found.start())
 
 
 def slow_flush(ms):
@@ -94,6 +88,8 @@ class Servers(contextlib.ExitStack):
 
 
 class Lockstep(Servers):
+    api = "kv"
+
     def start(
         self,
         machine="kv",
@@ -103,13 +99,11 @@ class Lockstep(Servers):
         flush_ms=0,
         tls=False,
         election_ms=ELECTION_MS,
-        raft=(),
         **sections,
     ):
         """delay_ms: None = the nodes replicate through shared memory; 0 = by TCP, without a delay."""
-        self.api = "etcd" if machine == "etcd-api" else "kv"
         self.cluster = self.enter_context(contextlib.closing(Cluster(self.directory, nodes, machine)))
-        self.cluster.sections = {"raft": {"election_timeout": f"{election_ms}ms", **dict(raft)}, **sections}
+        self.cluster.sections = {"raft": {"election_timeout": f"{election_ms}ms"}, **sections}
         if delay_ms is not None:
             self.cluster.sections["transport"] = {"shared_memory": "off"}
         if tls:
@@ -128,18 +122,6 @@ class Lockstep(Servers):
 
     def find_leader(self):
         return self.cluster.settled().client_endpoint
-
-    def set_quota(self, size):
-        code, _, errors = process.run([settings.PROGRAM, "state", "quota", f"{size}B", "--to", self.leader])
-        assert code == 0, errors
-
-    def corrupt(self, endpoint, old, new):
-        """Replace these bytes in a member's store, which is in the memory of its machine."""
-        self.cluster.machine_may_fail = True  # a snapshot of a corrupt state ends the machine's process
-        folder = pathlib.Path(f"/proc/{self.members[endpoint][1]}")
-        regions = re.findall(r"(?m)^(\w+)-(\w+) rw-p \w+ 00:00", (folder / "maps").read_text())
-        for first, end in regions:
-            replace_bytes(folder / "mem", int(first, 16), int(end, 16), old, new)
 
     def bury_leader(self):
         next(node for node in self.cluster.nodes if node.client_endpoint == self.leader).close()
@@ -165,11 +147,6 @@ class Etcd(Servers):
         )
         self.callback(cluster.close)
         self.members = cluster.members()
-
-    def corrupt(self, endpoint, old, new):
-        """Replace these bytes in a member's store, which is a mapped file."""
-        path = self.directory / f"e{list(self.members).index(endpoint) + 1}/member/snap/db"
-        replace_bytes(path, 0, path.stat().st_size, old, new)
 
     def bury_leader(self):
         """close() does not ask whether a member still runs."""
@@ -254,8 +231,6 @@ def table(head, rows):
 
 def winner(ours, theirs, more_is_better):
     """The cell that says whether lockstep or etcd is better."""
-    if isinstance(ours, str) or isinstance(theirs, str):
-        return ""
     name = "lockstep" if (ours > theirs) == more_is_better else "**etcd**"
     return f"{name}, {max(ours, theirs) / min(ours, theirs):.1f} times" if min(ours, theirs) > 0 else ""
 

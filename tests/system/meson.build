@@ -61,7 +61,6 @@ system_tests = {
   'entities_replies': ['replies'],
   'entities_shop': ['shop'],
   'entities_status': ['entities', 'Status'],
-  'etcd_bench': ['etcd_import', 'Bench'],
   'etcd_clients': ['etcd_clients'],
   'etcd_compare': ['etcd_compare', 'Short'],
   'etcd_export': ['etcd_export', 'Export'],

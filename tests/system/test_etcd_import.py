@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`lockstep import etcd` from a real etcd, and the benchmark beside etcd at its smallest scale.
+"""`lockstep import etcd` from a real etcd.
 
 At full length, the source is etcd 3.5, limited to TLS 1.2 like its early releases.
 """
@@ -7,7 +7,6 @@ At full length, the source is etcd 3.5, limited to TLS 1.2 like its early releas
 import concurrent.futures
 import json
 import pathlib
-import re
 
 import grpc
 
@@ -309,75 +308,6 @@ class Guide(GuideCase):
             for command, shown in steps("docs/etcd.md", heading)
         )
         self.stop_local()
-
-
-class Bench(Case):
-    def test_every_row_has_figures_for_both(self):
-        code, out, errors = process.run(
-            [
-                settings.SOURCE / "tests/bench/etcd",
-                "--scale",
-                "0.005",
-                "--rounds",
-                "1",
-                "--etcd",
-                "host",
-                "--dir",
-                self.directory,
-            ],
-            settings.timeout(120),
-            {"LOCKSTEP_BUILD": str(settings.BUILD)},
-        )
-        self.assertEqual(code, 0, errors)
-        for row in ("Put, 1 in flight", "Range, 64 in flight", "one key", "list of", "memory after"):
-            self.assertRegex(out, rf"{row}[^|]*\|[^|]+\| [\d,.]+ \| [\d,.]+ \|")
-
-
-class Troubles(Case):
-    def test_the_benchmark_finds_what_the_guide_claims(self):
-        code, out, errors = process.run(
-            [settings.SOURCE / "tests/bench/etcd", "--troubles", "--scale", "0.05", "--dir", self.directory],
-            settings.timeout(300),
-            {"LOCKSTEP_BUILD": str(settings.BUILD)},
-        )
-        self.assertEqual(code, 0, errors)
-        self.assertRegex(out, r"Puts refused[^|]*\| 0 \| [1-9]")
-        self.assertIn("| nothing | compact, defragment, disarm |", out)
-
-
-class PerformancePage(Case):
-    def test_the_benchmarks_replace_every_table_and_nothing_else(self):
-        tree, page = pathlib.Path(self.directory), "docs/performance.md"
-        (tree / "docs").mkdir()
-        (tree / "README.md").touch()
-        empty = re.sub(
-            r"(?s)(<!-- bench: (?!end)\w+ -->\n).*?(?=<!-- bench: end)", r"\1", (settings.SOURCE / page).read_text()
-        )
-        (tree / page).write_text(empty)
-        code, _, errors = process.run(
-            [
-                settings.SOURCE / "tests/bench/run",
-                "--compare",
-                "--scale",
-                "--lease",
-                "--minutes",
-                "0.01",
-                "--length",
-                "0.01",
-                "--rounds",
-                "1",
-                "--dir",
-                tree,
-                "--tree",
-                tree,
-            ],
-            settings.timeout(140),
-            {"LOCKSTEP_BUILD": str(settings.BUILD)},
-        )
-        self.assertEqual(code, 0, errors)
-        filled = re.subn(r"(?s)(<!-- bench: (?!end)\w+ -->\n)[^<]*\d \|[^<]*", r"\1", (tree / page).read_text())
-        self.assertEqual(filled, (empty, empty.count("<!-- bench: end")))
-        self.assertIn("leader frozen", (tree / "docs/speed.svg").read_text())
 
 
 if __name__ == "__main__":

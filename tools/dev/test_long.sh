@@ -178,9 +178,6 @@ check_beside_etcd() {
     check "etcd-api under faults" system_python tests/system/test_etcd_faults.py ManyFaults
     check "import from etcd 3.5" system_python tests/system/test_etcd_import.py Import
     check "export to etcd 3.5" system_python tests/system/test_etcd_export.py
-    check "the benchmark of etcd's troubles, briefly" system_python tests/system/test_etcd_import.py Troubles
-    check "the benchmarks of docs/performance.md, briefly" \
-        system_python tests/system/test_etcd_import.py PerformancePage
 }
 
 check_other_programs() {
@@ -205,6 +202,7 @@ long_etcd() {
 
     check "etcd 3.4 and 3.5: Debian's packages, unpacked" system_python -m harness.etcd 3.4 3.5
     check_beside_etcd
+    check "every benchmark, briefly" system_python tests/system/test_benchmarks.py
     check_other_programs
 }
 

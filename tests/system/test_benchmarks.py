@@ -1,0 +1,68 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Builds the benchmarks and runs each at its smallest scale, to show that it still works. No timing is asserted."""
+
+import pathlib
+import re
+
+from harness import process, programs, settings
+from harness.case import Case, main
+
+FIGURE = r"[^|]*\| [\d,.]+"  # the rest of a row's name, and the number in the next cell
+
+
+class Benchmarks(Case):
+    @classmethod
+    def setUpClass(cls):
+        programs.run("ninja", "-C", settings.BUILD, "benchmarks")
+
+    def bench(self, name, arguments, *more):
+        code, out, errors = process.run(
+            [settings.SOURCE / "tests/bench" / name, *arguments.split(), *more],
+            settings.timeout(300),
+            {"LOCKSTEP_BUILD": str(settings.BUILD)},
+        )
+        self.assertEqual(code, 0, errors)
+        return out
+
+    def check_rows(self, out, *names):
+        for name in names:
+            self.assertRegex(out, name + FIGURE)
+
+    def test_run_replaces_every_table_of_the_guide_and_nothing_else(self):
+        tree, page = pathlib.Path(self.directory), "docs/performance.md"
+        (tree / "docs").mkdir()
+        (tree / "README.md").touch()
+        empty = re.sub(
+            r"(?s)(<!-- bench: (?!end)\w+ -->\n).*?(?=<!-- bench: end)", r"\1", (settings.SOURCE / page).read_text()
+        )
+        (tree / page).write_text(empty)
+
+        self.bench("run", "--compare --scale --minutes 0.01 --length 0.01 --rounds 1", "--dir", tree, "--tree", tree)
+
+        filled = re.subn(r"(?s)(<!-- bench: (?!end)\w+ -->\n)[^<]*\d \|[^<]*", r"\1", (tree / page).read_text())
+        self.assertEqual(filled, (empty, empty.count("<!-- bench: end")))
+        self.assertIn("leader frozen", (tree / "docs/speed.svg").read_text())
+
+    def test_failover_times_a_killed_and_a_frozen_leader(self):
+        out = self.bench("failover", "--kills 1 --freezes 1", "--dir", self.directory)
+        self.check_rows(out, "killed leader", "frozen leader")
+
+    def test_pauses_times_a_crash_and_a_restart(self):
+        out = self.bench("pauses", "--states small --tries 1 --nodes 1", "--dir", self.directory)
+        self.check_rows(out, "small")
+
+    def test_state_compares_two_builds(self):
+        out = self.bench("state", "--keys 10000 --rounds 1", "--old-build", settings.BUILD, "--dir", self.directory)
+        self.check_rows(out, "random gets", "restart", "adding a member", "etcd-api", "a scattered turn")
+
+    def test_migration_upgrades_each_runtime_under_load(self):
+        out = self.bench("migration", "--rows 2000 --nodes 1")
+        self.check_rows(out, "typescript", "entities")
+
+    def test_sql_times_statements(self):
+        out = self.bench("sql", "--only statements --rounds 1", "--dir", self.directory)
+        self.check_rows(out, "INSERT", "SELECT", "UPDATE")
+
+
+if __name__ == "__main__":
+    main()
