@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 # Suites: unit, scenario, explore, mutants, conformance, sim, fuzz, powercut, smoke, system. Run one with:
 # meson test -C build --suite unit. `./dev test` leaves out the suite system.
-# A test is also in the suite slow if its short form takes a second or more, unless its subject is a parser.
-# `./dev test` and CI's sanitizers leave out that suite.
+# A test is also in the suite slow if its short form takes much more than a second. `./dev test` leaves out that suite.
+# CI leaves out the suite extended, which `./dev test long` runs.
 
 # A plain `meson test` runs the same quick set as `./dev test`; `--setup all` reaches every test, at its normal length.
 add_test_setup(
@@ -16,6 +16,9 @@ add_test_setup('all', timeout_multiplier: 3)
 
 # A test whose tools are missing is replaced by this program, so that it is reported as skipped.
 skip_test = find_program('skip.sh')
+
+# With a sanitizer, the simulator's other workloads add little to `sim` and `sim_accounts`, and are very slow.
+slow_model = get_option('b_sanitize') == 'none' ? ['slow'] : ['slow', 'extended']
 
 # TSan finds races, and there is none in one thread.
 threads_alone = get_option('b_sanitize') == 'thread'

@@ -68,8 +68,8 @@ class FakeHost(unittest.TestCase):
 
         for folder in ("bin", "tests"):
             (self.tree / folder).mkdir()
-        for lint in ("include_table.py", "links.py"):
-            (self.tree / "tests" / lint).touch()
+        for script in ("include_table.py", "links.py", "targets.py"):
+            (self.tree / "tests" / script).touch()
         for helper in ("times.py", "results.py"):
             shutil.copy(DEV.parent / "tests" / helper, self.tree / "tests")
         (self.tree / "tests/one.c").touch()

@@ -38,8 +38,11 @@ quickjs=sdk/typescript/quickjs/libquickjs.a
 common=(-Dwerror=false -Ddebug=false -Db_lto=false)
 if [ "${CI:-}" = true ]; then common[0]=-Dwerror=true; fi
 
+# Most of the compile time goes into headers, so a unity build, which compiles many files as one, is much faster.
+unity=(-Dunity=on -Dunity_size=16)
+
 # The demo and the tests share build/, whose flags are chosen for a short wait. -g1 gives backtraces their lines.
-quick=("${common[@]}" -Doptimization=1 -Dc_args=-g1 -Dunity=on -Dunity_size=16)
+quick=("${common[@]}" -Doptimization=1 -Dc_args=-g1 "${unity[@]}")
 optimised=("${common[@]}" -Doptimization=2 -Dc_args=-g1)
 
 # compile_quick enabled|disabled [TARGET...]: the first argument says whether the tests are built, too
@@ -55,7 +58,7 @@ compile_optimised() {
 # compile_sanitized DIRECTORY SANITIZERS OPTIMISATION
 compile_sanitized() {
     make "$1" clang "${common[@]}" -Dtests=enabled "-Db_sanitize=$2" "-Doptimization=$3" -Db_lundef=false \
-        '-Dc_args=-fno-sanitize-recover=all -g1'
+        "${unity[@]}" '-Dc_args=-fno-sanitize-recover=all -g1'
 }
 
 compile_asan() { compile_sanitized build/asan address,undefined 1; }

@@ -8,11 +8,19 @@ system_python() {
 
 built() { check "build: gcc" compile_quick enabled; }
 
+# Builds only what the quick tests need. The excluded suites are those of the setup `quick` in tests/meson.build.
+compile_for_quick_tests() {
+    local targets
+    compile_quick enabled build.ninja || return
+    mapfile -t targets < <(python3 tests/targets.py build system slow extended)
+    ninja -C build -j "$processors" "${targets[@]}"
+}
+
 test_quick() {
     ensure build unit
     prefer "the checks that need them are skipped" fmt test
     lint_quick
-    built && setup=quick suites build "$jobs"
+    check "build: gcc" compile_for_quick_tests && setup=quick suites build "$jobs"
 }
 
 # test_system [OPTION...]: the options choose the tests
@@ -67,7 +75,7 @@ part_lint() { lint_all; }
 part_system() { test_system --suite smoke --suite system; }
 
 part_asan() {
-    test_sanitized build/asan --no-suite slow --no-suite explore --no-suite extended
+    test_sanitized build/asan --no-suite explore --no-suite extended
     check "sim: the same runs with gcc and clang" same_simulations build/asan
 }
 

@@ -21,7 +21,7 @@ test(
   'sandbox',
   executable('test_sandbox', 'test_sandbox.c', dependencies: dep_builder),
   depends: lockstep_exe,
-  suite: 'unit',
+  suite: ['unit', 'slow'],
   env: test_env,
   timeout: 300,
 )

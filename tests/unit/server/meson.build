@@ -75,13 +75,17 @@ endforeach
 slow_node_tests = [
   'apply_faults',
   'apply_flushes',
+  'apply_progress',
   'apply_reports',
   'apply_snapshot',
   'apply_verification',
   'apply_versions',
   'health_cluster',
   'health_problems',
+  'membership_members',
   'replication_leases',
+  'replication_transfer',
+  'requests_backups',
   'requests_sessions',
 ]
 foreach name, source : node_tests
@@ -143,7 +147,7 @@ foreach name : [
         name in ['access', 'shards'] ? dep_unit_threads : dep_unit,
       ],
     ),
-    suite: 'unit',
+    suite: name in ['access', 'shards'] ? ['unit', 'slow'] : 'unit',
     env: test_env,
     timeout: 120,
   )
@@ -158,7 +162,7 @@ test(
     c_args: json_parser_flag,
     dependencies: [dep_api, dep_shapes, dep_statemachine, dep_unit],
   ),
-  suite: 'unit',
+  suite: ['unit', 'slow'],
   env: test_env,
   timeout: 120,
 )

@@ -15,7 +15,7 @@ foreach name, dependencies : {
   test(
     'statemachine_' + name,
     executable('test_statemachine_' + name, 'test_' + name + '.c', dependencies: [dep_statemachine, dependencies]),
-    suite: 'unit',
+    suite: name == 'etcd_api' ? ['unit', 'slow'] : 'unit',
     env: test_env,
     timeout: 120,
   )

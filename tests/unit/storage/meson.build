@@ -44,7 +44,7 @@ foreach name : [
         name in ['full', 'ring', 'threads'] ? dep_unit_threads : dep_unit,
       ],
     ),
-    suite: 'unit',
+    suite: name == 'full' ? ['unit', 'slow'] : 'unit',
     env: name in reopeners ? reopen_env + cpu_limit['240s'] : test_env,
     timeout: name in reopeners ? blocked_timeout : 240,
   )
