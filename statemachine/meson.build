@@ -11,6 +11,7 @@ subdir('runtime/entities')
 subdir('runtime/managed')
 # sdk/ builds the state machine runtimes from these libraries, each of which calls only those after it. The server uses
 # only records/. The files of the last one configure xxHash or the instruction set, so each needs its own object.
+# test_runtimes.py edits the managed runtime's format in a plugin, so the compiler must not copy that constant into code.
 runtime_libraries = []
 foreach name, sources : {
   'entities': entities_sources,
@@ -30,7 +31,7 @@ foreach name, sources : {
     gnu_symbol_visibility: 'hidden',
     include_directories: inc,
     dependencies: [dep_xxhash.partial_dependency(compile_args: true), dep_pb.partial_dependency(sources: true)],
-    override_options: name == 'tree' ? separate_objects : [],
+    override_options: name in ['managed', 'tree'] ? separate_objects : [],
   )
 endforeach
 
