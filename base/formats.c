@@ -3,14 +3,12 @@
 #include "base/formats.h"
 
 #include <inttypes.h>
+#include <stdio.h>
 
 #include "base/text.h"
 
 struct format_text format_release(uint32_t level)
 {
-    /* Release 0.3 changed no format, so it shares its level with 0.2. */
-    if (level == FORMAT_LEVEL_FIRST) return (struct format_text){"0.3"};
-
     struct format_text ret = {""};
     text_append(ret.text, sizeof ret.text, "%" PRIu32 ".%" PRIu32, level / 10000, level / 100 % 100);
     return ret;
@@ -35,4 +33,12 @@ struct format_text format_refusal_by(struct format_levels runs, uint32_t level)
 struct format_text format_refusal(uint32_t level)
 {
     return format_refusal_by((struct format_levels){FORMAT_LEVEL_MIN, FORMAT_LEVEL}, level);
+}
+
+bool runtime_is_too_old(const struct runtime_version *version)
+{
+    unsigned major, minor;
+    if (sscanf(version->text, "%*s %4u.%2u", &major, &minor) != 2) return false;
+
+    return 10000 * major + 100 * minor < FORMAT_LEVEL_OLDEST;
 }

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* formats.h - the format level, and every format that lockstep writes for a disk or for another process.
  *
- * A level is the number of the release that has added it: 10000 * major + 100 * minor, so 200 is 0.2. The version in a
+ * A level is the number of the release that has added it: 10000 * major + 100 * minor, so 400 is 0.4. The version in a
  * record's header is the level that has last changed the record's layout. So a build can name the release for any data
  * that it cannot read. Each header keeps its magic, checksum and version in their places forever.
  * The client API is versioned by its protobuf package, and a state machine versions its own snapshots.
@@ -12,8 +12,12 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-/* U9: this build runs a cluster at its own level or at the level before. It restores backups of all levels. */
-enum { FORMAT_LEVEL_FIRST = 200, FORMAT_LEVEL_MIN = 200, FORMAT_LEVEL = 400 };
+/* The version of every layout that has never changed. No record has a lower one. */
+enum { FORMAT_LEVEL_FIRST = 200 };
+/* Compatibility begins at this level. Every build restores backups and runs runtimes from this level on. */
+enum { FORMAT_LEVEL_OLDEST = 400 };
+/* U9: this build runs a cluster at its own level, or at the level of the previous release. */
+enum { FORMAT_LEVEL_MIN = 400, FORMAT_LEVEL = 400 };
 /* The numbers between two releases change no layout. With them, tests simulate newer builds in one process. */
 enum { FORMAT_LEVEL_READ_MAX = FORMAT_LEVEL + 99 };
 
@@ -28,7 +32,7 @@ enum {
      * `crashes` and `backed-up` have no layout: only their existence, size and age matter. plugins/ holds unmodified
      * plugins. audit.log and divergence-INDEX/ are for operators, and no node reads them. */
     FORMAT(STORAGE, 200, 200),       /* storage/directory/identity.c */
-    FORMAT(STATE_RECORD, 400, 200),  /* storage/log/table.h */
+    FORMAT(STATE_RECORD, 400, 400),  /* storage/log/table.h */
     FORMAT(BOOT, 200, 200),          /* storage/directory/boot.h */
     FORMAT(JOURNAL, 200, 200),       /* storage/log/journal.h */
     FORMAT(FRAME, 200, 200),         /* storage/log/frame.h */
@@ -37,7 +41,7 @@ enum {
     FORMAT(HASHES, 200, 200),        /* server/node/apply/replays.c */
 
     /* The files of a backup. */
-    FORMAT(BACKUP, 400, 200),        /* storage/backup/backup.h */
+    FORMAT(BACKUP, 400, 400),        /* storage/backup/backup.h */
     FORMAT(BACKUP_POINTS, 200, 200), /* storage/backup/points.h */
     FORMAT(BACKUP_LOG, 200, 200),    /* storage/backup/archive.h */
 
@@ -45,7 +49,7 @@ enum {
     FORMAT(ENTRY, 200, 200),          /* proto/log/entry.h */
     FORMAT(CONFIGURATION, 200, 200),  /* storage/configuration.c */
     FORMAT(BOOTSTRAP, 200, 200),      /* storage/directory/identity.c */
-    FORMAT(SNAPSHOT_STATE, 400, 200), /* statemachine/runner/snapshot.c */
+    FORMAT(SNAPSHOT_STATE, 400, 400), /* statemachine/runner/snapshot.c */
     FORMAT(SESSIONS, 200, 200),       /* statemachine/runner/sessions.c, statemachine/runner/keys.c */
 
     /* Between running processes. PEER_HEADER also covers the fields and the body of its message. */
@@ -70,7 +74,7 @@ struct format_text {
     char text[200];
 };
 
-/* The newest release whose highest level this is, such as "0.4". Takes any number. */
+/* The release that has added this level, such as "0.4". Takes any number. */
 struct format_text format_release(uint32_t level);
 /* The end of a sentence about data with this level or version, with the advice after a semicolon:
  * "needs a newer release (format level 500); use lockstep 0.5". Takes any number that `runs` does not have. */
@@ -81,10 +85,13 @@ struct format_text format_refusal(uint32_t level);
 /* The runtime that is linked into a plugin has its own version, independent of the format level (U11). All zero = a
  * plain state machine. */
 struct runtime_version {
-    char text[24];       /* "managed 0.2.0" */
+    char text[24];       /* "managed 0.4.0" */
     uint32_t format;     /* the snapshot format that the runtime writes */
     uint32_t format_min; /* the oldest snapshot format that the runtime reads */
 };
+
+/* Whether the runtime is from a release before FORMAT_LEVEL_OLDEST. */
+bool runtime_is_too_old(const struct runtime_version *version);
 
 static inline bool runtime_reads_format(const struct runtime_version *version, uint32_t format)
 {

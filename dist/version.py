@@ -3,7 +3,7 @@
 """Reads or sets the version number that all released artifacts share.
 
 version.py           prints the version, and fails unless every file has the same
-version.py VERSION   writes a version into every file: 0.3.0 for a release, and 0.4.0-dev in the commit after it
+version.py VERSION   writes a version into every file: 0.4.0 for a release, and 0.5.0-dev in the commit after it
 """
 
 import pathlib
@@ -40,7 +40,7 @@ def read():
 
 def write(version):
     if not re.fullmatch(VERSION, version):
-        sys.exit(f"'{version}' is not a valid version; use the form 0.3.0 or 0.3.0-dev")
+        sys.exit(f"'{version}' is not a valid version; use the form 0.4.0 or 0.4.0-dev")
 
     for name, prefix in PLACES.items():
         file = TREE / name

@@ -3,7 +3,7 @@
 #ifndef LOCKSTEP_SERVER_BUILD_H
 #define LOCKSTEP_SERVER_BUILD_H
 
-/* "0.2.0" in a release; "0.3.0-dev" between releases. */
+/* "0.4.0" in a release; "0.5.0-dev" between releases. */
 extern const char build_version[];
 
 /* 12 hex digits, or "unknown" if the sources are neither a checkout nor a release archive. */

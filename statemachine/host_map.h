@@ -5,7 +5,7 @@
  * map, so a runtime's snapshot_write() writes no pairs. restore() finds the map of the snapshot, without the pairs
  * that open() has put.
  *
- * A server runs the plugins of every earlier release, so struct lockstep_map may only grow at the end.
+ * A server runs the plugins of every release since 0.4, so struct lockstep_map may only grow at the end.
  *
  * Thread: the state machine thread.
  * Rules, defined in map/README.md: DK1 map-from-the-host; DK2 storage-is-no-behaviour. */

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* runtime.h - the functions that a runtime provides to the server in addition to the plain state machine interface.
  *
- * A runtime (managed or entities) is linked into the plugin, and a server runs plugins built by every earlier
- * release. Therefore these structs may only grow at the end.
+ * A runtime (managed or entities) is linked into the plugin, and a server runs plugins built by every release
+ * since 0.4. Therefore these structs may only grow at the end.
  *
  * Thread: the state machine thread. Rule: U11 runtime-in-the-file. */
 #ifndef LOCKSTEP_STATEMACHINE_RUNTIME_H
@@ -93,8 +93,8 @@ struct application {
     struct application_queue queues[APPLICATION_QUEUES_MAX];
     struct application_type types[LOCKSTEP_TYPES_MAX];
     struct application_map_row map_rows[APPLICATION_SHARDS_MAX]; /* the lowest numbers, without removed shards */
-    uint64_t index; /* since 0.4: of the last log entry that was applied; set by the runner */
-    /* Since 0.4. The unfinished backfills. The runner sets the count to 0 before report(). */
+    uint64_t index; /* of the last log entry that was applied; set by the runner */
+    /* The unfinished backfills. The runner sets the count to 0 before report(). */
     uint64_t backfill_count;
     struct application_backfill backfills[APPLICATION_BACKFILLS_MAX];
 };
@@ -148,9 +148,9 @@ struct lockstep_runtime {
     /* For a debugger, between two commands: the JSON of the row TABLE/ID, or else the whole value of a key in the map.
      * Valid until the next call. false = neither exists. */
     bool (*find)(void *machine, struct lockstep_bytes key, struct lockstep_bytes *ret_value);
-    /* Since 0.4. Not 0: the runtime keeps its pairs in host->map (host_map.h). */
+    /* Not 0: the runtime keeps its pairs in host->map (host_map.h). */
     uint64_t uses_map;
-    /* Since 0.4. Check that this version can read the next rows, about 1,000 of them, and change nothing. The leader's
+    /* Check that this version can read the next rows, about 1,000 of them, and change nothing. The leader's
      * dry run repeats this after restore() until the check is complete, and applies no command meanwhile. Returns 0,
      * or a negative error that rejects the upgrade. */
     int (*check_rows)(void *machine, struct runtime_check *check);
@@ -170,16 +170,6 @@ static inline const struct lockstep_runtime *runtime_of(const struct lockstep_ma
     return table->runtime != NULL ? table->runtime : &none;
 }
 
-static inline bool runtime_uses_map(const struct lockstep_runtime *runtime)
-{
-    return runtime->size > offsetof(struct lockstep_runtime, uses_map) && runtime->uses_map != 0;
-}
-
-static inline bool runtime_checks_rows(const struct lockstep_runtime *runtime)
-{
-    return runtime->size > offsetof(struct lockstep_runtime, check_rows) && runtime->check_rows != NULL;
-}
-
 /* The author's definition; NULL = the state machine is of another kind. */
 static inline const void *runtime_definition(const struct lockstep_machine *table, enum runtime_kind kind)
 {
@@ -190,8 +180,7 @@ static inline const void *runtime_definition(const struct lockstep_machine *tabl
 static inline bool runtime_queries_see_time(const struct lockstep_machine *table)
 {
     const struct lockstep_managed *managed = runtime_definition(table, RUNTIME_MANAGED);
-    bool has_option = managed != NULL && managed->size > offsetof(struct lockstep_managed, queries_ignore_time);
-    if (has_option && managed->queries_ignore_time) return false;
+    if (managed != NULL && managed->queries_ignore_time) return false;
 
     return table->due_ns != NULL;
 }

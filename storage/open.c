@@ -41,6 +41,7 @@
 #include "storage/advice.h"
 #include "storage/directory/boot.h"
 #include "storage/directory/incarnation.h"
+#include "storage/directory/version_file.h"
 #include "storage/log/recovery.h"
 #include "storage/state.h"
 
@@ -552,6 +553,38 @@ static uint32_t opening_newest_level(const struct opening *o)
     return MAX(o->next.format_level, count != 0 ? s->configurations[count - 1].configuration.format_level : 0);
 }
 
+/* Find the versions of the state machine from the snapshot on. An unreadable configuration is left out, because the
+ * code that needs it reports the corruption. */
+static void opening_find_versions(const struct opening *o, struct version_needs *ret)
+{
+    const struct storage *s = o->storage;
+    struct storage_configuration next = {.configuration.machine.active.runtime = o->options->bootstrap_runtime};
+    *ret = (struct version_needs){.base = s->table.snapshot.base.index};
+
+    if (!o->has_table || table_configuration_at(s->kv, o->txn, ret->base, &next) == 0) version_needs_follow(ret, &next);
+
+    next.index = ret->base;
+    while (o->has_table && s->kv->seek(o->txn, TABLE_CONFIGURATIONS, next.index + 1, &next.index) == 0 &&
+           next.index < s->table.configuration_index)
+        if (table_configuration_read(s->kv, o->txn, next.index, &next.configuration) == 0)
+            version_needs_follow(ret, &next);
+
+    for (uint32_t i = 0; i < s->configuration_count; i++) version_needs_follow(ret, &s->configurations[i]);
+}
+
+/* Reject a log that this release cannot continue (U9). An empty log needs nothing, whatever its bootstrap record says:
+ * a new member and a restore begin with a later snapshot. */
+static int opening_check_age(struct opening *o)
+{
+    if (ring_last(o->storage->ring).index == 0) return 0;
+
+    struct version_needs versions;
+    opening_find_versions(o, &versions);
+
+    const char *reason = version_needs_too_old(&versions, opening_newest_level(o));
+    return reason == NULL ? 0 : opening_refuse(o, LOCKSTEP_EVERSION, "its cluster %s", reason);
+}
+
 /* --- the ring ----------------------------------------------------------------------------------------------------- */
 
 /* Reject a ring that is smaller than the cluster agreed on. The leader may append entries that such a ring cannot
@@ -1025,6 +1058,7 @@ static int open_steps(struct opening *o)
     ring_start(s->ring, &s->stored_base);
     rc = ring_fill(o, entry_bytes_max);
     if (rc == 0) rc = opening_check_level(o, opening_newest_level(o));
+    if (rc == 0) rc = opening_check_age(o);
     if (rc == 0) rc = snapshots_check(o);
     if (rc == 0 && options->new_incarnation != NULL) rc = incarnation_begin(o, &run_count);
     if (rc == 0) rc = table_shrink(o);

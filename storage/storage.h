@@ -66,6 +66,7 @@ struct storage_options {
      * rejected before anything is written (U9). All zero = every level that this build reads. */
     uint32_t format_level;
     struct format_levels format_levels;
+    struct runtime_version bootstrap_runtime; /* of the state machine in the bootstrap record */
 
     uint32_t chunk_bytes; /* of snapshots taken here; 0 = SNAPSHOT_CHUNK_BYTES; at most SNAPSHOT_CHUNK_BYTES_MAX */
     uint64_t keep_bytes;  /* keep this many bytes of entries before a snapshot, for peers that are slightly behind */

@@ -39,7 +39,7 @@ enum { CONFIRM = 0, CONFIGURED = 1, LIST = 1, FORCE = 2, DETACH = 3 };
 /* The range of releases among the members that `finalize-upgrade` has seen, as from release_of_version(). */
 struct releases {
     uint32_t oldest, newest; /* 0 = no member yet */
-    char oldest_member[256]; /* "n2 of cluster shop still runs lockstep 0.3.0" */
+    char oldest_member[256]; /* "n2 of cluster shop still runs lockstep 0.4.0" */
 };
 
 struct action {

@@ -54,11 +54,7 @@ static void machine_calls_print(const void *response)
 {
     const Lockstep__V1__OverviewResponse *overview = response;
     const Lockstep__V1__Calls *calls = overview->calls;
-    if (calls == NULL) {
-        printf("%s runs an older lockstep, which does not count calls\n", overview->node);
-        return;
-    }
-    if (calls->n_methods == 0) {
+    if (calls == NULL || calls->n_methods == 0) {
         printf("%s has run no calls since it started\n", overview->node);
         return;
     }

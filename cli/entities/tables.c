@@ -12,11 +12,6 @@ static int tables_read(struct entity_client *client, struct pb_list *ret)
 {
     const char *what = client->cli->command->name;
     const int rc = ENTITY_CALL(client, KIND_LIST_TABLES, NULL, &(struct pb_empty){0});
-
-    /* The request is empty, so only a node that does not know this kind of query can find it malformed. */
-    if (client->result.error == LOCKSTEP_EINVAL)
-        return cli_fail(client->cli, EXIT_REFUSED, what, "upgrade all nodes; until then, use 'lockstep state list'",
-                        "the node or its leader runs an older lockstep, which cannot list tables");
     if (rc != EXIT_OK && client->result.code != LOCKSTEP_NO_METHOD) return entity_fail_call(client, what);
 
     *ret = client->response.list_tables_response.tables;

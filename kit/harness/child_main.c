@@ -467,7 +467,6 @@ static void child_main_do_describe(void)
     struct machine_info info = {.linkage = plugin_linkage(&self.plugin),
                                 .queries_see_time = runtime_queries_see_time(unwrapped),
                                 .has_query = unwrapped->query != NULL,
-                                .uses_map = runtime_uses_map(runtime_of(unwrapped)),
                                 .has_invariant = unwrapped->invariant != NULL,
                                 .finds_keys = LOCKSTEP_HAS(runtime_of(unwrapped), find),
                                 .is_managed = managed != NULL,

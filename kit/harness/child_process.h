@@ -42,7 +42,7 @@ struct rule_info {
 struct machine_info {
     char name[64], version[64];
     struct linkage linkage;
-    bool has_query, has_invariant, queries_see_time, uses_map;
+    bool has_query, has_invariant, queries_see_time;
     bool finds_keys; /* CHILD_WATCHES_KEY is possible */
     bool is_managed, has_convert, has_on_timer, has_on_answer;
     bool has_only_service; /* a managed state machine without apply() and query() */

@@ -464,9 +464,7 @@ static int replay_upgrade(struct replay *r)
     r->commands += old.status.commands;
     r->is_ending = false;
 
-    /* A plugin of an older release has all pairs in its snapshot. Any other shares its SSTables (DK13). */
-    if ((old.channel.board->flags & RUNNER_USES_MAP) == 0) replay_tables_use(&r->tables, &(struct manifest){0});
-
+    /* The next version shares the SSTables (DK13). */
     int rc = replay_start_version(r, &ITEMS(struct replay_version, r->versions)[r->next_version - 1].is);
     if (rc == 0) replay_tables_offer(&r->tables, r->child);
     if (rc == 0 && child_process_write(&old, r->child)) (void)child_process_end_state(r->child);

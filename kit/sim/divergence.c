@@ -69,9 +69,8 @@ void divergence_expect_outvoted(struct world *world)
     if (wrong == NULL) return;
 
     divergence_partition(world, wrong, true);
-    const bool can_reset = node_format_level(&wrong->host.node->replication) >= ENTRY_REPLY_RESET_LEVEL;
     const bool is_unwatched = world->watcher_count == 0; /* a watcher would see a follower's changed reply */
-    world->changes_next_reply = can_reset && random_chance(&world->random, 1, 2) && is_unwatched;
+    world->changes_next_reply = random_chance(&world->random, 1, 2) && is_unwatched;
     for (uint64_t end_ns = world->now_ns + SIM_S; world->changes_next_reply && divergence_step(world, wrong, end_ns);)
         continue;
     world->changes_next_reply = false;

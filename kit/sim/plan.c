@@ -275,9 +275,8 @@ static void plan_memtables(struct sim_plan *plan, struct random *r)
 /* Choose the format level, and the faults of the state machine and its operator. */
 static void plan_machine(struct sim_plan *plan, struct random *r)
 {
-    const bool is_old_cluster = plan->seed % 8 == 0;
-    plan->format_level = is_old_cluster ? FORMAT_LEVEL_MIN : FORMAT_LEVEL;
-    plan->next_format_level = is_old_cluster ? FORMAT_LEVEL : FORMAT_LEVEL + 1;
+    plan->format_level = plan->seed % 8 == 0 ? FORMAT_LEVEL_MIN : FORMAT_LEVEL;
+    plan->next_format_level = plan->format_level < FORMAT_LEVEL ? FORMAT_LEVEL : FORMAT_LEVEL + 1;
 
     plan->troubles_machine = random_chance(r, 2, 3);
     if (!plan->troubles_machine) return;
@@ -286,16 +285,6 @@ static void plan_machine(struct sim_plan *plan, struct random *r)
     plan->gets_new_build = random_chance(r, 1, 5);
     plan->stops_on_fault = random_chance(r, 1, 6);
     plan->call_timeout_ns = plan_log_uniform(r, 1 * SIM_S, 7 * SIM_S);
-}
-
-static void plan_add_slow_phase(struct sim_plan *plan)
-{
-    plan->slow.happens = true;
-
-    /* The previous format level transfers one chunk per round trip, and slow.c expects a window of entries in that
-     * time. So a tiny chunk, which no real cluster has, would miss the bound of L13. */
-    const bool must_catch_up = plan->slow.link.bytes_per_second == 0;
-    if (must_catch_up && plan->format_level < FORMAT_LEVEL) plan->chunk_bytes = PLAN_CHUNK_BYTES_MAX;
 }
 
 /* One resource is always slow, and each of the others sometimes. Disks and links may be slower than the election
@@ -323,7 +312,7 @@ static void plan_slowness(struct sim_plan *plan, struct random *r)
     if (is_slow[LINK_BANDWIDTH])
         slow->link.bytes_per_second = plan_log_uniform(r, plan->ring_bytes / 4, plan->ring_bytes);
 
-    if (happens) plan_add_slow_phase(plan);
+    if (happens) slow->happens = true;
 }
 
 void plan_spare_machine(struct sim_plan *plan)
@@ -345,7 +334,7 @@ void plan_only_slow(struct sim_plan *plan)
 
     plan->shares_memory = false; /* it would bypass the slow links */
     plan->observers = 0;
-    plan_add_slow_phase(plan);
+    plan->slow.happens = true;
 }
 
 void plan_of_seed(struct sim_plan *plan, uint64_t seed)

@@ -289,9 +289,7 @@ void slow_run(struct world *world)
     if (random_chance(&world->random, 1, 3)) slow_check_stability(world);
     slow_check_election(world);
 
-    /* The older format level cannot pace a snapshot: its chunks have a fixed size, which a thin link may not carry. */
-    bool can_pace = plan->format_level >= FORMAT_LEVEL || world->admin.is_raised;
-    if (checks_voters(world) >= 3 && (can_pace || plan->slow.link.bytes_per_second == 0)) {
+    if (checks_voters(world) >= 3) {
         slow_check_return(world, victim);
         if (!plan->slow.is_everywhere && slow_round_ns(plan) >= SIM_S / 2) slow_check_burst(world, victim);
     }

@@ -663,8 +663,8 @@ void witness_open(struct world *world)
 
     for (unsigned version = 0; version < SIM_VERSIONS; version++) {
         const struct lockstep_machine *real = copies_fresh(witness_copies(world, version), 0);
-        runtime.uses_map = runtime_uses_map(runtime_of(real));
-        runtime.check_rows = runtime_checks_rows(runtime_of(real)) ? witness_check_rows : NULL;
+        runtime.uses_map = runtime_of(real)->uses_map;
+        runtime.check_rows = runtime_of(real)->check_rows != NULL ? witness_check_rows : NULL;
         runtimes[version] = runtime;
         table.runtime = real->runtime != NULL ? &runtimes[version] : NULL;
 

@@ -161,13 +161,9 @@ static bool versions_share_records(const struct machine_info *old, const struct 
     return true;
 }
 
-/* Timers with equal due times fire in the order of their types. Before entities were kept in the map, that order
- * depended on the sizes of the records. */
+/* Timers with equal due times fire in the order of their types. */
 static bool versions_share_timer_order(const struct machine_info *old, const struct machine_info *new)
 {
-    if (old->uses_map != new->uses_map) return false;
-    if (!old->uses_map) return versions_share_records(old, new);
-
     for (uint32_t i = 0; i < old->type_count; i++)
         if (strcmp(old->types[i].name, new->types[i].name) != 0) return false;
     return true;

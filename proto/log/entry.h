@@ -49,8 +49,6 @@ enum entry_type {
     ENTRY_SILENCE = ENTRY_TYPE_IGNORABLE | 0x10,
 };
 
-enum { ENTRY_REPLY_RESET_LEVEL = 400 }; /* the first format level with this type (U9) */
-
 enum entry_flag {
     ENTRY_RESUMES = 1, /* an outage may have ended: leases restart, and log time may jump (M8) */
     ENTRY_REWINDS = 2, /* log time may be earlier than in the previous entry (M12) */

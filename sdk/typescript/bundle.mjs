@@ -58,18 +58,6 @@ function workOf(exports) {
   return work;
 }
 
-/** The library of lockstep 0.3 publishes every row. Returns the code that keeps its tables private, if necessary. */
-function silenceOldLibrary() {
-  const tables = readFileSync(join(dirname(locate('lockstep-machine')), 'table.ts'), 'utf8');
-  if (tables.includes('watchable')) return '';
-
-  console.error(
-    'warning: tables are now private, so watches report no changes. To declare a table .watchable(), ' +
-      "first copy lockstep-machine/ from a fresh 'lockstep machine new NAME --typescript'",
-  );
-  return 'host.emit = () => {};';
-}
-
 async function bundle() {
   const esbuild = require(locate('esbuild'));
 
@@ -77,7 +65,6 @@ async function bundle() {
   const contents = `import { host } from 'lockstep:globals';
     import { serve } from ${JSON.stringify(join(dirname(locate('lockstep-machine')), 'serve.ts'))};
     import * as exports from ${JSON.stringify(source)};
-    ${silenceOldLibrary()}
     globalThis.lockstep = { ...serve(exports, host), work: (${workOf})(exports) };`;
 
   try {

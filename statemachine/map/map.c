@@ -79,7 +79,8 @@ static void map_on_prefetch(struct lockstep_map *face, uint32_t keyspace, const 
     if (map->has_tables) map->env.on_reads(map->env.host->context);
 }
 
-const struct pair *map_next_pair(struct map *map, uint32_t keyspace, const struct lockstep_range *range)
+/* As tree_next(), in all layers. */
+static const struct pair *map_next_pair(struct map *map, uint32_t keyspace, const struct lockstep_range *range)
 {
     const struct tree *tree = map_plain_tree(map, keyspace);
     if (tree != NULL) return tree_next(tree, range);

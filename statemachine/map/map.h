@@ -56,14 +56,9 @@ void map_thaw(struct map *map);
 
 const struct lsm_sums *map_frozen_sums(const struct map *map);
 
-enum map_form {
-    MAP_AS_RECORDS, /* as in storage/lsm/record.h */
-    MAP_AS_PAIRS,   /* each struct pair alone, as at format level 200; only for a map without SSTables */
-};
-
-/* Write the frozen memtable in order. Aborts the process if its memory was overwritten (MS5).
- * Returns 0, ENOMEM, or the writer's error. Any thread. */
-int map_write(const struct map *map, enum map_form form, struct lockstep_writer *writer);
+/* Write the records of the frozen memtable in order (storage/lsm/record.h). Aborts the process if its memory was
+ * overwritten (MS5). Returns 0, ENOMEM, or the writer's error. Any thread. */
+int map_write(const struct map *map, struct lockstep_writer *writer);
 
 /* --- restoring a snapshot: map_clear(), map_set_tables() if there are any, and map_read() --- */
 
@@ -73,17 +68,6 @@ int map_clear(struct map *map);
 /* Add the records of a memtable, up to the end of the reader, and check that the map then has these totals.
  * ECORRUPT, ENOMEM, or the reader's error. */
 int map_read(struct map *map, struct lockstep_reader *reader, const struct lsm_totals *totals);
-
-/* A place in the sequence of all pairs. Zeroed = the beginning. */
-struct map_cursor {
-    uint32_t keyspace;
-    const struct pair *pair;
-    size_t offset; /* within the pair */
-};
-
-/* Copy the next bytes of the whole map, with its SSTables, in the form MAP_AS_PAIRS. The map must not change between
- * calls. Returns their number; 0 = the end. */
-size_t map_cursor_read(struct map *map, struct map_cursor *cursor, void *to, size_t capacity);
 
 /* --- SSTables --- */
 

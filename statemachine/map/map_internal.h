@@ -53,7 +53,4 @@ static inline void map_totals_set(struct map *map, uint32_t keyspace, struct tre
 /* Fail the map after an error of its layers, and tell the host. */
 void map_fail(struct map *map, int error);
 
-/* As tree_next(), in all layers. */
-const struct pair *map_next_pair(struct map *map, uint32_t keyspace, const struct lockstep_range *range);
-
 #endif

@@ -84,7 +84,6 @@ const struct lsm_sums *map_frozen_sums(const struct map *map)
 
 struct map_output {
     struct lockstep_writer *writer;
-    enum map_form form;
     uint8_t keyspace;         /* of the frozen tree that is being visited */
     struct lsm_totals totals; /* of the records that were written */
 };
@@ -97,7 +96,6 @@ static inline int map_write_record(void *context, struct lsm_record record, cons
     const size_t bytes = pair_bytes(pair);
 
     tree_totals_add(&output->totals.spaces[record.space], pair);
-    if (output->form == MAP_AS_PAIRS) return writer->write(writer, pair, bytes);
 
     int rc = writer->write(writer, &record, sizeof record);
     if (rc == 0) rc = writer->write(writer, pair, bytes);
@@ -119,9 +117,9 @@ static int map_write_trees(const struct map *map, struct map_output *output)
     return rc;
 }
 
-int map_write(const struct map *map, enum map_form form, struct lockstep_writer *writer)
+int map_write(const struct map *map, struct lockstep_writer *writer)
 {
-    struct map_output output = {.writer = writer, .form = form};
+    struct map_output output = {.writer = writer};
     lk_assert(map->is_frozen);
 
     /* The records are hashed again while they are written, to detect memory corruption. */
@@ -136,24 +134,6 @@ int map_write(const struct map *map, enum map_form form, struct lockstep_writer 
     host->log(host->context, "the map in memory is corrupt; a machine must not write to the bytes that lockstep_get() "
                              "and lockstep_next() return");
     abort();
-}
-
-size_t map_cursor_read(struct map *map, struct map_cursor *cursor, void *to, size_t capacity)
-{
-    while (cursor->pair == NULL || cursor->offset == pair_bytes(cursor->pair)) {
-        if (cursor->keyspace == MAP_KEYSPACES) return 0;
-
-        struct lockstep_range rest = {0};
-        if (cursor->pair != NULL) rest.key = pair_key(cursor->pair);
-        cursor->pair = map_next_pair(map, cursor->keyspace, &rest);
-        cursor->offset = 0;
-        if (cursor->pair == NULL) cursor->keyspace++;
-    }
-
-    const size_t count = MIN(capacity, pair_bytes(cursor->pair) - cursor->offset);
-    if (count > 0) memcpy(to, (const uint8_t *)cursor->pair + cursor->offset, count);
-    cursor->offset += count;
-    return count;
 }
 
 /* --- restoring --- */

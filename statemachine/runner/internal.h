@@ -29,7 +29,6 @@ enum {
     QUERIES_A_STEP_MAX = 256,
     /* wake the loop after this many answers, so that the first answers of a slow batch need not wait for its end */
     ANSWERS_A_WAKE = 256,
-    RUNNER_MAP_LEVEL = 400, /* the format level from which a snapshot has sections for the map */
 };
 
 enum { ANSWER_BYTES_MAX = sizeof(struct answer_record) + LOCKSTEP_REPLY_BYTES_MAX + sizeof(uint64_t) };

@@ -354,6 +354,10 @@ static int read_table(const char *path, void *handle, struct lockstep_machine *r
     memcpy(&exported, table, MIN(size - size % sizeof(void *), sizeof exported)); /* ignore an incomplete member */
 
     /* A plugin with a runtime exports only its definition and load(), which builds the actual table. */
+    if (exported.load != NULL && exported.abi < FORMAT_LEVEL_OLDEST)
+        return text_fail(LOCKSTEP_EABI, why, why_capacity,
+                         "plugin %s: its runtime is older than 0.4; build the file again with this lockstep", path);
+
     *ret = exported.load != NULL ? (struct lockstep_machine){.size = sizeof *ret} : exported;
     if (exported.load == NULL || exported.load(exported.definition, ret, mistake, sizeof mistake) == 0) return 0;
     return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "plugin %s: %s", path, mistake);

@@ -1143,7 +1143,7 @@ static bool runner_check_rows(struct runner *runner)
     struct channel_board *board = runner->board;
     if (check->is_complete) return false;
 
-    if (runtime_checks_rows(runner->runtime)) {
+    if (runner->runtime->check_rows != NULL) {
         runner_enter(runner, CALL_RESTORE);
         const int rc = runner->runtime->check_rows(runner->machine, check);
         if (rc != 0) runner_stop(runner, CAUSE_RETURNED, rc, check->text);
@@ -1270,7 +1270,7 @@ int runner_open(void *memory, const struct lockstep_machine *table, const struct
 
     int rc = sessions_open(&runner->setup.sessions, XXH3_64bits(constants->secret, sizeof constants->secret),
                            &runner->sessions);
-    if (rc == 0 && runtime_uses_map(runner->runtime)) rc = runner_map_open(runner);
+    if (rc == 0 && runner->runtime->uses_map) rc = runner_map_open(runner);
     if (rc != 0) {
         runner_close(runner);
         return rc;

@@ -24,9 +24,6 @@
  *   totals       struct lsm_totals of the whole map
  *   memtable     records as in storage/lsm/record.h; none if the snapshot flushes them
  *
- * At format level 200, a managed state machine's pairs follow its runtime's bytes in the section `machine`. A plugin
- * that keeps its pairs itself is shown that form, whatever the snapshot has.
- *
  * Sections consist of runs, because the size of the state machine's state is not known in advance.
  * Rules, defined in ../README.md: N1 when-due; N2 content; N4 checked-input; N6 spooled. */
 #include <inttypes.h>
@@ -39,7 +36,6 @@
 #include "base/formats.h"
 #include "base/tsan.h"
 #include "statemachine/runner/internal.h"
-#include "statemachine/runtime/managed/managed.h"
 
 enum {
     MAGIC = 0x4e53534c, /* "LSSN" */
@@ -266,7 +262,7 @@ static const char *freeze_map(struct runner *runner)
     if (map_freeze(runner->map, flushes) != 0) return "out of memory while freezing the map";
 
     runner->frozen_info.map_totals = map_all_totals(runner->map);
-    if (runner->frozen_info.format_level >= RUNNER_MAP_LEVEL) runner->frozen_info.flags |= FLAG_MAP;
+    runner->frozen_info.flags |= FLAG_MAP;
     if (flushes || map_has_tables(runner->map)) runner->frozen_info.flags |= FLAG_FLUSHED;
 
     runner->tables.awaits_flush = flushes;
@@ -280,17 +276,6 @@ void runner_snapshot_set_limit(struct runner *runner)
     runner->has_pause_limit = runner->board->paused_index != 0;
     if (runner->env.snapshotting != NULL)
         runner->env.snapshotting(runner->env.context, true, runner->frozen_info.sessions_bytes);
-}
-
-/* The format level of the next snapshot. Below RUNNER_MAP_LEVEL, only the managed runtime has a layout for its map.
- * Entities can still run in that part of the log: in a dry run, or if they take over at a command that has halted the
- * cluster. They then use the newer layout, as the previous release cannot read their state anyway. */
-static uint32_t snapshot_format_level(const struct runner *runner)
-{
-    const bool needs_map_sections = runner->map != NULL && runner->runtime->kind != RUNTIME_MANAGED;
-    if (needs_map_sections && runner->format_level < RUNNER_MAP_LEVEL) return RUNNER_MAP_LEVEL;
-
-    return runner->format_level;
 }
 
 /* Start a snapshot at the current position. */
@@ -314,7 +299,7 @@ static void freeze(struct runner *runner, enum state_purpose purpose)
     runner->frozen_info.bytes = 0;
     runner->frozen_info.flags = runner->table.hash != NULL ? FLAG_HASH : 0;
     runner->frozen_info.configuration = runner->configuration;
-    runner->frozen_info.format_level = snapshot_format_level(runner);
+    runner->frozen_info.format_level = runner->format_level;
     runner->frozen_info.reply_hash = runner->reply_hash;
     runner->frozen_info.sessions_hash = sessions_hash(runner->sessions);
     runner->frozen_info.state_hash = runner_state_hash(runner);
@@ -519,8 +504,7 @@ static const char *state_write(struct runner *runner, struct sink *sink)
 
     if (has_map) {
         section_begin(sink, SECTION_MEMTABLE);
-        if (!runner->frozen_info.begin.flushes && map_write(runner->map, MAP_AS_RECORDS, &sink->face) != 0)
-            return MAP_WRITE_FAILED;
+        if (!runner->frozen_info.begin.flushes && map_write(runner->map, &sink->face) != 0) return MAP_WRITE_FAILED;
         section_end(sink);
     }
 
@@ -530,8 +514,6 @@ static const char *state_write(struct runner *runner, struct sink *sink)
         int rc = runner->table.snapshot_write(runner->machine, runner->frozen_machine, &sink->face);
         if (rc != 0) return SNAPSHOT_WRITE_FAILED;
     }
-    if (runner->map != NULL && !has_map && map_write(runner->map, MAP_AS_PAIRS, &sink->face) != 0)
-        return MAP_WRITE_FAILED;
     section_end(sink);
 
     section_begin(sink, SECTION_END);
@@ -543,7 +525,7 @@ static const char *state_write(struct runner *runner, struct sink *sink)
 static const char *state_write_flush(struct runner *runner, struct sink *sink)
 {
     sink->flushes = true;
-    if (map_write(runner->map, MAP_AS_RECORDS, &sink->face) != 0) return MAP_WRITE_FAILED;
+    if (map_write(runner->map, &sink->face) != 0) return MAP_WRITE_FAILED;
 
     sink_flush_run(sink);
     return NULL;
@@ -551,8 +533,7 @@ static const char *state_write_flush(struct runner *runner, struct sink *sink)
 
 void runner_write(struct runner *runner)
 {
-    /* A plugin that keeps its pairs itself has a map only during its restore, and leaves no garbage. */
-    if (runtime_uses_map(runner->runtime)) map_collect(runner->map);
+    if (runner->map != NULL) map_collect(runner->map);
 
     /* acquire: pairs with the release in frozen_hand_over() */
     if (atomic_load_explicit(&runner->frozen, memory_order_acquire) != FROZEN_READY) return;
@@ -590,7 +571,6 @@ struct source {
     uint64_t taken;                   /* total bytes consumed */
     uint32_t run_left;                /* unread bytes of the current run */
     bool ended;                       /* the run of 0 bytes was read */
-    struct map_cursor pairs;          /* see source_read_with_pairs() */
     char why[CHANNEL_TEXT_BYTES_MAX]; /* the state machine's reason for an error */
 };
 
@@ -672,22 +652,6 @@ static int source_read(struct lockstep_reader *reader, void *to, size_t capacity
     return 0;
 }
 
-/* Implements lockstep_reader.read for a plugin that keeps its pairs itself: the map's pairs follow the section. */
-static int source_read_with_pairs(struct lockstep_reader *reader, void *to, size_t capacity, size_t *ret_count)
-{
-    struct source *source = (struct source *)(void *)reader;
-    struct runner *runner = source->runner;
-    const int rc = source_read(reader, to, capacity, ret_count);
-    if (rc != 0 || !source->ended) return rc;
-
-    *ret_count = map_cursor_read(runner->map, &source->pairs, to, capacity);
-    source->taken += *ret_count;
-    if (*ret_count > 0) runner->services.progress(runner);
-
-    if (runner->stopped) source->error = LOCKSTEP_ECORRUPT;
-    return source->error;
-}
-
 static void source_explain(struct lockstep_reader *reader, const char *why)
 {
     struct source *source = (struct source *)(void *)reader;
@@ -717,7 +681,7 @@ static bool section_close(struct source *source)
 {
     uint8_t more;
     size_t count = 0;
-    if (source->error == 0) (void)source->face.read(&source->face, &more, 1, &count);
+    if (source->error == 0) (void)source_read(&source->face, &more, 1, &count);
     if (source->error == 0 && count != 0) source->error = LOCKSTEP_ECORRUPT;
     return source->error == 0;
 }
@@ -792,16 +756,18 @@ static bool read_sessions(struct source *source, struct sessions *sessions, uint
     return source->error == 0;
 }
 
-/* Replace the pairs that open() has put by those of the snapshot (DK2). A plugin that keeps its pairs itself needs a
- * map, too, until it has read them. */
+/* Replace the pairs that open() has put by those of the snapshot (DK2). */
 static int read_map(struct runner *runner, struct source *source, const struct head *head,
                     const struct lsm_totals *totals)
 {
     int rc = runner->map != NULL ? map_clear(runner->map) : 0;
     if (rc != 0 || (head->flags & FLAG_MAP) == 0) return rc;
 
-    if (runner->map == NULL) rc = runner_map_open(runner);
-    if (rc != 0) return rc;
+    /* The snapshot is not at fault, so blame the version that was to take it over. */
+    if (runner->map == NULL) {
+        runner_stop(runner, CAUSE_RETURNED, LOCKSTEP_EINVAL, "a plain state machine cannot read a runtime's state");
+        return LOCKSTEP_EINVAL;
+    }
 
     runner_tables_take_offer(runner);
     const bool is_flushed = (head->flags & FLAG_FLUSHED) != 0;
@@ -811,30 +777,13 @@ static int read_map(struct runner *runner, struct source *source, const struct h
     return map_read(runner->map, &source->face, totals);
 }
 
-/* A plugin that keeps its pairs itself ignores checks_pending_work, so reject the state in its place (MS15). */
-static int read_check_old_plugin(struct runner *runner, struct source *source)
-{
-    const struct lockstep_managed *old = runtime_definition(&runner->table, RUNTIME_MANAGED);
-    if (old == NULL || !runner->setup.checks_work) return 0;
-
-    const char *why = managed_old_plugin_check(old, map_face(runner->map));
-    if (why == NULL) return 0;
-
-    source_explain(&source->face, why);
-    return LOCKSTEP_EINVAL;
-}
-
 /* Let the state machine restore itself from its section. An error from restore() is blamed on the state machine only
  * if all reads succeeded; otherwise the snapshot is at fault. */
 static bool read_machine(struct runner *runner, struct source *source)
 {
     if (!section_open(source, SECTION_MACHINE)) return false;
 
-    const bool takes_pairs = runner->map != NULL && !runtime_uses_map(runner->runtime);
-    if (takes_pairs) source->face.read = source_read_with_pairs;
-
     int rc = runner->table.restore(runner->machine, &source->face);
-    if (rc == 0 && takes_pairs) rc = read_check_old_plugin(runner, source);
     if (source->error == 0 && rc != 0) {
         runner_stop(runner, CAUSE_RETURNED, rc, source->why);
         source->error = LOCKSTEP_ECORRUPT;
@@ -853,10 +802,8 @@ static int read_state_head(struct source *source, const char *machine, struct he
     if (!source_take(source, head, sizeof *head)) return source->error;
     if (head->magic != MAGIC || head->crc != state_head_crc(head)) return LOCKSTEP_ECORRUPT;
 
-    const bool is_known = head->version == FORMAT_LEVEL_FIRST || head->version >= RUNNER_MAP_LEVEL;
-    const uint32_t flags = head->version >= RUNNER_MAP_LEVEL ? FLAG_HASH | FLAG_MAP | FLAG_FLUSHED : FLAG_HASH;
-    if (!is_known || !FORMAT_IS_READ(SNAPSHOT_STATE, head->version) || (head->flags & ~flags) != 0)
-        return LOCKSTEP_EVERSION;
+    const uint32_t known_flags = FLAG_HASH | FLAG_MAP | FLAG_FLUSHED;
+    if (!FORMAT_IS_READ(SNAPSHOT_STATE, head->version) || (head->flags & ~known_flags) != 0) return LOCKSTEP_EVERSION;
     if (head->machine[sizeof head->machine - 1] != 0 || head->index == 0) return LOCKSTEP_ECORRUPT;
     if ((head->flags & (FLAG_MAP | FLAG_FLUSHED)) == FLAG_FLUSHED) return LOCKSTEP_ECORRUPT;
     return machine == NULL || strcmp(head->machine, machine) == 0 ? 0 : LOCKSTEP_EFOREIGN;
@@ -960,11 +907,6 @@ void runner_restore(struct runner *runner)
     const char *why = "";
     int rc = runner->setup.restores ? read_state(runner, &source, &why) : 0;
     if (rc != 0) runner_stop(runner, CAUSE_STATE, rc, why);
-
-    if (!runtime_uses_map(runner->runtime)) {
-        map_close(runner->map);
-        runner->map = NULL;
-    }
 
     runner_enter(runner, CALL_NONE);
     (void)mailbox_release(&runner->channel.inbox); /* the end of the start wakes the node anyway */

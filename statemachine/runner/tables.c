@@ -131,23 +131,17 @@ void runner_tables_take_offer(struct runner *runner)
 
 /* --- the memtable --- */
 
-/* Below RUNNER_MAP_LEVEL, members cannot exchange SSTables, so the map stays in memory. */
-static bool runner_may_flush(const struct runner *runner)
-{
-    return runner->map != NULL && runner->format_level >= RUNNER_MAP_LEVEL;
-}
-
 bool runner_memtable_is_flushed(const struct runner *runner)
 {
     const uint64_t limit_bytes = runner->setup.memtable_bytes;
-    if (!runner_may_flush(runner)) return false;
+    if (runner->map == NULL) return false;
     return map_has_tables(runner->map) || (limit_bytes != 0 && map_memtable_bytes(runner->map) >= limit_bytes);
 }
 
 void runner_memtable_publish(struct runner *runner)
 {
     struct channel_board *board = runner->board;
-    if (!runner_may_flush(runner)) return;
+    if (runner->map == NULL) return;
 
     /* A dropped memtable also counts while its flush is retried. Otherwise each attempt on a full disk would end the
      * write stall, and the memory would grow without bound. */

@@ -67,7 +67,7 @@ enum { PART_BYTES_MAX = MAX((int)ENTRY_BYTES_MAX, (int)LSM_BATCH_BYTES_MAX) };
  * that can run the cluster can also read the backup. */
 static uint32_t backup_head_version(const struct backup_head *head)
 {
-    return head->has_pairs ? BACKUP_VERSION : BACKUP_VERSION_BEFORE;
+    return head->has_pairs ? FORMAT_WRITTEN(BACKUP, FORMAT_LEVEL_MIN) : FORMAT_LEVEL_FIRST;
 }
 
 uint32_t backup_head_write(const struct backup_head *head, uint8_t to[BACKUP_HEAD_BYTES_MAX])

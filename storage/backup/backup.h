@@ -13,7 +13,7 @@
  *   end     0 entries u64  8 the base after the last entry (40 bytes)
  *   base    0 index u64  8 term u64  16 next_position u64  24 time_ns u64  32 crc u32  36 zero u32
  * The order is: the head, the batches, the snapshot's chunks, the entries, the files, the end. Nothing follows the end.
- * Only a snapshot whose pairs are in SSTables has batches. They came with version 400.
+ * Only a snapshot whose pairs are in SSTables has batches. A backup without batches has version 200.
  * Magic, crc and version of the head keep their places in every later version.
  * A backup holds committed entries only. An uncommitted entry may never become part of the log.
  * Thread: the caller's. Allocates. The reader treats the file as untrusted input. */

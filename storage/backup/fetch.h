@@ -84,7 +84,7 @@ struct backup_fetch {
 int backup_fetch_newest(struct backup_fetch *fetch, bool is_stale);
 
 /* BK9: wait until a member has applied the log up to fetch->newest, and raise that index to include the skips of those
- * commands. A member of release 0.3 does not wait. */
+ * commands. */
 int backup_fetch_await_applied(struct backup_fetch *fetch);
 
 /* Get the head of a backup that ends with a member's newest snapshot, which must reach `index_min`. */

@@ -255,6 +255,17 @@ static int plan_read_base(struct backup_plan *plan, const struct backup_sink *si
     return rc;
 }
 
+/* Reject a history that this release cannot continue (U9). Only its end tells the format level. */
+static int plan_check_age(struct plan_reading *r)
+{
+    const struct backup_summary *summary = &r->plan->summary;
+    const char *reason = version_needs_too_old(&summary->versions, summary->configuration.configuration.format_level);
+    if (reason == NULL) return 0;
+
+    return text_fail(LOCKSTEP_EVERSION, r->why, r->why_capacity, "%s: its cluster %s. Then take a new backup",
+                     r->plan->archive.folder.text, reason);
+}
+
 /* Read the whole history, from the file plan->base to plan->end, and rebuild plan->summary along the way. */
 static int plan_give_all(struct plan_reading *r)
 {
@@ -286,6 +297,7 @@ static int plan_give_all(struct plan_reading *r)
             rc = plan_give_change(r, change);
     }
 
+    if (rc == 0) rc = plan_check_age(r);
     for (unsigned i = 0; rc == 0 && i < summary->versions.count; i++)
         rc = plan_give_version(r, &summary->versions.of[i].version);
 

@@ -30,6 +30,7 @@ static struct storage_options storage_of(const struct restore_options *options, 
     storage.bootstrap = bootstrap_record_base(&identity->bootstrap);
     storage.uncommitted_bytes_max = identity->bootstrap.configuration.uncommitted_bytes_max;
     storage.format_level = identity_format_level(identity);
+    storage.bootstrap_runtime = identity->bootstrap.configuration.machine.active.runtime;
     return storage;
 }
 

@@ -13,7 +13,7 @@ uint32_t incarnation_steps(const struct incarnation *incarnation, const struct c
     struct configuration now = *newest;
     now.cluster_id = incarnation->cluster_id;
     now.incarnation = MAX(newest->incarnation, incarnation->number_before) + 1;
-    if (now.format_level < FORMAT_LEVEL_MIN) now.format_level = FORMAT_LEVEL_MIN; /* a backup may have any level (U9) */
+    if (now.format_level < FORMAT_LEVEL_MIN) now.format_level = FORMAT_LEVEL_MIN; /* a backup may be older (U9) */
 
     /* A membership change that was in progress must finish before another one begins (R6). */
     uint32_t count = 0;

@@ -14,6 +14,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/crc32c.h"
 #include "base/text.h"
@@ -296,6 +297,11 @@ static void inspect_load_configuration(struct inspection *i)
         v->committed = *to;
         version_needs_follow(&v->versions, to);
     }
+
+    /* As for a start, an empty log is never too old. */
+    const uint32_t level = MAX(to->configuration.format_level, v->boot.format_level);
+    const char *reason = v->last != 0 ? version_needs_too_old(&v->versions, level) : NULL;
+    if (reason != NULL) issue_add(i, LOCKSTEP_EVERSION, "data.mdb", UINT64_MAX, 0, "its cluster %s", reason);
 }
 
 int inspect_open(const struct inspect_options *options, struct inspection **ret, char *why, size_t why_capacity)

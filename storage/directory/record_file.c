@@ -64,12 +64,7 @@ static int copies_read(const struct disk *disk, struct disk_file *file, uint64_t
     int rc = copy_read(disk, file, 0, size / 2, parse, context, &sum);
     int other = copy_read(disk, file, size / 2, size / 2, is_unreadable(rc) ? parse : NULL, context, &other_sum);
     *ret_alike = !is_unreadable(rc) && !is_unreadable(other) && sum == other_sum;
-    if (is_unreadable(rc)) rc = other;
-
-    /* Before format 3, files had a single copy. Parse such a file, too, so that the error names its format, not
-     * corruption. */
-    if (is_unreadable(rc)) rc = copy_read(disk, file, 0, size, parse, context, &sum);
-    return rc;
+    return is_unreadable(rc) ? other : rc;
 }
 
 int record_file_read(const struct disk *disk, const char *directory, const char *name,

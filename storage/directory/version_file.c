@@ -31,6 +31,7 @@ void version_needs_follow(struct version_needs *needs, const struct storage_conf
 {
     const struct machine_record *record = &next->configuration.machine;
     if (needs->count == 0) needs->of[needs->count++] = (struct version_need){{needs->base + 1, 0}, record->active};
+    if (runtime_is_too_old(&record->active.runtime)) needs->has_old_runtime = true;
 
     /* Every configuration repeats the newest machine change. Count a change only at the entry that made it. */
     const struct machine_change *change = &record->newest;
@@ -46,6 +47,18 @@ void version_needs_follow(struct version_needs *needs, const struct storage_conf
     for (unsigned i = 0; i < needs->count; i++)
         if (version_same(&needs->of[i].version.id, &record->active.id)) return;
     if (needs->count < VERSION_FILES_MAX) needs->of[needs->count++] = (struct version_need){change->at, record->active};
+}
+
+const char *version_needs_too_old(const struct version_needs *needs, uint32_t format_level)
+{
+    if (format_level >= FORMAT_LEVEL_FIRST && format_level < FORMAT_LEVEL_OLDEST)
+        return "is too old for this release (format level below 400); use lockstep 0.4 first, and run "
+               "`lockstep cluster finalize-upgrade`";
+
+    if (needs->has_old_runtime)
+        return "needs a plugin whose runtime is older than 0.4; use lockstep 0.4 first, upgrade to a rebuilt plugin, "
+               "and wait for a snapshot";
+    return NULL;
 }
 
 struct version_id version_id_of(const void *bytes, size_t count)

@@ -27,8 +27,9 @@ struct version_list {
 
 /* The versions that apply the log after a snapshot, each once, in the order of their first use. */
 struct version_needs {
-    raft_index base;     /* the snapshot's last entry; 0 = no snapshot */
-    raft_index outdated; /* X6: a machine change that affects a command in the snapshot; 0 = none */
+    raft_index base;      /* the snapshot's last entry; 0 = no snapshot */
+    raft_index outdated;  /* X6: a machine change that affects a command in the snapshot; 0 = none */
+    bool has_old_runtime; /* runtime_is_too_old() for the snapshot's writer, or for a later version */
     unsigned count;
     struct version_need {
         struct log_point from;
@@ -39,6 +40,10 @@ struct version_needs {
 /* Take the next configuration into account, beginning with the configuration in force at needs->base. Versions beyond
  * VERSION_FILES_MAX are left out, because no node stores that many. Does not use the disk. */
 void version_needs_follow(struct version_needs *needs, const struct storage_configuration *next);
+
+/* Why this release cannot continue a log that needs these versions and ends at this format level, as the end of a
+ * sentence with advice after a semicolon (U9). NULL = the log is not too old. */
+const char *version_needs_too_old(const struct version_needs *needs, uint32_t format_level);
 
 struct version_id version_id_of(const void *bytes, size_t count);
 

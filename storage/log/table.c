@@ -109,10 +109,11 @@ int table_state_read(const struct kv *kv, struct kv_txn *txn, struct table_state
 
 int table_state_write(const struct kv *kv, struct kv_txn *txn, const struct table_state *state)
 {
-    /* SSTables exist only at a level that has them. Without any, the previous release can read the record. */
-    const uint32_t level = state->manifest.count != 0 ? STATE_RECORD_VERSION : FORMAT_LEVEL_MIN;
+    /* A record without SSTables has the first layout. */
+    const uint32_t format =
+        state->manifest.count != 0 ? FORMAT_WRITTEN(STATE_RECORD, FORMAT_LEVEL_MIN) : FORMAT_LEVEL_FIRST;
     struct state_bytes bytes = {.magic = STATE_MAGIC,
-                                .format = FORMAT_WRITTEN(STATE_RECORD, level),
+                                .format = format,
                                 .group = state->group,
                                 .member_id = state->member_id,
                                 .journal_id = state->journal_id,

@@ -111,15 +111,29 @@ static uint64_t model_usage(const struct model *of)
 /* The bytes are valid until the next call. */
 static struct lockstep_bytes model_snapshot(const struct model *of)
 {
-    static uint8_t bytes[200 + STEMS * TAILS * (8 + KEY_BYTES_MAX + VALUE_BYTES_MAX)] = "LSMS\3";
-    size_t count = 200;
-    memcpy(bytes + 8, &of->quota_bytes, 8);
-    memcpy(bytes + 16, &machine.time_ns, 8);
-    memcpy(bytes + 24, &of->totals, sizeof of->totals);
-    memcpy(bytes + 192, &(uint64_t){managed_head_checksum(bytes)}, 8);
-    for (size_t i = 0; i < key_count; i++)
-        if (of->values[i] != 0) count += pair_write(bytes + count, i, of->values[i]);
-    return (struct lockstep_bytes){bytes, count};
+    enum { HEAD_BYTES = 200, RECORD_BYTES_MAX = LSM_RECORD_HEAD_BYTES + KEY_BYTES_MAX + VALUE_BYTES_MAX + 3 };
+    static uint8_t bytes[sizeof(struct direct_map_head) + STEMS * TAILS * RECORD_BYTES_MAX + HEAD_BYTES];
+    struct direct_map_head map = {DIRECT_MAP_MAGIC, .totals.spaces[MANAGED_PAIRS] = of->totals};
+
+    uint8_t *at = bytes + sizeof map;
+    for (size_t i = 0; i < key_count; i++) {
+        if (of->values[i] == 0) continue;
+        memcpy(at, &(struct lsm_record){.space = MANAGED_PAIRS, .weight = LSM_ADDED}, sizeof(struct lsm_record));
+        at += sizeof(struct lsm_record);
+
+        const size_t count = pair_write(at, i, of->values[i]);
+        memset(at + count, 0, lsm_padded(count) - count);
+        at += lsm_padded(count);
+    }
+    map.records_bytes = (size_t)(at - bytes) - sizeof map;
+    memcpy(bytes, &map, sizeof map);
+
+    memcpy(at, (uint8_t[HEAD_BYTES]){"LSMS\3"}, HEAD_BYTES);
+    memcpy(at + 8, &of->quota_bytes, 8);
+    memcpy(at + 16, &machine.time_ns, 8);
+    memcpy(at + 24, &of->totals, sizeof of->totals);
+    memcpy(at + 192, &(uint64_t){managed_head_checksum(at)}, 8);
+    return (struct lockstep_bytes){bytes, (size_t)(at - bytes) + HEAD_BYTES};
 }
 
 static bool model_has_in_range(size_t i, const struct lockstep_range *range)

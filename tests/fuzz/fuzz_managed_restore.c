@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* fuzz_managed_restore.c - feeds the restore() of a managed machine. The first three bytes of the input choose a fault, and each
- * line KEY=VALUE after them is a pair of the map or of the system rows. The head gets the right totals, so that the hash does not hide the other checks.
- * A sound snapshot must be taken, and a snapshot that is taken must be written again byte for byte. */
+/* fuzz_managed_restore.c - restores the map of a managed machine, and then the machine. The first three bytes of the
+ * input choose a fault, and each line KEY=VALUE after them is a pair of the map or of the system rows. The heads get the
+ * right totals, so that the hash does not hide the other checks. A sound snapshot must be taken, and a snapshot that is
+ * taken must be written again byte for byte. */
 #include <stdlib.h>
 
 #include "base/assert.h"
@@ -20,27 +21,35 @@ enum fault { FAULT_NONE, FAULT_BYTE, FAULT_SHORTER, FAULT_LONGER, FAULT_MEMORY, 
 /* Returns whether the pairs obey the rules. */
 static bool snapshot_make(struct input input, bool is_rows, struct buffer *to)
 {
-    static const uint8_t head[HEAD_BYTES] = "LSMS\3";
-    struct tree_totals totals = {0};
+    const struct lsm_record record = {.space = is_rows ? MANAGED_ROWS : MANAGED_PAIRS, .weight = LSM_ADDED};
+    struct direct_map_head map = {.magic = DIRECT_MAP_MAGIC};
+    struct tree_totals *totals = &map.totals.spaces[record.space];
     struct lockstep_bytes last = {0};
     bool is_sound = true;
-    lk_assert(buffer_append(to, head, sizeof head));
+
+    lk_assert(buffer_append(to, &map, sizeof map));
     for (const uint8_t *end; input.left > 0 && (end = memchr(input.at, '\n', input.left)) != NULL;) {
         size_t count = (size_t)(end - input.at);
         const uint8_t *equals = memchr(input.at, '=', count);
         struct lockstep_bytes key = {input.at, equals != NULL ? (size_t)(equals - input.at) : count};
         struct pair *pair = pair_allocate(key.count, count - key.count);
         memcpy(pair->bytes, input.at, count);
-        tree_totals_add(&totals, pair);
+        tree_totals_add(totals, pair);
+        lk_assert(buffer_append(to, &record, sizeof record));
         lk_assert(buffer_append(to, pair, pair_bytes(pair)));
-        is_sound = is_sound && (!is_rows || key.count == 0 || managed_row_fits(key, pair->value_bytes));
+        lk_assert(buffer_append(to, "\0\0\0", lsm_padded(pair_bytes(pair)) - pair_bytes(pair)));
         free(pair);
         is_sound = is_sound && key.count <= LOCKSTEP_STATE_KEY_BYTES_MAX && tree_compare_keys(last, key) < 0;
         last = key;
         input = (struct input){end + 1, input.left - count - 1};
     }
-    memcpy(to->memory + MAP_TOTALS_AT + is_rows * sizeof totals, &totals, sizeof totals);
-    memcpy(to->memory + CHECKSUM_AT, &(uint64_t){managed_head_checksum(to->memory)}, sizeof(uint64_t));
+    map.records_bytes = buffer_count(to) - sizeof map;
+    memcpy(to->memory, &map, sizeof map);
+
+    uint8_t head[HEAD_BYTES] = "LSMS\3";
+    memcpy(head + MAP_TOTALS_AT + is_rows * sizeof *totals, totals, sizeof *totals);
+    memcpy(head + CHECKSUM_AT, &(uint64_t){managed_head_checksum(head)}, sizeof(uint64_t));
+    lk_assert(buffer_append(to, head, sizeof head));
     return is_sound;
 }
 
@@ -55,7 +64,9 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
     struct buffer snapshot;
     buffer_open(&snapshot, SIZE_MAX / 4);
     bool is_sound = snapshot_make(input, first >= 128, &snapshot);
-    size_t at = place % buffer_count(&snapshot);
+    const size_t offset = place % (buffer_count(&snapshot) - sizeof(struct direct_map_head));
+    const size_t at = sizeof(struct direct_map_head) + offset;
+    const bool has_sound_map = is_sound && at >= buffer_count(&snapshot) - HEAD_BYTES;
     if (fault == FAULT_BYTE) snapshot.memory[at] ^= bits;
     if (fault == FAULT_SHORTER) buffer_truncate(&snapshot, at);
     if (fault == FAULT_LONGER) lk_assert(buffer_append(&snapshot, &bits, 1));
@@ -68,7 +79,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
     heap_countdown = 0;
     lk_assert((rc == LOCKSTEP_ENOMEM) == lacks_memory);
     lk_assert((rc == 0) == (is_sound && !lacks_memory));
-    lk_assert(rc == 0 || lacks_memory || machine.reply[0] != 0); /* the operator gets a reason */
+    lk_assert(rc == 0 || lacks_memory || !has_sound_map || machine.reply[0] != 0); /* the operator gets a reason */
     tree_check(layers_only_tree(machine.map->layers, MANAGED_PAIRS));
     if (rc == 0) {
         uint8_t *again = direct_snapshot(&machine, &count);

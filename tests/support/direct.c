@@ -73,7 +73,7 @@ void direct_open(struct direct *direct, const struct lockstep_machine *table)
                                           .secret = secret};
     direct->batch = (struct lockstep_batch){.size = sizeof direct->batch, .next = take};
     direct->replies = (struct lockstep_replies){.size = sizeof direct->replies, .answer = answer};
-    if (runtime_uses_map(runtime_of(table))) {
+    if (runtime_of(table)->uses_map) {
         lk_assert(map_open(&(struct map_env){.host = &direct->host}, &direct->map) == 0);
         direct->host.map = map_face(direct->map);
     }
@@ -281,18 +281,10 @@ static int sink_write(struct lockstep_writer *writer, const void *bytes, size_t 
     return 0;
 }
 
-/* Precedes the records of a map that the host restores. The machine's bytes follow those. */
-struct direct_map_head {
-    char magic[8];
-    uint64_t records_bytes;
-    struct lsm_totals totals;
-};
-#define DIRECT_MAP_MAGIC "the map"
-
 static int direct_write_map(struct direct *direct, struct lockstep_writer *writer)
 {
     struct sink records = {.face = {.size = sizeof records.face, .write = sink_write}};
-    int rc = map_write(direct->map, MAP_AS_RECORDS, &records.face);
+    int rc = map_write(direct->map, &records.face);
 
     const struct direct_map_head head = {DIRECT_MAP_MAGIC, records.count, map_frozen_sums(direct->map)->totals};
     if (rc == 0) rc = writer->write(writer, &head, sizeof head);
@@ -312,10 +304,8 @@ void *direct_freeze(struct direct *direct)
 
 int direct_write(struct direct *direct, void *frozen, struct lockstep_writer *writer)
 {
-    const bool has_entities = runtime_of(direct->table)->kind == RUNTIME_ENTITIES;
-    int rc = direct->map != NULL && has_entities ? direct_write_map(direct, writer) : 0;
-    if (rc == 0) rc = direct->table->snapshot_write(direct->machine, frozen, writer);
-    return rc == 0 && direct->map != NULL && !has_entities ? map_write(direct->map, MAP_AS_PAIRS, writer) : rc;
+    const int rc = direct->map != NULL ? direct_write_map(direct, writer) : 0;
+    return rc != 0 ? rc : direct->table->snapshot_write(direct->machine, frozen, writer);
 }
 
 void direct_thaw(struct direct *direct, void *frozen)
@@ -337,6 +327,13 @@ uint8_t *direct_frozen_bytes(struct direct *direct, void *frozen, size_t *ret_by
 uint8_t *direct_snapshot(struct direct *direct, size_t *ret_bytes)
 {
     return direct_frozen_bytes(direct, direct_freeze(direct), ret_bytes);
+}
+
+uint8_t *direct_machine_bytes(uint8_t *snapshot)
+{
+    struct direct_map_head head;
+    memcpy(&head, snapshot, sizeof head);
+    return snapshot + sizeof head + head.records_bytes;
 }
 
 struct source {

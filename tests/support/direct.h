@@ -11,6 +11,7 @@
 
 #include "lockstep/machine.h"
 #include "statemachine/records/notation.h"
+#include "storage/lsm/record.h"
 
 struct direct {
     const struct lockstep_machine *table;
@@ -50,11 +51,21 @@ void direct_tick(struct direct *direct, enum lockstep_kind kind);
 void direct_query(struct direct *direct, const void *query, size_t bytes);
 struct lockstep_hash direct_hash(struct direct *direct);
 
+/* The snapshot of a machine with a runtime is this head, the map's records, and then the machine's own bytes. */
+struct direct_map_head {
+    char magic[8];
+    uint64_t records_bytes;
+    struct lsm_totals totals;
+};
+#define DIRECT_MAP_MAGIC "the map"
+
+/* The machine's own bytes in such a snapshot. */
+uint8_t *direct_machine_bytes(uint8_t *snapshot);
+
 /* Take a whole snapshot now. Returns its bytes, which the caller must free(). */
 uint8_t *direct_snapshot(struct direct *direct, size_t *ret_bytes);
 /* Take a snapshot in two steps: freeze the state, then write the frozen state out and release it. */
 void *direct_freeze(struct direct *direct);
-/* Write a frozen state as at format level 200: the map's pairs follow the machine's bytes. */
 int direct_write(struct direct *direct, void *frozen, struct lockstep_writer *writer);
 void direct_thaw(struct direct *direct, void *frozen);
 uint8_t *direct_frozen_bytes(struct direct *direct, void *frozen, size_t *ret_bytes);

@@ -688,7 +688,7 @@ class FakeNode(rpc.LockstepServicer):
         return pb.OpenSessionResponse(session=next(self.sessions), expiry_ms=300, window=8)
 
     def Ping(self, request, context):
-        context.abort(grpc.StatusCode.UNIMPLEMENTED, "as in release 0.3")
+        context.abort(grpc.StatusCode.UNIMPLEMENTED, "any answer shows that the node is alive")
 
     def Locate(self, request, context):
         return self.located

@@ -430,8 +430,10 @@ class ForgedPeers(SharedCase):
         )
         self.assertTrue(accepted, reason)
         before, refused = data_bytes(), self.leader.metric("frames_refused_total")
-        request = peer.FETCH_REQUEST.pack(peer.FETCH_FILE, 0, 0, 0, 0, bytes(32))
-        chunk = peer.frame(peer.FETCH_REPLY, body=request + peer.FETCH_CHUNK.pack(0, 1 << 30) + b"code")
+        request = peer.FETCH_REQUEST.pack(peer.FETCH_FILE | peer.FETCH_HAS_RANGE, 0, 0, 0, 0, bytes(32))
+        chunk = peer.frame(
+            peer.FETCH_REPLY, body=request + peer.FETCH_CHUNK.pack(0, 1 << 30) + peer.FETCH_RANGE + b"code"
+        )
         connection.sendall(chunk + peer.frame(peer.FETCH_REPLY))
         until(
             lambda: self.leader.metric("frames_refused_total") > refused,
@@ -456,18 +458,20 @@ class ForgedPeers(SharedCase):
         for sha256 in (active, bytes(32), hashlib.sha256(b"code").digest()):
             for offset, total in CHUNKS:
                 for kind in range(peer.FETCH_KINDS + 1):  # the last kind is unknown
-                    request = peer.FETCH_REQUEST.pack(kind, 0, total, total, offset, sha256)
-                    reply = request + peer.FETCH_CHUNK.pack(offset, total) + b"code"
-                    connection.sendall(peer.frame(peer.FETCH, body=request) + peer.frame(peer.FETCH_REPLY, body=reply))
-                    # An entry without a range is as long as its chunk, and the reply describes a snapshot of no bytes.
-                    sizes = {peer.FETCH_ENTRY: len(b"code"), peer.FETCH_FILE: total, peer.FETCH_PAIRS: total}
+                    request = peer.FETCH_REQUEST.pack(kind | peer.FETCH_HAS_RANGE, 0, total, total, offset, sha256)
+                    reply = request + peer.FETCH_CHUNK.pack(offset, total) + peer.FETCH_RANGE + b"code"
+                    connection.sendall(peer.frame(peer.FETCH, body=request + peer.FETCH_RANGE))
+                    connection.sendall(peer.frame(peer.FETCH_REPLY, body=reply))
+                    # No entry has 1 GiB, and the reply describes a snapshot of no bytes.
+                    entry_bytes = total if total < 1 << 30 else 0
+                    sizes = {peer.FETCH_ENTRY: entry_bytes, peer.FETCH_FILE: total, peer.FETCH_PAIRS: total}
                     refused += offset + len(b"code") > sizes.get(kind, 0)
                     refused += kind == peer.FETCH_KINDS  # the request, too
                 self.leader.write(b"put k v")
         for kind, size in (
             (peer.REPORT, peer.REPORT_BYTES + peer.HEALTH_BYTES),
-            (peer.FETCH, peer.FETCH_REQUEST.size),
-            (peer.FETCH_REPLY, peer.FETCH_REQUEST.size + peer.FETCH_CHUNK.size),
+            (peer.FETCH, peer.FETCH_REQUEST.size + len(peer.FETCH_RANGE)),
+            (peer.FETCH_REPLY, peer.FETCH_REQUEST.size + peer.FETCH_CHUNK.size + len(peer.FETCH_RANGE)),
         ):
             connection.sendall(peer.frame(kind, body=bytes(size - 1)))
         until(

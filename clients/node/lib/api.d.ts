@@ -346,9 +346,8 @@ export interface Issue {
 /** These types read the declarations of the package lockstep-machine. */
 export type Names<M, Kind> = { [N in keyof M]: M[N] extends { kind: Kind } ? N : never }[keyof M] & string;
 export type TypeOf<Export, Which extends string> = Export extends { '~types'?: Record<Which, infer T> } ? T : never;
-/** In the library of lockstep 0.3, a table has no `isWatchable`, and can always be watched. */
 export type Watchable<M> = {
-  [N in Names<M, 'table'>]: M[N] extends { kind: 'table'; isWatchable?: true } ? N : never;
+  [N in Names<M, 'table'>]: M[N] extends { kind: 'table'; isWatchable: true } ? N : never;
 }[Names<M, 'table'>];
 export type IdOf<Row> = Row extends { id: infer Id } ? Id : never;
 export type Arguments<Export, Options> =

@@ -214,16 +214,16 @@ struct lockstep_host {
     /* The cluster's id now, as in struct lockstep_command. For queries; no command may depend on the result. */
     uint64_t (*cluster_id)(void *context);
 
-    /* Since 0.4. The ordered map in which a runtime keeps the state. NULL for a plain state machine. */
+    /* The ordered map in which a runtime keeps the state. NULL for a plain state machine. */
     struct lockstep_map *map;
 
-    /* Since 0.4. Name the method of the current command or query, for the metrics and the dashboard. Call this before
+    /* Name the method of the current command or query, for the metrics and the dashboard. Call this before
      * you do the work. The method is shown as SCOPE.NAME, or as NAME if scope is "", in up to 128 of
      * a-z A-Z 0-9 _ - . /. The first 250 methods are told apart, and anyone who may monitor the node sees them, so
      * never pass a client's text. The methods of a service are named automatically. */
     void (*name_call)(void *context, const char *scope, const char *name);
 
-    /* Since 0.4. Count the work so far as a call of its own, such as one timer of a tick. The answer to the command or
+    /* Count the work so far as a call of its own, such as one timer of a tick. The answer to the command or
      * query is then not counted, unless you name another call. This has no effect on the state or the reply.
      * code  0, the code of a rejection, or LOCKSTEP_FAULTED (lockstep/errors.h) for an exception that you have caught
      * why   the text of that fault; may be NULL */
@@ -259,7 +259,7 @@ struct lockstep_reader {
     /* Not 0 in the dry run of an upgrade that is not a rollback. restore() may then make further checks. */
     uint32_t tries_upgrade;
 
-    /* Since 0.4; check `size` first. Not 0 in the leader's dry run of an upgrade or a rollback without --force.
+    /* Not 0 in the leader's dry run of an upgrade or a rollback without --force.
      * restore() may then reject a state with pending work that this version cannot do. */
     uint64_t checks_pending_work;
 };

@@ -201,20 +201,20 @@ struct lockstep_managed {
      * soon after the state has changed. The call may only read, and commands wait meanwhile. */
     void (*report)(struct lockstep_state *state) LOCKSTEP_OPTIONAL;
 
-    /* Since 0.4. Whether this version knows a timer or a queue. An upgrade or a rollback to this version is rejected
+    /* Whether this version knows a timer or a queue. An upgrade or a rollback to this version is rejected
      * while other work is pending. If the operator forces it, that work becomes dead letters. The result must depend
      * only on the arguments. Without this function, on_timer() and on_answer() are taken to know every name. */
     bool (*handles)(enum lockstep_work work, struct lockstep_bytes name) LOCKSTEP_OPTIONAL;
 
-    /* Since 0.4. Set this if no query reads `time_ns`. Queries then never wait for a tick that refreshes the time. */
+    /* Set this if no query reads `time_ns`. Queries then never wait for a tick that refreshes the time. */
     bool queries_ignore_time LOCKSTEP_OPTIONAL;
 
-    /* Since 0.4. Describe the data as tables of JSON rows, for `lockstep list`, `show`, `machine replay --key` and the
+    /* Describe the data as tables of JSON rows, for `lockstep list`, `show`, `machine replay --key` and the
      * dashboard. Call lockstep_prefix_table() or lockstep_table() once for each table. The call may only read, and
      * commands wait meanwhile. */
     int (*tables)(struct lockstep_state *state, struct lockstep_page *page) LOCKSTEP_OPTIONAL;
 
-    /* Since 0.4. Check that this version can read the next 1,000 or so rows. The dry run of an upgrade without --force
+    /* Check that this version can read the next 1,000 or so rows. The dry run of an upgrade without --force
      * repeats this read-only call after convert(), while the old version keeps serving. lockstep_reject() rejects the
      * upgrade, and a reply becomes a warning for the operator. */
     int (*check)(struct lockstep_state *state, struct lockstep_check *check) LOCKSTEP_OPTIONAL;

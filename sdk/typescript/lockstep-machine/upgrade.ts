@@ -10,9 +10,7 @@ import type { Table } from './table.js';
 
 const KEY = '.catalog';
 
-// This precedes the catalog while a backfill runs. The library of release 0.3 would trust incomplete indexes, but
-// cannot parse such a catalog, and so rejects the state. Its SyntaxError quotes the first word, which is our only way
-// to make a released plugin tell the operator what to do.
+// This precedes the catalog while a backfill runs. It is stored in users' clusters, so the text never changes.
 const UNFINISHED = 'wait_until_the_backfill_is_complete_or_rebuild_this_plugin_with_the_new_library ';
 
 // The backfills of small tables end within the upgrade, up to this many rows and this many times a command's steps.

@@ -603,7 +603,7 @@ enum report_flag {
 };
 
 /* Two fields of the flags, one for the state and one for state and replies (D2). A value n says that a majority of the
- * voters has hashes[n - 1], too. 0 = the member knows of no majority, or runs release 0.3. */
+ * voters has hashes[n - 1], too. 0 = the member knows of no majority. */
 enum { REPORT_CONFIRMED_SHIFT = 22, REPORT_CONFIRMED_BITS = 4 };
 static_assert(REPORT_HASHES < 1 << REPORT_CONFIRMED_BITS, "a field can name each of the hashes");
 

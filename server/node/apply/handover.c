@@ -140,9 +140,6 @@ static uint64_t handover_weight(const struct apply *apply, const struct configur
     /* The gain is moderate at best, which does not justify overruling the operator's priorities. */
     if (m->priority < handover_own_priority(apply)) return 0;
 
-    /* An older build leaves disk and network out of its delay, so it looks faster than it is. */
-    if (node_report_of(apply, m->id)->format_level < apply->options.build.levels.max) return 0;
-
     return delay_is_much_longer(own_ns, delay_ns, timeout_ns / HANDOVER_MARGINS_PER_TIMEOUT) ? 1 : 0;
 }
 

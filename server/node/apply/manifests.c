@@ -36,9 +36,6 @@ enum flush_result child_tables_step(struct apply *apply, struct child *child, bo
     struct child_tables *t = &child->tables;
     if (!child->status.started) return FLUSH_NONE;
 
-    /* A plugin that keeps its own state has copied the pairs in restore(). */
-    if (!child->status.uses_map) child_tables_release(apply, child);
-
     if (child->channel.board->manifest_taken != t->offers) return FLUSH_NONE;
     if (t->previous.count != 0) storage_manifest_replace(apply->storage, &t->previous, NULL);
 

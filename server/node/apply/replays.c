@@ -24,8 +24,8 @@
 #define REPLAYS_STORE_NS (100 * NODE_MS)
 #define OUTVOTED_MAGIC   UINT64_C(0x6465746f7674756f) /* "outvoted" */
 
-/* An outvoted replica needs no hashes, so this struct overlays them in the record (D8). Release 0.3 does not know
- * the overlay, but takes an index of 0 to mean "no hashes", and can therefore still read the file. */
+/* An outvoted replica needs no hashes, so this struct overlays them in the record (D8). An index of 0
+ * means "no hashes". */
 struct replay_outvoted {
     raft_index hashes_index; /* 0 */
     uint64_t magic;          /* distinguishes the overlay from hashes that were dropped by zeroing their index */

@@ -563,7 +563,6 @@ bool node_reports_plan_reply_reset(struct apply *apply)
     struct node_reports *r = apply->reports;
     if (r->replies_differing == 0 || apply->now_ns < r->reply_reset_ns) return false;
     if (!raft_is_leader(apply->raft) || apply_machine_refuses(apply)) return false;
-    if (node_format_level(&apply->replication) < ENTRY_REPLY_RESET_LEVEL) return false;
 
     r->reply_reset_ns = apply->now_ns + REPLY_RESET_NS;
     return true;

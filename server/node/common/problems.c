@@ -322,8 +322,7 @@ const struct problem_kind problem_kinds[] = {
             .by_itself = "All members continue, and a replica whose state diverges is still repaired. After ten "
                          "seconds the comparison of replies starts again, so the problem ends if new replies agree. "
                          "The event log keeps the range of commands.",
-            .to_do = "Find the command in the range that the problem names, and upgrade to a fixed version. A cluster "
-                     "from release 0.3 shows the problem until you run `lockstep cluster finalize-upgrade`.",
+            .to_do = "Find the command in the range that the problem names, and upgrade to a fixed version.",
         },
     [PROBLEM_ADDRESS_DIFFERS] =
         {
@@ -445,7 +444,7 @@ const struct problem_kind problem_kinds[] = {
             .level = LEVEL_INFO,
             .cell = "upgrade open",
             .sentence = "An upgrade of lockstep is not finished.",
-            .advice = "", /* each cause has its own, which an older format level reports as part of the fact */
+            .advice = "", /* each cause has its own */
             .meaning = "info: the members have run different builds for an hour, or the cluster still writes an older "
                        "format level than the leader's build can. warn: the node's replica has diverged from the "
                        "others after a start with another build, so the node is not ready. bad: the log has a format "

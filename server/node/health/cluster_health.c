@@ -164,8 +164,7 @@ static void cluster_health_send(struct health *health, unsigned peer, const stru
     memcpy(tail, own->parts, parts_bytes);
     memcpy(tail + parts_bytes, &own->quota, sizeof own->quota);
 
-    size_t tail_bytes = parts_bytes + (own->quota.to_bytes != 0 ? sizeof own->quota : 0);
-    if (node_format_level(&health->replication) < REPORT_PARTS_LEVEL) tail_bytes = 0;
+    const size_t tail_bytes = parts_bytes + (own->quota.to_bytes != 0 ? sizeof own->quota : 0);
     (void)node_send(&health->replication, peer, MESSAGE_REPORT, own, report_body_bytes(own), tail, tail_bytes);
 }
 

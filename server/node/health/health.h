@@ -70,8 +70,7 @@ struct reported_problem {
 };
 static_assert(sizeof(struct reported_problem) == 560, "the size on the wire");
 
-/* From this format level on, a struct problem_parts for each problem follows the last problem. */
-enum { REPORT_PARTS_LEVEL = 400 };
+/* A struct problem_parts for each problem follows the last problem. A 0.4.0 node omits them until it has a cluster. */
 static_assert(sizeof(struct problem_parts) == 12, "the size on the wire");
 
 /* The body of MESSAGE_REPORT. Only problem_count elements of each array are sent. */

@@ -106,6 +106,7 @@ void node_storage_options(struct membership *membership, struct storage_options 
             (joined->index != 0 ? &joined->configuration : &bootstrap->configuration)->uncommitted_bytes_max,
         .format_level = identity_format_level(&membership->identity),
         .format_levels = o->build.levels,
+        .bootstrap_runtime = bootstrap->configuration.machine.active.runtime,
         .member_id = membership->identity.member_id,
         .random_id = membership->env.random(membership->env.context),
         .start_random = (uint32_t)membership->env.random(membership->env.context),

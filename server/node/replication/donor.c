@@ -18,7 +18,6 @@
 #include "storage/snapshot/transfer.h"
 
 enum {
-    FILE_CHUNK_BYTES = 32 << 10, /* for a request without a range */
     ENTRIES_BYTES_MAX = 1 << 20, /* of the entries for one stream; a single entry may be larger */
     BATCH_JOBS_MAX = 32,
     BATCH_BYTES = 1 << 20,      /* a batch ends with the job that reaches this size */
@@ -98,7 +97,7 @@ static bool donor_entry_add(struct donor_job *job, raft_index index, uint32_t cr
 
     donor_job_copy(job, reply->total_bytes, entry, bytes);
     reply->total_bytes += bytes;
-    return job->range.bytes != 0 && index > reply->request.needed;
+    return index > reply->request.needed;
 }
 
 /* Serves entries from the ring. Returns true if they must be read from the disk instead. Even an uncommitted entry
@@ -168,12 +167,9 @@ static void donor_snapshot_read(struct replication *replication, struct donor_jo
         pin = node_pin_find(replication, job->peer, job->offered.index, job->offered.checksum, false);
     if (pin == NULL && node_pin_newest(replication, job->peer, &pin) != 0) return;
 
-    /* If the peer's partial copy is of another snapshot, or cannot be continued at its offset, start from the
-     * beginning. */
+    /* If the peer's partial copy is of another snapshot, start from the beginning. */
     bool is_same = pin->is.base.index == request->index && pin->is.checksum == request->crc;
-    bool is_aligned = reply->offset % pin->chunk_bytes == 0 || reply->offset == pin->is.bytes;
-    if (!is_same || reply->offset > pin->is.bytes || (job->range.bytes == 0 && !is_aligned)) reply->offset = 0;
-    if (job->range.bytes == 0) job->capacity = pin->chunk_bytes;
+    if (!is_same || reply->offset > pin->is.bytes) reply->offset = 0;
 
     uint8_t *chunk = replication->donor->memory->chunk;
     uint64_t offset = reply->offset - reply->offset % pin->chunk_bytes;
@@ -193,7 +189,7 @@ static void donor_snapshot_read(struct replication *replication, struct donor_jo
 static bool donor_pairs_find(struct replication *replication, struct donor_job *job)
 {
     job->is_progress = job->reply.offset != replication->donor->progress[job->peer].pairs_offset;
-    return !replication->donor->state_differs && job->range.bytes != 0 && job->range.bytes <= SNAPSHOT_CHUNK_BYTES;
+    return !replication->donor->state_differs && job->range.bytes <= SNAPSHOT_CHUNK_BYTES;
 }
 
 static void donor_export_close(struct donor_export *export)
@@ -248,12 +244,11 @@ static const struct donor_kind {
     /* Whether the bytes must be read from the disk; NULL = always. Otherwise the job is complete. */
     bool (*find)(struct replication *replication, struct donor_job *job);
     void (*read)(struct replication *replication, struct donor_job *job); /* thread: control */
-    size_t bytes_max;                                                     /* for a request without a range */
 } kinds[] = {
-    [FETCH_ENTRY] = {donor_entries_find, donor_entries_read, ENTRY_BYTES_MAX},
-    [FETCH_SNAPSHOT] = {donor_snapshot_find, donor_snapshot_read, SNAPSHOT_CHUNK_BYTES_MAX},
-    [FETCH_FILE] = {NULL, donor_file_read, FILE_CHUNK_BYTES},
-    [FETCH_PAIRS] = {donor_pairs_find, donor_pairs_read, 0},
+    [FETCH_ENTRY] = {donor_entries_find, donor_entries_read},
+    [FETCH_SNAPSHOT] = {donor_snapshot_find, donor_snapshot_read},
+    [FETCH_FILE] = {NULL, donor_file_read},
+    [FETCH_PAIRS] = {donor_pairs_find, donor_pairs_read},
 };
 static_assert(sizeof kinds / sizeof kinds[0] == FETCH_KINDS, "every kind needs a row");
 
@@ -262,17 +257,14 @@ static_assert(sizeof kinds / sizeof kinds[0] == FETCH_KINDS, "every kind needs a
 size_t node_fetch_head_read(const struct transport_message *message, size_t bytes, struct fetch_reply *ret,
                             struct fetch_range *ret_range)
 {
-    if (message->body_bytes < bytes) return 0;
+    if (message->body_bytes < bytes + sizeof *ret_range) return 0;
     memcpy(ret, message->body, bytes);
-    *ret_range = (struct fetch_range){0};
+    memcpy(ret_range, message->body + bytes, sizeof *ret_range);
 
     bool has_range = ret->request.kind & FETCH_HAS_RANGE;
     ret->request.kind &= ~(uint32_t)FETCH_HAS_RANGE;
-    if (ret->request.kind >= FETCH_KINDS) return 0;
-    if (!has_range) return bytes;
+    if (!has_range || ret->request.kind >= FETCH_KINDS) return 0;
 
-    if (message->body_bytes < bytes + sizeof *ret_range) return 0;
-    memcpy(ret_range, message->body + bytes, sizeof *ret_range);
     bool is_valid = ret_range->bytes != 0 && ret_range->bytes <= SNAPSHOT_CHUNK_BYTES_MAX;
     return is_valid ? bytes + sizeof *ret_range : 0;
 }
@@ -342,10 +334,8 @@ static void donor_reply_send(struct replication *replication, const struct donor
         struct fetch_range range;
     } head = {job->reply, job->range};
     head.range.held_us = (uint32_t)MIN((replication->now_ns - job->received_ns) / 1000, UINT32_MAX);
-    bool has_range = job->range.bytes != 0;
-    if (has_range) head.reply.request.kind |= FETCH_HAS_RANGE;
-    (void)node_send(replication, job->peer, MESSAGE_FETCH_REPLY, &head, has_range ? sizeof head : sizeof head.reply,
-                    job->bytes, job->count);
+    head.reply.request.kind |= FETCH_HAS_RANGE;
+    (void)node_send(replication, job->peer, MESSAGE_FETCH_REPLY, &head, sizeof head, job->bytes, job->count);
 }
 
 /* Take the oldest request of the next peer that can be sent a reply. Returns false if there is none. */
@@ -363,7 +353,7 @@ static bool donor_job_take(struct replication *replication, struct donor_job *re
                                   .reply = {.request = oldest->request, .offset = oldest->request.offset},
                                   .range = oldest->range,
                                   .received_ns = oldest->received_ns};
-        ret->capacity = ret->range.bytes != 0 ? ret->range.bytes : kinds[oldest->request.kind].bytes_max;
+        ret->capacity = ret->range.bytes;
 
         lk_assert(donor->queued >= queue->count);
         queue->count--;

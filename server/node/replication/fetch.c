@@ -14,8 +14,7 @@
  *
  * - Any member that holds the bytes gives them; no leader is needed. The caller checks them by their checksum.
  * - A range is requested again only when a much later request has been answered. A timeout repeats a single request.
- *   So a link that is merely slow carries few duplicates.
- * - Below FETCH_RANGES_LEVEL the donor chooses the size of each reply, so only one request is in flight. */
+ *   So a link that is merely slow carries few duplicates. */
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
@@ -48,7 +47,6 @@ struct fetch_stream {
     struct fetch_request expected; /* the caller's next request, unless the caller drops some bytes */
     raft_member from;              /* the only member to ask; 0 = any member */
     unsigned peer;                 /* the donor, or the member that was asked last */
-    bool has_ranges;               /* FETCH_RANGES_LEVEL was in force at the opening */
     bool has_no_bytes;             /* `head` came without bytes, and the caller does not know yet */
     struct fetch_reply head;       /* the newest reply to the first request */
     unsigned head_peer;            /* the sender of `head` */
@@ -112,13 +110,12 @@ static bool fetch_request_same(const struct fetch_request *a, const struct fetch
 
 /* --- requests --------------------------------------------------------------------------------------------------- */
 
-static int fetch_request_send(struct replication *replication, const struct fetch_stream *stream, unsigned peer,
-                              struct fetch_request request, uint32_t bytes)
+static int fetch_request_send(struct replication *replication, unsigned peer, struct fetch_request request,
+                              uint32_t bytes)
 {
     const struct fetch_range range = {.sent_ns = replication->now_ns, .bytes = bytes};
-    if (stream->has_ranges) request.kind |= FETCH_HAS_RANGE;
-    return node_send(replication, peer, MESSAGE_FETCH, &request, sizeof request, (const uint8_t *)&range,
-                     stream->has_ranges ? sizeof range : 0);
+    request.kind |= FETCH_HAS_RANGE;
+    return node_send(replication, peer, MESSAGE_FETCH, &request, sizeof request, (const uint8_t *)&range, sizeof range);
 }
 
 /* Send the first request to the first suitable member from this peer number on. Returns false if none is connected. */
@@ -131,7 +128,7 @@ static bool fetch_opening_send(struct replication *replication, struct fetch_str
         unsigned peer = (first_peer + k) % RAFT_MEMBERS_MAX;
         if (peer == replication->options.self || replication->options.members[peer].name[0] == 0) continue;
         if (stream->from != 0 && node_peer_at(replication, peer)->id != stream->from) continue;
-        if (fetch_request_send(replication, stream, peer, stream->opening, bytes) != 0) continue;
+        if (fetch_request_send(replication, peer, stream->opening, bytes) != 0) continue;
 
         stream->peer = peer;
         return true;
@@ -141,20 +138,17 @@ static bool fetch_opening_send(struct replication *replication, struct fetch_str
 
 static void fetch_range_send(struct replication *replication, struct fetch_stream *stream, struct stream_range *range)
 {
-    (void)fetch_request_send(replication, stream, stream->peer, fetch_request_at(stream, range->offset), range->bytes);
+    (void)fetch_request_send(replication, stream->peer, fetch_request_at(stream, range->offset), range->bytes);
 }
 
 /* The size of the next range; 0 = the window or the buffer is full, or all is requested. */
 static uint64_t fetch_range_bytes(const struct replication *replication, const struct fetch_stream *stream)
 {
-    /* A donor without support for ranges gets one request at a time, and may answer with a whole chunk. */
-    uint64_t bytes = stream->range_count == 0 ? SNAPSHOT_CHUNK_BYTES : 0;
-    if (stream->has_ranges) {
-        /* The donor reads whole chunks, so a range ends with its chunk. */
-        uint64_t chunk_left = fetch_chunk_bytes(replication) - stream->requested % fetch_chunk_bytes(replication);
-        bytes = MIN(raft_flow_budget(&stream->flow, stream->requested - stream->received), chunk_left);
-    }
     if (stream->requested >= stream->head.total_bytes) return 0;
+
+    /* The donor reads whole chunks, so a range ends with its chunk. */
+    uint64_t chunk_left = fetch_chunk_bytes(replication) - stream->requested % fetch_chunk_bytes(replication);
+    uint64_t bytes = MIN(raft_flow_budget(&stream->flow, stream->requested - stream->received), chunk_left);
     bytes = MIN(bytes, stream->head.total_bytes - stream->requested);
 
     /* Request only as much as the buffer can hold, so that a slow caller never forces us to drop a reply. */
@@ -221,13 +215,8 @@ static void fetch_stream_open(struct replication *replication, struct fetch_stre
                                     .expected = *request,
                                     .from = from,
                                     .peer = peer,
-                                    .has_ranges = node_format_level(replication) >= FETCH_RANGES_LEVEL ||
-                                                  request->kind == FETCH_PAIRS,
                                     .opened_ns = replication->now_ns,
                                     .wanted_ns = replication->now_ns};
-
-    /* Without a range, the first reply is a whole chunk, and its duplicates are expensive. */
-    if (!stream->has_ranges) stream->latency_ns = replication->options.election_timeout_ns;
     (void)fetch_opening_send(replication, stream, first_peer);
 }
 
@@ -344,10 +333,8 @@ static bool fetch_reply_read(const struct transport_message *message, struct fet
     if (head->request.kind == FETCH_SNAPSHOT) {
         head->total_bytes = head->snapshot.bytes;
         if (head->snapshot.base.index < head->request.needed) return false;
-    } else if (head->request.kind == FETCH_ENTRY) {
-        if (ret_range->bytes == 0) head->total_bytes = ret->count;
-        if (head->total_bytes > ENTRY_BYTES_MAX) return false;
     }
+    if (head->request.kind == FETCH_ENTRY && head->total_bytes > ENTRY_BYTES_MAX) return false;
     return head->offset <= head->total_bytes && ret->count <= head->total_bytes - head->offset;
 }
 
@@ -397,7 +384,7 @@ static void fetch_opening_reply(struct replication *replication, struct fetch_st
     stream->taken = chunk->head.offset;
     stream->received = stream->requested = chunk->head.offset + chunk->count;
     fetch_buffer_put(stream, chunk);
-    fetch_reply_note(replication, stream, stream->has_ranges ? echo->sent_ns : stream->opened_ns);
+    fetch_reply_note(replication, stream, echo->sent_ns);
 }
 
 /* The donor answers in order. So requests that are much older than an answered one are lost, usually with their
@@ -421,7 +408,7 @@ static void fetch_window_advance(const struct replication *replication, struct f
     stream->range_count -= arrived;
     memmove(stream->ranges, stream->ranges + arrived, stream->range_count * sizeof stream->ranges[0]);
 
-    /* A donor without ranges may have sent less than we allowed for, so continue where its reply ended. */
+    /* The last ranges of the pairs may have come back short, so continue where the replies ended. */
     if (stream->range_count == 0) stream->requested = stream->received;
 
     /* A slow disk at the donor is no queue on the link, and needs a larger window rather than a smaller one. */
@@ -440,7 +427,7 @@ static void fetch_range_reply(struct replication *replication, struct fetch_stre
 
     struct stream_range *range = stream->ranges, *end = range + stream->range_count;
     while (range < end && range->offset != request.offset) range++;
-    if (range == end || range->has_arrived || (stream->has_ranges && echo->bytes != range->bytes)) return;
+    if (range == end || range->has_arrived || echo->bytes != range->bytes) return;
 
     /* The size of the pairs becomes known only near their end, so the last ranges may come back short or empty. */
     bool is_open_ended = request.kind == FETCH_PAIRS && head->total_bytes >= stream->received;
@@ -450,7 +437,7 @@ static void fetch_range_reply(struct replication *replication, struct fetch_stre
     bool has_size = is_open_ended || head->total_bytes == stream->head.total_bytes;
     bool is_same = head->offset == range->offset && has_size &&
                    memcmp(&head->snapshot, &stream->head.snapshot, sizeof head->snapshot) == 0;
-    size_t count_min = stream->has_ranges ? MIN(range->bytes, left_bytes) : 1;
+    size_t count_min = MIN(range->bytes, left_bytes);
     if (!is_same || chunk->count < count_min || chunk->count > range->bytes) {
         fetch_stream_end(stream, STREAM_CLOSED); /* the donor no longer has these bytes */
         return;
@@ -459,7 +446,7 @@ static void fetch_range_reply(struct replication *replication, struct fetch_stre
     range->has_arrived = true;
     range->bytes = (uint32_t)chunk->count;
     fetch_buffer_put(stream, chunk);
-    fetch_reply_note(replication, stream, stream->has_ranges ? echo->sent_ns : range->sent_ns);
+    fetch_reply_note(replication, stream, echo->sent_ns);
 
     fetch_lost_ranges_send(replication, stream, echo->sent_ns);
     fetch_window_advance(replication, stream, echo->held_us * UINT64_C(1000));

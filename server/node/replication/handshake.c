@@ -92,7 +92,7 @@ static int handshake_compare_levels(struct replication *replication, const struc
         replication, reason, LOCKSTEP_EVERSION,
         "%s runs at format levels %u to %u, the other node at %u to %u; use lockstep %s on both",
         text_is_name(theirs->name) ? theirs->name : "one node", their->min, their->max, our->min, our->max,
-        format_release(level != 0 ? level : MAX(their->max, our->max)).text);
+        format_release(level != 0 ? MAX(level, FORMAT_LEVEL_OLDEST) : MAX(their->max, our->max)).text);
 }
 
 int node_handshake_compare(struct replication *replication, const struct transport_handshake *handshake, char *reason)

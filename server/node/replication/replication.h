@@ -221,15 +221,15 @@ enum fetch_kind {
      * snapshot, it sends its newest one from the beginning. The caller gets what storage_install_chunk() takes. */
     FETCH_SNAPSHOT,
     FETCH_FILE, /* a version's file, by sha256 (U5) */
-    /* The stream of pairs (storage/snapshot/transfer.h) of the pinned snapshot with this index and crc (DK10). Always
-     * with a range. total_bytes is TRANSFER_SIZE_UNKNOWN until the donor nears the end, and 0 if it cannot continue. */
+    /* The stream of pairs (storage/snapshot/transfer.h) of the pinned snapshot with this index and crc (DK10).
+     * total_bytes is TRANSFER_SIZE_UNKNOWN until the donor nears the end, and 0 if it cannot continue. */
     FETCH_PAIRS,
     FETCH_KINDS,
 };
 
-/* From this format level on, `kind` has this flag on the wire, and a struct fetch_range follows the struct
- * fetch_request or fetch_reply. A reply repeats the range of its request. */
-enum { FETCH_RANGES_LEVEL = 400, FETCH_HAS_RANGE = 0x100 };
+/* On the wire, `kind` always has this flag, and a struct fetch_range follows the struct fetch_request or fetch_reply.
+ * A reply repeats the range of its request. */
+enum { FETCH_HAS_RANGE = 0x100 };
 struct fetch_range {
     uint64_t sent_ns; /* by the requester's clock */
     uint32_t bytes;   /* wanted, from `offset` on; at most SNAPSHOT_CHUNK_BYTES_MAX */

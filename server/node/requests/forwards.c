@@ -44,7 +44,7 @@ struct forward_request {
     union {
         uint64_t min_index;  /* of a query */
         uint64_t term;       /* of a command; M13: the only term in which it may be appended, or 0 = any */
-        uint64_t needs_time; /* of a request for an index (M14); release 0.3 sends 0, and ignores the field */
+        uint64_t needs_time; /* of a request for an index (M14) */
     };
 };
 static_assert(sizeof(struct forward_request) == 40, "no padding on the wire");

@@ -438,7 +438,7 @@ static void entities_shuffle(void *machine, uint64_t seed, bool delays)
 const struct lockstep_runtime entities_runtime = {
     .size = sizeof entities_runtime,
     .kind = RUNTIME_ENTITIES,
-    .version = {"entities " LOCKSTEP_VERSION, .format = 9, .format_min = 8},
+    .version = {"entities " LOCKSTEP_VERSION, .format = 9, .format_min = 9},
     .answer = entities_answer,
     .report = entities_report,
     .recall_key = entities_recall_key,

@@ -32,9 +32,9 @@ struct restored_type {
 };
 
 /* Give this version's types their states, and take the old layouts that they need. Returns false, with the reason in
- * e->why, if data would be lost.
- * rows_max  the new indexes of a type with more entities are left to the backfill */
-bool migration_run(struct entities *e, struct restored_type *types, uint32_t count, uint64_t rows_max);
+ * e->why, if data would be lost. If a type has more entities than a command may visit (Y5), its new indexes are left to
+ * the backfill. */
+bool migration_run(struct entities *e, struct restored_type *types, uint32_t count);
 
 /* --- backfill.c --- */
 

@@ -25,7 +25,8 @@ enum {
     CURSOR_BYTES_MAX = INDEX_ENTRY_BYTES_MAX + CURSOR_CHECK_BYTES, /* the kind takes the place of the phase */
 };
 
-enum cursor_kind { CURSOR_NONE, CURSOR_OF_HASH /* a scan of release 0.3 */, CURSOR_OF_INDEX, CURSOR_OF_SCAN };
+/* The first byte of a cursor. Clients keep cursors across upgrades, so the values never change. */
+enum cursor_kind { CURSOR_NONE, CURSOR_OF_INDEX = 2, CURSOR_OF_SCAN = 3 };
 
 enum bound { EQUAL, FROM, TO, BOUNDS };
 static const char *const bound_names[BOUNDS] = {"equal", "from", "to"};
@@ -122,7 +123,6 @@ static uint32_t cursor_checksum(const struct listing *listing, const uint8_t *cu
                              (uint8_t)(kind == LOCKSTEP_SIGNED ? LOCKSTEP_UNSIGNED : kind)};
     const char *type = listing->type != TYPE_UNKNOWN ? listing->e->types[listing->type].behaviour->type : "";
 
-    /* The seed makes a shard of release 0.3 reject a scan's cursor, which it would take for that of an index. */
     uint64_t sum = XXH3_64bits_withSeed(cursor, bytes, cursor[0] == CURSOR_OF_SCAN);
     sum = XXH3_64bits_withSeed(flags, sizeof flags, sum);
     sum = XXH3_64bits_withSeed(type, strlen(type), sum);
@@ -162,9 +162,6 @@ static bool cursor_read(struct listing *listing)
     if (!is_valid)
         return why_say(listing->e->why, "`page` is no cursor of this list; pass the `next` of the page before, and "
                                         "change no argument but `count`");
-    if (bytes[0] == CURSOR_OF_HASH)
-        return why_say(listing->e->why, "this cursor is from a version that was built with lockstep 0.3; upgrade all "
-                                        "shards, and begin the list again");
 
     listing->cursor.kind = bytes[0] == CURSOR_OF_SCAN ? CURSOR_OF_SCAN : CURSOR_OF_INDEX;
     listing->cursor.bytes = summed - 1;

@@ -195,7 +195,7 @@ static void migration_build_indexes(struct entities *e, uint8_t number)
 
 /* --- types --- */
 
-static bool migration_adopt_type(struct entities *e, uint8_t number, struct restored_type *old, uint64_t rows_max)
+static bool migration_adopt_type(struct entities *e, uint8_t number, struct restored_type *old)
 {
     struct type *type = &e->types[number];
     const struct lockstep_behaviour *behaviour = type->behaviour;
@@ -227,14 +227,14 @@ static bool migration_adopt_type(struct entities *e, uint8_t number, struct rest
     type_link(e, number);
 
     /* Entities are never rewritten here, because only a tick can tell watchers. */
-    if (has_new_index && count <= rows_max)
+    if (has_new_index && count <= e->metadata.limits.turns)
         migration_build_indexes(e, number);
     else if (has_new_index)
         type->state.backfill = (struct backfill){.is_running = true};
     return true;
 }
 
-bool migration_run(struct entities *e, struct restored_type *types, uint32_t count, uint64_t rows_max)
+bool migration_run(struct entities *e, struct restored_type *types, uint32_t count)
 {
     const uint64_t dropped_before = e->catalog.dropped_entries;
     uint64_t used_ids = 0, matched = 0;
@@ -246,7 +246,7 @@ bool migration_run(struct entities *e, struct restored_type *types, uint32_t cou
                            old->stored.type);
         if (number == TYPE_UNKNOWN) continue;
 
-        if (!migration_adopt_type(e, number, old, rows_max)) return false;
+        if (!migration_adopt_type(e, number, old)) return false;
         used_ids |= UINT64_C(1) << old->state.id;
         matched |= UINT64_C(1) << number;
     }
@@ -254,6 +254,6 @@ bool migration_run(struct entities *e, struct restored_type *types, uint32_t cou
     for (uint8_t number = 0; number < e->type_count; number++)
         if ((matched >> number & 1) == 0) type_begin(e, number, migration_take_id(&used_ids));
 
-    if (e->catalog.dropped_entries != dropped_before) indexes_delete_dropped(e, rows_max);
+    if (e->catalog.dropped_entries != dropped_before) indexes_delete_dropped(e, e->metadata.limits.turns);
     return !entities_have_failed(e) || why_say(e->why, "out of memory");
 }

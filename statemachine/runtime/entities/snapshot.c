@@ -2,25 +2,23 @@
 /* snapshot.c - writes and restores the state that is not in the host's map.
  * Thread: the state machine thread; entities_snapshot_write() runs on the writer thread, and reads only its argument.
  *
- *   every format   struct state_head · for each type, a struct stored_type and its nested layouts
- *   then format 9  struct store_head · for each type, its struct type_state, the number of old layouts, and for each
- *                  of those a struct stored_layout, its nested layouts and its list `renamed`
- *   or format 8    the entities, the system rows and the kept replies, each of row_bytes()
+ *   the types   struct state_head · for each type, a struct stored_type and its nested layouts
+ *   the store   struct store_head · for each type, its struct type_state, the number of old layouts, and for each of
+ *               those a struct stored_layout, its nested layouts and its list `renamed`
  *
- * A snapshot describes its own types, which migration.c matches with those of the plugin. Release 0.3 wrote format 8,
- * whose rows a restore puts into the map. */
+ * A snapshot describes its own types, which migration.c matches with those of the plugin. */
 #include <stdlib.h>
 
 #include "lockstep/errors.h"
 #include "statemachine/runtime/entities/internal.h"
 
-enum { STATE_MAGIC = 0x4e45534c /* "LSEN" */, STATE_FORMAT_WITH_ROWS = 8 };
+enum { STATE_MAGIC = 0x4e45534c /* "LSEN" */ };
 #define STATE_CORRUPT "the state is corrupt"
 
 struct state_head {
     uint32_t magic;
     uint16_t version, type_count;
-    uint64_t row_count, position, time_ns, resumed_ns, kept_lag_ns;
+    uint64_t zero, position, time_ns, resumed_ns, kept_lag_ns;
     struct metadata metadata;
 };
 
@@ -126,8 +124,6 @@ struct restoring {
     struct state_head head;
     uint32_t type_count; /* of the initialized types */
     struct restored_type types[LOCKSTEP_TYPES_MAX];
-    struct record_capacity record;
-    struct row row[ROW_BYTES_MAX / sizeof(struct row)]; /* a head, and space for the rest */
 };
 
 static bool restore_bytes(struct entities *e, struct restoring *r, void *to, size_t bytes)
@@ -149,12 +145,11 @@ static bool restore_nested(struct entities *e, struct restoring *r, struct locks
     return layout_check(record, e->why) || why_say(e->why, STATE_CORRUPT);
 }
 
-/* Read the description of the next type. Its ids are its numbers, unless a struct type_state follows. */
+/* Read the description of the next type. */
 static bool restore_type(struct entities *e, struct restoring *r)
 {
     struct restored_type *type = &r->types[r->type_count];
     struct stored_type *stored = &type->stored;
-    type->state = (struct type_state){.id = (uint8_t)r->type_count};
     type->layouts.count = 0;
     r->type_count++;
 
@@ -165,7 +160,6 @@ static bool restore_type(struct entities *e, struct restoring *r)
 
     uint8_t count = 0;
     for (; count < LOCKSTEP_PHASES_MAX && name_is_valid(stored->phases[count]); count++) {
-        type->state.phase_ids[count] = count;
         for (uint8_t other = 0; other < count; other++)
             if (strcmp(stored->phases[other], stored->phases[count]) == 0) return why_say(e->why, STATE_CORRUPT);
     }
@@ -173,8 +167,6 @@ static bool restore_type(struct entities *e, struct restoring *r)
 
     return restore_nested(e, r, &stored->record, type->nested, stored->nested_count);
 }
-
-/* --- format 9 --- */
 
 static bool restore_old_layout(struct entities *e, struct restoring *r, struct old_layouts *layouts)
 {
@@ -234,65 +226,8 @@ static bool restore_on_map(struct entities *e, struct restoring *r)
     for (uint32_t i = 0; i < r->type_count; i++)
         if (!restore_type_state(e, r, &r->types[i])) return false;
 
-    /* An upgrade may index as many entities of a type as a command may visit (Y5). */
-    return migration_run(e, r->types, r->type_count, e->metadata.limits.turns);
+    return migration_run(e, r->types, r->type_count);
 }
-
-/* --- format 8 --- */
-
-static bool restore_put(struct entities *e, const struct row *row, const void *record)
-{
-    struct rows *rows = entities_store_of(e, row->type);
-    const struct slot slot = rows_find(rows, row->type, row_key(row), row->key_bytes);
-    if (slot.row != NULL) return why_say(e->why, STATE_CORRUPT);
-
-    rows_put(rows, &slot, *row, 0, record);
-    return !rows_have_failed(rows) || why_say(e->why, "out of memory");
-}
-
-/* Validate an entity, and store it in the snapshot's layout. */
-static bool restore_entity(struct entities *e, struct restoring *r, struct restored_type *type, struct row *row)
-{
-    const struct lockstep_layout *layout = &type->stored.record;
-    if (key_flaw((struct word){row_key(row), row->key_bytes}) != NULL || row->phase >= type->phase_count ||
-        row->condition > CONDITION_OVERDUE || row->record_bytes > layout->bytes)
-        return why_say(e->why, STATE_CORRUPT);
-
-    memset(&r->record, 0, layout->bytes);
-    memcpy(&r->record, row_record(row), row->record_bytes);
-    if (!record_clean(layout, &r->record, e->why)) return false;
-    row->record_bytes = record_stored_bytes(layout, &r->record);
-
-    entity_account(&type->state.counts, row->phase, row->condition, 1);
-    if (row->due_ns != NEVER || row->condition == CONDITION_OVERDUE)
-        type->state.phases_with_timer |= UINT64_C(1) << row->phase;
-    return restore_put(e, row, &r->record);
-}
-
-static bool restore_row(struct entities *e, struct restoring *r)
-{
-    struct row *row = r->row;
-    if (!restore_bytes(e, r, row, sizeof *row)) return false;
-    if (row->record_bytes > (row->type == SYSTEM_ROW_CHUNK ? CHUNK_BYTES_MAX : LINE_BYTES_MAX))
-        return why_say(e->why, STATE_CORRUPT);
-    if (!restore_bytes(e, r, row + 1, row_bytes(row) - sizeof *row)) return false;
-
-    if (row->type < r->head.type_count) return restore_entity(e, r, &r->types[row->type], row);
-    return system_row_is_sound(row) ? restore_put(e, row, row_record(row)) : why_say(e->why, STATE_CORRUPT);
-}
-
-static bool restore_with_rows(struct entities *e, struct restoring *r)
-{
-    if (!restore_store(e, &(struct store_head){0})) return false;
-
-    for (uint64_t i = 0; i < r->head.row_count; i++)
-        if (!restore_row(e, r)) return false;
-
-    /* This format does not say which indexes the application already relies on, so all are built now. */
-    return migration_run(e, r->types, r->type_count, UINT64_MAX);
-}
-
-/* --- every format --- */
 
 /* Rebuild the shard's caches, and reject a change of layouts while this shard may still have to unpack a bucket.
  * Entities that are packed into chunks are not converted, so they would be misread. A bucket that is still being
@@ -329,8 +264,7 @@ static bool restore_all(struct entities *e, struct restoring *r)
     while (r->type_count < r->head.type_count)
         if (!restore_type(e, r)) return false;
 
-    const bool is_restored = r->head.version == STATE_FORMAT_WITH_ROWS ? restore_with_rows(e, r) : restore_on_map(e, r);
-    return is_restored && restore_shard(e);
+    return restore_on_map(e, r) && restore_shard(e);
 }
 
 int entities_restore(void *machine, struct lockstep_reader *reader)

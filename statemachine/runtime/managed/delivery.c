@@ -388,10 +388,7 @@ int32_t managed_check_pending_work(struct managed *managed)
 static bool delivery_is_partial(struct word text)
 {
     struct pb_dead_letter kept = managed_describe_dead_letter(NULL, text);
-    if (kept.message.code != LOCKSTEP_MALFORMED || !word_is(kept.message.kind, "answer")) return false;
-
-    /* A TypeScript plugin of release 0.3 stores this code for a missing queue too, and only the reason differs. */
-    return !word_take(&kept.why, "this version of the machine has no queue ");
+    return kept.message.code == LOCKSTEP_MALFORMED && word_is(kept.message.kind, "answer");
 }
 
 /* Deliver a dead letter again, and remove it if that succeeds. The handler sees the name of the worker that sent the

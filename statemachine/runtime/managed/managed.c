@@ -109,7 +109,7 @@ static int managed_apply(void *machine, struct lockstep_batch *batch, struct loc
         managed->time_ns = command->time_ns;
         managed_request_begin(managed, command->client);
 
-        if (managed->has_deferred_events) managed_events_release(managed, old_ns);
+        if (managed->has_deferred_events) managed_events_release(managed);
 
         /* If log time has moved backwards, begin to reschedule the timers (Y28). That may run out of memory. */
         if (command->time_ns < old_ns) managed_rewind_begin(managed, command, old_ns);

@@ -25,7 +25,4 @@ extern const struct lockstep_runtime managed_runtime;
 /* The state machine for a definition without a mistake, which must outlive the state machine. */
 struct lockstep_machine managed_machine(const struct lockstep_managed *definition);
 
-/* Why a plugin that keeps its pairs itself must not take over the pending work in this map (MS15); NULL = it may. */
-const char *managed_old_plugin_check(const struct lockstep_managed *old, struct lockstep_map *map);
-
 #endif

@@ -28,7 +28,7 @@ enum {
 
 /* The `owner` of a job says what the version that added the job would do with its answer (MS15). */
 enum {
-    JOB_UNDECLARED, /* that version has neither on_answer() nor handles(), or is of release 0.3 */
+    JOB_UNDECLARED, /* that version has neither on_answer() nor handles() */
     JOB_AWAITED,
     JOB_IGNORED, /* its handles() says that the answer does not matter */
 };
@@ -146,8 +146,6 @@ void managed_rows_remove(struct background *b, uint8_t type, struct word key);
 /* The row in a value of MANAGED_ROWS. false = the value is absent, or is no row. */
 bool managed_row_read(struct lockstep_bytes value, struct system_row *ret);
 
-/* Whether a pair with a key may be stored in MANAGED_ROWS. */
-bool managed_row_fits(struct lockstep_bytes key, size_t value_bytes);
 uint64_t managed_rows_count(const struct managed *managed, uint8_t type);
 struct due_row managed_rows_earliest(const struct managed *managed);
 
@@ -194,9 +192,8 @@ int32_t managed_check_pending_work(struct managed *managed);
 /* Store the events of the open call in the state (MS16). */
 void managed_events_defer(struct managed *managed);
 
-/* Publish those events as a part of the current command, and remove them. No call may be open.
- * previous_ns  the time of the command before; events that were stored at another time are stale, and only removed */
-void managed_events_release(struct managed *managed, uint64_t previous_ns);
+/* Publish those events as a part of the current command, and remove them. No call may be open. */
+void managed_events_release(struct managed *managed);
 
 /* A member of struct lockstep_runtime. */
 int managed_check_rows(void *machine, struct runtime_check *ret);

@@ -4,7 +4,6 @@ managed_sources = files(
   'delivery.c',
   'managed.c',
   'migration.c',
-  'old_plugin.c',
   'operator.c',
   'quota.c',
   'row_json.c',

@@ -14,8 +14,7 @@
 /* An event may be longer than a row, so the call's buffer is split without regard to the events in it. */
 enum { EVENTS_CHUNK_BYTES = 64 << 10 };
 
-/* The key of a chunk. The time shows whether a command has run since: a plugin of release 0.3 keeps these rows without
- * publishing them, and its own changes make the events stale. */
+/* The key of a chunk. The time is that of the last command, so it is the same in all keys. */
 struct events_key {
     uint64_t time_ns;
     uint64_t number; /* big-endian, for the order */
@@ -34,7 +33,7 @@ void managed_events_defer(struct managed *managed)
     }
 }
 
-void managed_events_release(struct managed *managed, uint64_t previous_ns)
+void managed_events_release(struct managed *managed)
 {
     struct managed_call *call = &managed->call;
     char key_buffer[MANAGED_ROW_KEY_BYTES_MAX];
@@ -42,11 +41,8 @@ void managed_events_release(struct managed *managed, uint64_t previous_ns)
 
     (void)managed_call_begin(call, NULL, true);
     while (managed_rows_next(managed, MANAGED_ROW_EVENTS, key_buffer, &key)) {
-        const bool is_current =
-            key.bytes == sizeof(struct events_key) && memcmp(key.text, &previous_ns, sizeof previous_ns) == 0;
-
         struct system_row row;
-        if (is_current && managed_rows_find(&managed->background, MANAGED_ROW_EVENTS, key, &row))
+        if (managed_rows_find(&managed->background, MANAGED_ROW_EVENTS, key, &row))
             managed_call_add_events(call, row.record);
         managed_rows_remove(&managed->background, MANAGED_ROW_EVENTS, key);
     }

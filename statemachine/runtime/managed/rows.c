@@ -113,12 +113,19 @@ uint64_t managed_rows_count(const struct managed *managed, uint8_t type)
     return map->count(map, MANAGED_ROWS, &(struct lockstep_range){.prefix = {&type, 1}});
 }
 
+/* A row's key must leave space for the prefix of its index entry. */
+static bool managed_row_key_fits(struct lockstep_bytes key)
+{
+    const uint8_t type = *(const uint8_t *)key.at;
+    return key.count <= MANAGED_ROW_KEY_BYTES_MAX - (type != MANAGED_ROW_DUE ? DUE_BYTES : 0u);
+}
+
 bool managed_rows_next(const struct managed *managed, uint8_t type, char buffer[MANAGED_ROW_KEY_BYTES_MAX],
                        struct word *key)
 {
     struct row_keys keys;
     struct lockstep_range rest = {.prefix = {&type, 1}, .key = row_keys_make(&keys, type, *key)};
-    if (!managed->call.map->next(managed->call.map, MANAGED_ROWS, &rest) || !managed_row_fits(rest.key, 0))
+    if (!managed->call.map->next(managed->call.map, MANAGED_ROWS, &rest) || !managed_row_key_fits(rest.key))
         return false;
 
     key->bytes = rest.key.count - 1;
@@ -142,14 +149,6 @@ struct due_row managed_rows_earliest(const struct managed *managed)
     memcpy(&big_endian, key + 1, sizeof big_endian);
     return (struct due_row){be64toh(big_endian), key[DUE_BYTES],
                             word_of_bytes(key + DUE_BYTES + 1, first.key.count - DUE_BYTES - 1)};
-}
-
-/* A row's key must leave space for the prefix of its index entry. */
-bool managed_row_fits(struct lockstep_bytes key, size_t value_bytes)
-{
-    const uint8_t type = *(const uint8_t *)key.at;
-    return key.count <= MANAGED_ROW_KEY_BYTES_MAX - (type != MANAGED_ROW_DUE ? DUE_BYTES : 0u) &&
-           value_bytes <= MANAGED_ROW_BYTES_MAX;
 }
 
 /* --- rewinds of log time --- */
@@ -186,7 +185,7 @@ static struct word managed_rewind_rows(struct managed *managed, struct word curs
 
     for (size_t bytes = 0; bytes < REWIND_STEP_BYTES;) {
         if (!managed->call.map->next(managed->call.map, MANAGED_ROWS, &rest)) return word_of("");
-        if (!managed_row_fits(rest.key, 0)) continue;
+        if (!managed_row_key_fits(rest.key)) continue;
 
         /* Rewriting the row frees the pair, so the iteration key must be a copy. */
         const uint8_t *key = rest.key.at;

@@ -2,15 +2,11 @@
 /* snapshot.c - writes the state of a managed state machine, restores it, and lets a new version convert it.
  * Thread: the state machine thread; managed_snapshot_write() runs on the writer thread, and reads only its argument.
  *
- * The host stores the map, so the runtime writes only struct managed_head. In a snapshot of format level 200, the
- * pairs follow that head: first the author's and then the system rows, each in the order of their keys.
- *
- *   a pair   key_bytes u32, value_bytes u32, the key, the value
+ * The host stores the map, so the runtime writes only struct managed_head.
  *
  * Rule, defined in README.md: MS7 same-map-after-upgrade. */
 #include <stdio.h>
 #include <stdlib.h>
-#include <sys/param.h>
 #include <xxhash.h>
 
 #include "base/assert.h"
@@ -89,61 +85,6 @@ static int managed_read(struct lockstep_reader *reader, void *to, size_t bytes)
     return 0;
 }
 
-struct managed_key {
-    size_t count;
-    uint8_t bytes[LOCKSTEP_STATE_KEY_BYTES_MAX];
-};
-
-static bool managed_key_follows(struct lockstep_bytes key, const struct managed_key *last)
-{
-    const int order = memcmp(key.at, last->bytes, MIN(key.count, last->count));
-    return order != 0 ? order > 0 : key.count > last->count;
-}
-
-/* Read one pair into the map, and update *last. No call is open, so the call's buffers hold the pair meanwhile. */
-static int managed_read_pair(struct managed_call *call, struct lockstep_reader *reader, enum managed_keyspace keyspace,
-                             struct managed_key *last)
-{
-    static_assert(sizeof call->scratch >= LOCKSTEP_STATE_KEY_BYTES_MAX, "any key fits");
-    static_assert(sizeof call->reply >= LOCKSTEP_STATE_VALUE_BYTES_MAX, "any value fits");
-
-    uint32_t sizes[2];
-    int rc = managed_read(reader, sizes, sizeof sizes);
-    if (rc != 0) return rc;
-
-    const struct lockstep_bytes key = {call->scratch, sizes[0]}, value = {call->reply, sizes[1]};
-    if (key.count > LOCKSTEP_STATE_KEY_BYTES_MAX || value.count > LOCKSTEP_STATE_VALUE_BYTES_MAX)
-        return managed_explain(reader, LOCKSTEP_ECORRUPT, "a key or a value in the snapshot is too long");
-
-    rc = managed_read(reader, call->scratch, key.count);
-    if (rc == 0) rc = managed_read(reader, call->reply, value.count);
-    if (rc != 0) return rc;
-
-    if (!managed_key_follows(key, last))
-        return managed_explain(reader, LOCKSTEP_ECORRUPT, "the keys in the snapshot are out of order");
-    if (keyspace == MANAGED_ROWS && !managed_row_fits(key, value.count))
-        return managed_explain(reader, LOCKSTEP_ECORRUPT, "a timer or a job in the snapshot is too long");
-
-    last->count = key.count;
-    memcpy(last->bytes, key.at, key.count);
-
-    rc = call->map->put(call->map, keyspace, key, value);
-    return rc != 0 ? rc : call->map->commit(call->map);
-}
-
-/* Check a keyspace against the totals in the head. If the host has restored no pairs, they follow in the snapshot. */
-static int managed_read_keyspace(struct managed_call *call, struct lockstep_reader *reader,
-                                 enum managed_keyspace keyspace, const struct map_totals *totals)
-{
-    const uint64_t count = call->totals[keyspace]->count == 0 ? totals->count : 0;
-    struct managed_key last = {0};
-    int rc = 0;
-
-    for (uint64_t i = 0; rc == 0 && i < count; i++) rc = managed_read_pair(call, reader, keyspace, &last);
-    if (rc != 0 || managed_totals_equal(call->totals[keyspace], totals)) return rc;
-    return managed_explain(reader, LOCKSTEP_ECORRUPT, MANAGED_WRONG_HASH);
-}
-
 static int managed_read_state(struct managed *managed, struct lockstep_reader *reader)
 {
     enum { FORMAT_BYTES = offsetof(struct managed_head, quota_bytes) };
@@ -164,13 +105,15 @@ static int managed_read_state(struct managed *managed, struct lockstep_reader *r
     managed->time_ns = head.time_ns;
     managed->counts = head.counts;
 
-    rc = managed_read_keyspace(&managed->call, reader, MANAGED_PAIRS, &head.map);
-    if (rc == 0) rc = managed_read_keyspace(&managed->call, reader, MANAGED_ROWS, &head.rows);
+    /* The host has already restored the map, which must be the one that this head was written with. */
+    if (!managed_totals_equal(managed->call.totals[MANAGED_PAIRS], &head.map) ||
+        !managed_totals_equal(managed->call.totals[MANAGED_ROWS], &head.rows))
+        return managed_explain(reader, LOCKSTEP_ECORRUPT, MANAGED_WRONG_HASH);
 
     /* Trailing bytes are corruption too. */
     uint8_t extra;
     size_t extra_bytes = 0;
-    if (rc == 0) rc = reader->read(reader, &extra, sizeof extra, &extra_bytes);
+    rc = reader->read(reader, &extra, sizeof extra, &extra_bytes);
     return rc == 0 && extra_bytes != 0 ? managed_explain(reader, LOCKSTEP_ECORRUPT, MANAGED_WRONG_HASH) : rc;
 }
 

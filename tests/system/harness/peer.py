@@ -49,6 +49,8 @@ FETCH_REQUEST = struct.Struct(
     "<IIQQQ32s"
 )  # kind, crc, index, needed, offset, SHA-256 (server/node/replication/replication.h)
 FETCH_CHUNK = struct.Struct("<QQ48x")  # follows the request in a reply: offset, size of the file, a snapshot
+FETCH_RANGE = struct.pack("<QII", 0, 1000, 0)  # ends the head of a request and of a reply: time, bytes, time held
+FETCH_HAS_RANGE = 0x100  # a flag in every kind
 FETCH_ENTRY, FETCH_FILE, FETCH_PAIRS, FETCH_KINDS = 0, 2, 3, 4  # enum fetch_kind
 
 

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// A row and an index entry for each kind of value. stored.txt has the bytes that release 0.3.0 wrote for them.
+// A row and an index entry for each kind of value. stored.txt has the bytes that releases write for them.
 import { command, query, table, timer } from 'lockstep-machine';
 
 const VALUES = [

@@ -4,7 +4,6 @@ dep_zoo = declare_dependency(
   link_with: static_library(
     'zoo',
     'zoo.c',
-    'format8.c',
     'play.c',
     'transcript.c',
     dependencies: [dep_statemachine, dep_direct, dep_check.partial_dependency(compile_args: true)],

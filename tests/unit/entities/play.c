@@ -36,7 +36,7 @@ static void print_reply(void)
         fprintf(output, "%s%s\n", machine->code != 0 ? " " : "  ", line);
 }
 
-/* Y37: restored indexes, and those that were built from the rows, equal those that the turns have kept. */
+/* Y37: restored indexes equal those that the turns have kept. */
 static void check_twin_indexes(void)
 {
     static const char *const queries[] = {".usage", ".list box", ".list box {\"phase\":\"open\"}",
@@ -64,23 +64,6 @@ static bool twin_restore(const struct lockstep_machine *table)
     }
     free(bytes);
     return is_restored;
-}
-
-/* DK16: the same state, written by release 0.3, has the same usage and indexes once all backfills have ended. */
-static void check_format8(void)
-{
-    static struct application report;
-    entities_runtime.report(machine->machine, &report);
-    if (report.backfill_count > 0) return;
-
-    size_t count;
-    uint8_t *bytes = format8_snapshot(machine, &count);
-    direct_open(twin, machine->table);
-    lk_assert(direct_restore(twin, bytes, count, 1000) == 0);
-    check_twin_indexes();
-
-    direct_close(twin);
-    free(bytes);
 }
 
 static void step_upgrade(uint64_t version)
@@ -260,7 +243,6 @@ void zoo_play_on(const struct lockstep_machine *table, const char *text, size_t 
     }
     (void)twin_restore(machine->table);
     direct_close(twin);
-    check_format8();
     direct_close(machine);
 }
 

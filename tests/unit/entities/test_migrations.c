@@ -485,17 +485,6 @@ TEST(unfinished_upgrades_are_limited_and_the_numbers_of_layouts_wrap_around)
     }
 }
 
-TEST(a_snapshot_with_rows_gets_all_its_indexes_immediately)
-{
-    size_t bytes;
-    uint8_t *snapshot = format8_snapshot(&version->machine, &bytes);
-    ck_assert_str_eq(restore_as(SEAT(wider, .indexes = "price"), snapshot, bytes), "");
-    ck_assert_uint_eq(count_in(".list seat {\"by\":\"price\"}", "{\"price\":5,\"note\":7,\"added\":0}"), SEATS);
-
-    tick_while_due();
-    check_events(1);
-}
-
 static int count_pairs(struct lockstep_view *view)
 {
     unsigned count = 0;

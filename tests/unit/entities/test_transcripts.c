@@ -53,8 +53,8 @@ TEST(a_state_of_an_earlier_format_is_refused_by_name)
     const struct lockstep_machine table = entities_machine(&zoo_versions[0]);
     size_t count;
     direct_open(&machine, &table);
-    uint8_t *bytes = format8_snapshot(&machine, &count);
-    bytes[sizeof(uint32_t)]--; /* the version follows the magic number */
+    uint8_t *bytes = direct_snapshot(&machine, &count);
+    direct_machine_bytes(bytes)[sizeof(uint32_t)]--; /* the version follows the magic number */
     ck_assert_int_ne(direct_restore(&machine, bytes, count, count), 0);
     ck_assert_str_eq((const char *)machine.reply, RUNTIME_OTHER_FORMAT);
     free(bytes);

@@ -115,16 +115,17 @@ TEST(last_list_is_stored_up_to_its_last_item)
     ck_assert_uint_eq(record_stored_bytes(&cart_layout, &(struct cart){.items.count = 3}), 20);
 }
 
-/* The snapshot of an empty zoo ends with the nested layouts of its last type. */
 TEST_LOOP(snapshot_with_an_unsound_nested_layout_is_refused, 0, 4)
 {
     static struct direct machine;
     const struct lockstep_machine table = entities_machine(&zoo_versions[0]);
     size_t bytes;
     direct_open(&machine, &table);
-    uint8_t *snapshot = format8_snapshot(&machine, &bytes);
-    struct lockstep_layout *egg = (struct lockstep_layout *)(void *)(snapshot + bytes) - 1;
-    ck_assert_str_eq(egg->name, "egg");
+    uint8_t *snapshot = direct_snapshot(&machine, &bytes);
+    uint8_t *name = memmem(snapshot, bytes, "egg", sizeof "egg");
+    ck_assert_ptr_nonnull(name);
+    struct lockstep_layout *egg = (struct lockstep_layout *)(void *)(name - offsetof(struct lockstep_layout, name));
+    ck_assert_uint_eq(egg->field_count, 4);
     uint32_t *const numbers[] = {&egg->bytes, &egg->field_count, &egg->fields[0].kind, &egg->fields[2].items_max};
     *numbers[_i] = LOCKSTEP_STRUCT;
     ck_assert_int_ne(direct_restore(&machine, snapshot, bytes, SIZE_MAX), 0);

@@ -21,10 +21,6 @@ void zoo_play(const char *text, size_t bytes, FILE *out);
 /* The same with this machine as version 0; NULL = the zoo's own. */
 void zoo_play_on(const struct lockstep_machine *table, const char *text, size_t bytes, FILE *out);
 
-/* As direct_snapshot(), in the format of release 0.3. */
-struct direct;
-uint8_t *format8_snapshot(const struct direct *direct, size_t *ret_bytes);
-
 /* Fail the test unless FOLDER/NAME.txt has the real results. With LOCKSTEP_RECORD set, write the results into that file. */
 void transcript_check(const struct lockstep_machine *table, const char *folder, const char *name);
 

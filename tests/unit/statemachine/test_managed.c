@@ -574,23 +574,6 @@ TEST_LOOP(a_large_rewind_takes_steps_and_spares_the_timers_that_are_set_meanwhil
     says("when a, when x, when y", 0, _i == 0 ? "50200 50200 50300 " : "1400 1400 1600 ");
 }
 
-TEST(a_rollback_to_an_old_plugin_is_rejected_until_a_rewind_is_complete) /* MS15, Y42 */
-{
-    machine.time_ns = 100000;
-    for (unsigned i = 0; i < 10000; i++) {
-        char script[32];
-        snprintf(script, sizeof script, "timer b%u 100100", i);
-        says(script, 0, "");
-    }
-
-    tick_at(50000, "");
-    const char *why = managed_old_plugin_check(&scripted, map_face(machine.map));
-    ck_assert(why != NULL && strstr(why, "time rewind") != NULL);
-
-    while (due_ns() == 50001) tick_at(50000, "");
-    ck_assert_pstr_eq(managed_old_plugin_check(&scripted, map_face(machine.map)), NULL);
-}
-
 TEST(timers_are_listed_by_the_prefix_of_their_names)
 {
     struct pb_list_keys_response page;
@@ -979,10 +962,8 @@ static const uint8_t pinned[] =
     "\xd0\7\0\0\0\0\0\0"
     "\2\0\0\0\0\0\0\0"
     "\6\0\0\0\0\0\0\0"
-    "\x7e\x31\x97\x1b\xfb\xd0\x26\xd3" ZEROS ZEROS ZEROS ZEROS "\xbc\x11\xae\x5f\x44\xfc\x93\xc7"
-    "\1\0\0\0\3\0\0\0aone"
-    "\2\0\0\0\0\0\0\0bb";
-enum { PINNED_BYTES = sizeof pinned - 1, PAIRS_AT = 200 };
+    "\x7e\x31\x97\x1b\xfb\xd0\x26\xd3" ZEROS ZEROS ZEROS ZEROS "\xbc\x11\xae\x5f\x44\xfc\x93\xc7";
+enum { PINNED_BYTES = sizeof pinned - 1 };
 
 TEST(hash_and_snapshot_depend_on_neither_history_nor_build) /* T44 */
 {
@@ -990,8 +971,8 @@ TEST(hash_and_snapshot_depend_on_neither_history_nor_build) /* T44 */
     says("fill 100, drain, put bb, put a other, put a one", 0, "");
     set_quota(1000);
     uint8_t *bytes = direct_snapshot(&machine, &count);
-    ck_assert_uint_eq(count, PINNED_BYTES);
-    ck_assert_mem_eq(bytes, pinned, count);
+    ck_assert_ptr_eq(direct_machine_bytes(bytes) + PINNED_BYTES, bytes + count);
+    ck_assert_mem_eq(direct_machine_bytes(bytes), pinned, PINNED_BYTES);
     ck_assert(has_hash((struct lockstep_hash){0x009f323ec9e30b9d, 0xbc7b9eae4b5f9467}));
     free(bytes);
 }
@@ -1014,23 +995,33 @@ static const struct {
     {0, 7, 'L', LOCKSTEP_ECORRUPT, "the snapshot was not written by a managed machine"},
     {4, PINNED_BYTES, 1, LOCKSTEP_EVERSION, RUNTIME_OTHER_FORMAT},
     {0, PINNED_BYTES - 1, 'L', LOCKSTEP_ECORRUPT, "the snapshot ends too early"},
-    {PAIRS_AT + 1, PINNED_BYTES, 0x10, LOCKSTEP_ECORRUPT, "a key or a value in the snapshot is too long"},
-    {PAIRS_AT + 6, PINNED_BYTES, 0x20, LOCKSTEP_ECORRUPT, "a key or a value in the snapshot is too long"},
-    {PAIRS_AT + 8, PINNED_BYTES, 'c', LOCKSTEP_ECORRUPT, "the keys in the snapshot are out of order"},
-    {PAIRS_AT, PINNED_BYTES, 0, LOCKSTEP_ECORRUPT, "the keys in the snapshot are out of order"},
-    {PAIRS_AT + 9, PINNED_BYTES, 'O', LOCKSTEP_ECORRUPT, "the snapshot does not match its hash"},
+    {8, PINNED_BYTES, 0, LOCKSTEP_ECORRUPT, "the snapshot does not match its hash"},
     {0, PINNED_BYTES + 1, 'L', LOCKSTEP_ECORRUPT, "the snapshot does not match its hash"},
 };
 
 TEST_LOOP(a_corrupt_or_foreign_snapshot_is_refused_with_the_reason_and_is_not_converted, 0,
           sizeof corruptions / sizeof *corruptions)
 {
-    uint8_t bytes[sizeof pinned];
-    memcpy(bytes, pinned, sizeof bytes);
-    bytes[corruptions[_i].at] = corruptions[_i].byte;
+    size_t count;
+    says("put bb, put a one", 0, "");
+    set_quota(1000);
+    uint8_t *bytes = direct_snapshot(&machine, &count);
+    bytes = realloc(bytes, count + 1);
+    bytes[count] = 0;
+
+    direct_machine_bytes(bytes)[corruptions[_i].at] = corruptions[_i].byte;
     machine.written_by = "1";
-    ck_assert_int_eq(direct_restore(&machine, bytes, corruptions[_i].count, 5), corruptions[_i].error);
+    const int rc = direct_restore(&machine, bytes, count - PINNED_BYTES + corruptions[_i].count, 5);
+
+    ck_assert_int_eq(rc, corruptions[_i].error);
     ck_assert_str_eq((const char *)machine.reply, corruptions[_i].why);
+    free(bytes);
+}
+
+TEST(a_head_without_its_map_is_refused)
+{
+    ck_assert_int_eq(direct_restore(&machine, pinned, PINNED_BYTES, 5), LOCKSTEP_ECORRUPT);
+    ck_assert_str_eq((const char *)machine.reply, "the snapshot does not match its hash");
 }
 
 TEST(the_largest_pair_comes_back_from_a_snapshot)
@@ -1057,7 +1048,7 @@ TEST(a_snapshot_stops_at_the_writers_error_and_only_one_is_open)
     void *frozen = direct_freeze(&machine);
     ck_assert_int_eq(map_freeze(machine.map, false), LOCKSTEP_EINVAL);
     writes_left = 3;
-    ck_assert_int_eq(direct_write(&machine, frozen, &writer), LOCKSTEP_EFULL);
+    ck_assert_int_eq(map_write(machine.map, &writer), LOCKSTEP_EFULL);
     direct_thaw(&machine, frozen);
 }
 
@@ -1112,22 +1103,6 @@ TEST(convert_runs_only_for_another_version_and_its_events_precede_the_next_comma
     ck_assert_int_eq(restart(&scripted, "2"), 0);
     says("list", 0, "b=2 from=3 ");
     ck_assert_str_eq(events, "");
-}
-
-TEST(the_events_of_convert_are_dropped_once_an_old_plugin_has_applied_commands) /* MS16 */
-{
-    says("put a 1", 0, "");
-    convert_script = "emit e";
-    ck_assert_int_eq(restart(&scripted, "3"), 0);
-
-    /* A plugin of release 0.3 advances the time, and leaves the stored events alone. */
-    struct managed *managed = machine.machine;
-    managed->time_ns = ++machine.time_ns;
-    ck_assert_int_eq(restart(&scripted, "2"), 0);
-
-    says("emit g", 0, "");
-    ck_assert_str_eq(events, "g= ");
-    ck_assert_uint_eq(table.due_ns(machine.machine), LOCKSTEP_NEVER);
 }
 
 static int check_forever(struct lockstep_state *state, struct lockstep_check *check)

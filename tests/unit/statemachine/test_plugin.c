@@ -39,6 +39,7 @@ static const struct refusal {
     const char *says[3];
 } refusals[] = {
     {"newer_abi", LOCKSTEP_EABI, {"needs a newer release", "use lockstep 1.2", "build the file again"}},
+    {"old_runtime", LOCKSTEP_EABI, {"its runtime is older than 0.4", "build the file again"}},
     {"no_symbol", LOCKSTEP_EABI, {"exports no table `lockstep_machine`", "as lockstep/machine.h shows"}},
     {"function", LOCKSTEP_EABI, {"exports no table `lockstep_machine`"}},
     {"tiny", LOCKSTEP_EINVAL, {"table claims 0 bytes, has 4", "sizeof(struct lockstep_machine)"}},

@@ -2,6 +2,7 @@
 /* test_runner_tables.c - the runner's side of flushes, write stalls and disk errors. The machine is kv, the SSTables
  * are real files, and the test plays the node. */
 #include "tests/support/kv_inside.h"
+#include "tests/support/stateless.h"
 #include "tests/support/unit.h"
 #include "tests/unit/statemachine/runner_rig.h"
 
@@ -17,7 +18,7 @@
 #include "statemachine/runner/crash.h"
 #include "statemachine/runtime/managed/managed.h"
 
-enum { MEMTABLE_BYTES = 1000, RUNTIME_HEAD_BYTES = 200 };
+enum { MEMTABLE_BYTES = 1000 };
 
 static struct runner_rig rig;
 static struct manifest manifest;
@@ -220,20 +221,6 @@ TEST(no_snapshot_begins_until_a_flush_is_answered_and_a_dropped_one_joins_the_ne
     expect_changed();
 }
 
-TEST(a_cluster_of_the_previous_level_neither_flushes_nor_stalls)
-{
-    rig.setup.format_level = FORMAT_LEVEL_FIRST;
-    rig_start(&rig);
-    rig.channel.board->stall_bytes = 1;
-    fill(20);
-    change();
-
-    ck_assert(take(STATE_FOR_STORAGE));
-    ck_assert(!taken.begin.flushes);
-    ck_assert(restart());
-    expect_changed();
-}
-
 TEST(a_full_memtable_stalls_commands_but_neither_queries_nor_the_flush)
 {
     rig.channel.board->stall_bytes = MEMTABLE_BYTES;
@@ -265,59 +252,15 @@ TEST(a_successor_gets_only_the_memtable_and_needs_the_same_sstables) /* DK13 */
     ck_assert(!restart());
 }
 
-/* --- a plugin that keeps its pairs itself --- */
-
-static struct bytes old_state;
-
-static int old_open(const struct lockstep_host *host, void **ret_machine)
+TEST(a_plain_machine_is_blamed_for_a_snapshot_with_a_map)
 {
-    ck_assert_ptr_null(host->map);
-    *ret_machine = NULL;
-    return 0;
-}
-
-static int old_restore(void *machine, struct lockstep_reader *reader)
-{
-    size_t count;
-    int rc;
-    (void)machine;
-
-    old_state.count = 0;
-    while ((rc = reader->read(reader, old_state.at + old_state.count, 7, &count)) == 0 && count > 0)
-        old_state.count += count;
-    return rc;
-}
-
-static int old_write(void *machine, void *snapshot, struct lockstep_writer *writer)
-{
-    (void)machine, (void)snapshot;
-    return writer->write(writer, old_state.at, old_state.count);
-}
-
-TEST(an_old_plugin_gets_the_pairs_of_all_layers_and_a_new_one_takes_them_back)
-{
-    static const char first_pair[] = "\4\0\0\0\6\0\0\0key0value0";
-    fill(20);
-    flush();
-    change();
-    const struct lockstep_hash hash = rig_status(&rig).state_hash;
+    fill(3);
     ck_assert(take(STATE_FOR_SUCCESSOR));
 
-    rig.machine = (struct lockstep_machine){.name = "kv",
-                                            .version = "1",
-                                            .open = old_open,
-                                            .close = free,
-                                            .snapshot_write = old_write,
-                                            .restore = old_restore};
-    ck_assert(restart());
-    ck_assert_mem_eq(old_state.at + RUNTIME_HEAD_BYTES, first_pair, sizeof first_pair - 1);
-    ck_assert(take(STATE_FOR_STORAGE));
+    rig.machine = (struct lockstep_machine){STATELESS("kv")};
+    ck_assert(!restart());
 
-    manifest.count = 0;
-    rig.machine = kv_machine();
-    ck_assert(restart());
-    ck_assert_uint_eq(rig_status(&rig).state_hash.low, hash.low);
-    expect_changed();
+    expect_fault(&rig, CAUSE_RETURNED, LOCKSTEP_EINVAL);
 }
 
 /* --- DK20: unreadable SSTables --- */

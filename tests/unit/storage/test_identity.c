@@ -229,7 +229,7 @@ TEST(other_formats_are_refused_by_version_with_the_way_over) /* I3 */
         memcpy(bytes + 8, &others[i].format, 4);
         crc = crc32c(bytes + 8, count - 8);
         memcpy(bytes + 4, &crc, 4);
-        write_file(bytes, count); /* older versions store a single copy */
+        write_file(bytes, sizeof bytes);
         ck_assert_int_eq(open_as("n1"), LOCKSTEP_EVERSION);
         ck_assert_ptr_nonnull(strstr(why, others[i].version));
         ck_assert_ptr_nonnull(strstr(why, others[i].advice));

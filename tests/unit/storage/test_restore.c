@@ -573,6 +573,123 @@ TEST_LOOP(a_backup_with_a_newer_layout_or_level_in_a_record_is_not_called_corrup
     free(bytes);
 }
 
+/* The cluster is bootstrapped at one level with one runtime, and a configuration at `changed_at` has others. */
+static const struct age {
+    uint32_t levels[2];
+    const char *runtimes[2];
+    raft_index changed_at;
+    const char *advice; /* NULL = the cluster is not too old */
+} ages[] = {
+    {{200, 200}, {"", ""}, CONFIGURATION_AT, "use lockstep 0.4 first, and run `lockstep cluster finalize-upgrade`"},
+    {{200, 400}, {"", ""}, CONFIGURATION_AT, NULL},
+    {{400, 400}, {"managed 0.3.0", "managed 0.3.0"}, CONFIGURATION_AT, "upgrade to a rebuilt plugin"},
+    {{400, 400}, {"entities 0.3.0", "entities 0.4.0"}, CONFIGURATION_AT, "wait for a snapshot"},
+    {{400, 400}, {"managed 0.4.0", "managed 0.2.0"}, CONFIGURATION_AT, "upgrade to a rebuilt plugin"},
+    {{200, 400}, {"managed 0.3.0", "managed 0.4.0"}, SNAPSHOT_AT - 1, NULL},
+};
+
+static void configurations_age(const struct age *age, struct configuration *changed)
+{
+    struct configuration *const configurations[] = {&bootstrap.configuration, changed};
+    for (int i = 0; i < 2; i++) {
+        configurations[i]->format_level = age->levels[i];
+        strcpy(configurations[i]->machine.active.runtime.text, age->runtimes[i]);
+    }
+}
+
+static void aged_directory(const char *directory, const struct age *age)
+{
+    struct configuration changed = bootstrap.configuration;
+    configurations_age(age, &changed);
+    old_directory_at(directory, true, &changed, age->changed_at);
+}
+
+static void expect_age(int rc, const struct age *age)
+{
+    ck_assert_msg(rc == (age->advice != NULL ? LOCKSTEP_EVERSION : 0), "%d: %s", rc, why);
+    if (age->advice != NULL) ck_assert_msg(strstr(why, age->advice) != NULL, "%s", why);
+}
+
+/* A checksum of the files that hold the directory's log and identity. */
+static uint32_t directory_crc(const char *directory)
+{
+    static const char *const names[] = {"identity", "boot", "journal", "data.mdb"};
+    uint32_t crc = 0;
+    for (size_t i = 0; i < sizeof names / sizeof names[0]; i++) {
+        char file[STORAGE_PATH_BYTES_MAX], bytes[4096];
+        ck_assert_int_eq(storage_path(file, directory, names[i]), 0);
+        FILE *stream = fopen(file, "rb");
+        ck_assert_ptr_nonnull(stream);
+        for (size_t count; (count = fread(bytes, 1, sizeof bytes, stream)) > 0;) crc = crc32c_extend(crc, bytes, count);
+        fclose(stream);
+    }
+    return crc;
+}
+
+TEST_LOOP(a_directory_from_before_the_oldest_level_is_refused_unchanged, 0, sizeof ages / sizeof *ages) /* U9 */
+{
+    char old[128];
+    struct restore_result result;
+    snprintf(old, sizeof old, "%s/old", folder);
+    aged_directory(old, &ages[_i]);
+    const uint32_t crc = directory_crc(old);
+
+    const struct restore_options options = epoch_of(old);
+    expect_age(restore_from_survivor(&options, &result, why, sizeof why), &ages[_i]);
+
+    if (ages[_i].advice != NULL) ck_assert_uint_eq(directory_crc(old), crc);
+}
+
+/* Write a backup with no snapshot and a single entry, as backup_create() would not for a directory that is too old. */
+static void aged_backup(const char *file, const struct age *age)
+{
+    static uint8_t entry[ENTRY_HEADER_BYTES + CONFIGURATION_BYTES_MAX];
+    struct configuration changed = bootstrap.configuration;
+    configurations_age(age, &changed);
+
+    struct entry_header header = {.type = ENTRY_CONFIGURATION,
+                                  .bytes =
+                                      ENTRY_HEADER_BYTES + configuration_write(&changed, entry + ENTRY_HEADER_BYTES),
+                                  .index = 1,
+                                  .term = 1,
+                                  .time_ns = bootstrap.time_ns,
+                                  .first_position = 1};
+    entry_seal(entry, &header);
+
+    const struct backup_head head = {.member_id = SELF, .node = "n1", .bootstrap = bootstrap, .last = 1};
+    struct backup_summary summary;
+    backup_summary_begin(&summary, &head);
+    ck_assert_int_eq(backup_summary_add(&summary, entry, &header), 0);
+
+    struct backup_writer writer;
+    ck_assert_int_eq(backup_writer_open(&writer, &(struct backup_target){disk_posix(), file, NULL}, why, sizeof why),
+                     0);
+    ck_assert_int_eq(backup_write_head(&writer, &head), 0);
+    ck_assert_int_eq(backup_write_entry(&writer, entry, header.bytes), 0);
+    ck_assert_int_eq(backup_write_file(&writer, &first_file), 0);
+    ck_assert_int_eq(backup_writer_close(&writer, backup_write_end(&writer, &summary), why, sizeof why), 0);
+}
+
+TEST_LOOP(a_backup_from_before_the_oldest_level_makes_no_directory, 0, sizeof ages / sizeof *ages) /* U9 */
+{
+    char old[128], again[128];
+    struct backup_summary summary;
+    struct restore_result result;
+    snprintf(old, sizeof old, "%s/old", folder);
+    snprintf(again, sizeof again, "%s/again", folder);
+    if (ages[_i].advice != NULL) {
+        aged_backup(path_of("file"), &ages[_i]);
+    } else {
+        aged_directory(old, &ages[_i]);
+        backup_make(old, path_of("file"));
+    }
+
+    const struct restore_options options = epoch_of(again);
+    expect_age(restore_file(&options, path_of("file"), &summary, &result), &ages[_i]);
+
+    ck_assert_int_eq(stat(again, &(struct stat){0}) == 0, ages[_i].advice == NULL);
+}
+
 TEST(a_corrupt_backup_makes_no_directory)
 {
     size_t count;

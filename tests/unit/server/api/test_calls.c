@@ -678,7 +678,7 @@ TEST(reflection_gives_the_machines_files_with_their_imports) /* SV12 */
     ck_assert_ptr_null(strstr(reflected(SERVICES, ""), "Health"));
 }
 
-/* Until 0.3.0, Admin was in lockstep.proto, and a plugin may embed that file. */
+/* A plugin may embed an older lockstep.proto, with a service that is now in another file. */
 TEST(reflection_never_defines_a_moved_symbol_twice)
 {
     enum { SYMBOL = 4 };

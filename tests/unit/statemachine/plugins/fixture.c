@@ -29,6 +29,10 @@ __attribute__((unused)) static int fixture_apply(struct lockstep_state *state, s
 #ifndef FIXTURE_NAME
 #define FIXTURE_NAME "fixture"
 #endif
+#ifdef FIXTURE_ABI
+#undef LOCKSTEP_RUNTIME_ABI
+#define LOCKSTEP_RUNTIME_ABI FIXTURE_ABI
+#endif
 LOCKSTEP_MANAGED(FIXTURE_NAME, "1", FIXTURE_MANAGED);
 
 #else

@@ -30,6 +30,7 @@ fixtures = {
   'exits': ['-DFIXTURE_CONSTRUCTOR=_exit(0)'],
   'foreign': [],
   'managed_no_apply': ['-DFIXTURE_MANAGED=.query=fixture_apply'],
+  'old_runtime': ['-DFIXTURE_ABI=200', '-DFIXTURE_MANAGED=.apply=fixture_apply'],
   'managed_bad_name': ['-DFIXTURE_NAME="Bank"', '-DFIXTURE_MANAGED=.apply=fixture_apply'],
 }
 fixture_modules = []

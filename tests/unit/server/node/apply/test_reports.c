@@ -465,33 +465,6 @@ TEST(agreement_after_a_reset_does_not_outvote_a_member_that_is_still_before_it)
     expect_repaired(follower, 0);
 }
 
-TEST(cluster_of_level_200_whose_replies_disagree_is_upgraded_and_the_alert_clears) /* U9, U14 */
-{
-    node_count = 3;
-    cluster = cluster_open(
-        &(struct cluster_options){.nodes = 3, .seed = 1, .payload_bytes = 500, .snapshot_after_bytes = 64 << 10});
-    for (unsigned i = 0; i < 3; i++) {
-        cluster_build_install(cluster, i, (struct node_build){.version = "0.3.0", .levels = {200, 200}});
-        start_node(i);
-    }
-    cluster_run(cluster, 5 * SECOND);
-    make_replies_differ();
-    propose_to(CLUSTER_CLOCK);
-    fill_log();
-
-    for (unsigned i = 0; i < 3; i++) {
-        cluster_build_install(cluster, i, (struct node_build){.version = "0.4.0"});
-        restart_with(i, CLUSTER_V1, false);
-        run_until(status_of(cluster, i).ready, 5 * SECOND);
-    }
-    cluster_run(cluster, 15 * SECOND);
-    expect_words(warnings_of(0), "replies to commands");
-
-    expect_done(raise_level());
-    cluster_run(cluster, SECOND);
-    expect_repaired(0, 0);
-}
-
 /* --- D5: a replay that differs --- */
 
 /* A command reads the clock in the middle of a second, so not at a checkpoint. Then the clock moves on. */

@@ -338,7 +338,7 @@ TEST(events_blame_only_the_replica_that_differs)
     }
 }
 
-/* A report of release 0.3 does not pass a majority on. */
+/* Remove the majority that a report passes on. */
 static void report_without_majority(uint8_t *body, size_t *bytes)
 {
     struct report report;
@@ -436,20 +436,20 @@ TEST(no_member_advises_a_restart_when_only_finalizing_is_left)
     node_count = 3;
     cluster = cluster_open(&(struct cluster_options){.nodes = node_count, .seed = unit_seed(1)});
     for (unsigned i = 0; i < node_count; i++) {
-        cluster_build_install(cluster, i, (struct node_build){.levels = {FORMAT_LEVEL_MIN, FORMAT_LEVEL_MIN}});
+        cluster_build_install(cluster, i, (struct node_build){.levels = {FORMAT_LEVEL, FORMAT_LEVEL}});
         start_node(i);
     }
     cluster_run(cluster, 3 * SECOND);
 
     for (unsigned i = 0; i < node_count; i++)
-        cluster_build_install(cluster, i, (struct node_build){.levels = {FORMAT_LEVEL_MIN, FORMAT_LEVEL}});
+        cluster_build_install(cluster, i, (struct node_build){.levels = {FORMAT_LEVEL, FORMAT_LEVEL + 1}});
     power_cut_everywhere();
     cluster_run(cluster, 5 * SECOND);
 
     const struct overview_problem *problem = shown((leader_of(cluster) + 1) % node_count, PROBLEM_UPGRADE_OPEN);
     ck_assert_ptr_nonnull(problem);
-    expect_words(problem->text, "finalize-upgrade");
-    ck_assert_str_eq(problem->advice, "");
+    expect_words(problem->advice, "finalize-upgrade");
+    ck_assert_ptr_null(strstr(problem->advice, "estart"));
 }
 
 TEST(punctuation_in_a_fact_is_not_mistaken_for_advice_or_a_command)
@@ -471,7 +471,7 @@ static void report_without_parts(uint8_t *body, size_t *bytes)
     *bytes -= health.problem_count * sizeof(struct problem_parts);
 }
 
-TEST(problem_from_the_previous_format_level_is_shown_whole)
+TEST(problem_without_parts_is_shown_whole)
 {
     begin();
     sim_net_edit_reports(cluster_net(cluster), follower, report_without_parts);

@@ -342,7 +342,7 @@ static void two_builds(bool on)
 {
     for (unsigned i = 0; i < node_count; i++) {
         struct node_build *build = &cluster_node(cluster, i)->options.build;
-        strcpy(build->version, "0.2.0");
+        strcpy(build->version, "0.4.0");
         strcpy(build->commit, on && i == follower ? "bbb" : "aaa");
     }
     if (!on) return;
@@ -650,7 +650,7 @@ static const struct {
     {PROBLEM_CLIENT_LIMIT_NEAR, many_clients, LEVEL_WARN, 1,
      "nF has 9,412 of 10,000 connections.|See which clients hold the most, or raise "
      "limits.connections.|lockstep status --clients --to nF:1"},
-    {PROBLEM_UPGRADE_OPEN, two_builds, LEVEL_OK, 1, "nO runs 0.2.0 (aaa), and nF runs 0.2.0 (bbb).|Restart the nodes"},
+    {PROBLEM_UPGRADE_OPEN, two_builds, LEVEL_OK, 1, "nO runs 0.4.0 (aaa), and nF runs 0.4.0 (bbb).|Restart the nodes"},
     {PROBLEM_BUILD_DIFFERS, build_differs, LEVEL_WARN, 1, "and its replica has differed.|Stop the rollout"},
     {PROBLEM_BUILD_TOO_OLD, old_build, LEVEL_WARN, 1, "nF runs a build that cannot read format level"},
     {PROBLEM_UPGRADE_OPEN, next_level, LEVEL_OK, 1, "run `lockstep cluster finalize-upgrade`"},

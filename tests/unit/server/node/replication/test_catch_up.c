@@ -26,7 +26,6 @@ static struct traffic {
     uint64_t bytes; /* of entries and snapshots, to the far node */
     uint64_t first_ns;
     uint64_t ack_ns, silence_ns; /* the far node's last ack, and its longest pause between two */
-    unsigned ranges;
 } traffic;
 
 static void on_sent(void *context, unsigned from, unsigned to, const struct transport_send *send)
@@ -37,7 +36,6 @@ static void on_sent(void *context, unsigned from, unsigned to, const struct tran
         send->ring_bytes + send->entries_bytes + (send->type == MESSAGE_FETCH_REPLY ? send->more_bytes : 0);
     if (to == far && traffic.bytes == 0) traffic.first_ns = now_ns;
     if (to == far) traffic.bytes += bytes;
-    if (send->type == MESSAGE_FETCH && send->more_bytes != 0) traffic.ranges++;
 
     if (from != far || send->type != MESSAGE_RAFT || send->raft->type != RAFT_APPEND_ENTRIES_RESPONSE) return;
     if (traffic.ack_ns != 0) traffic.silence_ns = MAX(traffic.silence_ns, now_ns - traffic.ack_ns);
@@ -45,16 +43,13 @@ static void on_sent(void *context, unsigned from, unsigned to, const struct tran
 }
 
 /* Start three nodes, and let one of them miss these commands. */
-static void fall_behind(struct cluster_options options, uint32_t format_level, unsigned commands)
+static void fall_behind(struct cluster_options options, unsigned commands)
 {
     options.nodes = 3;
     options.seed = unit_seed(0xca7c);
     options.chunk_bytes = SNAPSHOT_CHUNK_BYTES;
     cluster = cluster_open(&options);
-    for (unsigned i = 0; i < 3; i++) {
-        cluster_build_install(cluster, i, (struct node_build){.levels = {FORMAT_LEVEL_MIN, format_level}});
-        ck_assert(cluster_start(cluster, i));
-    }
+    for (unsigned i = 0; i < 3; i++) ck_assert(cluster_start(cluster, i));
 
     leader = leader_of(cluster);
     far = (leader + 1) % 3;
@@ -64,12 +59,12 @@ static void fall_behind(struct cluster_options options, uint32_t format_level, u
     cluster_run(cluster, 2 * SECOND);
 }
 
-static void fall_behind_snapshot(uint32_t bytes, uint32_t format_level)
+static void fall_behind_snapshot(uint32_t bytes)
 {
     /* With this ring, the buffer of fetch.c wraps around. */
     const struct cluster_options options = {
         .ring_bytes = 512 << 10, .snapshot_after_bytes = 20 * KB, .payload_bytes = KB, .snapshot_padding_bytes = bytes};
-    fall_behind(options, format_level, 22);
+    fall_behind(options, 22);
     ck_assert_uint_gt(status_of(cluster, leader).storage.snapshot_bytes, bytes);
 }
 
@@ -115,7 +110,7 @@ static bool has_whole_snapshot(void)
 
 TEST_LOOP(a_snapshot_fills_the_link_and_lets_heartbeats_pass, 0, LINKS)
 {
-    fall_behind_snapshot(links[_i].bytes, FORMAT_LEVEL);
+    fall_behind_snapshot(links[_i].bytes);
 
     return_over(&links[_i]);
     for (unsigned ms = 0; ms < 60000 && !has_whole_snapshot(); ms++) cluster_run(cluster, CLUSTER_MS);
@@ -127,7 +122,7 @@ TEST_LOOP(a_snapshot_fills_the_link_and_lets_heartbeats_pass, 0, LINKS)
 TEST(a_donor_with_slow_reads_still_fills_the_link)
 {
     const struct link link = {2, 300 * KB, 0, 900 * KB};
-    fall_behind_snapshot(link.bytes, FORMAT_LEVEL);
+    fall_behind_snapshot(link.bytes);
     cluster_thread_late(cluster, NODE_CONTROL, 80 * CLUSTER_MS);
 
     return_over(&link);
@@ -140,7 +135,7 @@ TEST(a_donor_with_slow_reads_still_fills_the_link)
 static void catch_up_from_log(const struct link *link, uint32_t entry_bytes)
 {
     unsigned commands = 2 * link->bytes / entry_bytes;
-    fall_behind((struct cluster_options){.ring_bytes = 1 << 20, .payload_bytes = entry_bytes}, FORMAT_LEVEL, commands);
+    fall_behind((struct cluster_options){.ring_bytes = 1 << 20, .payload_bytes = entry_bytes}, commands);
 
     return_over(link);
     for (unsigned ms = 0; ms < 60000 && cluster_applied_count(cluster, far) < commands; ms++)
@@ -166,7 +161,7 @@ TEST(entries_that_take_longer_than_an_election_timeout_are_sent_once)
 
 TEST(a_follower_that_catches_up_has_less_than_a_second_of_entries_queued)
 {
-    fall_behind((struct cluster_options){.ring_bytes = 1 << 20, .payload_bytes = 2 * KB}, FORMAT_LEVEL, 400);
+    fall_behind((struct cluster_options){.ring_bytes = 1 << 20, .payload_bytes = 2 * KB}, 400);
     const struct link link = {2, 100 * KB, 0, 0};
 
     return_over(&link);
@@ -176,22 +171,10 @@ TEST(a_follower_that_catches_up_has_less_than_a_second_of_entries_queued)
     expect_caught_up(0);
 }
 
-TEST(the_previous_format_level_fetches_a_chunk_at_a_time) /* U9 */
-{
-    const struct link link = {100, 100 * KB, 0, 900 * KB};
-    fall_behind_snapshot(link.bytes, FORMAT_LEVEL_MIN);
-
-    return_over(&link);
-    expect_caught_up(1);
-
-    ck_assert_uint_eq(traffic.ranges, 0);
-    ck_assert_uint_le(traffic.bytes, link.bytes + link.bytes / 4);
-}
-
 TEST(a_transfer_continues_after_its_whole_window_was_lost)
 {
     const struct link link = {100, 200 * KB, 0, 900 * KB};
-    fall_behind_snapshot(link.bytes, FORMAT_LEVEL);
+    fall_behind_snapshot(link.bytes);
     return_over(&link);
     cluster_run(cluster, 3 * SECOND);
 
@@ -217,7 +200,7 @@ static void write_and_take_snapshots(unsigned seconds)
 TEST(the_log_is_kept_for_a_follower_that_makes_progress_while_snapshots_continue) /* J10 */
 {
     const struct link link = {100, 150 * KB, 0, 900 * KB};
-    fall_behind_snapshot(link.bytes, FORMAT_LEVEL);
+    fall_behind_snapshot(link.bytes);
 
     return_over(&link);
     write_and_take_snapshots(16);
@@ -231,7 +214,7 @@ TEST(the_log_is_kept_for_a_follower_that_makes_progress_while_snapshots_continue
 TEST_LOOP(the_log_is_not_kept_without_limit, 0, 3) /* J10 */
 {
     const struct link link = {2, 20 * KB, 0, 200 * KB};
-    fall_behind_snapshot(link.bytes, FORMAT_LEVEL);
+    fall_behind_snapshot(link.bytes);
     raft_index pinned = status_of(cluster, leader).storage.snapshot;
     return_over(&link);
     cluster_run(cluster, SECOND);
@@ -258,7 +241,7 @@ TEST_LOOP(the_log_is_not_kept_without_limit, 0, 3) /* J10 */
 
 TEST(a_run_of_corrupt_entries_is_repaired_in_few_round_trips) /* J7 */
 {
-    fall_behind((struct cluster_options){.payload_bytes = KB}, FORMAT_LEVEL, 200);
+    fall_behind((struct cluster_options){.payload_bytes = KB}, 200);
     ck_assert(cluster_start(cluster, far));
     cluster_run(cluster, 2 * SECOND);
     cluster_kill(cluster, far);

@@ -9,11 +9,17 @@
 #include "tests/unit/server/node/nodes.h"
 
 enum { ASKER = 2 }; /* the node that the test replaces on the network */
+enum { RANGE_BYTES = 400, ANSWER_HEAD_BYTES = sizeof(struct fetch_reply) + sizeof(struct fetch_range) };
+
+struct question {
+    struct fetch_request request;
+    struct fetch_range range;
+};
 
 struct asker {
     struct cluster *cluster;
     struct transport *transport;
-    uint8_t answer[sizeof(struct fetch_reply) + ENTRY_BYTES_MAX];
+    uint8_t answer[ANSWER_HEAD_BYTES + RANGE_BYTES];
     size_t answer_bytes;
 };
 
@@ -98,19 +104,27 @@ static bool receive(struct asker *a, uint64_t ns)
     return false;
 }
 
+static struct question question_of(struct fetch_request request)
+{
+    request.kind |= FETCH_HAS_RANGE;
+    return (struct question){request, {.bytes = RANGE_BYTES}};
+}
+
 /* Returns the size of the chunk; 0 = missing. */
 static size_t ask_for(struct asker *a, unsigned node, struct fetch_request request)
 {
-    send_bytes(a, node, &request, sizeof request);
+    const struct question question = question_of(request);
+    send_bytes(a, node, &question, sizeof question);
     ck_assert(receive(a, 5 * SECOND));
-    ck_assert_uint_ge(a->answer_bytes, sizeof(struct fetch_reply));
-    ck_assert_mem_eq(a->answer, &request, sizeof request);
-    return a->answer_bytes - sizeof(struct fetch_reply);
+    ck_assert_uint_ge(a->answer_bytes, ANSWER_HEAD_BYTES);
+    ck_assert_mem_eq(a->answer, &question.request, sizeof question.request);
+    return a->answer_bytes - ANSWER_HEAD_BYTES;
 }
 
 static size_t ask(struct asker *a, unsigned node, raft_index index, uint32_t header_crc)
 {
-    return ask_for(a, node, (struct fetch_request){.kind = FETCH_ENTRY, .index = index, .crc = header_crc});
+    return ask_for(a, node,
+                   (struct fetch_request){.kind = FETCH_ENTRY, .index = index, .needed = index, .crc = header_crc});
 }
 
 /* Fetch entries from `last` down, each by the checksum in its successor. Returns the first missing index, or 0. */
@@ -119,7 +133,7 @@ static raft_index read_backwards(struct asker *a, unsigned node, raft_index last
     for (raft_index index = last; index > 0; index--) {
         struct entry_header header;
         size_t bytes = ask(a, node, index, crc);
-        const uint8_t *entry = a->answer + sizeof(struct fetch_reply);
+        const uint8_t *entry = a->answer + ANSWER_HEAD_BYTES;
         if (bytes == 0) return index;
         ck_assert_int_eq(entry_header_read(entry, bytes, &header), 0);
         ck_assert_uint_eq(header.bytes, bytes);
@@ -184,7 +198,8 @@ TEST(snapshot_is_given_from_where_the_asker_is_or_else_from_its_beginning) /* T4
     const struct {
         uint64_t crc_added, held, offset;
     } cases[] = {
-        {0, first_bytes, first_bytes}, {0, is.bytes, is.bytes}, {1, first_bytes, 0}, {1, is.bytes, 0}, {0, 1, 0}};
+        {0, first_bytes, first_bytes}, {0, is.bytes, is.bytes}, {1, first_bytes, 0}, {1, is.bytes, 0}, {0, 1, 1},
+        {0, is.bytes + 1, 0}};
     for (unsigned i = 0; i < sizeof cases / sizeof cases[0]; i++) {
         request.index = is.base.index;
         request.crc = (uint32_t)(is.checksum + cases[i].crc_added);
@@ -204,7 +219,7 @@ TEST(file_is_given_only_where_files_may_travel) /* U8 */
     const struct fetch_request request = {.kind = FETCH_FILE, .sha256 = file->id};
     size_t count = ask_for(a, 0, request);
     ck_assert_uint_gt(count, 0);
-    ck_assert_mem_eq(a->answer + sizeof(struct fetch_reply), file->bytes, count);
+    ck_assert_mem_eq(a->answer + ANSWER_HEAD_BYTES, file->bytes, count);
     cluster_node(a->cluster, 0)->options.files_travel = false;
     ck_assert_uint_eq(ask_for(a, 0, request), 0);
     asker_close(a);
@@ -404,21 +419,23 @@ TEST(malformed_questions_are_counted_and_many_are_answered_one_by_one)
 {
     struct asker *a = ask_as_a_member(3, 0);
     uint64_t refused = cluster_node(a->cluster, 0)->counters.frames_refused;
-    struct fetch_request name = {.index = 5};
-    send_bytes(a, 0, &name, sizeof name - 1);
+    struct question question = question_of((struct fetch_request){.index = 5});
+    send_bytes(a, 0, &question, sizeof question - 1);
     send_bytes(a, 0, NULL, 0);
-    name.kind = FETCH_KINDS;
-    send_bytes(a, 0, &name, sizeof name);
+    question.request.kind = FETCH_ENTRY; /* without the flag */
+    send_bytes(a, 0, &question, sizeof question);
+    question = question_of((struct fetch_request){.kind = FETCH_KINDS});
+    send_bytes(a, 0, &question, sizeof question);
     ck_assert(!receive(a, SECOND));
-    ck_assert_uint_eq(cluster_node(a->cluster, 0)->counters.frames_refused, refused + 3);
+    ck_assert_uint_eq(cluster_node(a->cluster, 0)->counters.frames_refused, refused + 4);
     for (uint32_t kind = 0; kind < FETCH_KINDS; kind++)
         ck_assert_uint_eq(ask_for(a, 0, (struct fetch_request){.kind = kind}), 0);
     cluster_crash(a->cluster, 0);
     ck_assert(cluster_start(a->cluster, 0)); /* the ring is empty now, so entries are read from the log */
     cluster_run(a->cluster, SECOND);
     for (uint64_t index = 1; index <= 100; index++) {
-        name = (struct fetch_request){.index = index};
-        send_bytes(a, 0, &name, sizeof name);
+        question = question_of((struct fetch_request){.index = index});
+        send_bytes(a, 0, &question, sizeof question);
     }
     unsigned answers = 0;
     while (receive(a, SECOND)) answers++;
