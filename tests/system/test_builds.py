@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""U9, U10, U13, U14: upgrades of lockstep itself, with two real programs (harness/programs.py), as docs/upgrading.md
-describes them. The old program's command line and packages make the load."""
+"""U9, U10, U13, U14: upgrades of lockstep itself, as docs/upgrading.md describes them, from today's program to one with
+the next format level (harness/programs.py). The old program's command line and packages make the load.
+
+test_upgrade.py starts from the last real release."""
 
 import contextlib
 import datetime
@@ -11,23 +13,21 @@ import pathlib
 import re
 import shutil
 import signal
+import struct
 import subprocess
-import sys
 import threading
 
-from harness import etcd, process, programs, settings
+import test_machine
+from harness import peer, process, programs, settings
 from harness.api import Client, pb
 from harness.case import Case, main, say
 from harness.cluster import until
-from harness.etcd_history import judge
 from harness.shards import Shards
-from test_etcd_faults import Clients
-
-sys.path.insert(0, str(programs.RECORDS))
-import sample
+from test_runtimes import with_other_runtime
 
 IN_FLIGHT = 64
 ROUNDS = settings.by_length(1, 1, 5)  # of going forward and back
+LOAD_PAUSE_SECONDS = settings.by_length(0.1, 0.1, 0.02)
 SNAPSHOTS = {
     "storage": {"snapshot_after": "64KiB", "snapshot_age": "1s"}
 }  # so that a restarted node needs another build's snapshot
@@ -53,7 +53,7 @@ class Load:
 
     def _send(self, line, is_right, batch):
         with contextlib.suppress(BrokenPipeError), self._client:
-            while not self._failure and not self._stopping.wait(0.02):
+            while not self._failure and not self._stopping.wait(LOAD_PAUSE_SECONDS):
                 print(*[line] * batch, sep="\n", file=self._client.stdin, flush=True)
                 answers = [self._client.stdout.readline().strip() for _ in range(batch)]
                 self._failure = not is_right(answers, self.count) and f"after {self.count} answers: {answers}"
@@ -93,8 +93,11 @@ class Upgrade(Case):
 
     sections = SNAPSHOTS
 
+    def old_and_new(self):
+        return programs.TODAY, programs.next_level()
+
     def setUp(self):
-        self.old, self.new = programs.upgrade()
+        self.old, self.new = self.old_and_new()
         super().setUp()
         self.clusters, self.folder = [], pathlib.Path(self.directory)
         say(f"from {self.old} to {self.new}")
@@ -152,13 +155,11 @@ class Upgrade(Case):
             until(lambda cluster=cluster: all(map(knows, cluster.nodes)), settings.timeout(60), cluster.tails)
 
     def check_not_finalized(self):
-        """Some member runs the old release. The command line of 0.3 leaves most of that check to the leader."""
+        """Some member runs the old release."""
         self.wait_for_versions()
-        for program, reason in (
-            (self.old, "cannot read format level|the shards before it run|still runs lockstep"),
-            (self.new, f"still runs lockstep {self.old.facts['version']}"),
-        ):
-            self.assertRegex(self.ask("cluster", "finalize-upgrade", code=5, program=program), reason)
+        for program in (self.old, self.new):
+            refusal = self.ask("cluster", "finalize-upgrade", code=5, program=program)
+            self.assertIn(f"still runs lockstep {self.old.facts['version']}", refusal)
 
     def roll(self, program, clusters):
         """Restart one node of each cluster at a time."""
@@ -198,8 +199,10 @@ class Upgrade(Case):
             index = node.status_now().last_index
             until(lambda node=node, index=index: node.metric("snapshot_index") > index, settings.timeout(30), node.tail)
         self.goes_on()
-        self.check_refusal(self.clusters[0].nodes[0])
-        self.goes_on()
+
+        if self.new.facts["format_level"] > self.old.facts["format_level"]:
+            self.check_refusal(self.clusters[0].nodes[0])
+            self.goes_on()
 
     def ask_for_backup(self, program, path):
         self.lockstep("backup", "create", "--from", self.reach()[1], "--to", path, *self.reach()[2:], program=program)
@@ -281,11 +284,6 @@ class Kv(Upgrade):
         for program in (self.old, self.new):
             self.assertRegex(status, r"n\d runs? lockstep " + str(program).replace("(", r"\(").replace(")", r"\)"))
 
-        # kv has no tables, and a node of release 0.3 does not even know the request.
-        old_node = next(node for node in self.clusters[0].nodes if node.program == self.old.path)
-        reach = ("--to", old_node.client_endpoint, *self.reach()[2:])
-        self.assertIn("'lockstep state list'", self.lockstep("list", *reach, code=5, program=self.new))
-
     def test_no_command_is_lost_or_applied_twice(self):
         cluster = self.cluster().start()
         cluster.ready()
@@ -307,22 +305,7 @@ class Kv(Upgrade):
             self.assertEqual(cluster.leader().view().state_hash, before)
         say(f"{counts} commands, none lost or refused")
 
-    def test_todays_format_level_can_be_upgraded_to_a_future_one(self):
-        """This starts from the last release if the other tests do not, because it has today's level."""
-        has_new_level = programs.TODAY.facts["format_level"] > programs.last_release().facts["format_level"]
-        self.old = programs.TODAY if has_new_level else programs.last_release()
-        self.new = programs.next_level()
-        self.cluster().start().ready()
-        self.loads = [Load(self, [self.old.path, "propose", "-", *self.reach()], "incr count 1", counts_on, IN_FLIGHT)]
-
-        self.forward_back_forward_and_finalize()
-
-        count = self.loads[0].finish()
-        self.assertEqual(int(self.ask("query", "get count")), count)
-        self.check_equal()
-
     def test_a_machine_that_only_the_new_program_loads_waits_for_the_level(self):
-        self.old, self.new = programs.TODAY, programs.next_level()  # a real release need not have a new ABI
         cluster = self.cluster(nodes=1).start()
         node, file = cluster.ready(), self.new.build / "kv.so"
         self.assertEqual(node.terminate(), 0)
@@ -337,8 +320,52 @@ class Kv(Upgrade):
         self.ask("cluster", "finalize-upgrade")
         self.ask("machine", "upgrade", "--configured")
 
-    def test_an_old_plugins_state_goes_into_sstables_and_back_also_in_a_replay(self):
-        old_uses_map = self.old.facts["format_level"] >= 400
+    def test_finalizing_fails_while_a_member_runs_an_older_release_of_the_same_level(self):
+        version = self.old.facts["version"]
+        cluster = self.cluster(nodes=2)
+        asked, other = cluster.nodes
+        other.environment["LOCKSTEP_MACHINES"] = str(self.old.build)
+
+        def finalize_beside(other_version, code):
+            """The other node runs a copy of the binary that differs only in its version."""
+            before, after = (text.encode().ljust(len(version) + 1, b"\0") for text in (version, other_version))
+            other.program = self.folder / other_version
+            other.program.write_bytes(self.old.path.read_bytes().replace(before, after))
+            other.program.chmod(0o755)
+
+            cluster.start().ready()
+            until(lambda: asked.view(other.name).version == other_version, settings.timeout(60), cluster.tails)
+            said = self.lockstep(
+                "cluster", "finalize-upgrade", "--to", asked.client_endpoint, *self.reach()[2:], code=code
+            )
+            other.kill()
+            return said
+
+        self.assertIn("n2 of cluster system still runs lockstep 0.1.0", finalize_beside("0.1.0", code=5))
+        finalize_beside(version.rpartition(".")[0] + ".9", code=0)
+
+    def test_a_development_build_refuses_another_commit(self):
+        cluster = self.cluster(nodes=2)
+        cluster.start().ready()
+        for node, program in zip(cluster.nodes, (self.old, self.new)):
+            self.assertEqual(node.terminate(), 0)
+            node.program, node.environment = program.path, {}
+        cluster.start()
+        if programs.TODAY.facts["version"].endswith("-dev"):
+            until(
+                lambda: "a development build of another commit" in cluster.nodes[0].tail(),
+                settings.timeout(30),
+                cluster.tails,
+            )
+        else:
+            cluster.ready()
+
+
+class Plugins(Upgrade):
+    # With the default snapshot_after, the node keeps its whole log, so the continuous backups never have a gap.
+    sections = {"storage": {"snapshot_age": "1s"}}
+
+    def test_an_old_and_a_new_plugin_share_sstables_also_in_a_replay(self):
         old_plugin, self.old = self.old.build / "kv.so", self.new
         cluster = self.cluster(nodes=1, machine=str(old_plugin))
         cluster["n1"].environment["LOCKSTEP_STORAGE_MEMTABLE"] = "1MiB"
@@ -349,10 +376,12 @@ class Kv(Upgrade):
                 values[key] = self.random.randbytes(20000).hex().encode()
                 self.assertEqual(node.write(b"put %d %s" % (key, values[key])).code, 0)
 
-        def upgrade(plugin, has_sstables):
+        def upgrade(plugin):
             before = cluster.wait_hashes()[0].state_hash
             self.ask("machine", "upgrade", plugin)
-            until(lambda: any(node.data.glob("state/*.sst")) == has_sstables, settings.timeout(60), node.tail)
+            index = node.status_now().last_index
+            until(lambda: node.metric("snapshot_index") >= index, settings.timeout(60), node.tail)
+            self.assertTrue(any(node.data.glob("state/*.sst")))
 
             node.kill()
             cluster.start().ready()
@@ -374,18 +403,18 @@ class Kv(Upgrade):
         from_old = follow("from-old")
         put(range(80))
         mark()
-        upgrade(self.new.build / "kv.so", has_sstables=True)
+        upgrade(self.new.build / "kv.so")
         from_new = follow("from-new")
 
         put(range(70, 90))
         self.assertEqual(node.write(b"del 0").code, 0)
         del values[0]
         mark()
-        upgrade(old_plugin, has_sstables=old_uses_map)
+        upgrade(old_plugin)
 
         put(range(90, 92))
         mark()
-        upgrade(self.new.build / "kv.so", has_sstables=True)
+        upgrade(self.new.build / "kv.so")
         mark()
 
         state_hash = cluster.wait_hashes()[0].state_hash
@@ -412,89 +441,78 @@ class Kv(Upgrade):
         said = run("machine", "replay", "--until", "end", input=lines)
         self.assertEqual(re.findall(r"(?m)^\W*(\d+)$", said), [str(counts[position]) for position in positions], said)
 
-    def test_going_back_to_an_old_plugin_loses_no_pending_work(self):  # MS15
-        old, self.old = self.old, self.new
+
+def level_lower(path):
+    """Give every configuration in an identity or a backup the format level 200, and renew the checksums around it."""
+    data = bytearray(path.read_bytes())
+    for found in re.finditer(b"LSCG", data):
+        struct.pack_into("<I", data, found.start() + 60, 200)  # storage/configuration.c
+        bootstrap = data.rindex(b"LSBT", 0, found.start())
+        outermost = data.rindex(data[:4], 0, bootstrap)
+        for at in (found.start(), bootstrap, outermost):
+            record_seal(data, at)
+    path.write_bytes(data)
+
+
+def record_seal(data, at):
+    """A record begins with its magic, checksum, version and size."""
+    (size,) = struct.unpack_from("<I", data, at + 12)
+    struct.pack_into("<I", data, at + 4, peer.crc32c(data[at + 8 : at + size]))
+
+
+class TooOld(Upgrade):
+    """Compatibility begins at 0.4.0. Today's files are edited to look like those of an earlier release."""
+
+    sections = {}
+
+    def old_and_new(self):
+        return programs.TODAY, programs.TODAY
+
+    def test_a_directory_and_a_backup_below_level_400_are_rejected_and_stay_unchanged(self):
+        cluster = self.cluster(nodes=1)
+        node, backup = cluster.start().ready(), self.folder / "backups/old"
+        self.assertEqual(node.write(b"put k v").code, 0)
+        cluster.stop()
+        backup.parent.mkdir()
+        self.lockstep("backup", "create", node.data, "--to", backup)
+
+        level_lower(backup)
+        level_lower(node.data / "identity")
+        boot = bytearray((node.data / "boot").read_bytes())
+        for at in (0, len(boot) // 2):
+            struct.pack_into("<I", boot, at + 72, 200)  # storage/directory/boot.c
+            record_seal(boot, at)
+        (node.data / "boot").write_bytes(boot)
+
+        advice, own = "use lockstep 0.4 first", ("--config", node.config, "--node", node.name)
+        before = contents(node.data), contents(backup.parent)
+        for command in (
+            ("serve", *own),
+            ("config", "check", *own),
+            ("recover", *own, "--confirm", cluster.name),
+            ("inspect", "--verify", node.data),
+            ("backup", "create", node.data, "--to", self.folder / "offline"),
+            ("backup", "verify", backup),
+            ("machine", "replay", backup),
+        ):
+            self.assertIn(advice, " ".join(self.lockstep(*command, code=2).split()))
+        self.assertEqual((contents(node.data), contents(backup.parent)), before)
+
+        shutil.rmtree(node.data)
+        self.assertIn(advice, self.lockstep("backup", "restore", backup, *own, code=2))
+        self.assertFalse(node.data.exists())
+
+    def test_a_plugin_with_an_older_runtime_is_rejected(self):
         source = (settings.SOURCE / "tests/system/pending.c").read_text()
-        for program, name, text in ((old, "old.c", "#define FORGETFUL\n" + source), (self.new, "new.c", source)):
-            (self.folder / name).write_text(text)
-            programs.run(program.path, "machine", "build", name, directory=self.folder)
-        node = self.cluster(nodes=1, machine=str(self.folder / "old.so")).start().ready()
-        self.ask("machine", "upgrade", self.folder / "new.so")
-        back = ("machine", "upgrade", self.folder / "old.so")
+        older = "#include <lockstep/state.h>\n#undef LOCKSTEP_RUNTIME_ABI\n#define LOCKSTEP_RUNTIME_ABI 200\n"
+        (self.folder / "old.c").write_text(older + source)
+        plugin = test_machine.build(self.folder / "old.c", self.folder / "old.so")
+        (node,) = self.cluster(nodes=1, machine=str(plugin)).nodes
 
-        self.assertEqual(node.write(b"timer").code, 0)
-        self.assertIn("no handler for the pending timer", self.ask(*back, code=5))
+        said = self.lockstep("serve", "--config", node.config, "--node", node.name, code=2)
 
-        self.assertEqual(node.write(b"cancel").code, 0)
-        self.assertEqual(node.write(b"job").code, 0)
-        self.assertIn("the answers", self.ask(*back, code=5))
-        self.ask(*back, "--force")
-
-    def test_finalizing_fails_while_a_member_runs_an_older_release_of_the_same_level(self):
-        self.old = programs.TODAY
-        version = self.old.facts["version"]
-        cluster = self.cluster(nodes=2)
-        asked, other = cluster.nodes
-        other.environment["LOCKSTEP_MACHINES"] = str(self.old.build)
-
-        def finalize_beside(other_version, code):
-            """The other node runs a copy of the binary that differs only in its version."""
-            before, after = (text.encode().ljust(len(version) + 1, b"\0") for text in (version, other_version))
-            other.program = self.folder / other_version
-            other.program.write_bytes(self.old.path.read_bytes().replace(before, after))
-            other.program.chmod(0o755)
-
-            cluster.start().ready()
-            until(lambda: asked.view(other.name).version == other_version, settings.timeout(60), cluster.tails)
-            said = self.lockstep(
-                "cluster", "finalize-upgrade", "--to", asked.client_endpoint, *self.reach()[2:], code=code
-            )
-            other.kill()
-            return said
-
-        self.assertIn("n2 of cluster system still runs lockstep 0.1.0", finalize_beside("0.1.0", code=5))
-        finalize_beside(version.rpartition(".")[0] + ".9", code=0)
-
-    def test_a_development_build_refuses_another_commit(self):
-        self.old = programs.TODAY
-        cluster = self.cluster(nodes=2)
-        cluster.start().ready()
-        for node, program in zip(cluster.nodes, (programs.TODAY, programs.next_level())):
-            self.assertEqual(node.terminate(), 0)
-            node.program, node.environment = program.path, {}
-        cluster.start()
-        if programs.TODAY.facts["version"].endswith("-dev"):
-            until(
-                lambda: "a development build of another commit" in cluster.nodes[0].tail(),
-                settings.timeout(30),
-                cluster.tails,
-            )
-        else:
-            cluster.ready()
-
-
-class Etcd(Upgrade):
-    def goes_on(self):
-        self.clients.wait_for_writes()
-
-    def while_mixed(self):
-        """A lease that outlasts a restart, and whose end is a timer."""
-        self.leases += 1
-        self.probe.call("Lease/LeaseGrant", settings.timeout(30), ID=self.leases, TTL=2)
-
-    def test_the_history_is_linearizable_and_every_watch_is_complete(self):
-        cluster = self.cluster(machine="etcd-api").start()
-        cluster.ready()
-        self.clients, self.probe, self.leases = Clients(cluster, self.seed), etcd.Client(cluster.endpoints()[1]), 0
-        self.addCleanup(self.clients.close)
-        self.addCleanup(self.probe.close)
-        self.forward_back_forward_and_finalize()
-        self.to_new_plugin_and_back("etcd-api")
-        self.clients.wait_for_every_node()
-        until(lambda: not self.probe.call("Lease/LeaseLeases").leases, settings.timeout(30), "all leases end")
-        last_revision = self.clients.finish()
-        say(judge(self.clients.calls, self.clients.watches, last_revision))
-        self.check_equal()
+        self.assertIn("its runtime is older than 0.4", said)
+        self.assertFalse(node.data.exists())
 
 
 # An order's price is its number. Nobody is asked to pay for every fifth order, so a timer cancels it.
@@ -609,6 +627,8 @@ class ShopCase(Upgrade):
 
 
 class Shop(ShopCase):
+    """This is in the extended suite `upgrade`."""
+
     def test_every_order_is_paid_once_or_cancelled_by_its_timer(self):
         self.start_first_shard()
         self.start_second_shard_and_load()
@@ -618,11 +638,38 @@ class Shop(ShopCase):
         plugin = self.rebuilt_plugin()
         for number, cluster in self.shards.clusters.items():
             cluster.ready()
-            self.shards.lockstep("machine", "upgrade", plugin, "--shard", number, "--confirm", cluster.name)
+            self.ask("machine", "upgrade", plugin, "--shard", number, "--confirm", cluster.name, program=self.new)
             self.goes_on()
 
         self.move_a_bucket()
         self.check_orders()
+
+
+class TwoShards(Upgrade):
+    def test_no_shard_is_finalized_while_one_runs_the_old_release(self):
+        source = shutil.copy(self.old.source / "examples/shop/order.c", self.folder / "order.c")
+        shards = Shards(self, nodes=1, machine=self.old.machine(source))
+        shards.add()
+        nodes = [cluster.nodes[0] for cluster in self.clusters]
+
+        def restart_with_new_binary(node):
+            self.assertEqual(node.terminate(), 0, node.tail())
+            node.program = self.new.path
+            node.start()
+            node.cluster.ready()
+
+        def have_level(program):
+            return all(node.metric("format_level") == program.facts["format_level"] for node in nodes)
+
+        restart_with_new_binary(nodes[0])
+        self.check_not_finalized()
+        self.assertTrue(have_level(self.old))
+        shards.move("order/1", 2)
+
+        restart_with_new_binary(nodes[1])
+        self.ask("cluster", "finalize-upgrade")
+        until(lambda: have_level(self.new), settings.timeout(30), "both shards have the new level")
+        shards.move("order/1", 1)
 
 
 class Halted(Upgrade):
@@ -655,11 +702,11 @@ class Halted(Upgrade):
             call.cancel()
 
     def start_old_shop(self):
-        """Returns the old plugin, which crashes on the largest price, and a fixed one with the new runtime."""
+        """The old plugin crashes on the largest price. Returns a fixed one with the new runtime."""
         source = (self.old.source / "examples/shop/order.c").read_text()
         old_plugin = self.build(self.old, "old.c", source.replace(PLACING, PLACING + CHANGES))
         self.start(old_plugin, **SNAPSHOTS)
-        return old_plugin, self.build(self.new, "new.c", source)
+        return self.build(self.new, "new.c", source)
 
     def restart_with_new_binary(self, *flags):
         self.node.kill()
@@ -667,7 +714,7 @@ class Halted(Upgrade):
         self.node.start(list(flags))
 
     def test_rebuilt_entities_take_over_at_a_command_from_before_finalizing(self):
-        _, new_plugin = self.start_old_shop()
+        new_plugin = self.start_old_shop()
         self.ask("ask", "customer/1", "bought", "cents=7")
         index = self.node.status_now().last_index
 
@@ -690,34 +737,33 @@ class Halted(Upgrade):
             self.assertEqual(int(entity["fields"]["cents"]), cents)
 
     def test_a_substitute_with_another_snapshot_format_is_rejected(self):  # U7
-        old_plugin, new_plugin = self.start_old_shop()
+        old_plugin = self.old.build / "kv.so"
+        self.start(old_plugin)
         old_sha256 = hashlib.sha256(old_plugin.read_bytes()).hexdigest()
+        substitute = with_other_runtime(pathlib.Path(shutil.copy(old_plugin, self.folder)), formats=(1, 0))
 
-        self.restart_with_new_binary("--machine", new_plugin, "--substitute-for", old_sha256)
+        self.restart_with_new_binary("--machine", substitute, "--substitute-for", old_sha256)
 
         self.assertEqual(self.node.wait_exit(), 2, self.node.tail())
         self.assertIn("build the substitute with that release", self.node.tail())
 
     def test_the_dry_run_sees_pending_work_that_is_in_no_snapshot(self):  # MS15
-        old, self.old = self.old, self.new
         source = (settings.SOURCE / "tests/system/pending.c").read_text()
-        self.start(self.build(self.new, "new.c", source))
+        self.start(self.build(self.old, "new.c", source))
         self.assertEqual(self.node.write(b"job").code, 0)
         self.halt("propose", "crash")
 
-        for program in (self.new, old):
-            plugin = self.build(program, "forgetful.c", "#define FORGETFUL\n" + source)
-            self.assertIn("add --force", self.ask("machine", "upgrade", plugin, code=5))
+        plugin = self.build(self.old, "forgetful.c", "#define FORGETFUL\n" + source)
+        self.assertIn("add --force", self.ask("machine", "upgrade", plugin, code=5))
 
-        self.ask("machine", "upgrade", plugin, "--force", program=self.new)
+        self.ask("machine", "upgrade", plugin, "--force")
         self.node.cluster.ready()
 
     def test_the_dry_run_warns_if_it_cannot_replay_the_log(self):  # MS15
-        self.old = self.new
         source = (settings.SOURCE / "tests/system/pending.c").read_text()
-        half_fixed = self.build(self.new, "half.c", source.replace('"crash"', '"stumble"'))
-        fixed = self.build(self.new, "fixed.c", source.replace('"crash"', '"unused"'))
-        self.start(self.build(self.new, "new.c", source))
+        half_fixed = self.build(self.old, "half.c", source.replace('"crash"', '"stumble"'))
+        fixed = self.build(self.old, "fixed.c", source.replace('"crash"', '"unused"'))
+        self.start(self.build(self.old, "new.c", source))
         self.assertEqual(self.node.write(b"job").code, 0)
 
         # Both commands are appended before the first one halts the node, so an upgrade will lie between them.
@@ -733,38 +779,6 @@ class Halted(Upgrade):
 
         self.assertIn("warning: the dry run could not check", self.ask(*upgrade, fixed))
         self.node.cluster.ready()
-
-
-class Samples(Case):
-    def check(self, made_by, read_by):
-        """Returns the hashes of the samples, after `read_by` has reached them from the backup and from the
-        directory."""
-        hashes = {}
-        for name in sample.MACHINES:
-            folder = pathlib.Path(self.directory, made_by.facts["commit"], name)
-            hashes[name] = sample.make(made_by, folder, name)
-            for kind in ("backup", "stopped"):
-                shutil.rmtree(folder / "n1")
-                cluster = sample.cluster_in(folder, name)
-                self.addCleanup(cluster.close)
-                if kind == "backup":
-                    programs.run(
-                        read_by.path, "backup", "restore", folder / kind, "--config", cluster.config, "--node", "n1"
-                    )
-                elif made_by.facts["format_level"] >= read_by.facts["format_level_min"]:
-                    shutil.copytree(folder / kind, folder / "n1")
-                else:
-                    continue
-                sample.serve(read_by, cluster)
-                self.assertEqual(sample.final_hashes(read_by, cluster, name), hashes[name], f"{name}, {kind}")
-                cluster.stop()
-        return hashes
-
-    def test_the_backups_and_directories_of_releases_reach_their_final_hashes(self):
-        for release in programs.sampled_releases():
-            self.assertEqual(
-                sample.lasting(self.check(programs.of_commit(release["commit"]), programs.TODAY)), release["hashes"]
-            )
 
 
 if __name__ == "__main__":

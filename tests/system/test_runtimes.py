@@ -15,6 +15,8 @@ from test_languages import CRATE, LanguageCase
 from test_machine import BANK
 
 RUNNERS = settings.SOURCE / "tests/system/runners.c"
+LOAD_PAUSE_SECONDS = settings.by_length(0.05, 0.05, 0)
+SHARD_NODES = settings.by_length(1, 1, 3)  # the managed state machine always has three replicas
 
 
 def with_other_runtime(file, sentence=b"", formats=(0, 0)):
@@ -33,7 +35,7 @@ def with_other_runtime(file, sentence=b"", formats=(0, 0)):
     return copy
 
 
-class Runtimes(LanguageCase):
+class RuntimeCase(LanguageCase):
     def there_and_back(self, clusters, file, sentence, send):
         """send(n) has one command applied and one refused by the runtime, and returns the refusal.
 
@@ -42,7 +44,7 @@ class Runtimes(LanguageCase):
         other, is_over, refusals = with_other_runtime(file, sentence.encode()), threading.Event(), []
 
         def load():
-            while not is_over.is_set():
+            while not is_over.wait(LOAD_PAUSE_SECONDS):
                 refusals.append(send(len(refusals)))
 
         with concurrent.futures.ThreadPoolExecutor() as pool:
@@ -82,24 +84,15 @@ class Runtimes(LanguageCase):
         self.start_bank(file)
         self.there_and_back([self.nodes], file, "and delete data or run", send)
 
+
+class Runtimes(RuntimeCase):
     def test_a_managed_machine(self):
         self.machine(f"build {BANK}")
         self.bank_there_and_back(self.folder / "bank.so")
 
-    def test_a_managed_machine_in_rust(self):
-        self.shell(
-            f"rustc --edition 2021 --crate-type rlib --crate-name lockstep_state -L {settings.BUILD}/sdk {CRATE}/lib.rs"
-        )
-        self.shell(
-            "rustc --edition 2021 --crate-type cdylib --extern "
-            "lockstep_state=liblockstep_state.rlib -C strip=debuginfo "
-            f"{BANK.parent}/rust/bank.rs -o rust.so"
-        )
-        self.bank_there_and_back(self.folder / "rust.so")
-
     def test_entities_in_the_sandbox_on_two_shards(self):
         self.assertIn("in the sandbox", self.machine(f"build {RUNNERS}"))
-        shards = Shards(self, machine=str(self.folder / "runners.so"))
+        shards = Shards(self, nodes=SHARD_NODES, machine=str(self.folder / "runners.so"))
         shards.add()
         shards.move("runner/2", 2)
 
@@ -122,6 +115,21 @@ class Runtimes(LanguageCase):
         self.lockstep("machine", "upgrade", later, "--confirm", "system")
         self.assertIn("dry run failed", self.lockstep("machine", "upgrade", file, code=5))
         self.assertEqual(self.lockstep("propose", "deposit alice 1"), "1\n")
+
+
+class Rust(RuntimeCase):
+    """This is in the extended suite `upgrade`."""
+
+    def test_a_managed_machine_in_rust(self):
+        self.shell(
+            f"rustc --edition 2021 --crate-type rlib --crate-name lockstep_state -L {settings.BUILD}/sdk {CRATE}/lib.rs"
+        )
+        self.shell(
+            "rustc --edition 2021 --crate-type cdylib --extern "
+            "lockstep_state=liblockstep_state.rlib -C strip=debuginfo "
+            f"{BANK.parent}/rust/bank.rs -o rust.so"
+        )
+        self.bank_there_and_back(self.folder / "rust.so")
 
 
 if __name__ == "__main__":

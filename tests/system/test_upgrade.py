@@ -1,8 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The whole procedure of docs/upgrading.md, from the last release, with large states and with a kill during each step.
+"""The extended suite `upgrade`: today's program with the real last release, its backups, directories and plugins.
 
-LOCKSTEP_KEYS is the number of kv's keys. The other states and the memtable are in proportion, so a small run also
-reaches SSTables. test_builds.py has the short version, and the errors of mismatched binaries."""
+A Procedure follows docs/upgrading.md with a large state, and with a kill during each step. LOCKSTEP_KEYS is the number
+of kv's keys. The other states and the memtable are in proportion, so a small run also reaches SSTables.
+
+The last release may have today's format level. test_builds.py always raises the level, and runs in CI."""
 
 import concurrent.futures
 import contextlib
@@ -11,7 +13,9 @@ import hashlib
 import itertools
 import json
 import os
+import pathlib
 import shutil
+import sys
 import threading
 import time
 
@@ -23,8 +27,13 @@ from harness.api import again
 from harness.browser import Browser
 from harness.case import Case, main, say
 from harness.cluster import until
+from harness.etcd_history import judge
 from harness.node import npm_install
 from test_builds import IN_FLIGHT, KV_CLIENT, Load, counts_on
+from test_etcd_faults import Clients
+
+sys.path.insert(0, str(programs.RECORDS))
+import sample
 
 KEYS = int(os.environ.get("LOCKSTEP_KEYS") or settings.by_length(50_000, 50_000, 5_000_000))
 ROWS = KEYS // 20  # of etcd-api, TypeScript and entities
@@ -36,15 +45,79 @@ def value_of(number):
     return hashlib.sha256(b"%d" % number).hexdigest()[:32]
 
 
-class Procedure(test_builds.Upgrade):
+class Samples(Case):
+    def check(self, made_by, read_by):
+        """Returns the hashes of the samples, after `read_by` has reached them from the backup and from the
+        directory."""
+        hashes = {}
+        for name in sample.MACHINES:
+            folder = pathlib.Path(self.directory, made_by.facts["commit"], name)
+            hashes[name] = sample.make(made_by, folder, name)
+            for kind in ("backup", "stopped"):
+                shutil.rmtree(folder / "n1")
+                cluster = sample.cluster_in(folder, name)
+                self.addCleanup(cluster.close)
+                if kind == "backup":
+                    programs.run(
+                        read_by.path, "backup", "restore", folder / kind, "--config", cluster.config, "--node", "n1"
+                    )
+                elif made_by.facts["format_level"] >= read_by.facts["format_level_min"]:
+                    shutil.copytree(folder / kind, folder / "n1")
+                else:
+                    continue
+                sample.serve(read_by, cluster)
+                self.assertEqual(sample.final_hashes(read_by, cluster, name), hashes[name], f"{name}, {kind}")
+                cluster.stop()
+        return hashes
+
+    def test_the_backups_and_directories_of_releases_reach_their_final_hashes(self):
+        for release in programs.releases():
+            self.assertEqual(
+                sample.lasting(self.check(programs.of_commit(release["commit"]), programs.TODAY)), release["hashes"]
+            )
+
+
+class FromRelease(test_builds.Upgrade):
+    def old_and_new(self):
+        return programs.last_release(), programs.TODAY
+
+
+class Plugins(FromRelease, test_builds.Plugins):
+    pass
+
+
+class EtcdHistory(FromRelease):
+    def goes_on(self):
+        self.clients.wait_for_writes()
+
+    def while_mixed(self):
+        """A lease that outlasts a restart, and whose end is a timer."""
+        self.leases += 1
+        self.probe.call("Lease/LeaseGrant", settings.timeout(30), ID=self.leases, TTL=2)
+
+    def test_the_history_is_linearizable_and_every_watch_is_complete(self):
+        cluster = self.cluster(machine="etcd-api").start()
+        cluster.ready()
+        self.clients, self.probe, self.leases = Clients(cluster, self.seed), etcd.Client(cluster.endpoints()[1]), 0
+        self.addCleanup(self.clients.close)
+        self.addCleanup(self.probe.close)
+        self.forward_back_forward_and_finalize()
+        self.to_new_plugin_and_back("etcd-api")
+        self.clients.wait_for_every_node()
+        until(lambda: not self.probe.call("Lease/LeaseLeases").leases, settings.timeout(30), "all leases end")
+        last_revision = self.clients.finish()
+        say(judge(self.clients.calls, self.clients.watches, last_revision))
+        self.check_equal()
+
+
+class Procedure(FromRelease):
     """A subclass has goes_on(), and `listing`: a command that prints data, and a part of its output."""
 
     items = ROWS
 
     def setUp(self):
         super().setUp()
-        self.old, self.new = programs.complete(self.old), programs.complete(self.new)
-        self.sections = {"storage": {"snapshot_after": f"{16 * self.items}B"}}
+        self.sections = {"storage": {"snapshot_after": f"{16 * self.items}B", "memtable": f"{12 * self.items}B"}}
         self.kills, self.began = 0, time.monotonic()
 
     def step(self, text):
@@ -82,9 +155,7 @@ class Procedure(test_builds.Upgrade):
         self.lockstep("config", "check", "--config", node.config, "--node", node.name, program=program)
         self.assertEqual(node.terminate(LONG_SECONDS), 0, node.tail())
 
-        node.program, node.environment = program.path, dict(programs.MIXES)
-        if program == self.new:
-            node.environment["LOCKSTEP_STORAGE_MEMTABLE"] = f"{12 * self.items}B"
+        node.program = program.path
         node.start()
 
     def roll_with_kills(self, program, while_mixed=lambda: None):
@@ -117,7 +188,7 @@ class Procedure(test_builds.Upgrade):
                 self.assertIn(expected, self.lockstep(*words, *reach, program=program))
 
             calls = self.lockstep("machine", "calls", *reach, program=self.new)
-            self.assertRegex(calls, "METHOD" if node.program == self.new.path else "METHOD|runs an older lockstep")
+            self.assertIn("METHOD", calls)
 
         self.use_dashboard(by_binary[self.new.path])
 

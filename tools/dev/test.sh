@@ -28,7 +28,7 @@ test_system() {
     check "npm packages of the system tests" system_python -m harness.node
     check "Prometheus: Debian's package, unpacked" system_python -m harness.prometheus
     check "etcd: Debian's package, unpacked" system_python -m harness.etcd
-    check "other versions for the upgrade tests" system_python -m harness.programs
+    check "the next format level, for the upgrade tests" system_python -m harness.programs
     suites build "$system_jobs" "$@"
 }
 

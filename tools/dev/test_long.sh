@@ -164,10 +164,12 @@ long_sanitizers() {
 long_upgrade() {
     local -x LOCKSTEP_FULL=1
     local machine
-    ensure build test typescript node system upgrade
+    ensure build test typescript node system
     built || return
-    check "backups and data directories of all releases" system_python tests/system/test_builds.py Samples
-    for machine in Kv Etcd TypeScript Shop; do
+    check "backups, data directories and plugins of releases" system_python tests/system/test_upgrade.py Samples Plugins
+    check "upgrade to the next format level: two shards under load" system_python tests/system/test_builds.py Shop
+    check "upgrade to another runtime: Rust" system_python tests/system/test_runtimes.py Rust
+    for machine in Kv Etcd EtcdHistory TypeScript Shop; do
         check "upgrade from the last release: $machine" system_python tests/system/test_upgrade.py "$machine"
     done
 }

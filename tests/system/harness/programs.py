@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Other builds of lockstep: those of the recorded releases, and one with a format level that exists only in tests.
-Each is built once, in build/programs. `python3 -m harness.programs` builds those that the tests need."""
+"""Other builds of lockstep: one with a format level that exists only in tests, and those of the recorded releases.
+
+Each is built once, in build/programs. `python3 -m harness.programs` builds the next level; CI needs no other."""
 
 import contextlib
 import dataclasses
@@ -14,11 +15,18 @@ import shutil
 import subprocess
 import tempfile
 
-from harness import debian, node, python_client, settings
+from harness import node, python_client, settings
 
 RECORDS = settings.SOURCE / "tests/releases"
 FOLDER = settings.BUILD / "programs"
-TARGETS = ("lockstep", "kv.so", "etcd-api.so", "lockstep-transcode.so")
+
+# CI builds the next level on every run, and runs it only briefly, so compiling must be as cheap as possible.
+NEXT_LEVEL_OPTIONS = ("-Doptimization=0", "-Dunity=on", "-Dunity_size=16", "-Dtypescript=disabled")
+NEXT_LEVEL_TARGETS = ("lockstep", "kv.so")
+# The extended suite `upgrade` runs a release with large states and with every kind of state machine.
+RELEASE_OPTIONS = ("-Doptimization=1", "-Dtypescript=enabled")
+RELEASE_TARGETS = ("lockstep", "kv.so", "etcd-api.so", "lockstep-transcode.so")
+
 MIXES = {"LOCKSTEP_MIX_BUILDS": "1"}  # for a node: today's build may be a development build
 
 
@@ -64,8 +72,6 @@ class Program:
 
     def node_package(self):
         """The directory of this build's package for Node.js, ready to be imported."""
-        if not (self.source / "clients/node/generate.js").exists():  # release 0.3 has no generated code
-            return self.source / "clients/node"
         return node.package(self.source, self.build)
 
     def machine(self, source):
@@ -89,33 +95,13 @@ def alone():
         yield
 
 
-def compiled(source):
+def compiled(source, options, targets):
     program = Program(source, source / "build")
-    if not (program.build / "build.ninja").exists():
-        run("meson", "setup", "-Dtests=disabled", "-Doptimization=0", "-Ddebug=false", program.build, source)
-    run("ninja", "-C", program.build, *TARGETS)
-    return program
-
-
-@functools.cache
-def complete(program):
-    """The same sources, optimized and with the TypeScript engine. That takes minutes, so it is for extended suites."""
-    if program == TODAY:
-        return program
-
-    # Release 0.3 links Debian 13's QuickJS, and needs the package musl-dev.
-    environment = dict(os.environ)
-    if not (program.source / "subprojects").exists():
-        usr = debian.unpacked("quickjs", "libquickjs", "trixie")
-        environment.update(CPATH=usr / "include", LIBRARY_PATH=next(usr.glob("lib/*")))
-
-    build = program.source / "build/complete"
-    options = ("-Dtests=disabled", "-Doptimization=1", "-Ddebug=false", "-Dtypescript=enabled")
     with alone():
-        if not (build / "build.ninja").exists():
-            run("meson", "setup", *options, build, program.source, env=environment)
-        run("ninja", "-C", build, *TARGETS, env=environment)
-    return Program(program.source, build)
+        if not (program.build / "build.ninja").exists():
+            run("meson", "setup", "-Dtests=disabled", "-Ddebug=false", *options, program.build, source)
+        run("ninja", "-C", program.build, *targets)
+    return program
 
 
 def source_of(commit):
@@ -132,8 +118,14 @@ def source_of(commit):
 @functools.cache
 def of_commit(commit):
     source = source_of(commit)
-    with alone():
-        return compiled(source)
+
+    # meson downloads only those third-party sources that today's build lacks.
+    archives = "subprojects/packagecache"
+    if (settings.SOURCE / archives).exists():
+        with alone():
+            shutil.copytree(settings.SOURCE / archives, source / archives, dirs_exist_ok=True)
+
+    return compiled(source, RELEASE_OPTIONS, RELEASE_TARGETS)
 
 
 def raise_level(tree):
@@ -195,10 +187,9 @@ def next_level_source():
     return source
 
 
+@functools.cache
 def next_level():
-    source = next_level_source()
-    with alone():
-        return compiled(source)
+    return compiled(next_level_source(), NEXT_LEVEL_OPTIONS, NEXT_LEVEL_TARGETS)
 
 
 def next_level_packages(*what):
@@ -212,22 +203,5 @@ def last_release():
     return of_commit(releases()[-1]["commit"])
 
 
-@functools.cache
-def upgrade():
-    """The old and the new binary of the latest real format change: the last release of a lower level, and today's."""
-    newest_first = (of_commit(release["commit"]) for release in reversed(releases()))
-    old = next(program for program in newest_first if program.facts["format_level"] < TODAY.facts["format_level"])
-    return old, TODAY
-
-
-def sampled_releases():
-    """CI looks at the first release and the last two."""
-    chosen = (releases()[0], *releases()[-2:])
-    return [release for release in releases() if settings.FULL or release in chosen]
-
-
 if __name__ == "__main__":
-    print("from {} to {}".format(*upgrade()))
-    next_level()
-    for sampled in sampled_releases():
-        of_commit(sampled["commit"])
+    print(next_level())

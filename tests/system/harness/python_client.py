@@ -26,9 +26,6 @@ def copy_sources(root, source=settings.SOURCE):
 @functools.cache
 def path(source=settings.SOURCE, build=settings.BUILD):
     """Return the directory for PYTHONPATH."""
-    if not (source / "clients/python/generate.py").exists():  # release 0.3 has no generated code
-        return source / "clients/python"
-
     root = build / "tests/system/python"
     root.mkdir(parents=True, exist_ok=True)
     with open(root / "lock", "w", encoding="utf-8") as lock:
