@@ -552,9 +552,10 @@ class ShopCase(Upgrade):
 
         def is_skipped():
             for number, cluster in self.shards.clusters.items():
-                for problem in cluster.leader().overview().problems:
-                    if problem.code == "skip_in_doubt":
-                        self.shards.run(*problem.command.split()[1:], "--confirm", cluster.name, shard=number)
+                problems = {problem.code: problem.text for problem in cluster.leader().overview().problems}
+                halted = re.search(r"at command (\d+)", problems.get("machine_halted", ""))
+                if halted and "skip_in_doubt" in problems:
+                    self.shards.run("machine", "skip", halted[1], "--confirm", cluster.name, shard=number)
             return poison.poll() is not None
 
         until(is_skipped, settings.timeout(90), "the command is skipped", pause=0.2)
