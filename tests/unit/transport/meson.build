@@ -13,7 +13,7 @@ foreach name : ['tcp', 'tcp_tls', 'fault']
     executable(
       'test_transport_' + name,
       'test_' + name + '.c',
-      link_whole: ends,
+      link_with: ends,
       dependencies: [dep_fault_filter, dep_certificates, dep_clock, name == 'tcp' ? dep_unit_threads : dep_unit],
       link_args: '-Wl,--wrap=setsockopt',
     ),
