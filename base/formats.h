@@ -17,7 +17,7 @@ enum { FORMAT_LEVEL_FIRST = 200 };
 /* Compatibility begins at this level. Every build restores backups and runs runtimes from this level on. */
 enum { FORMAT_LEVEL_OLDEST = 400 };
 /* U9: this build runs a cluster at its own level, or at the level of the previous release. */
-enum { FORMAT_LEVEL_MIN = 400, FORMAT_LEVEL = 400 };
+enum { FORMAT_LEVEL_MIN = 400, FORMAT_LEVEL = 500 };
 /* The numbers between two releases change no layout. With them, tests simulate newer builds in one process. */
 enum { FORMAT_LEVEL_READ_MAX = FORMAT_LEVEL + 99 };
 

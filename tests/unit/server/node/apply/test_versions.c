@@ -689,7 +689,7 @@ TEST(level_is_raised_only_when_all_members_answer_and_read_it) /* U10 */
     expect_refusal(raise_level(), "does not answer");
     isolate(follower, false);
     restart_with_build(follower, FORMAT_LEVEL); /* the way back is still open */
-    expect_refusal(raise_level(), "cannot read format level 401");
+    expect_refusal(raise_level(), "cannot read format level 501");
     restart_with_build(follower, NEXT_LEVEL);
     expect_done(operate(leader_of(cluster),
                         (struct node_machine_request){.action = NODE_MACHINE_FINALIZE_UPGRADE, .is_dry_run = true}));
@@ -713,7 +713,7 @@ TEST(old_build_neither_starts_nor_joins_after_the_raise) /* U9 */
     expect_healthy(CLUSTER_V1);
     cluster_kill(cluster, follower);
     cluster_build_install(cluster, follower, build_of_level(FORMAT_LEVEL));
-    expect_start_refused(follower, "needs a newer release (format level 401); use lockstep 0.4");
+    expect_start_refused(follower, "needs a newer release (format level 501); use lockstep 0.5");
 
     cluster_wipe(cluster, follower);
     start_node(follower);
@@ -729,7 +729,7 @@ TEST(leader_with_the_old_build_does_not_call_the_upgrade_finalized) /* U10 */
     restart_with_build(follower, NEXT_LEVEL);
     restart_with_build(other, NEXT_LEVEL);
     ck_assert_uint_eq(leader_of(cluster), leader);
-    expect_refusal(raise_level(), "runs a build that cannot read format level 401");
+    expect_refusal(raise_level(), "runs a build that cannot read format level 501");
 }
 
 TEST(member_that_has_just_stopped_keeps_its_way_back) /* U10 */
@@ -759,12 +759,12 @@ TEST(build_that_has_dropped_the_level_neither_starts_nor_joins) /* U9 */
 {
     begin();
     cluster_kill(cluster, follower);
-    cluster_build_install(cluster, follower, (struct node_build){.levels = {500, 600}});
-    expect_start_refused(follower, "too old for this release (format level 400); use lockstep 0.5 first");
+    cluster_build_install(cluster, follower, (struct node_build){.levels = {600, 700}});
+    expect_start_refused(follower, "too old for this release (format level 500); use lockstep 0.6 first");
     cluster_wipe(cluster, follower);
     start_node(follower);
     cluster_run(cluster, 3 * SECOND);
-    expect_words(status_of(cluster, leader).members[follower].note, "use lockstep 0.4 on both");
+    expect_words(status_of(cluster, leader).members[follower].note, "use lockstep 0.5 on both");
 }
 
 TEST(empty_node_of_the_release_before_joins_during_an_upgrade) /* U9 */
