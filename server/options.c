@@ -117,6 +117,9 @@ static const struct setting settings[] = {
     {"raft.trusted_peers", KIND_TEXT, FIELD(node.trusted_peers), 0, 0, "",
      "A comma-separated list of nodes to accept as leader, even if this node's configuration file omits them or its "
      "log records their removal. Set this for a single start, and only when 'lockstep status' recommends it."},
+    {"raft.confirm_move", KIND_TEXT, FIELD(node.confirm_move), 0, 0, "",
+     "Confirms that a majority of the nodes has moved to the addresses in this file, and that nothing runs at the old "
+     "ones. 'lockstep status' shows the value. Never set this for a copy of a cluster, and remove it after the move."},
     {"limits.command", KIND_BYTES, FIELD(node.command_bytes_max), KIB, ENTRY_BYTES_MAX - KIB, "1600KiB",
      "The maximum size of a command. It must be less than a quarter of limits.ring. A member with a smaller ring can "
      "lower the effective limit for the whole cluster."},

@@ -237,6 +237,9 @@ struct transport_owner {
      * (S9). May be NULL: no peer is deferred. */
     bool (*can_spare)(void *context, unsigned peer, raft_member id, const raft_member *others, uint32_t count);
 
+    /* Whether the node may be a copy of a member, whose local socket name it must not take (I6). May be NULL: no. */
+    bool (*may_be_copy)(void *context);
+
     /* P3: the cluster's secret and its size; NULL = not known yet. May be NULL. */
     const void *(*secret)(void *context, size_t *ret_bytes);
 

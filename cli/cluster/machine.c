@@ -740,7 +740,8 @@ const struct command command_cluster_finalize_upgrade = {
     .details = "Raises the cluster's format level, as the last step of a rolling upgrade of lockstep. Until then "
                "the cluster keeps its old formats, so you can downgrade to the previous release. Afterwards, you "
                "can downgrade only by restoring an earlier backup.\n"
-               "Every member of every shard must be reachable and must run the same minor release.\n" DETAILS_LEADER,
+               "Every member of every shard must be reachable, must run the same minor release, and must have the "
+               "addresses that the log records.\n" DETAILS_LEADER,
     .talks = true,
     .takes_shard = true,
     .timeout = "no limit while the cluster answers",

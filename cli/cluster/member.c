@@ -361,11 +361,11 @@ const struct command command_member_move = {
     .words = "NAME",
     .text = "update a member's addresses",
     .details = "Stop the member, update the addresses in its configuration file, move its data directory, and start "
-               "it at the new addresses. Then run this command so that the member can rejoin. 'lockstep status' and "
-               "the logs of the member and the leader print the exact command line.\n"
+               "it at the new addresses. Then run this command so that the member can rejoin. The member's log and "
+               "its 'lockstep status' print the exact command line.\n"
                "  lockstep member move n2 --client 10.0.1.2:7401 --peer 10.0.1.2:7501\n"
                "The change requires a quorum. Move one member at a time, or update the addresses in all "
-               "configuration files first.\n" DETAILS_ENDS,
+               "configuration files and start the moved nodes with --raft.confirm_move.\n" DETAILS_ENDS,
     .flags = move_flags,
     MEMBER_COMMAND(MOVE),
 };

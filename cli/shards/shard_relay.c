@@ -172,7 +172,9 @@ static void carrier_publish_members(void *context, const struct lockstep_result 
         const struct lockstep_member *member = &status->members[i];
         const bool is_member = member->role[0] != 0 && strcmp(member->role, "dialled") != 0;
         const bool fits = strlen(members) + 1 + strlen(member->client) < sizeof members;
-        if (is_member && fits) text_append(members, sizeof members, "%s%s", members[0] != 0 ? "," : "", member->client);
+        const bool has_address = member->client[0] != 0; /* a leader that has moved may not know it yet */
+        if (is_member && has_address && fits)
+            text_append(members, sizeof members, "%s%s", members[0] != 0 ? "," : "", member->client);
     }
 
     const struct method_request publish = {

@@ -97,12 +97,32 @@ void members_operate(struct world *world)
     }
 }
 
-/* The setting is changed in the running node. A restart would add nothing that other faults do not cover. */
+/* Give the node's file the client address that its log has. After a restart the file has the first address again, so
+ * the node is displaced until then (I6). */
+static void members_correct_file(struct member *m)
+{
+    struct replication *replication = &m->host.node->replication;
+    const struct storage_configuration *known = node_configuration_known(replication);
+    if (known == NULL) return;
+
+    const struct configuration_member *logged =
+        configuration_find(&known->configuration, m->host.node->identity.member_id);
+    struct node_peer *own = (struct node_peer *)(uintptr_t)node_peer_at(replication, replication->options.self);
+    if (logged == NULL || strcmp(own->said_client, logged->client) == 0) return;
+
+    memcpy(own->said_client, logged->client, sizeof own->said_client);
+    node_peers_update(replication);
+    node_peers_handshake_update(replication);
+}
+
+/* The settings are changed in the running node. A restart would add nothing that other faults do not cover. */
 void members_trust(struct member *m)
 {
     static struct node_status status;
     if (m->world->now_ns < m->trust_look_ns) return;
     m->trust_look_ns = m->world->now_ns + 100 * SIM_MS;
+
+    members_correct_file(m);
 
     node_status_read(m->host.node, &status);
     char *trusted = m->host.node->options.trusted_peers;

@@ -82,6 +82,11 @@ struct node_durations *node_durations_of(struct node *node)
     return &node->durations;
 }
 
+bool node_may_be_copy(const struct node *node)
+{
+    return replication_may_be_copy(&node->replication);
+}
+
 enum node_machine_kind node_machine_kind_of(const struct node *node)
 {
     return node->machine->kind;

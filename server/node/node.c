@@ -202,6 +202,11 @@ static bool owner_can_spare(void *context, unsigned peer, raft_member id, const 
            raft_can_spare(node->raft, id, others, count);
 }
 
+static bool owner_may_be_copy(void *context)
+{
+    return node_may_be_copy(context);
+}
+
 static void owner_peer_known(void *context, const struct transport_handshake *handshake, struct transport_known *ret)
 {
     struct node *node = context;
@@ -230,6 +235,7 @@ struct transport_owner node_transport_owner(struct node *node)
                                     .handshake_check = owner_handshake_check,
                                     .connected = owner_connected,
                                     .can_spare = owner_can_spare,
+                                    .may_be_copy = owner_may_be_copy,
                                     .secret = owner_secret,
                                     .peer_known = owner_peer_known,
                                     .self_known = owner_self_known};

@@ -93,7 +93,8 @@ struct node_options {
     uint32_t member_count;
     uint32_t self; /* this node's index in `members` */
     /* For node_open(): the member_count members of the configuration file. From node_options_of(): the present
-     * peers by their numbers, which include the members that the log names. A free number has an empty name. */
+     * peers by their numbers, which include the members that the log names. A free number has an empty name, and a
+     * member that this node may not contact has empty addresses (I6). */
     struct node_member_options members[RAFT_MEMBERS_MAX];
 
     char data_directory[4096];
@@ -104,6 +105,7 @@ struct node_options {
     bool allows_shards;       /* otherwise a machine that says that it is a shard is halted (X1) */
     bool is_read_only;        /* as the leader, append no command and no tick */
     char trusted_peers[1024]; /* names, with commas, that may lead this node whatever its log and its file say (I4) */
+    char confirm_move[16];    /* the operator's confirmation that the file's addresses are a move, not a copy (I6) */
     /* Linearizable reads need no round, as long as the clocks drift apart by less than 5 % (R5). */
     bool lease_reads;
 
@@ -428,6 +430,10 @@ int node_machine_overview(const struct node *node, struct node_machine_overview 
 
 /* Whether commands and queries are rejected because the state machine is halted (X4) or has diverged (D2). */
 bool node_machine_refuses(const struct node *node);
+
+/* Whether this node rejects commands and queries because it may run on a copy of a data directory (I6): its addresses
+ * differ from the log's, no member has reached it, and the operator has not confirmed a move. */
+bool node_may_be_copy(const struct node *node);
 
 /* The kind of the state machine that has started here last. */
 enum node_machine_kind { NODE_MACHINE_NOT_STARTED, NODE_MACHINE_PLAIN, NODE_MACHINE_MANAGED, NODE_MACHINE_ENTITIES };

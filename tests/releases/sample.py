@@ -80,10 +80,10 @@ def cluster_in(folder, name):
     )
 
 
-def make(program, folder, name):
-    """Write FOLDER/backup and FOLDER/stopped, and return the final hashes."""
+def make(program, cluster, name):
+    """Write `backup` and `stopped` in the cluster's directory, and return the final hashes."""
     before, after, _ = MACHINES[name]
-    cluster = cluster_in(folder, name)
+    folder = cluster.directory
     (node,) = cluster.nodes
     try:
         if name == "shop":
@@ -119,7 +119,7 @@ def record(commit):
         sys.exit(f"{commit} is lockstep {program}, and no release")
     with tempfile.TemporaryDirectory(dir=programs.FOLDER) as temporary:
         folder = pathlib.Path(sys.argv[2] if len(sys.argv) > 2 else temporary).resolve()
-        hashes = lasting({name: make(program, folder / name, name) for name in MACHINES})
+        hashes = lasting({name: make(program, cluster_in(folder / name, name), name) for name in MACHINES})
     release = {"version": program.facts["version"], "commit": program.source.name, "hashes": hashes}
     print(json.dumps(release, indent=2))
     if len(sys.argv) == 2:

@@ -287,6 +287,18 @@ void cluster_port(struct cluster *cluster, unsigned i, unsigned port, bool liste
     cluster->members[i].port_listed = listed;
 }
 
+void cluster_client_port(struct cluster *cluster, unsigned i, unsigned port)
+{
+    cluster->members[i].client_port = port;
+}
+
+void cluster_confirm_move(struct cluster *cluster, unsigned i)
+{
+    struct member *m = &cluster->members[i];
+    const struct move_token token = node_peers_move_token(&m->host.node->replication);
+    memcpy(m->confirm_move, token.text, sizeof token.text);
+}
+
 void cluster_bootstrap(struct cluster *cluster, bool given)
 {
     cluster->bootstrap = given;
@@ -346,6 +358,9 @@ bool cluster_start(struct cluster *cluster, unsigned i)
     for (unsigned k = 0; k < cluster->options.listed; k++)
         if (cluster->members[k].port_listed) sim_host_describe(k, cluster->members[k].port, &options.members[k]);
     sim_host_describe(i, m->port, &options.members[options.self]);
+    if (m->client_port != 0)
+        snprintf(options.members[options.self].client, NODE_ADDRESS_BYTES_MAX, "n%u:%u", i + 1, m->client_port);
+    memcpy(options.confirm_move, m->confirm_move, sizeof m->confirm_move);
     struct node_env env = sim_host_env(&m->host);
     env.now_ns = env_now;
     env.pause = env_pause;

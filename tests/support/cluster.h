@@ -104,6 +104,10 @@ const char *cluster_why(const struct cluster *cluster);
 /* Give node i this peer port in place of 2, from its next start on. The node's own configuration file names the port.
  * With `listed`, the other nodes' files name it too, from their next start on. */
 void cluster_port(struct cluster *cluster, unsigned i, unsigned port, bool listed);
+/* Give node i this client port in its own file, from its next start on. */
+void cluster_client_port(struct cluster *cluster, unsigned i, unsigned port);
+/* Set raft.confirm_move of node i to the token that the running node shows, from its next start on. */
+void cluster_confirm_move(struct cluster *cluster, unsigned i);
 /* From its next start on, the file of each node lists the first `listed` nodes, and the node itself. */
 void cluster_list(struct cluster *cluster, unsigned listed);
 /* Set raft.trusted_peers of node i, from its next start on. The text must stay valid. */

@@ -34,7 +34,9 @@ struct member {
     struct sim_disk *copied_disk; /* cluster_copy() */
     struct sim_kv *copied_kv;
     bool paused;
-    unsigned port; /* of the peer address, from the next start on */
+    unsigned port;        /* of the peer address, from the next start on */
+    unsigned client_port; /* in the node's own file, from the next start on; 0 = the default */
+    char confirm_move[16];
     const char *trusted_peers;
     bool port_listed; /* all files name the port; otherwise peers' files have SIM_PEER_PORT */
     const struct node_owner_warning *warning;

@@ -149,14 +149,10 @@ class Move(Members):
         node.start()
         command = f"lockstep member move {node.name} --client {node.client_endpoint} --peer {node.peer_endpoint}"
 
-        def suggests(who):
-            return command in who.output.read_text() and any(command in warning for warning in who.warnings())
+        def suggests():
+            return command in node.output.read_text() and any(command in warning for warning in node.warnings())
 
-        until(
-            lambda: suggests(node) and command in node.readyz()[1] and suggests(cluster.leader()),
-            settings.timeout(30),
-            cluster.tails,
-        )
+        until(lambda: suggests() and command in node.readyz()[1], settings.timeout(30), cluster.tails)
         cluster.change(*command.split()[2:])
 
     def test_members_move_to_other_ports_under_load(self):
@@ -173,6 +169,42 @@ class Move(Members):
         cluster.stop()
         cluster.start()  # the addresses are in the log
         self.judge(cluster, load)
+
+    def test_cloned_directories_leave_the_original_alone_and_serve_after_a_confirmed_move(self):
+        original = self.cluster(nodes=3).start()
+        original.ready().write(b"put owner original")
+        original.wait_equal()
+        cluster_id = original["n1"].status_now().cluster_id
+
+        clone = self.cluster(nodes=3, directory=original.directory / "clone")
+        for node in original.nodes:
+            node.pause()
+            shutil.copytree(node.data, clone[node.name].data)
+            node.resume()
+        clone.start()
+
+        for node in clone.nodes:
+            status = node.status_now()
+            self.assertEqual({member.client for member in status.members}, {node.client_endpoint, ""})
+            self.assertEqual(status.member_id, 0)  # a tail would find the original's shared memory by this id
+
+        words = [settings.PROGRAM, "propose", "--timeout", "1s", "--to", ",".join(clone.endpoints()), "put owner clone"]
+        code, _, errors = process.run(words)
+        self.assertNotEqual(code, 0, errors)
+        self.assertIn(b"original", original.ready().read(b"get owner").reply)
+
+        # With the original gone, the same directories are a cluster that has moved.
+        original.stop()
+        flag = re.search(r"--raft.confirm_move \w+", "\n".join(clone["n1"].warnings()))[0]
+        for node in clone.nodes:
+            node.kill()
+            node.start(flag.split())
+        for node in clone.nodes:
+            clone.change("move", node.name, "--client", node.client_endpoint, "--peer", node.peer_endpoint)
+
+        leader = clone.ready()
+        self.assertIn(b"original", leader.read(b"get owner").reply)
+        self.assertEqual(leader.status_now().cluster_id, cluster_id)
 
     def test_an_emptied_node_at_other_ports_is_replaced_and_keeps_its_priority(self):
         cluster = self.cluster(nodes=3, sections=STEADY).start()

@@ -52,11 +52,11 @@ class Samples(Case):
         hashes = {}
         for name in sample.MACHINES:
             folder = pathlib.Path(self.directory, made_by.facts["commit"], name)
-            hashes[name] = sample.make(made_by, folder, name)
+            cluster = sample.cluster_in(folder, name)  # for all starts, since a directory serves only at its own ports
+            self.addCleanup(cluster.close)
+            hashes[name] = sample.make(made_by, cluster, name)
             for kind in ("backup", "stopped"):
                 shutil.rmtree(folder / "n1")
-                cluster = sample.cluster_in(folder, name)
-                self.addCleanup(cluster.close)
                 if kind == "backup":
                     programs.run(
                         read_by.path, "backup", "restore", folder / kind, "--config", cluster.config, "--node", "n1"

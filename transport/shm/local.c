@@ -398,6 +398,9 @@ static void local_connect(struct local *local, struct ring *ring, uint64_t now)
     local->look_ns = now + LOCAL_LOOK_MS * UINT64_C(1000000);
     if (local->handshake.cluster_id == 0) return; /* the cluster is not bootstrapped yet */
 
+    /* I6: the socket's name consists of ids that a copy shares with its original. */
+    if (local->owner.may_be_copy != NULL && local->owner.may_be_copy(local->owner.context)) return;
+
     /* Map our own ring as a reader would. Comparing that view between iterations tells whom to wake. */
     int rc = 0;
     if (local->own == NULL) rc = ring_fd(ring) >= 0 ? ring_reader_open(ring_fd(ring), &local->own) : LOCKSTEP_EINVAL;

@@ -82,6 +82,8 @@ static const char *error_text(struct api *api, int error, const char *what, char
     case LOCKSTEP_EFULL: return "the node is full; back off and try again";
     case LOCKSTEP_EUNAVAILABLE:
         if (api->stopping) return "this node is stopping; ask another node";
+        if (node_may_be_copy(api->node))
+            return "this node's addresses differ from those in its log, so it may be a copy; see `lockstep status`";
         if (node_options_of(api->node)->is_read_only && node_is_leading(api->node))
             return "this node is read-only; start it without read_only";
         if (node_machine_refuses(api->node))

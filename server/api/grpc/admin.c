@@ -42,6 +42,9 @@ bool api_locate_write(struct api *api, bool has_peer_addresses, struct buffer *t
                                           .tls = api->options.tls != NULL,
                                           .shards = node_shards(api->node)};
 
+    /* I6: with this id, a tail would attach to the shared memory of the original. */
+    if (node_may_be_copy(api->node)) response.member_id = 0;
+
     for (unsigned peer = 0; peer < options->member_count; peer++) {
         if (options->members[peer].name[0] == 0) continue; /* the slot is unused */
         struct pb_member *member = &members[response.members.count++];

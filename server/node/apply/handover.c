@@ -353,6 +353,9 @@ static void handover_decline_leadership(struct apply *apply)
     bool declines_leadership =
         node_machine_status(apply)->parked ||
         (in_trouble && gives_head_start && !handover_halted_later(apply, apply->identity.member_id, apply->leader));
+
+    /* I6: the copy of a single voter would need nobody's vote. */
+    if (replication_may_be_copy(&apply->replication)) declines_leadership = true;
     if (declines_leadership == apply->declines_leadership) return;
 
     apply->declines_leadership = declines_leadership;

@@ -7,6 +7,14 @@
 const char *const problem_level_names[] = {"ok", "info", "warn", "bad"};
 
 const struct problem_kind problem_kinds[] = {
+    [PROBLEM_MAY_BE_COPY] =
+        {
+            .code = "address_differs",
+            .level = LEVEL_BAD,
+            .effects = PROBLEM_STOPS_LOG,
+            .cell = "moved or copied",
+            .advice = "Tell the cluster the new address, or recover the copy.",
+        },
     [PROBLEM_NO_LEADER] =
         {
             .code = "no_leader",
@@ -331,11 +339,16 @@ const struct problem_kind problem_kinds[] = {
             .cell = "has moved",
             .sentence = "NODE runs at an address that the cluster does not know.",
             .advice = "Tell the cluster the new address.",
-            .meaning = "The addresses in the node's configuration file differ from those in the cluster's log. Clients "
-                       "are sent to the addresses in the log.",
-            .by_itself = "A member whose own file has the new address dials both addresses alternately.",
-            .to_do = "Run the `lockstep member move` that `lockstep status` shows, or correct the node's file and "
-                     "restart the node.",
+            .meaning = "The addresses in the node's configuration file differ from those in the cluster's log. warn: "
+                       "the node takes part, but clients are sent to the addresses in the log. bad: no member has "
+                       "reached the node, which may run on a copy of a data directory. It contacts nobody, and "
+                       "rejects commands and queries.",
+            .by_itself = "The node answers the members that dial it. A member whose own file has the new address "
+                         "dials both addresses alternately.",
+            .to_do = "If the node has moved, run the `lockstep member move` that `lockstep status` shows. If a "
+                     "majority has moved, first restart each moved node with --raft.confirm_move. If the node is a "
+                     "copy, turn it into a new cluster with `lockstep recover`. If its file is wrong, correct the file "
+                     "and restart the node.",
         },
     [PROBLEM_CLOCK_SKEW] =
         {

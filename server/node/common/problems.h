@@ -15,6 +15,7 @@ enum { PROBLEM_NAME_BYTES_MAX = 32 }; /* of a code, with the final 0 */
 
 /* One row for each level of a code. These numbers may change: reports carry the code's text and the level. */
 enum problem_code {
+    PROBLEM_MAY_BE_COPY,
     PROBLEM_NO_LEADER,
     PROBLEM_MEMBER_UNREACHABLE,
     PROBLEM_NETWORK_PARTITION,

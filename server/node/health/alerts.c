@@ -212,6 +212,8 @@ static unsigned alerts_witness(const struct health *health, const struct member_
 /* Explains a member's silence as precisely as the connection and the other members' reports allow. */
 static void alerts_silent(struct health *health, unsigned peer)
 {
+    if (replication_may_be_copy(&health->replication)) return; /* this node has not tried to reach the member */
+
     const struct member_view *view = node_view_of(health, peer);
     const char *name = alerts_name(health, peer);
     unsigned witness = alerts_witness(health, view);
@@ -352,6 +354,9 @@ static void alerts_settings(struct health *health)
 
 static void alerts_no_leader(struct health *health, const struct presence *presence)
 {
+    /* The advice for a lost quorum would mislead: the cluster may be working normally elsewhere. */
+    if (replication_may_be_copy(&health->replication)) return;
+
     /* A node in repair learns of the leader only by a report. */
     uint64_t after_ns = node_is_operational(health) ? 2 * health->options.election_timeout_ns : node_silence_ns(health);
     unsigned needed = presence->voters / 2 + 1;

@@ -586,6 +586,9 @@ void node_cluster_health_describe(const struct health *health, const struct pres
     else if (health->identity.state != IDENTITY_COMPLETE)
         headline_set(o, LEVEL_BAD, "Not a member",
                      "This node rejects commands. Ask a member for the cluster's status.");
+    else if (o->own_problems[PROBLEM_MAY_BE_COPY])
+        headline_set(o, LEVEL_BAD, "Moved or copied",
+                     "This node rejects commands, and knows nothing of the cluster at its old addresses.");
     else if (o->own_problems[PROBLEM_NO_LEADER])
         headline_leaderless(o);
     else if (o->leader == OVERVIEW_NOBODY)

@@ -61,13 +61,18 @@ uint64_t replication_cluster_id(const struct replication *replication)
     return replication->identity.state == IDENTITY_COMPLETE && known != NULL ? known->configuration.cluster_id : 0;
 }
 
-bool node_configurations_name(const struct replication *replication, raft_member id)
+const struct configuration_member *node_configurations_find(const struct replication *replication, raft_member id)
 {
     const struct node_configurations *c = replication->configurations;
-    if (configuration_find(&node_configuration_known(replication)->configuration, id) != NULL) return true;
-    for (uint32_t i = 0; i < c->count; i++)
-        if (configuration_find(&c->list[i].configuration, id) != NULL) return true;
-    return false;
+    const struct configuration_member *member =
+        configuration_find(&node_configuration_known(replication)->configuration, id);
+    for (uint32_t i = c->count; member == NULL && i-- > 0;) member = configuration_find(&c->list[i].configuration, id);
+    return member;
+}
+
+bool node_configurations_name(const struct replication *replication, raft_member id)
+{
+    return node_configurations_find(replication, id) != NULL;
 }
 
 uint32_t node_format_level(const struct replication *replication)

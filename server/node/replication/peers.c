@@ -13,8 +13,9 @@
  *                no received or queued message refers to it.
  *
  * Members and their addresses come from the configurations in the log. The configuration file ("the file") may be
- * outdated, and is only a fallback. A node is "fresh" until it belongs to a cluster: its identity is not
- * IDENTITY_COMPLETE, and its handshake has cluster id 0. A used row of the table has one of four kinds:
+ * outdated, and is only a fallback. The exception is a node whose own addresses differ from the log's; see "displaced
+ * nodes" below. A node is "fresh" until it belongs to a cluster: its identity is not IDENTITY_COMPLETE, and its
+ * handshake has cluster id 0. A used row of the table has one of four kinds:
  *   MEMBER       Named by the committed configuration or a later one.
  *   LISTED       Named by the file. These rows exist only until this node has a configuration.
  *   JOINING      Dialled by the leader for `member add`. The row is freed if the node is not admitted.
@@ -27,9 +28,11 @@
  *   committed    The last committed one in the log.
  *   known        `newest`, or the admitting configuration if that is newer. Decides whom to connect to.
  *   settled      `committed`, or the admitting configuration if that is newer. Decides which names were removed. */
+#include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
 
+#include "base/crc32c.h"
 #include "base/text.h"
 #include "server/node/replication/replication.h"
 
@@ -68,6 +71,9 @@ struct node_peers {
     bool update_due;      /* update the transport's peers at the end of this iteration */
     bool handshake_due;   /* likewise for this node's handshake */
     uint64_t check_at_ns; /* when to look at the connections again */
+    bool is_displaced;    /* this node uses no address from the log (I6) */
+    bool is_confirmed;    /* raft.confirm_move has the token for this cluster and this file */
+    bool was_reached;     /* a member has completed a handshake with this process */
     /* The advice to run `member move`, if the cluster knows another address of this node; "" = the address is right. */
     char moved[PROBLEM_LINE_BYTES];
 };
@@ -335,6 +341,96 @@ static void warn_of_claims(const struct replication *replication, struct node_st
     }
 }
 
+/* --- displaced nodes ---------------------------------------------------------------------------------------------
+ *
+ * A node is "displaced" if its file gives it other addresses than its log does. Either the node has moved, or it runs
+ * on a copy of a directory whose original is still in use. The node cannot tell: a copy has the same ids, and may have
+ * the same certificates. If a copy dialled the addresses in its log, it would forward commands to the original cluster,
+ * and could become its leader.
+ *
+ * So the table of a displaced node has no address from the log (I6). Everything that dials a member or names one to a
+ * client reads that table. A member's addresses are empty until that member dials this node, and no member dials a
+ * copy. If a majority has moved, nobody is left to dial. The operator then confirms the move, and the nodes use the
+ * addresses in their files.
+ *
+ * Addresses are compared as text. A host name may resolve to another IP address after every restart. */
+
+/* The token covers the addresses in the file, so a confirmation that is copied to other addresses has no effect. */
+struct move_token node_peers_move_token(const struct replication *replication)
+{
+    const uint64_t cluster_id = replication_cluster_id(replication);
+    uint32_t crc = crc32c(&cluster_id, sizeof cluster_id);
+    for (uint32_t k = 0; k < replication->listed_count; k++) {
+        const struct node_member_options *listed = &replication->peers->listed[k];
+        crc = crc32c_extend(crc, listed->client, strlen(listed->client) + 1);
+        crc = crc32c_extend(crc, listed->peer, strlen(listed->peer) + 1);
+    }
+
+    struct move_token ret;
+    snprintf(ret.text, sizeof ret.text, "%08" PRIx32, crc);
+    return ret;
+}
+
+static bool member_is_at(const struct configuration_member *member, const char *client, const char *peer)
+{
+    return strcmp(member->client, client) == 0 && strcmp(member->peer, peer) == 0;
+}
+
+/* Whether the log has another address than the file for this node. After a confirmation the other members count too,
+ * so that this node keeps away from their old addresses until the whole move is in the log. */
+static bool peers_differ_from_file(const struct replication *replication, const struct configuration *known)
+{
+    /* A removed node has no addresses to compare, and no reason to contact anybody. */
+    const struct node_peer *own = &replication->peers->table[replication->options.self];
+    const struct configuration_member *logged = node_configurations_find(replication, replication->identity.member_id);
+    if (logged == NULL || !member_is_at(logged, own->said_client, own->said_peer)) return true;
+
+    for (uint32_t i = 0; replication->peers->is_confirmed && i < known->member_count; i++) {
+        const struct node_member_options *listed = listed_find(replication, known->members[i].name);
+        if (listed != NULL && !member_is_at(&known->members[i], listed->client, listed->peer)) return true;
+    }
+
+    return false;
+}
+
+/* Decides whether this node is displaced. A process that has run at its logged addresses is no copy, even if a later
+ * entry changes them. Before the node is operational, `known` may be older than the log, and proves nothing. */
+static void displacement_update(struct replication *replication, const struct configuration *known)
+{
+    struct node_peers *peers = replication->peers;
+    if (node_is_operational(replication) && !peers->is_displaced) return;
+
+    peers->is_confirmed = strcmp(replication->options.confirm_move, node_peers_move_token(replication).text) == 0;
+    peers->is_displaced = known->format_level >= NODE_DISPLACED_LEVEL && peers_differ_from_file(replication, known);
+}
+
+bool replication_may_be_copy(const struct replication *replication)
+{
+    const struct node_peers *peers = replication->peers;
+    return peers->is_displaced && !peers->is_confirmed && !peers->was_reached;
+}
+
+/* The addresses that the table gets for the member with this peer number; "" = none may be used. */
+static struct node_member_options member_addresses(const struct replication *replication, unsigned number,
+                                                   const struct configuration_member *member)
+{
+    const struct node_peer *row = &replication->peers->table[number];
+    const struct node_member_options *listed = listed_find(replication, member->name);
+    struct node_member_options ret = {.client = "", .peer = ""};
+
+    if (!replication->peers->is_displaced) {
+        memcpy(ret.client, member->client, sizeof ret.client);
+        memcpy(ret.peer, member->peer, sizeof ret.peer);
+    } else if (row->said_peer[0] != 0) {
+        memcpy(ret.client, row->said_client, sizeof ret.client);
+        memcpy(ret.peer, row->said_peer, sizeof ret.peer);
+    } else if (replication->peers->is_confirmed && listed != NULL) {
+        ret = *listed;
+    }
+
+    return ret;
+}
+
 /* --- numbers --------------------------------------------------------------------------------------------------- */
 
 /* Returns the lowest free peer number, or PEER_NONE if all are taken. */
@@ -415,6 +511,13 @@ unsigned node_peer_take(struct replication *replication, enum node_peer_kind kin
         peers_free(replication, number);
         return PEER_NONE;
     }
+
+    /* A fresh node advertises nothing yet. A displaced leader must keep the operator's addresses to admit it. */
+    struct node_peer *row = &replication->peers->table[number];
+    if (kind == NODE_PEER_JOINING && replication->peers->is_displaced) {
+        snprintf(row->said_client, sizeof row->said_client, "%s", client);
+        snprintf(row->said_peer, sizeof row->said_peer, "%s", address);
+    }
     return number;
 }
 
@@ -463,10 +566,27 @@ static bool peer_stays(const struct replication *replication, unsigned peer, con
     return true;
 }
 
+/* The peer address that this node's configuration file gives for this peer; "" = none. */
+static const char *listed_address(const struct replication *replication, unsigned peer)
+{
+    const struct node_member_options *listed = listed_find(replication, replication->options.members[peer].name);
+    return listed != NULL ? listed->peer : "";
+}
+
+/* Whether the member advertises the address that our file has for it, while the table has another. */
+static bool member_is_at_listed_address(const struct replication *replication, unsigned peer)
+{
+    const char *said = replication->peers->table[peer].said_peer;
+    return said[0] != 0 && strcmp(said, listed_address(replication, peer)) == 0 &&
+           strcmp(said, replication->options.members[peer].peer) != 0;
+}
+
 /* Brings the table in line with the known configuration. */
 void node_peers_fill(struct replication *replication)
 {
     const struct storage_configuration *known = node_configuration_known(replication);
+    const bool was_displaced = replication->peers->is_displaced;
+    displacement_update(replication, &known->configuration);
 
     /* Free the obsolete rows first, because the new members may need their numbers. */
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
@@ -478,7 +598,13 @@ void node_peers_fill(struct replication *replication)
         if (peer == PEER_NONE) peer = provisional_evict(replication, false);
         /* This can only happen if the cluster is full and this node, which also needs a number, is not a member. */
         if (peer == PEER_NONE) continue;
-        peers_assign(replication, peer, NODE_PEER_MEMBER, member->id, member->name, member->client, member->peer);
+
+        const struct node_member_options at = member_addresses(replication, peer, member);
+        peers_assign(replication, peer, NODE_PEER_MEMBER, member->id, member->name, at.client, at.peer);
+
+        /* When this node's own move enters the log, stay connected to the members that have yet to be moved. */
+        if (was_displaced)
+            replication->peers->table[peer].dials_second = member_is_at_listed_address(replication, peer);
     }
 
     /* Free the numbers that still wait for a listed node: its member has another number. */
@@ -492,13 +618,6 @@ void node_peers_fill(struct replication *replication)
  * A member has up to three peer addresses, which normally agree: the one in the log's configuration, the one in our
  * file, and the one that the member advertises in its handshake (said_peer). They differ after a node has moved, until
  * `member move` is committed and has reached this node. */
-
-/* The peer address that this node's configuration file gives for this peer; "" = none. */
-static const char *listed_address(const struct replication *replication, unsigned peer)
-{
-    const struct node_member_options *listed = listed_find(replication, replication->options.members[peer].name);
-    return listed != NULL ? listed->peer : "";
-}
 
 /* Records that the peer has acted as our leader from its advertised address, so that we may dial that address. */
 void node_peer_leads(struct replication *replication, unsigned peer)
@@ -519,13 +638,15 @@ static bool leads_from_elsewhere(const struct replication *replication, unsigned
  * directory at another address gets no votes. */
 static const char *second_address(const struct replication *replication, unsigned peer)
 {
+    if (replication->peers->is_displaced) return ""; /* I6: the table has the only address that may be used */
+
     if (leads_from_elsewhere(replication, peer)) return replication->peers->table[peer].said_peer;
     return listed_address(replication, peer);
 }
 
 /* Chooses which address of a member to dial. If the member does not answer at its configured address and has a
- * second one, both are tried alternately, until the member's handshake says which is right. Otherwise a cluster that
- * has moved as a whole could never elect a leader to commit the new addresses. */
+ * second one, both are tried alternately, until the member's handshake says which is right. Otherwise a node that
+ * has missed a move could not vote for the moved member. */
 static void peer_choose_address(struct replication *replication, unsigned number,
                                 const struct transport_peer_status *link)
 {
@@ -586,6 +707,7 @@ static const char *address_to_dial(const struct replication *replication, unsign
     if (table[number].kind != NODE_PEER_MEMBER || known == NULL) return address;
 
     if (table[number].dials_second) address = second_address(replication, number);
+    if (address[0] == 0) return address;
 
     /* The address may have been taken over by this node, or by a node that is being added. */
     for (unsigned other = 0; other < RAFT_MEMBERS_MAX; other++) {
@@ -595,7 +717,9 @@ static const char *address_to_dial(const struct replication *replication, unsign
 
     for (uint32_t i = 0; i < known->configuration.member_count; i++) {
         const struct configuration_member *rival = &known->configuration.members[i];
-        if (rival->id == table[number].id || strcmp(rival->peer, address) != 0) continue;
+        const unsigned other = node_peer_of(replication, rival->id);
+        const char *rival_address = other != PEER_NONE ? replication->options.members[other].peer : rival->peer;
+        if (other == number || strcmp(rival_address, address) != 0) continue;
         if (peer_yields_address(replication, number, rival)) return "";
     }
 
@@ -673,9 +797,7 @@ static void peers_log_presence(struct replication *replication)
     }
 }
 
-/* If a member's own addresses differ from the configuration's, write the command that corrects them. False: they
- * agree, or the member's addresses are not known. */
-static bool advise_move(const struct replication *replication, unsigned peer, struct problem_text *ret)
+bool node_peer_advise_move(const struct replication *replication, unsigned peer, struct problem_text *ret)
 {
     const struct node_peer *row = &replication->peers->table[peer];
     const struct storage_configuration *known = node_configuration_known(replication);
@@ -687,6 +809,11 @@ static bool advise_move(const struct replication *replication, unsigned peer, st
 
     *ret = problem_fact("%s is at %s, the cluster knows %s", m->name, same_peer ? row->said_client : row->said_peer,
                         same_peer ? m->client : m->peer);
+    if (peer == replication->options.self && replication_may_be_copy(replication))
+        problem_advise(ret,
+                       "it may be a copy, so it contacts nobody. To use a copy, run `lockstep recover`. If a majority "
+                       "has moved, restart with --raft.confirm_move %s. Otherwise tell the cluster",
+                       node_peers_move_token(replication).text);
     problem_suggest(ret, "lockstep member move %s --client %s --peer %s", m->name, row->said_client, row->said_peer);
     return true;
 }
@@ -702,7 +829,7 @@ static void peers_log_moves(struct replication *replication)
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         struct node_peer *row = &replication->peers->table[peer];
         bool is_self = peer == replication->options.self;
-        bool advised = (is_self || leads) && advise_move(replication, peer, &text);
+        bool advised = (is_self || leads) && node_peer_advise_move(replication, peer, &text);
         if (advised && !row->move_advised) node_log(replication, NODE_LOG_WARN, "%s", text.line);
         if (advised && is_self) memcpy(replication->peers->moved, text.line, sizeof text.line);
         row->move_advised = advised;
@@ -992,6 +1119,13 @@ static int peer_verify_directory(struct replication *replication, unsigned numbe
 
     /* A new address is not dialled until the peer has led us from there, since it may be a copy of the leader. */
     if (strcmp(row->said_peer, handshake->address) != 0) row->has_led = false;
+
+    /* I6: a displaced node answers a member at the addresses that the member advertises. */
+    const bool is_news =
+        strcmp(row->said_peer, handshake->address) != 0 || strcmp(row->said_client, handshake->client) != 0;
+    if (is_news && replication->peers->is_displaced) node_peers_update(replication);
+    replication->peers->was_reached = true;
+
     memcpy(row->said_client, handshake->client, sizeof row->said_client);
     memcpy(row->said_peer, handshake->address, sizeof row->said_peer);
     return 0;
@@ -1091,9 +1225,11 @@ static void warn_of_differences(const struct replication *replication, struct no
         const struct configuration_member *m = &known->members[i];
         unsigned peer = node_peer_of(replication, m->id);
         struct problem_text move;
-        if (peer != PEER_NONE && advise_move(replication, peer, &move)) {
-            node_warn_about(ret, peer == replication->options.self ? NODE_WARNING_OWN : peer, PROBLEM_ADDRESS_DIFFERS,
-                            &move);
+        if (peer != PEER_NONE && node_peer_advise_move(replication, peer, &move)) {
+            const bool is_self = peer == replication->options.self;
+            const bool waits = is_self && replication_may_be_copy(replication);
+            node_warn_about(ret, is_self ? NODE_WARNING_OWN : peer,
+                            waits ? PROBLEM_MAY_BE_COPY : PROBLEM_ADDRESS_DIFFERS, &move);
             continue;
         }
 

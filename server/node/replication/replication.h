@@ -45,7 +45,7 @@ struct replication {
     unsigned peers_used; /* peers.c: all peer numbers ever assigned are below this, which shortens loops */
 
     /* The layers above set these fields. */
-    bool declines_leadership; /* handover.c: the core was told not to lead, because of the machine (M5, X4, X10) */
+    bool declines_leadership; /* handover.c: the core was told not to lead (M5, X4, X10, I6) */
     /* skip_promises.c: the term in which each peer counts as disconnected; 0 = none */
     raft_term silent_terms[RAFT_MEMBERS_MAX];
 
@@ -91,6 +91,7 @@ unsigned replication_leader(const struct replication *replication);
 uint64_t replication_cluster_id(const struct replication *replication);
 uint32_t replication_command_bytes_max(const struct replication *replication);
 bool replication_removed(const struct replication *replication);
+bool replication_may_be_copy(const struct replication *replication);
 
 /* --- core.c: the interface to the Raft core. */
 
@@ -151,6 +152,8 @@ const struct storage_configuration *node_configuration_settled(const struct repl
 /* Whether the committed configuration or any newer one names this id. A removed member counts until its removal is
  * committed, so that a leader that removes itself is heard until then (T35). */
 bool node_configurations_name(const struct replication *replication, raft_member id);
+/* The member with this id in the newest of those configurations that names it; NULL = none does. */
+const struct configuration_member *node_configurations_find(const struct replication *replication, raft_member id);
 /* Convert a configuration for the core, which knows no names or addresses. */
 void node_configuration_core(const struct configuration *from, struct raft_configuration *ret);
 
@@ -351,6 +354,10 @@ enum node_peer_kind {
     NODE_PEER_JOINING,     /* dialled because it is to be admitted as a member */
 };
 
+/* I6 holds from this format level on. An older cluster may have moved without `member move`, and must survive its
+ * upgrade. */
+enum { NODE_DISPLACED_LEVEL = 500 };
+
 struct node_peer {
     uint8_t kind;       /* enum node_peer_kind */
     raft_member id;     /* 0 = not known */
@@ -445,6 +452,15 @@ bool node_claims_are_open(const struct replication *replication);
 bool node_name_is_listed(const struct replication *replication, const char *name);
 /* The advice to run `member move`, if the cluster knows another address of this node; NULL = the address is right. */
 const char *node_peers_move_advice(const struct replication *replication);
+/* If a member's own addresses differ from the configuration's, write the command that corrects them. False: they
+ * agree, or the member's addresses are not known. */
+bool node_peer_advise_move(const struct replication *replication, unsigned peer, struct problem_text *ret);
+
+/* The value of raft.confirm_move that confirms a move of this cluster to the addresses in this node's file (I6). */
+struct move_token {
+    char text[9];
+};
+struct move_token node_peers_move_token(const struct replication *replication);
 
 /* handshake_check and peer_known of struct transport_owner. */
 int node_handshake_check(struct replication *replication, unsigned *number, const struct transport_handshake *handshake,

@@ -109,6 +109,7 @@ static void request_finalize_upgrade(struct requests *requests, const struct nod
         const struct report *report = node_report_of(&requests->apply, c->members[i].id);
         const char *name = c->members[i].name;
         const unsigned peer = node_peer_of(&requests->replication, c->members[i].id);
+        struct problem_text move;
         if (node_report_is_awaited(&requests->apply, c->members[i].id)) return;
 
         /* A report outlives its process, which may have stopped in order to go back to the old release. */
@@ -120,6 +121,8 @@ static void request_finalize_upgrade(struct requests *requests, const struct nod
             request_end(ret, LOCKSTEP_EINVAL,
                         "%s runs a build that cannot read format level %u; restart it with lockstep %s", name, level,
                         format_release(level).text);
+        else if (node_peer_advise_move(&requests->replication, peer, &move)) /* it would wait after a restart (I6) */
+            request_end(ret, LOCKSTEP_EINVAL, "%s", move.line);
     }
 
     if (ret->error == 0 && request->is_dry_run) request_end(ret, 0, "all members read format level %u", level);

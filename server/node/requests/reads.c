@@ -325,6 +325,9 @@ static int query_take(struct requests *requests, const struct node_query *query,
     if (!node_is_operational(requests)) return LOCKSTEP_EUNAVAILABLE;
     if (query->query_bytes > replication_command_bytes_max(&requests->replication)) return LOCKSTEP_ETOOBIG;
 
+    /* I6: even a local read can send a client to the original, because the shard map has addresses. */
+    if (replication_may_be_copy(&requests->replication)) return LOCKSTEP_EUNAVAILABLE;
+
     /* An index from another cluster, or from before a restore, means nothing in this log. */
     bool checks_cluster = query->min_index != 0 && query->cluster_id != 0;
     if (checks_cluster && query->cluster_id != replication_cluster_id(&requests->replication))

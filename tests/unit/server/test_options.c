@@ -247,7 +247,7 @@ TEST(unknown_keys_and_tables_are_named_with_the_nearest)
         {HEAD NODES "[limits]\nrnig = \"8MiB\"\n", ":14:1", "[limits] has no key \"rnig\"; did you mean \"ring\"?"},
         {HEAD NODES "[raft]\nx = 1\n", ":14:1",
          "[raft] has no key \"x\"; choose one of: election_timeout, lease_reads, "
-         "trusted_peers"},
+         "trusted_peers, confirm_move"},
         {HEAD NODES "[limit]\n", ":13:2", "there is no table [limit]; did you mean \"limits\"?"},
         {HEAD "durabilty = \"fsync\"\n" NODES, ":3:1",
          "there is no key \"durabilty\" before the first table; did you mean \"durability\"?"},

@@ -291,6 +291,11 @@ static bool owner_can_spare(void *context, unsigned peer, raft_member id, const 
     return ((struct rig_node *)context)->spares_followers && count > 0;
 }
 
+static bool owner_may_be_copy(void *context)
+{
+    return ((struct rig_node *)context)->may_be_copy;
+}
+
 static struct ring *owner_ring(void *context)
 {
     struct rig_node *node = context;
@@ -326,7 +331,11 @@ void rig_open(void)
             node->status[j] = (struct transport_peer_status){
                 .connected_in = true, .connected_out = true, .member_id = rig_member(j), .boot = 10 + j};
         const struct local_options local = {
-            .owner = {.context = node, .wake = owner_wake, .ring = owner_ring, .can_spare = owner_can_spare},
+            .owner = {.context = node,
+                      .wake = owner_wake,
+                      .ring = owner_ring,
+                      .can_spare = owner_can_spare,
+                      .may_be_copy = owner_may_be_copy},
             .inner = &node->inner,
             .link = &node->link,
             .handshake = {.cluster_id = RIG_CLUSTER, .member_id = rig_member(i), .boot = 10 + i},

@@ -53,6 +53,7 @@ struct rig_node {
     bool doorbells_refused; /* doorbells fail for lack of system memory */
     bool spares_followers;  /* S9: a single follower makes a majority with this node */
     unsigned packets;
+    bool may_be_copy;
     unsigned listens, dials, ends, wakes, reports;
     char report[512];
 };

@@ -31,6 +31,18 @@ TEST(peers_that_the_transport_beneath_knows_find_each_other)
     ck_assert(!rig_status(0, 1).shared_memory);
 }
 
+TEST(node_that_may_be_a_copy_leaves_the_socket_name_to_the_original) /* I6 */
+{
+    rig[0].may_be_copy = true;
+    rig_settle();
+    ck_assert_uint_eq(rig[0].listens, 0);
+
+    rig[0].may_be_copy = false;
+    rig_now_ns += LOCAL_LOOK_MS * MS;
+    rig_settle();
+    ck_assert_uint_eq(rig[0].listens, 1);
+}
+
 TEST(who_is_not_connected_beneath_is_neither_dialled_nor_granted)
 {
     rig[1].status[0].connected_in = false;  /* node 1 has no connection from node 0 yet */

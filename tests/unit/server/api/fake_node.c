@@ -150,6 +150,12 @@ uint32_t node_shards(const struct node *node)
     return node->status.runner.shards;
 }
 
+bool node_may_be_copy(const struct node *node)
+{
+    (void)node;
+    return false;
+}
+
 enum node_machine_kind node_machine_kind_of(const struct node *node)
 {
     if (!node->status.runner.started) return NODE_MACHINE_NOT_STARTED;

@@ -263,17 +263,32 @@ static void moved(bool on)
 {
     cluster_port(cluster, follower, 9, true);
     if (on) {
-        restart(follower);
+        power_cut_everywhere(); /* the other nodes read the new address, and dial it */
     } else {
         change(NODE_CHANGE_MOVE);
+    }
+}
+
+static void all_moved(bool on)
+{
+    for (unsigned i = 0; i < node_count; i++) {
+        cluster_port(cluster, i, 9, true);
+        if (!on) cluster_confirm_move(cluster, i);
+    }
+    power_cut_everywhere();
+
+    for (unsigned i = 0; !on && i < node_count; i++) {
+        int number = cluster_change_kind(cluster, leader_of(cluster), NODE_CHANGE_MOVE, i, 10 * SECOND);
+        ck_assert_int_eq(cluster_change_wait(cluster, number, 10 * SECOND), 0);
     }
 }
 
 static void moved_with_old_files(bool on)
 {
     if (on) {
-        moved(true);
-        moved(false);
+        cluster_port(cluster, follower, 9, true);
+        restart(follower);
+        change(NODE_CHANGE_MOVE);
     } else {
         power_cut_everywhere();
     }
@@ -639,7 +654,8 @@ static const struct {
     {PROBLEM_REPLIES_DISAGREE, one_reply_differs, LEVEL_WARN, 1, " to 2 differ from those of other members"},
     {PROBLEM_REPLAY_DIFFERS, replay_changes_until_upgrade, LEVEL_WARN, 1, "and upgrade to that version"},
     {PROBLEM_STATES_DISAGREE, all_differ, LEVEL_WARN, 1, "no majority agrees.|Check that"},
-    {PROBLEM_ADDRESS_DIFFERS, moved, LEVEL_WARN, 0, "|lockstep member move nF --client nF:1 --peer "},
+    {PROBLEM_MAY_BE_COPY, all_moved, LEVEL_BAD, 0, "Otherwise tell the cluster.|lockstep member move nO --client "},
+    {PROBLEM_ADDRESS_DIFFERS, moved, LEVEL_WARN, 1, "|lockstep member move nF --client nF:1 --peer "},
     {PROBLEM_SETTINGS_CHANGING, moved_with_old_files, LEVEL_OK, 1, "the file says that nF has peer address"},
     {PROBLEM_CLOCK_SKEW, clock_late, LEVEL_WARN, 1, " behind the majority's clocks.|Set the clock"},
     {PROBLEM_LOG_TIME_AHEAD, clocks_set_back, LEVEL_WARN, 1, "or rewind log time.|lockstep time rewind"},
@@ -719,7 +735,7 @@ TEST_LOOP(every_problem_has_a_case_and_one_explanation, 0, PROBLEM_CODES)
 static bool cause_needs_restart(void (*set)(bool on))
 {
     return set == started_alone || set == emptied || set == moved_with_old_files || set == build_differs ||
-           set == next_level || set == wants_to_stop || set == started_read_only;
+           set == all_moved || set == next_level || set == wants_to_stop || set == started_read_only;
 }
 
 static uint64_t count_starts(void)

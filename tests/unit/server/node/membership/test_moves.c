@@ -1,8 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_moves.c - members come back at other addresses, on whole nodes over a simulated network: from a seed. */
+/* test_moves.c - members, or copies of them, come back at other addresses (I6), on whole nodes over a simulated
+ * network: from a seed. */
 #include <stdio.h>
 #include <string.h>
 
+#include "kit/sim/host/sim_host.h"
 #include "tests/unit/server/node/members.h"
 
 /* Node i ends, and comes back with its directory at another port. */
@@ -13,12 +15,58 @@ static void restart_at(struct cluster *cluster, unsigned i, unsigned port)
     ck_assert(cluster_start(cluster, i));
 }
 
+/* The first `count` nodes end, and come back at this port, which all files name. */
+static void restart_all_at(struct cluster *cluster, unsigned count, unsigned port)
+{
+    for (unsigned i = 0; i < count; i++) cluster_crash(cluster, i);
+    for (unsigned i = 0; i < count; i++) cluster_port(cluster, i, port, true);
+    for (unsigned i = 0; i < count; i++) ck_assert(cluster_start(cluster, i));
+}
+
+static void restart_confirmed(struct cluster *cluster, unsigned i)
+{
+    cluster_confirm_move(cluster, i);
+    cluster_kill(cluster, i);
+    ck_assert(cluster_start(cluster, i));
+}
+
 static bool warns(struct cluster *cluster, unsigned i, const char *text)
 {
     struct node_status status = status_of(cluster, i);
     for (uint32_t k = 0; k < status.warning_count; k++)
-        if (strcmp(status.warnings[k], text) == 0) return true;
+        if (strstr(status.warnings[k], text) != NULL) return true;
     return false;
+}
+
+static void count_sent(void *context, unsigned from, unsigned to, const struct transport_send *send)
+{
+    unsigned *counts = context;
+    (void)to, (void)send;
+    counts[from]++;
+}
+
+/* Check that node i sends nothing, serves nothing, and knows no address but its own. */
+static void expect_inert(struct cluster *cluster, unsigned i)
+{
+    unsigned sent[CLUSTER_NODES_MAX] = {0};
+    sim_net_watch_set(cluster_net(cluster), &(struct sim_net_watch){.context = sent, .sent = count_sent});
+    cluster_run(cluster, 3 * SECOND);
+    const uint32_t proposal = cluster_propose(cluster, i, true);
+    const uint32_t query = cluster_query(cluster, i, NODE_LOCAL, true);
+    cluster_run(cluster, SECOND);
+    sim_net_watch_set(cluster_net(cluster), &(struct sim_net_watch){0});
+
+    ck_assert_uint_eq(sent[i], 0);
+    ck_assert_int_eq(cluster_proposal(cluster, proposal)->state, PROPOSAL_NOT_APPENDED);
+    ck_assert_int_eq(cluster_query_result(cluster, query)->error, LOCKSTEP_EUNAVAILABLE);
+    ck_assert(warns(cluster, i, "it may be a copy"));
+
+    const struct node_options *options = node_options_of(cluster_node(cluster, i));
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
+        if (peer == options->self) continue;
+        ck_assert_str_eq(options->members[peer].client, "");
+        ck_assert_str_eq(options->members[peer].peer, "");
+    }
 }
 
 static bool is_connected(struct cluster *cluster, unsigned i, unsigned other)
@@ -39,12 +87,15 @@ TEST(member_at_another_address_is_out_until_it_is_moved)
         unsigned i = (leader_of(cluster) + round % 2) % 3, before = ports[i];
         ports[i] = before == 9 ? 8 : 9;
         restart_at(cluster, i, ports[i]);
-        cluster_run(cluster, 2 * SECOND);
-        snprintf(text, sizeof text,
-                 "n%u is at %u:%u, the cluster knows %u:%u: lockstep member move n%u --client n%u:1 --peer %u:%u",
-                 i + 1, i, ports[i], i, before, i + 1, i + 1, i, ports[i]);
-        ck_assert_str_eq(status_of(cluster, i).not_ready, text);
-        ck_assert(warns(cluster, i, text) && warns(cluster, leader_of(cluster), text));
+        expect_inert(cluster, i); /* its file has the addresses of the running members */
+
+        const char *not_ready = status_of(cluster, i).not_ready;
+        snprintf(text, sizeof text, "n%u is at %u:%u, the cluster knows %u:%u", i + 1, i, ports[i], i, before);
+        ck_assert_ptr_nonnull(strstr(not_ready, text));
+        snprintf(text, sizeof text, "lockstep member move n%u --client n%u:1 --peer %u:%u", i + 1, i + 1, i, ports[i]);
+        ck_assert_ptr_nonnull(strstr(not_ready, text));
+        ck_assert(!warns(cluster, leader_of(cluster), text));
+
         propose_some(cluster, 10);
         ck_assert_uint_lt(cluster_applied_count(cluster, i), cluster_applied_count(cluster, leader_of(cluster)));
         for (int again = 0; again < 2; again++) ck_assert_int_eq(change(cluster, NODE_CHANGE_MOVE, i), 0);
@@ -59,20 +110,165 @@ TEST(member_at_another_address_is_out_until_it_is_moved)
     cluster_close(cluster);
 }
 
-TEST(cluster_that_moved_as_a_whole_elects_a_leader_by_its_files)
+TEST_LOOP(cluster_at_other_addresses_serves_only_after_a_confirmation, 1, 4)
 {
-    for (unsigned nodes = 2; nodes < 4; nodes++) {
-        struct cluster *cluster = start(nodes, nodes, 54);
-        for (unsigned i = 0; i < nodes; i++) cluster_crash(cluster, i);
-        for (unsigned i = 0; i < nodes; i++) cluster_port(cluster, i, 9, true);
-        for (unsigned i = 0; i < nodes; i++) ck_assert(cluster_start(cluster, i));
-        ck_assert_int_ge(cluster_run_until_writable(cluster, 10 * SECOND), 0);
-        for (unsigned i = 0; i < nodes; i++) ck_assert_int_eq(change(cluster, NODE_CHANGE_MOVE, i), 0);
-        propose_some(cluster, 5);
-        ck_assert(cluster_run_until_level(cluster, 5 * SECOND));
-        for (unsigned i = 0; i < nodes; i++) ck_assert_uint_eq(status_of(cluster, i).warning_count, 0);
-        cluster_close(cluster);
+    const unsigned nodes = (unsigned)_i;
+    struct cluster *cluster = start(nodes, nodes, 54);
+    const uint64_t cluster_id = node_cluster_id(cluster_node(cluster, 0));
+    restart_all_at(cluster, nodes, 9);
+    for (unsigned i = 0; i < nodes; i++) expect_inert(cluster, i);
+
+    for (unsigned i = 0; i < nodes; i++) restart_confirmed(cluster, i);
+    ck_assert_int_ge(cluster_run_until_writable(cluster, 10 * SECOND), 0);
+
+    /* No node returns to an old address, even after its own move is in the log. */
+    for (unsigned i = 0; i < nodes; i++) {
+        ck_assert_int_eq(change(cluster, NODE_CHANGE_MOVE, i), 0);
+        cluster_run(cluster, SECOND);
+        for (unsigned peer = 0; peer < nodes; peer++)
+            ck_assert_ptr_nonnull(strstr(node_options_of(cluster_node(cluster, 0))->members[peer].peer, ":9"));
     }
+
+    propose_some(cluster, 5);
+    ck_assert(cluster_run_until_level(cluster, 5 * SECOND));
+    ck_assert_uint_eq(node_cluster_id(cluster_node(cluster, 0)), cluster_id);
+    for (unsigned i = 0; i < nodes; i++) ck_assert_uint_eq(status_of(cluster, i).warning_count, 0);
+    cluster_close(cluster);
+}
+
+TEST(unconfirmed_node_answers_the_confirmed_ones_and_stays_connected_through_its_move)
+{
+    struct cluster *cluster = start(3, 3, 60);
+    restart_all_at(cluster, 3, 9);
+    restart_confirmed(cluster, 0);
+    restart_confirmed(cluster, 1);
+    ck_assert_int_ge(cluster_run_until_writable(cluster, 10 * SECOND), 0);
+    cluster_run(cluster, 2 * SECOND);
+
+    ck_assert_int_ge(cluster_change_kind(cluster, leader_of(cluster), NODE_CHANGE_MOVE, 2, 5 * SECOND), 0);
+    for (unsigned ms = 0; ms < 500; ms++, cluster_run(cluster, CLUSTER_MS))
+        ck_assert(is_connected(cluster, 2, 0) && is_connected(cluster, 2, 1));
+    ck_assert(!warns(cluster, 2, "member move n3"));
+    cluster_close(cluster);
+}
+
+TEST_LOOP(confirmation_is_void_in_a_copy_at_yet_other_addresses, 0, 2)
+{
+    const bool is_in_the_middle_of_the_move = _i == 1;
+    struct cluster *cluster = start(3, 3, 61);
+    restart_all_at(cluster, 3, 9);
+    for (unsigned i = 0; i < 3; i++) restart_confirmed(cluster, i);
+    ck_assert_int_ge(cluster_run_until_writable(cluster, 10 * SECOND), 0);
+    if (is_in_the_middle_of_the_move) ck_assert_int_eq(change(cluster, NODE_CHANGE_MOVE, 0), 0);
+
+    restart_all_at(cluster, 3, 8);
+    for (unsigned i = 0; i < 3; i++) expect_inert(cluster, i);
+    cluster_close(cluster);
+}
+
+/* The peer addresses may be names in a private network, which a copy of the whole network has too. */
+TEST(copy_that_differs_only_in_its_client_addresses_does_not_serve)
+{
+    struct cluster *cluster = start(3, 3, 62);
+    for (unsigned i = 0; i < 3; i++) cluster_client_port(cluster, i, 5);
+    restart_all_at(cluster, 3, SIM_PEER_PORT);
+    for (unsigned i = 0; i < 3; i++) expect_inert(cluster, i);
+    cluster_close(cluster);
+}
+
+TEST(copy_of_a_removed_node_contacts_nobody)
+{
+    struct cluster *cluster = start(3, 3, 67);
+    const unsigned removed = leader_of(cluster); /* the leader has its own removal in its log */
+    ck_assert_int_eq(change(cluster, NODE_CHANGE_REMOVE, removed), 0);
+    cluster_run(cluster, 500 * CLUSTER_MS);
+    restart_at(cluster, removed, 9);
+
+    unsigned sent[CLUSTER_NODES_MAX] = {0};
+    sim_net_watch_set(cluster_net(cluster), &(struct sim_net_watch){.context = sent, .sent = count_sent});
+    cluster_run(cluster, 3 * SECOND);
+    ck_assert_uint_eq(sent[removed], 0);
+    cluster_close(cluster);
+}
+
+TEST(running_node_keeps_serving_when_the_log_gets_another_client_address_for_it)
+{
+    struct cluster *cluster = start(1, 1, 63);
+    const struct node_change_request move = {
+        .kind = NODE_CHANGE_MOVE, .name = "n1", .client = "n1:5", .timeout_ns = 5 * SECOND};
+    ck_assert_int_eq(cluster_change_wait(cluster, cluster_change(cluster, 0, &move), 10 * SECOND), 0);
+
+    cluster_run(cluster, 3 * SECOND);
+    ck_assert(status_of(cluster, 0).ready);
+    cluster_close(cluster);
+}
+
+TEST(recovered_copy_is_a_cluster_of_its_own)
+{
+    struct cluster *cluster = start(3, 3, 64);
+    const uint64_t original_id = node_cluster_id(cluster_node(cluster, 0));
+    restart_all_at(cluster, 3, 9);
+    for (unsigned i = 0; i < 3; i++) cluster_kill(cluster, i);
+
+    ck_assert_int_eq(cluster_recover(cluster, 0), 0);
+    for (unsigned i = 0; i < 2; i++) ck_assert(cluster_start(cluster, i));
+    ck_assert_int_eq(cluster_run_until_writable(cluster, 10 * SECOND), 0);
+    ck_assert_uint_ne(node_cluster_id(cluster_node(cluster, 0)), original_id);
+    expect_inert(cluster, 1);
+    cluster_close(cluster);
+}
+
+TEST(confirmed_lone_node_admits_a_member_that_its_file_lacks)
+{
+    struct cluster *cluster = start(2, 1, 65);
+    restart_at(cluster, 0, 9);
+    restart_confirmed(cluster, 0);
+    cluster_port(cluster, 0, 9, true);
+    restart_at(cluster, 1, SIM_PEER_PORT);
+    ck_assert_int_eq(cluster_run_until_writable(cluster, 10 * SECOND), 0);
+
+    ck_assert_int_eq(change(cluster, NODE_CHANGE_ADD, 1), 0);
+    ck_assert_uint_eq(role_of(cluster, 1), CONFIGURATION_VOTER);
+    cluster_close(cluster);
+}
+
+static struct node_machine_result finalize_upgrade(struct cluster *cluster)
+{
+    const struct node_machine_request request = {.action = NODE_MACHINE_FINALIZE_UPGRADE};
+    struct node_machine_result result = {.error = 0};
+    while (result.error == 0 && !result.done) {
+        node_machine_request(cluster_node(cluster, leader_of(cluster)), &request, &result);
+        cluster_run(cluster, 100 * CLUSTER_MS);
+    }
+    return result;
+}
+
+TEST(cluster_that_moved_at_level_400_is_upgraded_and_finalized_after_its_moves)
+{
+    struct cluster *cluster = cluster_open(&(struct cluster_options){.nodes = 3, .seed = unit_seed(66)});
+    for (unsigned i = 0; i < 3; i++) {
+        cluster_build_install(cluster, i, (struct node_build){.levels = {400, 400}});
+        ck_assert(cluster_start(cluster, i));
+    }
+    ck_assert_int_ge(cluster_run_until_writable(cluster, 10 * SECOND), 0);
+
+    for (unsigned i = 0; i < 3; i++) cluster_build_install(cluster, i, (struct node_build){.levels = {400, 500}});
+    restart_all_at(cluster, 3, 9);
+    ck_assert_int_ge(cluster_run_until_writable(cluster, 10 * SECOND), 0);
+    cluster_run(cluster, 3 * SECOND);
+
+    for (unsigned i = 0; i < 3; i++) {
+        const struct node_machine_result result = finalize_upgrade(cluster);
+        ck_assert_int_eq(result.error, LOCKSTEP_EINVAL);
+        ck_assert_ptr_nonnull(strstr(result.text, "lockstep member move"));
+        ck_assert_int_eq(change(cluster, NODE_CHANGE_MOVE, i), 0);
+    }
+    ck_assert(finalize_upgrade(cluster).done);
+
+    cluster_run(cluster, SECOND);
+    restart_all_at(cluster, 3, 8);
+    expect_inert(cluster, 0);
+    cluster_close(cluster);
 }
 
 TEST(member_is_moved_while_it_is_down_and_never_to_where_it_is_not)
@@ -112,6 +308,8 @@ TEST(lone_node_moves_itself_and_its_learner_finds_it)
                                       .timeout_ns = 20 * SECOND};
     ck_assert_int_eq(cluster_change_wait(cluster, cluster_change(cluster, 0, &add), 30 * SECOND), 0);
     restart_at(cluster, 0, 9);
+    expect_inert(cluster, 0);
+    restart_confirmed(cluster, 0);
     propose_some(cluster, 5);
     ck_assert_int_eq(change(cluster, NODE_CHANGE_MOVE, 0), 0);
     propose_some(cluster, 5);
