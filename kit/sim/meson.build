@@ -34,6 +34,7 @@ lib_simulator = static_library(
   'checks.c',
   'clients.c',
   'clocks.c',
+  'clones.c',
   'copies.c',
   'machine_changes.c',
   'defects.c',

@@ -43,7 +43,7 @@ void world_open_disk(struct member *m)
     sim_disk_lie(m->host.disk, m->world->plan.lying_disk);
 }
 
-static void member_make_options(const struct member *m, struct node_options *options)
+void world_node_options(const struct member *m, struct node_options *options)
 {
     const struct sim_plan *plan = &m->world->plan;
     const unsigned growth = world_growth(m->world);
@@ -144,7 +144,7 @@ static int member_open(struct member *m, char why[NODE_WHY_BYTES_MAX])
     memset(&m->seen, 0, sizeof m->seen);
 
     struct node_options options;
-    member_make_options(m, &options);
+    world_node_options(m, &options);
     struct node_env env = sim_host_env(&m->host);
     struct node_owner owner = clients_owner(m);
     int rc = sim_host_start(&m->host, &options, &env, &owner, why);

@@ -395,6 +395,9 @@ void plan_of_seed(struct sim_plan *plan, uint64_t seed)
 
     random_seed(&r, seed ^ UINT64_C(0x666c757368));
     plan_memtables(plan, &r);
+
+    random_seed(&r, seed ^ UINT64_C(0x636c6f6e65));
+    if (random_chance(&r, 1, 2)) plan->clone_ns = SIM_S + random_between(&r, 1, plan->safety_ns);
 }
 
 static void plan_print_slowness(const struct plan_slowness *slow, FILE *to)
@@ -432,6 +435,7 @@ void plan_print(const struct sim_plan *plan, FILE *to)
     if (plan->slow.happens) plan_print_slowness(&plan->slow, to);
     if (plan->format_level != FORMAT_LEVEL) fprintf(to, " format_level=%u", plan->format_level);
     if (plan->has_transfers) fprintf(to, " transfers");
+    if (plan->clone_ns != 0) fprintf(to, " cloned at %" PRIu64 "s", plan->clone_ns / SIM_S);
     if (plan->grow_ns != 0) fprintf(to, " larger from %" PRIu64 "s", plan->grow_ns / SIM_S);
     if (plan->troubles_machine)
         fprintf(to, " call_timeout=%" PRIu64 "ms%s%s", plan->call_timeout_ns / SIM_MS,

@@ -99,6 +99,8 @@ struct sim_plan {
     bool faults_from_bootstrap;  /* false: faults begin only after the bootstrap */
     uint64_t safety_ns;          /* how long faults continue */
 
+    uint64_t clone_ns; /* when the members' disks are cloned; 0 = never */
+
     unsigned clients;
     uint64_t think_ns_max;
     uint32_t large_per_1000; /* commands of up to command_bytes_max */

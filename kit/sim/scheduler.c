@@ -64,6 +64,7 @@ void world_open(struct world *world, const struct sim_plan *plan, struct copies 
 
     for (unsigned kind = 0; kind < FAULTS; kind++) world->fault_due_ns[kind] = SIM_NEVER;
     world->faults_next_ns = SIM_NEVER;
+    world->clones_due_ns = plan->clone_ns != 0 ? plan->clone_ns : SIM_NEVER;
     world->admin.due_ns = plan->troubles_machine ? world->now_ns : SIM_NEVER;
 
     witness_open(world);
@@ -192,7 +193,8 @@ enum {
     DUE_OBSERVERS,
     DUE_WATCHERS,
     DUE_STREAMS,
-    DUE_FAULTS
+    DUE_FAULTS,
+    DUE_CLONES
 };
 
 struct due {
@@ -233,6 +235,7 @@ static struct due next_due(struct world *world)
     due_consider(&due, world->watchers_due_ns, DUE_WATCHERS, NULL, 0);
     due_consider(&due, world->streams_due_ns, DUE_STREAMS, NULL, 0);
     due_consider(&due, world->faults_next_ns, DUE_FAULTS, NULL, 0);
+    due_consider(&due, world->clones_due_ns, DUE_CLONES, NULL, 0);
     return due;
 }
 
@@ -264,6 +267,7 @@ bool world_step(struct world *world, uint64_t end_ns)
     case DUE_WATCHERS: watchers_work(world); break;
     case DUE_STREAMS: streams_work(world); break;
     case DUE_FAULTS: faults_work(world); break;
+    case DUE_CLONES: clones_happen(world); break;
     default: lk_unreachable();
     }
     return true;

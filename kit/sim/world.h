@@ -297,6 +297,8 @@ enum count {
     COUNT_REPEATED_STEPS,
     COUNT_LARGE_STEPS,
     COUNT_PROMISES,
+    COUNT_CLONES,
+    COUNT_CLONE_LEADERS,
     COUNT_LAGS,
     COUNT_SLOW_ELECTIONS,
     COUNT_SLOW_RETURNS,
@@ -424,6 +426,7 @@ struct world {
     struct rot rot;
     struct survivor survivor;
     struct earlier earlier;
+    uint64_t clones_due_ns;
     unsigned incarnations;    /* new incarnations of the cluster that have begun */
     uint64_t repaired;        /* entries and snapshots that peers supplied */
     uint64_t healed;          /* entries and snapshots that a running node replaced by itself */
@@ -460,6 +463,8 @@ void world_run_until(struct world *world, uint64_t end_ns);
 void world_open_disk(struct member *m);
 /* Whether the member has been removed from the cluster, which explains an exit. */
 bool world_was_removed(const struct member *m);
+/* The options with which the member's node would start now. */
+void world_node_options(const struct member *m, struct node_options *options);
 void world_start(struct world *world, unsigned i);
 /* Start a stopped node on its directory as it is, let the node greet all peers, and end it. Nothing else runs, and
  * nothing is checked. Returns the error that the node ended with, or 0. */
@@ -515,13 +520,17 @@ uint8_t *rot_target_bytes(struct world *world, size_t *ret_bytes);
 void earlier_happen(struct world *world, struct member *m);
 void earlier_forget(struct world *world);
 
+/* clones.c */
+/* Clone the disks of some members, run the clones at other addresses for a while, and delete them. */
+void clones_happen(struct world *world);
+
 /* incarnation.c */
 void majority_lost(struct world *world, struct member *survivor);
 void incarnation_work(struct world *world);
 void incarnation_end(struct world *world); /* if a survivor is waiting, begin the new incarnation now */
 
 /* members.c */
-/* Follow the advice of a node that rejects a member (I4). */
+/* Follow the advice of a node that rejects a member (I4), or whose file has an old address (I6). */
 void members_trust(struct member *m);
 void members_operate(struct world *world);
 bool members_change_runs(struct world *world); /* whether a requested change is not yet known to have ended */
