@@ -310,12 +310,13 @@ const struct command command_member_add = {
     .name = "member add",
     .words = "NAME",
     .text = "add a node as a learner; promote it once it has caught up",
-    .details =
-        "First start the new node with an empty data directory and a configuration file that contains its "
-        "[node.NAME] section. The node waits until you add it:\n"
-        "  lockstep member add n4 --client 10.0.0.4:7401 --peer 10.0.0.4:7501\n"
-        "Before changing the membership, the leader checks that the node's cluster name, versions, state "
-        "machine and durability match. If NAME is already a member, --priority updates its priority.\n" DETAILS_ENDS,
+    .details = "First start the new node with an empty data directory and a configuration file that contains its "
+               "[node.NAME] section. The node waits until you add it:\n"
+               "  lockstep member add n4 --client 10.0.0.4:7401 --peer 10.0.0.4:7501\n"
+               "Before changing the membership, the leader checks that the node's cluster name, versions, state "
+               "machine and durability match. If NAME is already a member, the command checks that it answers, and "
+               "--priority updates its priority. For a member whose data directory was emptied, use 'lockstep member "
+               "replace'.\n" DETAILS_ENDS,
     .flags = add_flags,
     MEMBER_COMMAND(ADD),
 };

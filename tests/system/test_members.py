@@ -100,6 +100,10 @@ class Replace(Members):
         shutil.rmtree(emptied.data)
         emptied.start()
         emptied.status_now()
+        addresses = ("--client", emptied.client_endpoint, "--peer", emptied.peer_endpoint)
+        code, _, errors = cluster.member("add", emptied.name, *addresses)
+        self.assertEqual(code, 5, errors)
+        self.assertIn(f"lockstep member replace {emptied.name}", errors)
         cluster.change("replace", emptied.name)
         cluster.wait_equal()
 

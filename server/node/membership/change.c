@@ -37,6 +37,7 @@
 enum change_step {
     CHANGE_NONE,
     CHANGE_DIAL,     /* connect to the new node, and check that it is fresh and compatible (I2, R11) */
+    CHANGE_CONFIRM,  /* the configuration is as requested; wait until the member itself answers */
     CHANGE_LEARN,    /* add the node as a learner (T36) */
     CHANGE_CATCH_UP, /* wait until the learner has caught up (O12) */
     CHANGE_VOTE,     /* change the voters, in one joint configuration */
@@ -60,6 +61,7 @@ struct node_change {
     uint64_t dial_deadline_ns; /* the new node must have connected by then */
     uint64_t hear_deadline_ns; /* only from then on is a member's silence, or its answer, reason to fail the change */
     raft_index waits_index;    /* index of the configuration that the current step appended; 0 = none yet */
+    const char *unchanged;     /* in the step CONFIRM: why nothing has to be changed */
     char progress[NODE_WHY_BYTES_MAX];
 };
 
@@ -501,6 +503,41 @@ static bool change_member_is_connected(const struct membership *membership)
     return (peer.connected_in && peer.member_id == c->id) || membership->now_ns < c->dial_deadline_ns;
 }
 
+/* Ends the change if a node with another data directory answers at the member's address, and returns whether it does.
+ * That node has forgotten the member's votes and log, so it cannot take part under the old id (R11). */
+static bool change_rejects_emptied(struct membership *membership)
+{
+    const struct node_change *c = membership->change;
+    const unsigned number = node_peer_of(&membership->replication, c->id);
+    if (number == RAFT_MEMBERS_MAX || c->id == membership->identity.member_id) return false;
+
+    const struct transport_peer_status peer = node_peer_link(&membership->replication, number);
+    if (!peer.connected_out || peer.member_id == 0 || peer.member_id == c->id) return false;
+
+    change_end(membership, LOCKSTEP_EINVAL,
+               "%s runs with another data directory than the member of that name, and stays out of the cluster; to "
+               "admit it, run: lockstep member replace %s",
+               c->request.name, c->request.name);
+    return true;
+}
+
+/* The configuration names a member id, and does not prove that a node with that id still exists. */
+static void confirm_step(struct membership *membership)
+{
+    struct node_change *c = membership->change;
+    if (change_has_heard(membership, c->id)) {
+        change_conclude(membership, c->unchanged);
+        return;
+    }
+    if (change_rejects_emptied(membership)) return;
+
+    change_progress(membership, "%s is a member, but does not answer", c->request.name);
+    if (membership->now_ns < c->begun_ns + NODE_CHANGE_DIAL_NS) return;
+    change_end(membership, LOCKSTEP_EUNAVAILABLE,
+               "%s; start it, and if its data directory is lost, run: lockstep member replace %s", c->progress,
+               c->request.name);
+}
+
 /* Waits until the learner has the log and a working replica. */
 static void catch_up_step(struct membership *membership)
 {
@@ -511,6 +548,9 @@ static void catch_up_step(struct membership *membership)
         change_end(membership, LOCKSTEP_EINVAL, "%s was removed meanwhile", c->request.name);
         return;
     }
+
+    /* An unfinished replacement shares its name with the old member, and so needs the advice below. */
+    if (c->old_id == 0 && change_rejects_emptied(membership)) return;
 
     if (status.peers[at].recently_active)
         change_progress(membership, "%s is catching up: it has log entry %" PRIu64 " of %" PRIu64, c->request.name,
@@ -525,6 +565,7 @@ static void catch_up_step(struct membership *membership)
             c->request.name, c->id);
 
     if (!status.peers[at].caught_up || !status.peers[at].recently_active) return;
+    if (!change_has_heard(membership, c->id)) return;
 
     /* Having the log does not prove that the replica works. The replica must have applied its own admission, and so
      * every upgrade before that. */
@@ -695,6 +736,12 @@ static void begin_move(struct membership *membership, const struct configuration
         c->waits_index = newest->index; /* the request was repeated: wait for the commit */
 }
 
+static void begin_confirm(struct membership *membership, const char *unchanged)
+{
+    membership->change->unchanged = unchanged;
+    change_step_to(membership, CHANGE_CONFIRM);
+}
+
 static void begin_promote(struct membership *membership, const struct configuration_member *m)
 {
     membership->change->id = m->id;
@@ -704,7 +751,7 @@ static void begin_promote(struct membership *membership, const struct configurat
             "%s is a voter, and cannot become a learner; remove it, and add it again with an empty data directory",
             m->name);
     else if (m->role == CONFIGURATION_VOTER)
-        change_conclude(membership, "it is already a voter");
+        begin_confirm(membership, "it is already a voter");
     else
         change_step_to(membership, CHANGE_CATCH_UP);
 }
@@ -746,7 +793,7 @@ static void begin_replace(struct membership *membership)
         if (taken != NULL) c->id = taken->id;
         if (taken != NULL && member_matches_request(taken, &c->request) &&
             change_names_former_member(now, c->request.old_name))
-            change_conclude(membership, "it has already replaced the old member");
+            begin_confirm(membership, "it has already replaced the old member");
         else
             change_end(membership, LOCKSTEP_ENOTFOUND, "no member is named %s; `lockstep status` shows the names",
                        c->request.old_name);
@@ -807,7 +854,7 @@ void node_change_step(struct membership *membership)
     }
 
     if (membership->now_ns >= c->deadline_ns) {
-        if (c->step == CHANGE_DIAL) /* nothing was appended */
+        if (c->step == CHANGE_DIAL || c->step == CHANGE_CONFIRM) /* nothing was appended */
             change_end(membership, LOCKSTEP_EUNAVAILABLE, "%s", c->progress);
         else
             change_end(membership, LOCKSTEP_ETIMEDOUT, "%s; repeat the command to resume the change",
@@ -817,6 +864,7 @@ void node_change_step(struct membership *membership)
 
     /* Not a switch: when a step completes, the next one runs in the same iteration. */
     if (c->step == CHANGE_DIAL) dial_step(membership);
+    if (c->step == CHANGE_CONFIRM) confirm_step(membership);
     if (c->step == CHANGE_LEARN) learn_step(membership);
     if (c->step == CHANGE_CATCH_UP) catch_up_step(membership);
     if (c->step == CHANGE_VOTE) vote_step(membership);

@@ -118,6 +118,16 @@ static void begin_with_learner(void)
     trickle(2);
 }
 
+/* A change may wait for a heartbeat, by when the steps of run_until() are longer than the joint configuration lasts. */
+static void run_until_joint(void)
+{
+    const uint64_t step_ns = CLUSTER_MS / 50;
+    for (uint64_t passed_ns = 0; !status_of(cluster, leader).joint; passed_ns += step_ns) {
+        ck_assert_uint_lt(passed_ns, SECOND);
+        cluster_run(cluster, step_ns);
+    }
+}
+
 TEST(learner_does_not_count_and_joint_configuration_counts_its_weaker_side) /* R6 */
 {
     begin_with_learner();
@@ -125,7 +135,7 @@ TEST(learner_does_not_count_and_joint_configuration_counts_its_weaker_side) /* R
     for (unsigned voters = 3; voters >= 2; voters--) {
         int change =
             cluster_change_kind(cluster, leader, voters == 3 ? NODE_CHANGE_PROMOTE : NODE_CHANGE_REMOVE, 2, SECOND);
-        run_until(status_of(cluster, leader).joint, SECOND);
+        run_until_joint();
         ck_assert_uint_eq(view(leader)->may_fail, 0);
         ck_assert_int_eq(cluster_change_wait(cluster, change, SECOND), 0);
         ck_assert_uint_eq(view(leader)->may_fail, voters - 2);

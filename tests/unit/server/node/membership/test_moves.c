@@ -453,6 +453,33 @@ TEST(change_that_would_not_do_what_it_says_is_rejected)
     cluster_close(cluster);
 }
 
+/* _i: 0 = add a voter; 1 = promote a voter; 2 = add a learner; 3 = repeat a replacement */
+TEST_LOOP(repeated_change_succeeds_only_while_the_member_itself_answers, 0, 4)
+{
+    struct cluster *cluster = start(4, 3, 60);
+    struct node_change_request request = {
+        .kind = NODE_CHANGE_ADD, .name = "n4", .client = "n4:1", .peer = "3:2", .learner = _i == 2};
+    if (_i == 3) {
+        request.kind = NODE_CHANGE_REPLACE;
+        snprintf(request.old_name, sizeof request.old_name, "n%u", (leader_of(cluster) + 1) % 3 + 1);
+    }
+    ck_assert_int_eq(request_and_wait(cluster, request), 0);
+    if (_i == 1) request.kind = NODE_CHANGE_PROMOTE;
+    ck_assert_int_eq(request_and_wait(cluster, request), 0);
+
+    cluster_crash(cluster, 3);
+    cluster_wipe(cluster, 3);
+    cluster_run(cluster, 10 * CLUSTER_MS);
+    ck_assert_int_eq(request_and_wait(cluster, request), _i == 2 ? LOCKSTEP_ETIMEDOUT : LOCKSTEP_EUNAVAILABLE);
+
+    ck_assert(cluster_start(cluster, 3));
+    request.timeout_ns = 20 * SECOND;
+    const int number = cluster_change(cluster, leader_of(cluster), &request);
+    ck_assert_int_eq(cluster_change_wait(cluster, number, 30 * SECOND), LOCKSTEP_EINVAL);
+    ck_assert_ptr_nonnull(strstr(why_of(cluster, number), "lockstep member replace n4"));
+    cluster_close(cluster);
+}
+
 TEST(options_of_a_repeated_request_apply_to_the_running_change)
 {
     struct cluster *cluster = start(4, 3, 59);
