@@ -141,6 +141,7 @@ static int import_sql_run(struct cli *cli)
 
     if (cli->timeout_ms == 0) cli->timeout_ms = TIMEOUT_MS;
     int code = cli_connect(cli, &sender.client);
+    if (code == EXIT_OK) client_follow_members(sender.client);
     if (code == EXIT_OK) code = dump_sender_run(&sender);
 
     lockstep_client_close(sender.client);

@@ -18,6 +18,7 @@
 #include "cli/etcd/bolt.h"
 #include "cli/etcd/etcd_client.h"
 #include "cli/data/offline.h"
+#include "clients/c/call.h"
 
 enum { EXPORT_TO, EXPORT_ALLOW_WRITES };
 enum { BUCKET_KEY, BUCKET_LEASE, BUCKET_META };
@@ -189,6 +190,7 @@ static int export_run(struct cli *cli)
     if (cli->timeout_ms == 0) cli->timeout_ms = ETCD_CLIENT_TIMEOUT_MS;
     etcd_client_open(&exporter.cluster, cli);
     code = cli_connect(cli, &exporter.cluster.client);
+    if (code == EXIT_OK) client_follow_members(exporter.cluster.client);
     if (code == EXIT_OK)
         code = etcd_client_begin(&exporter.cluster) ? export_to_file(&exporter, path) : export_fail_cluster(&exporter);
     etcd_client_close(&exporter.cluster);

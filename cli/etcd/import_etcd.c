@@ -281,6 +281,7 @@ static int import_run(struct cli *cli)
 
     int code = import_etcd_connect(cli, &import.etcd.client);
     if (code == EXIT_OK) code = cli_connect(cli, &import.cluster.client);
+    if (code == EXIT_OK) client_follow_members(import.cluster.client);
     if (code == EXIT_OK) code = import_begin(&import);
     if (code == EXIT_OK) code = import_keys_copy(&import);
     if (code == EXIT_OK) code = import_check_writes(&import);

@@ -68,6 +68,10 @@ void client_accept_tls_1_2(struct lockstep_client *client);
  * without TLS, the user is the owner of the node's TCP port. */
 void client_prefer_own_sockets(struct lockstep_client *client, uid_t user);
 
+/* Follow changes of membership (C16). Commands, queries, streams and watches imply this. Other calls do not, because
+ * they may be meant for one node. */
+void client_follow_members(struct lockstep_client *client);
+
 /* Add a member's address, to be used when the listed endpoints fail. A bad address is ignored. */
 void client_endpoint_learn(struct lockstep_client *client, const char *address);
 

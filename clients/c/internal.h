@@ -5,7 +5,7 @@
  * endpoint.c   addresses and connections; chooses the endpoint for the next call
  * identity.c   the files for TLS
  * resolve.c    looks up host names in a separate thread
- * search.c     looks for a new leader while the leader is silent
+ * search.c     looks for a new leader while the leader is silent, and for new members
  * session.c    sessions, and the numbers of commands
  * operation.c  a request with one answer: attempts, retries, deadlines, results
  * heap.c       the operations by their due times
@@ -52,6 +52,7 @@ enum {
     CLIENT_FORWARD_LATE_GREETINGS = 3, /* or after this many late greetings, which take as long as six timeouts */
     CLIENT_FORWARD_RECHECK_MS = 2000,  /* how often to ask that follower for a leader that can be reached */
     CLIENT_REDIRECTS_AT_ONCE = 2, /* redirects followed without a pause; more redirects mean that the nodes disagree */
+    CLIENT_MEMBERS_MS = 1000,     /* between requests for the list of members (C16) */
     CLIENT_SEARCH_MS = 200, /* silence before the search for a new leader; by default no election ends sooner (C8) */
     CLIENT_QUIET_MS = 1000, /* a connection that owes answers and is silent for so long is avoided */
     CLIENT_PINGS_PER_QUIET = 3, /* how often such a connection is pinged in that time (C11) */
@@ -116,6 +117,7 @@ struct endpoint {
     uint32_t failures;        /* failed dials in a row */
     uint32_t late_greetings;  /* those of them that connected, but got no greeting in time */
     enum locate_state locate; /* the search's call */
+    bool lists_members;       /* the search's call for the list of members is running */
     uint64_t member_id;       /* from the last answer to that call; 0 = not known */
 
     char referrer[17]; /* the id, in hex, of the cluster that has named this learnt address (C15); "" = not known */
@@ -146,6 +148,8 @@ struct leader_search {
     /* While a follower forwards the requests: */
     uint64_t recheck_ns;          /* it is not asked for the leader before this time */
     const struct endpoint *named; /* the leader that it has named, until that node answers; NULL = none */
+
+    uint64_t members_ns; /* an answer after this time makes the client ask for the members; 0 = it follows none */
 };
 
 /* --- operations --- */
@@ -494,6 +498,8 @@ uint64_t endpoint_leader_doubted_ns(const struct lockstep_client *client);
 void endpoint_presume_leader(struct endpoint *leader);
 
 /* Ask other endpoints for the leader, if the presumed leader is silent. */
+/* Add the members in a response to Locate to the endpoints. */
+void search_learn_members(struct lockstep_client *client, const struct lockstep_status *status);
 void search_step(struct lockstep_client *client, uint64_t now_ns);
 uint64_t search_deadline_ns(const struct lockstep_client *client);
 

@@ -127,6 +127,7 @@ int operation_start(struct lockstep_client *client, enum rpc rpc, size_t request
         }
     }
 
+    if (rpc == RPC_PROPOSE || rpc == RPC_QUERY) client_follow_members(client);
     if (deadline_ms == 0) deadline_ms = client->options.deadline_ms;
     uint64_t now_ns = client_now_ns();
 

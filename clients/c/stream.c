@@ -201,6 +201,7 @@ static void open_call(struct lockstep_stream *stream, struct endpoint *endpoint,
     stream->call = call;
     stream->at = endpoint;
     endpoint_presume_leader(endpoint);
+    client_follow_members(stream->client);
 }
 
 /* Send the messages that the current call does not have yet, in order, as many as the call accepts. */

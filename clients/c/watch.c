@@ -459,8 +459,8 @@ static void watch_found(void *context, const struct lockstep_result *result, con
     if (watch_notice_shards(watch, status->shards)) return;
 
     /* Learn the other members now, while this one still answers. */
-    for (uint32_t i = 0; i < status->member_count; i++)
-        (void)endpoint_learn(watch->client, status->members[i].client, status->cluster_id);
+    search_learn_members(watch->client, status);
+    client_follow_members(watch->client);
 
     watch_await_response(watch, 0);
     int rc = watch_call_start(watch);

@@ -11,6 +11,7 @@ import pathlib
 import shutil
 import signal
 import socket
+import subprocess
 import tempfile
 import threading
 import time
@@ -578,6 +579,55 @@ class OtherClusters(ClientsCase):
         for count, client in enumerate(self.clients, 1):
             self.assertEqual(client.propose(command="incr visits 1")["reply"], str(count))
             self.assertEqual(client.query(query="get visits")["reply"], str(count))
+
+    def test_clients_outlive_the_only_node_that_they_were_given(self):  # C16
+        cluster = self.cluster(nodes=1).start()
+        first, late = cluster.settled(), cluster.newcomer("n2")
+        self.addCleanup(late.close)
+
+        # Each watch has its own client, so that it cannot rely on what the commands have learnt.
+        self.connect([first.client_endpoint])
+        watches = [client.open_watch("watch_events", prefix="last") for client in self.clients]
+        self.connect([first.client_endpoint])
+        outputs = [cluster.directory / name for name in ("watch.txt", "propose.txt")]
+        self.addCleanup(
+            process.end, process.start([settings.PROGRAM, "watch", "--to", first.client_endpoint], outputs[0])
+        )
+        with outputs[1].open("wb") as output:
+            command = process.dies_with_us([settings.PROGRAM, "propose", "-", "--to", first.client_endpoint])
+            propose = subprocess.Popen(
+                command, stdin=subprocess.PIPE, stdout=output, bufsize=0, env=process.clean_environment()
+            )
+        self.addCleanup(propose.stdin.close)
+        self.addCleanup(process.end, propose)
+
+        def work_for(seconds):
+            for _ in range(10):
+                propose.stdin.write(b"put a 1\n")
+                for client in self.clients:
+                    client.propose(command="put a 1")
+                time.sleep(seconds / 10)
+
+        work_for(0)
+        self.wait(lambda: "put 1" in outputs[0].read_text())
+        late.start(bootstrap=False)
+        late.status_now()
+        cluster.change("add", "n2", "--learner", "--client", late.client_endpoint, "--peer", late.peer_endpoint)
+        work_for(4)  # clients ask for the members once per second, and show nobody that they have
+        cluster.change("promote", "n2")
+        cluster.nodes.append(late)
+        cluster.hand_over(late)
+        cluster.change("remove", first.name)
+        cluster.nodes.remove(first)
+        self.assertEqual(first.wait_exit(30), 0)
+
+        propose.stdin.write(b"put last 2\n")
+        propose.stdin.close()
+        self.assertEqual(propose.wait(SECONDS), 0)
+        self.wait(lambda: "put 2" in outputs[0].read_text())
+        for client, watch in zip(self.clients, watches):
+            self.assertEqual(client.query(query="get last")["reply"], "2")
+            self.assertEqual(watch.next()["data"], "put 2")
 
     def test_a_name_is_resolved_again_when_its_nodes_have_moved(self):
         def move(address):

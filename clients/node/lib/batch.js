@@ -76,7 +76,10 @@ async function sendBatch(cluster, connection, commands, options) {
     const answer = await cluster.within(options, (request) =>
       attempt(connection, method, bytes, request, METADATA, ATTEMPT_MS, collect),
     );
-    if (Buffer.isBuffer(answer)) return fates.slice(0, commands.length);
+    if (Buffer.isBuffer(answer)) {
+      cluster.members.noteAnswer(connection);
+      return fates.slice(0, commands.length);
+    }
 
     // Even if a quota or a proxy only rejects streams, forget the leader, so that batches back off with the search.
     cluster.leader.forget(connection);

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // Endpoints and retries. Requests go to the leader once leader.js has found it. Otherwise the client stays with one
-// endpoint, since any node accepts any request, and moves to the next after a failure.
+// endpoint, since any node accepts any request, and moves to the next after a failure. In an outage it also tries the
+// members (members.js).
 //
 // Every request is safe to retry: a command has a session and a sequence number, or an idempotency key, or concerns a
 // job. An attempt counts as not applied only if the node says so.
@@ -19,6 +20,7 @@ const {
 } = require('./errors');
 const { Identity } = require('./identity');
 const { Leader } = require('./leader');
+const { Members } = require('./members');
 const pb = require('./pb');
 
 const REQUEST_BYTES_MAX = 4 << 20;
@@ -250,6 +252,7 @@ async function attempt(connection, method, bytes, request, metadata = {}, attemp
 class Cluster {
   isClosed = false;
   leader = new Leader(this);
+  members = new Members(this);
   #requests = /** @type {Set<Request>} */ (new Set());
   #nodes;
   #identity;
@@ -343,7 +346,9 @@ class Cluster {
    * undefined>}
    */
   async connect(endpoint, request, use) {
+    this.#nodes[endpoint] ??= { dials: 0, connections: [] };
     const node = this.#nodes[endpoint];
+    const isListed = this.endpoints.includes(endpoint);
     let connection;
     this.#renewIdentity();
 
@@ -354,7 +359,9 @@ class Cluster {
       node.connections = node.connections.filter(({ isRetired }) => !isRetired);
       connection = node.connections.find(({ hasSpace }) => hasSpace);
       if (!connection) {
-        connection = this.dial(endpoint);
+        connection = isListed
+          ? this.dial(endpoint)
+          : new Connection(this.#identity, endpoint, 0, this.members.metadata());
         node.connections.push(connection);
       }
 
@@ -368,7 +375,7 @@ class Cluster {
     // The failure counts only if the certificate files have not been renewed in the meantime.
     if (connection.state !== 'dialling') connection.retire();
     if (this.#identity.renew(0)) this.retireAll();
-    else if (connection.state === 'failed') request.tlsCauses.set(endpoint, connection.tlsCause);
+    else if (connection.state === 'failed' && isListed) request.tlsCauses.set(endpoint, connection.tlsCause);
 
     const cause = [...request.tlsCauses].find(([, why]) => why)?.join(': TLS: ');
     request.why = cause ?? `${endpoint}: cannot be reached`;
@@ -382,14 +389,15 @@ class Cluster {
    * @param {string} endpoint
    */
   leave(endpoint) {
-    if (!this.endpoints.includes(endpoint)) return this.current; // a leader's advertised address
+    const candidates = [...new Set([...this.endpoints, ...this.members.noteFailure()])];
+    if (!candidates.includes(endpoint) && endpoint !== this.current) return this.current; // such as a leader's address
 
     // A later dial may reach another node through DNS or a load balancer. Keeping young connections limits the rate of
     // dials during an outage.
-    for (const old of this.#nodes[endpoint].connections)
+    for (const old of this.#nodes[endpoint]?.connections ?? [])
       if (old.state === 'ready' && performance.now() > old.dialledAt + ATTEMPT_MS) old.retire();
 
-    const next = this.endpoints[(this.endpoints.indexOf(endpoint) + 1) % this.endpoints.length];
+    const next = candidates[(candidates.indexOf(endpoint) + 1) % candidates.length];
     if (this.current === endpoint) this.current = next; // otherwise another request has moved on already
     return next;
   }
@@ -444,8 +452,11 @@ class Cluster {
       const endpoint = leader?.endpoint ?? this.current;
       const wasUnsure = request.mayBeApplied;
 
-      const use = (/** @type {Connection} */ connection) =>
-        this.#attemptAndLocate(connection, method, bytes, request, metadata, attemptMs);
+      const use = async (/** @type {Connection} */ connection) => {
+        const answer = await this.#attemptAndLocate(connection, method, bytes, request, metadata, attemptMs);
+        if (Buffer.isBuffer(answer)) this.members.noteAnswer(connection);
+        return answer;
+      };
       const result = await (leader ? use(leader) : this.connect(endpoint, request, use));
       if (Buffer.isBuffer(result)) return pb.decodeResponse(method, result);
 

@@ -173,6 +173,7 @@ class Connection {
   pongs = 0; // how many pings have succeeded
   #calls = 0;
   #nextPingAt = 0;
+  #metadata;
   #socket = new net.Socket();
   #session = /** @type {http2.ClientHttp2Session | undefined} */ (undefined);
 
@@ -180,8 +181,10 @@ class Connection {
    * @param {import('./identity').Identity} identity
    * @param {string} endpoint
    * @param {number} turn  which of the name's addresses is tried first
+   * @param {Record<string, string>} metadata  for every call
    */
-  constructor(identity, endpoint, turn) {
+  constructor(identity, endpoint, turn, metadata = {}) {
+    this.#metadata = metadata;
     this.endpoint = endpoint;
     this.dialled = this.#dial(identity, endpoint, turn).then(
       () => {
@@ -293,6 +296,7 @@ class Connection {
       ':path': `/lockstep.v1.${method}`,
       'content-type': 'application/grpc',
       te: 'trailers',
+      ...this.#metadata,
       ...metadata,
     });
     if ((stream.id ?? 0) > STREAM_ID_MAX) this.isRetired = true;

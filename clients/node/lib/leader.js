@@ -81,6 +81,7 @@ class Leader {
   async #search(origin) {
     const cluster = this.#cluster;
     const here = await cluster.locate(origin);
+    if (here) cluster.members.learn(here);
     if (here?.role === 'leader') return this.#adopt(origin, here);
 
     if (!here && origin === this.#connection) cluster.leave(origin.endpoint);

@@ -80,6 +80,7 @@ class Watch {
           for (;;) {
             const result = await request.wait(call.read(SILENCE_MS));
             if (!Buffer.isBuffer(result)) return result;
+            cluster.members.noteAnswer(connection);
             await this.#deliver(itemsOf(pb.decodeResponse(method, result), this.#next));
           }
         } finally {
@@ -91,7 +92,7 @@ class Watch {
       if (failure) {
         request.why = `${endpoint}: ${failure.why}`;
         if (failure.status === Status.OUT_OF_RANGE) {
-          this.#noteMiss(endpoint, failure, cluster.endpoints.length);
+          this.#noteMiss(endpoint, failure, cluster.endpoints);
         } else if (failure.status === Status.NOT_FOUND && failure.trailers['lockstep-outcome'] !== 'refused') {
           throw new Gap(0n, failure.why); // the bookmark belongs to another cluster
         } else {
@@ -129,14 +130,14 @@ class Watch {
    * Another node may have older events, so throw Gap only when all nodes have had time to answer (W1).
    * @param {string} endpoint
    * @param {import('./connection').Failure} failure
-   * @param {number} endpointCount
+   * @param {string[]} listed
    */
-  #noteMiss(endpoint, failure, endpointCount) {
+  #noteMiss(endpoint, failure, listed) {
     const misses = this.#misses;
     misses.push({ endpoint, oldest: BigInt(failure.trailers['lockstep-position'] ?? 0), at: performance.now() });
 
-    const allHaveAnswered = new Set(misses.map((miss) => miss.endpoint)).size === endpointCount;
-    const hasWaitedEnough = misses.length > endpointCount && performance.now() - misses[0].at >= SILENCE_MS;
+    const allHaveAnswered = listed.every((address) => misses.some((miss) => miss.endpoint === address));
+    const hasWaitedEnough = misses.length > listed.length && performance.now() - misses[0].at >= SILENCE_MS;
     if (!allHaveAnswered && !hasWaitedEnough) return;
 
     const oldest = misses.map((miss) => miss.oldest).reduce((a, b) => (a < b ? a : b));

@@ -79,6 +79,7 @@ async def send_batch(cluster: Cluster, leader: Connection, proposals: list[pb.Me
     try:
         async with cluster.deadline(attempts):
             await attempt(leader, "Lockstep/ProposeStream", request, attempts, *METADATA, collect=collect)
+        cluster.members.note_answer(leader)
         return fates[: len(proposals)]
     except Failure as failure:
         # Even if a quota or a proxy only rejects streams, forget the leader, so that batches back off with the search.

@@ -2,7 +2,7 @@
 """The endpoints and retries of one client in one process. Everything here runs on the package's loop.
 
 Requests go to the leader once _leader.py has found it. Otherwise the client stays with one endpoint, since any node
-accepts any request, and moves to the next after a failure.
+accepts any request, and moves to the next after a failure. In an outage it also tries the members (_members.py).
 
 Every request is safe to retry: a command has a session and a sequence number, or an idempotency key, or concerns a job.
 An attempt counts as not applied only if the node says so.
@@ -31,6 +31,7 @@ from ._errors import (
 )
 from ._grpc import Connection, Failure, Status
 from ._leader import Leader
+from ._members import Members
 from ._tls import Identity
 
 REQUEST_BYTES_MAX = 4 << 20
@@ -114,6 +115,7 @@ class Cluster:
         self.is_closed = False
         self.loop = _loop.get()
         self.leader = Leader(self)
+        self.members = Members()
 
         self._identity = identity
         self._connections: dict[str, list[Connection]] = {endpoint: [] for endpoint in endpoints}
@@ -182,13 +184,16 @@ class Cluster:
         return Connection(self._identity, endpoint, turn)
 
     def _connection_with_space(self, endpoint: str) -> Connection:
-        connections = [connection for connection in self._connections[endpoint] if not connection.is_retired]
+        connections = [connection for connection in self._connections.get(endpoint, []) if not connection.is_retired]
         self._connections[endpoint] = connections
         for connection in connections:
             if connection.has_space():
                 return connection
 
-        connections.append(self.dial(endpoint))
+        if endpoint in self.endpoints:
+            connections.append(self.dial(endpoint))
+        else:
+            connections.append(Connection(self._identity, endpoint, 0, self.members.metadata()))
         return connections[-1]
 
     async def connect(self, endpoint: str, attempts: Attempts) -> Connection | None:
@@ -216,7 +221,7 @@ class Cluster:
             connection.retire()
             if self._identity.renew(age=0):
                 self.retire_all()
-            elif not connection.is_slow:
+            elif not connection.is_slow and endpoint in self.endpoints:
                 attempts.tls_causes[endpoint] = connection.tls_cause
 
         cause = next((f"{where}: TLS: {why}" for where, why in attempts.tls_causes.items() if why), None)
@@ -229,7 +234,9 @@ class Cluster:
         """Move on after a failure, and return the next endpoint."""
         if connection:
             self.leader.forget(connection)
-        if endpoint not in self.endpoints:  # a leader's advertised address
+
+        candidates = list(dict.fromkeys([*self.endpoints, *self.members.note_failure()]))
+        if endpoint not in candidates and endpoint != self.current:  # such as a leader's advertised address
             return self.current
 
         # A later dial may reach another node through DNS or a load balancer. Keeping young connections limits the rate
@@ -237,7 +244,8 @@ class Cluster:
         if connection and time.monotonic() > connection.dialled_at + ATTEMPT_SECONDS:
             connection.retire()
 
-        following = self.endpoints[(self.endpoints.index(endpoint) + 1) % len(self.endpoints)]
+        place = candidates.index(endpoint) + 1 if endpoint in candidates else 0
+        following = candidates[place % len(candidates)]
         if self.current == endpoint:  # otherwise another request has moved on already
             self.current = following
         return following
@@ -255,7 +263,9 @@ class Cluster:
 
             if connection := leader or await self.connect(endpoint, attempts):
                 try:
-                    return await self._attempt_and_locate(connection, method, request, attempts, *metadata)
+                    response = await self._attempt_and_locate(connection, method, request, attempts, *metadata)
+                    self.members.note_answer(connection)
+                    return response
                 except Failure as error:
                     failure = error
                 attempts.why = f"{endpoint}: {failure}"

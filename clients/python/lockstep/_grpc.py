@@ -150,8 +150,8 @@ class Call:
 
 
 class Connection(asyncio.Protocol):
-    def __init__(self, identity: Identity, endpoint: str, turn: int) -> None:
-        """Start to dial. `turn` selects which of the host's addresses is tried first."""
+    def __init__(self, identity: Identity, endpoint: str, turn: int, metadata: Iterable[tuple[str, str]] = ()) -> None:
+        """Start to dial. `turn` selects which of the host's addresses is tried first. Every call gets `metadata`."""
         self.endpoint = endpoint
         self.loop = asyncio.get_running_loop()
         self.is_dialled = asyncio.Event()  # also set after a failure
@@ -175,6 +175,7 @@ class Connection(asyncio.Protocol):
             (":authority", endpoint),
             ("content-type", "application/grpc"),
             ("te", "trailers"),
+            *metadata,
         ]
 
         host, _, port = endpoint.rpartition(":")

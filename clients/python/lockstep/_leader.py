@@ -27,7 +27,7 @@ CHECK_SECONDS = 1.0  # between checks that the node still leads
 LOCATE_SECONDS = 1.0  # for a dial, and again for the answer
 
 
-async def _locate(connection: Connection) -> pb.Message | None:
+async def locate(connection: Connection) -> pb.Message | None:
     """Ask the node on this connection about the leader. Returns None after any failure."""
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(LOCATE_SECONDS):
@@ -99,11 +99,13 @@ class Leader:
         self._searched_at = time.monotonic()
 
     async def _search(self, origin: Connection) -> None:
-        here = await _locate(origin)
+        here = await locate(origin)
         if not here:
             if origin is self._connection:
                 self._cluster.leave(origin.endpoint, origin)
             return
+
+        self._cluster.members.learn(here)
         if here.role == "leader":
             self._adopt(origin, here)
             return
@@ -116,7 +118,7 @@ class Leader:
         for endpoint in dict.fromkeys([here.leader_client, *self._cluster.endpoints]):
             candidate = self._cluster.dial(endpoint)
             try:
-                there = await _locate(candidate)
+                there = await locate(candidate)
                 if there and there.role == "leader" and there.cluster_id == here.cluster_id and there.term >= here.term:
                     # The old connection would be idle until the next failover, and a router might drop it meanwhile.
                     origin.retire()

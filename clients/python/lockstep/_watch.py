@@ -131,6 +131,7 @@ class Stream(Generic[T]):
         try:
             while True:
                 encoded = await call.read(SILENCE_SECONDS)
+                self.cluster.members.note_answer(connection)
                 await self._add(pb.decode_response(self._method, encoded))
                 self._misses.clear()
         except Failure as failure:
@@ -144,7 +145,7 @@ class Stream(Generic[T]):
         misses.append(_Miss(endpoint, int(failure.trailers.get("lockstep-position", 0)), time.monotonic()))
 
         endpoint_count = len(self.cluster.endpoints)
-        all_have_answered = len({miss.endpoint for miss in misses}) == endpoint_count
+        all_have_answered = {miss.endpoint for miss in misses}.issuperset(self.cluster.endpoints)
         has_waited_enough = len(misses) > endpoint_count and misses[-1].at - misses[0].at >= SILENCE_SECONDS
         if all_have_answered or has_waited_enough:
             raise Gap(min(miss.oldest_position for miss in misses), str(failure))

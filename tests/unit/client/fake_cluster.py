@@ -476,6 +476,7 @@ class Node(rpc.LockstepServicer, admin_pb2_grpc.AdminServicer):
         members = [
             pb.Member(name=f"n{node.number}", id=node.number + 1, client=node.address, voter=True)
             for node in cluster.nodes
+            if not cluster.map.shards or node.address == cluster.map.shards[0].endpoints  # as a shard publishes them
         ]
         return pb.LocateResponse(
             cluster="fake",
