@@ -631,12 +631,15 @@ const struct command command_backup_restore = {
                "For point-in-time recovery, use --until. 'lockstep tail' shows the positions of commands, and "
                "'lockstep backup verify --list' shows the ranges that you can restore.\n"
                "  lockstep backup restore /backup --node n1 --until 2031-05-17T09:30:00Z\n"
+               "The newest incarnation in DIR is restored. If it is unclear which one that is, the command asks you to "
+               "name a subdirectory.\n"
                "A sharded backup is restored to its latest restore point, or the latest one up to --until. Pass "
                "comma-separated lists to --config and --node, with one item per shard, or restore each shard on its "
                "own host with --shard.\n"
                "Exit status (nothing is created in these cases):\n"
                "  2  the backup requires a newer release\n"
-               "  5  the directory contains a node's files, or the point is not in the backup\n"
+               "  5  the directory contains a node's files, the point is not in the backup, or\n"
+               "     the choice is ambiguous\n"
                "  7  the backup is corrupt\n",
     .flags = restore_flags,
     .run = restore_run,

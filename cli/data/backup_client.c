@@ -46,10 +46,14 @@ static int link_call(struct backup_link *link, const Lockstep__V1__BackupRequest
     link->has_failed = link->response == NULL;
     if (link->has_failed) return text_fail(failure.error, why, why_capacity, "%s", failure.text);
 
-    /* Learn the other members' addresses, so that the backup can fail over even if --from names only one. */
-    for (size_t i = 0; i < link->response->n_members && i < LOCKSTEP_MEMBERS_MAX; i++)
-        client_endpoint_learn(link->client, link->response->members[i]);
+    backup_link_tell_members(link, link->client);
     return 0;
+}
+
+void backup_link_tell_members(const struct backup_link *link, struct lockstep_client *client)
+{
+    for (size_t i = 0; link->response != NULL && i < link->response->n_members && i < LOCKSTEP_MEMBERS_MAX; i++)
+        client_endpoint_learn(client, link->response->members[i]);
 }
 
 /* Fetch one chunk of the backup from any member that has it. The answer is valid until the next call. Returns EGONE

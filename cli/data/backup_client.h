@@ -26,6 +26,8 @@ struct backup_link {
  * shard's id, or 0 for any cluster. Returns 0 or an error code. */
 int backup_link_redirect(struct backup_link *link, const char *endpoints, uint64_t cluster_id, char *why,
                          size_t why_capacity);
+/* Give a client the addresses of the members in the link's last response, so that it can fail over to them. */
+void backup_link_tell_members(const struct backup_link *link, struct lockstep_client *client);
 /* Initialize a link without a client. With `shows_progress`, it draws a progress bar on standard error. */
 void backup_link_prepare(struct backup_link *link, const struct cli *cli, bool shows_progress);
 void backup_link_close(struct backup_link *link); /* also takes a zeroed link */

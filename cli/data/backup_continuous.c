@@ -18,10 +18,12 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
+#include <sys/random.h>
 #include <sys/signalfd.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/assert.h"
 #include "base/text.h"
 #include "cli/data/backup_client.h"
 #include "cli/data/backup_points.h"
@@ -29,6 +31,7 @@
 #include "cli/shards/group_client.h"
 #include "lockstep/machine.h"
 #include "storage/backup/follow.h"
+#include "storage/backup/order.h"
 
 /* --- follow --- */
 
@@ -307,11 +310,9 @@ static int round_write_point(const struct group *group, char *why, size_t why_ca
         if (!shard_map_has(&group->map, number)) continue;
 
         struct point_shard *shard = &point.shards[point.count++];
-        *shard = (struct point_shard){number,
-                                      (uint32_t)backup_follow_folder_with(backup.followers[number]->follow,
-                                                                          member->cluster_id, member->mark_position),
-                                      member->cluster_id, member->mark_position, ""};
-        if (shard->folder == 0)
+        *shard =
+            (struct point_shard){.number = number, .cluster_id = member->cluster_id, .position = member->mark_position};
+        if (!backup_follow_has(backup.followers[number]->follow, shard->cluster_id, shard->position))
             return text_fail(LOCKSTEP_EGONE, why, why_capacity,
                              "the backup of shard %" PRIu32 " lacks a base or the newest log", number);
         text_append(shard->version, sizeof shard->version, "%s", member->version);
@@ -334,6 +335,17 @@ static bool followers_have_bases(void)
     return true;
 }
 
+/* Every round tells the log's link who the members are. The other clients need to know too: the next base may be due
+ * only when all members that they have heard of are gone. */
+static void follower_share_members(const struct follower *f)
+{
+    backup_link_tell_members(&f->for_log, f->for_bases.client);
+    if (backup.source != SOURCE_CLUSTER) return;
+
+    struct lockstep_client *for_marks = group_client_link(backup.group, group_client_endpoints(backup.cli));
+    if (for_marks != NULL) backup_link_tell_members(&f->for_log, for_marks);
+}
+
 /* Copy the new log entries of every active follower, even if some fail. Returns whether all have succeeded. */
 static bool followers_copy_logs(void)
 {
@@ -345,6 +357,7 @@ static bool followers_copy_logs(void)
         if (f == NULL || f->is_idle) continue;
 
         int rc = backup_follow_log(f->follow, why, sizeof why);
+        follower_share_members(f);
         if (!follower_record_if_fatal(rc, &f->for_log, why))
             follower_log_outcome(&f->complained_ns[COPY_LOG], f->name, "the log is not copied",
                                  "the log is copied again", rc, why);
@@ -449,6 +462,16 @@ static bool backup_keep_point(void *context, const struct restore_point *point)
     return false;
 }
 
+static uint64_t backup_new_writer(void)
+{
+    uint64_t writer = 0;
+    while (writer == 0) {
+        const ssize_t count = getrandom(&writer, sizeof writer, 0);
+        lk_assert(count == sizeof writer || errno == EINTR);
+    }
+    return writer;
+}
+
 /* Open the backup directory, load its newest restore point, and create the clients. The caller must call
  * followers_end(), even after a failure. */
 static int followers_begin(const struct cli *cli, const char *directory)
@@ -458,8 +481,9 @@ static int followers_begin(const struct cli *cli, const char *directory)
     backup.options.directory = directory;
     backup.options.tell = follower_on_event;
     backup.options.meanwhile = follower_step;
-    backup.points =
-        (struct points_writer){.disk = disk_posix(), .directory = directory, .keep_ns = backup.options.keep_ns};
+    backup.options.new_writer = backup_new_writer;
+    backup.points = (struct points_writer){
+        .disk = disk_posix(), .directory = directory, .keep_ns = backup.options.keep_ns, .writer = backup_new_writer()};
 
     backup.signals = cli_signals_open();
     if (backup.signals < 0)
@@ -582,8 +606,8 @@ const struct command command_backup_follow = {
                "point-in-time recovery. You need the \"backup\" permission.\n"
                "  lockstep backup follow /backup --from 10.0.0.2:7401 --keep 30d\n"
                "The backup resumes after a failover or a restart. If the members have already compacted the next "
-               "entries, it reports the gap and takes a new base backup. Completed files never change, so you can "
-               "copy DIR with any tool.\n"
+               "entries, it reports the gap and takes a new base backup. Only files that end in .new ever change, "
+               "and no two hosts use a name for different contents, so you can copy DIR with any tool.\n"
                "With shards, DIR holds all shards, and each round adds a consistent restore point without blocking "
                "clients.\n"
                "On SIGTERM or Ctrl-C, the command copies the log one last time and exits.\n"
@@ -661,11 +685,11 @@ static int archive_show(Output__Incarnations *all, const char *folder, char why[
 static int archives_show(Output__Incarnations *output, const char *directory, size_t *shown, char why[BACKUP_WHY_BYTES])
 {
     struct buffer folders;
-    int rc = archive_folders(disk_posix(), directory, &folders, why, BACKUP_WHY_BYTES);
-    const size_t count = ARCHIVE_COUNT(struct archive_folder, folders);
+    int rc = backup_order_list(disk_posix(), directory, ORDER_NEWEST, &folders, why, BACKUP_WHY_BYTES);
+    const size_t count = ARCHIVE_COUNT(struct order_item, folders);
     for (size_t i = 0; rc == 0 && (i < count || i == 0); i++) {
-        rc = archive_show(output, count > 0 ? ARCHIVE_ITEMS(struct archive_folder, folders)[i].path.text : directory,
-                          why);
+        const char *path = count > 0 ? ARCHIVE_ITEMS(struct order_item, folders)[i].folder.path.text : directory;
+        rc = archive_show(output, path, why);
         if (rc == 0) (*shown)++;
         if (rc == LOCKSTEP_ENOTFOUND) rc = 0;
     }
@@ -677,8 +701,10 @@ static bool points_count(void *context, const struct restore_point *point)
 {
     Output__Incarnations *all = context;
     if (point->count == 0) return true;
-    if (all->restore_points++ == 0) all->last_point_ns = point->time_ns;
-    all->first_point_ns = point->time_ns;
+
+    const bool is_first = all->restore_points++ == 0;
+    all->first_point_ns = is_first ? point->time_ns : MIN(all->first_point_ns, point->time_ns);
+    all->last_point_ns = MAX(all->last_point_ns, point->time_ns);
     return true;
 }
 

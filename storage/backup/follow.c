@@ -14,7 +14,7 @@
  * Fetching or verifying a base can take a long time, so callbacks run backup_follow_log() in the middle of those
  * operations. Afterwards, the lists of files may have changed, and so may the archive itself.
  *
- * The rules BK1 to BK8 are in cli/README.md. */
+ * The rules BK1 to BK10 are in cli/README.md. */
 #include "storage/backup/follow.h"
 
 #include <inttypes.h>
@@ -25,6 +25,7 @@
 
 #include "base/text.h"
 #include "lockstep/errors.h"
+#include "storage/backup/order.h"
 
 enum {
     LOG_PER_SNAPSHOT = 4, /* log growth alone makes a base due no sooner than at this multiple of the snapshot's size */
@@ -43,6 +44,7 @@ struct backup_follow {
     struct backup_fetch fetch;
     struct archive_folder folder; /* cluster_id 0 = no archive is open */
     struct archive archive;
+    uint64_t writer;          /* in the names of log files */
     struct entry_base cursor; /* the next log file begins after this entry */
     raft_index unbroken;      /* all entries after this index, up to the cursor, are in log files */
     uint64_t bytes_since_base;
@@ -52,7 +54,7 @@ struct backup_follow {
     bool is_full;           /* a write has run out of space since the last expiry */
     bool needs_base;        /* the log waits, because the remaining space is for a new base */
     bool base_is_too_large; /* that base did not fit, so the log may use the space */
-    bool has_earlier;       /* the directory may have earlier incarnations */
+    uint64_t others_end_ns; /* the earliest end of another incarnation; 0 = not known, UINT64_MAX = there is none */
     struct buffer expired;  /* paths to remove, in this order; each ends with a zero */
 };
 
@@ -146,10 +148,10 @@ static const struct archive_base *follow_base(const struct backup_follow *f)
     return follow_base_for(f, UINT64_MAX);
 }
 
-uint64_t backup_follow_folder_with(const struct backup_follow *f, uint64_t cluster_id, log_position position)
+bool backup_follow_has(const struct backup_follow *f, uint64_t cluster_id, log_position position)
 {
     const bool has_log = f->folder.cluster_id == cluster_id && f->cursor.next_position > position;
-    return has_log && follow_base_for(f, position) != NULL ? f->folder.number : 0;
+    return has_log && follow_base_for(f, position) != NULL;
 }
 
 void backup_follow_set_point(struct backup_follow *f, struct follow_point point)
@@ -176,24 +178,37 @@ static void follow_report(struct backup_follow *f, char *why, size_t why_capacit
 
 /* --- opening an archive --- */
 
-/* Reject a directory with the backup of another cluster. A cluster that was bootstrapped again, perhaps by mistake,
- * must not expire the backups of the old one (BK3). The newest archive with a base identifies the owner. */
+/* Reject a directory that has backups, but none of this cluster. A cluster that was bootstrapped again, perhaps by
+ * mistake, must not expire the backups of the old one (BK3). */
 static int follow_check_owner(struct backup_follow *f, const struct buffer *folders, const struct backup_head *head)
 {
-    uint64_t owner = 0;
+    bool has_owner = false, is_ours = false;
     int rc = 0;
-    for (size_t i = ARCHIVE_COUNT(struct archive_folder, *folders); rc == 0 && owner == 0 && i-- > 0;) {
+    for (size_t i = 0; rc == 0 && !is_ours && i < ARCHIVE_COUNT(struct archive_folder, *folders); i++) {
         struct archive other;
         rc = archive_load(&other, f->options.disk, ARCHIVE_ITEMS(struct archive_folder, *folders)[i].path.text,
                           f->fetch.why, f->fetch.why_capacity);
-        if (buffer_count(&other.bases) > 0) owner = archive_bases(&other)->first_cluster_id;
+        if (archive_base_count(&other) > 0) {
+            has_owner = true;
+            is_ours = archive_bases(&other)->first_cluster_id == head->bootstrap.cluster_id;
+        }
         archive_close(&other);
     }
 
-    if (rc != 0 || owner == 0 || owner == head->bootstrap.cluster_id) return rc;
+    if (rc != 0 || !has_owner || is_ours) return rc;
     return text_fail(LOCKSTEP_EEXIST, f->fetch.why, f->fetch.why_capacity,
                      "%s: contains the backup of another cluster, not of this cluster %s; specify another directory",
                      f->options.directory, head->bootstrap.cluster);
+}
+
+/* Keep release 0.4 from restoring any incarnation in the directory, because it would miss the newest files. */
+static int follow_mark_continued(struct backup_follow *f, const struct buffer *folders)
+{
+    int rc = 0;
+    for (size_t i = 0; rc == 0 && i < ARCHIVE_COUNT(struct archive_folder, *folders); i++)
+        rc = archive_mark_continued(f->options.disk, &ARCHIVE_ITEMS(struct archive_folder, *folders)[i], f->fetch.why,
+                                    f->fetch.why_capacity);
+    return rc;
 }
 
 /* Continue copying the log after the snapshot that `head` describes. Nothing after that point can be restored
@@ -205,21 +220,20 @@ static void follow_begin_after(struct backup_follow *f, const struct backup_head
     f->base_again_ns = 0;
 }
 
-/* Remove unfinished files and corrupt bases. A corrupt base would block a new base with the same name. */
+/* Remove unfinished files and corrupt bases. */
 static void follow_remove_strays(struct backup_follow *f)
 {
     struct archive *a = &f->archive;
     const struct disk *disk = f->options.disk;
 
     while (buffer_count(&a->strays) > 0) {
-        const char *name = (const char *)buffer_bytes(&a->strays);
-        char path[STORAGE_PATH_BYTES_MAX];
-        if (storage_path(path, a->folder.text, name) == 0) {
-            bool is_unfinished = strchr(name, '.') != NULL;
-            if (!is_unfinished) follow_notify(f, FOLLOW_CORRUPT, "%s is corrupt, and is removed", path);
-            (void)disk->unlink(disk->context, path);
-        }
-        buffer_consume(&a->strays, strlen(name) + 1);
+        const struct archive_stray *stray = ARCHIVE_ITEMS(struct archive_stray, a->strays);
+        const struct archive_path path = archive_stray_path(a, stray);
+        const bool is_unfinished = strchr(stray->name, '.') != NULL;
+
+        if (!is_unfinished) follow_notify(f, FOLLOW_CORRUPT, "%s is corrupt, and is removed", path.text);
+        (void)disk->unlink(disk->context, path.text);
+        buffer_consume(&a->strays, sizeof *stray);
     }
 }
 
@@ -239,7 +253,7 @@ static int follow_resume(struct backup_follow *f)
         int rc = archive_log_read(a, log, &f->cursor, f->fetch.why, f->fetch.why_capacity);
         if (rc != LOCKSTEP_ECORRUPT) {
             /* Walk back to the newest gap. */
-            while (log > first && log[-1].last + 1 == log->first) log--;
+            while (log > first && log[-1].last + 1 >= log->first) log--;
             f->unbroken = log->first - 1;
             return rc == LOCKSTEP_ENOTFOUND ? LOCKSTEP_EIO : rc; /* ENOTFOUND would mean "empty" */
         }
@@ -265,24 +279,17 @@ static int follow_attach(struct backup_follow *f)
     size_t why_capacity = f->fetch.why_capacity;
     struct backup_head head;
     struct buffer folders;
-    struct archive_folder folder = archive_folder_of(o->directory, 1, f->fetch.cluster_id);
+    const struct archive_folder folder = archive_folder_of(o->directory, f->fetch.cluster_id);
     bool is_new = true;
 
     f->folder.cluster_id = 0;
     int rc = archive_folders(o->disk, o->directory, &folders, why, why_capacity);
-
-    /* Continue only the highest-numbered archive, because a restore takes that one as the most recent. If
-     * incarnation A answers again after B has been backed up, A therefore gets a third directory. */
-    if (buffer_count(&folders) > 0) {
-        const struct archive_folder *last =
-            &ARCHIVE_ITEMS(struct archive_folder, folders)[ARCHIVE_COUNT(struct archive_folder, folders) - 1];
-        is_new = last->cluster_id != f->fetch.cluster_id;
-        uint64_t number = is_new ? last->number + 1 : last->number;
-        folder = archive_folder_of(o->directory, number, f->fetch.cluster_id);
-    }
+    for (size_t i = 0; i < ARCHIVE_COUNT(struct archive_folder, folders); i++)
+        if (ARCHIVE_ITEMS(struct archive_folder, folders)[i].cluster_id == folder.cluster_id) is_new = false;
 
     if (rc == 0 && is_new) rc = backup_fetch_head(&f->fetch, 0, &head);
     if (rc == 0 && is_new && !o->takes_any_cluster) rc = follow_check_owner(f, &folders, &head);
+    if (rc == 0) rc = follow_mark_continued(f, &folders);
     buffer_close(&folders);
 
     archive_close(&f->archive);
@@ -309,7 +316,8 @@ static int follow_attach(struct backup_follow *f)
     if (rc != 0) return rc;
 
     f->folder = folder;
-    f->has_earlier = true;
+    f->writer = o->new_writer();
+    f->others_end_ns = 0;
     f->checked = f->merged = 0;
     f->bytes_since_base = f->base_again_ns = 0;
 
@@ -344,9 +352,8 @@ static uint64_t follow_base_file_bytes(const struct backup_follow *f, const stru
     const struct disk *disk = f->options.disk;
     struct disk_file *file = NULL;
     uint64_t bytes = 0;
-    if (disk->open(disk->context, archive_base_path(&f->archive, base->snapshot.index).text, DISK_READ_ONLY, &file) ==
-        0)
-        (void)disk->size(file, &bytes);
+    const struct archive_path path = archive_base_path(&f->archive, base->snapshot.index, base->origin);
+    if (disk->open(disk->context, path.text, DISK_READ_ONLY, &file) == 0) (void)disk->size(file, &bytes);
     disk->close(file);
     return bytes;
 }
@@ -443,7 +450,7 @@ static int follow_write_log(struct backup_follow *f, raft_index last)
             f->folder.path.text);
 
     buffer_truncate(&a->entries, whole);
-    rc = archive_log_write(a, f->fetch.why, f->fetch.why_capacity);
+    rc = archive_log_write(a, f->writer, f->fetch.why, f->fetch.why_capacity);
     if (rc == LOCKSTEP_EEXIST || rc == LOCKSTEP_ENOTFOUND) {
         /* Something else has changed the directory. Detach, so that the next round loads the archive again. */
         f->folder.cluster_id = 0;
@@ -560,11 +567,11 @@ static int follow_on_progress(void *context, uint64_t offset, uint64_t file_byte
 /* Check a base, and return whether it is known to be good. With `reads`, the whole file is verified; otherwise it
  * only has to exist. A corrupt or missing base is deleted and dropped from the archive. Invalidates pointers into
  * the archive's lists. */
-static bool follow_base_check(struct backup_follow *f, struct archive *a, raft_index index, bool reads)
+static bool follow_base_check(struct backup_follow *f, struct archive *a, struct archive_base base, bool reads)
 {
     const struct disk *disk = f->options.disk;
-    const struct archive_path path = archive_base_path(a, index);
-    const struct archive_folder folder = f->folder;
+    const struct archive_path path = archive_base_path(a, base.snapshot.index, base.origin);
+    const uint64_t cluster_id = f->folder.cluster_id;
 
     bool is_there = true;
     int rc;
@@ -578,7 +585,7 @@ static bool follow_base_check(struct backup_follow *f, struct archive *a, raft_i
     }
 
     /* The `meanwhile` callback may have switched to the archive of another incarnation. */
-    if (folder.number != f->folder.number || folder.cluster_id != f->folder.cluster_id) return false;
+    if (cluster_id != f->folder.cluster_id) return false;
 
     /* Other errors say nothing about the content, so the base stays. */
     if (rc != LOCKSTEP_ECORRUPT && rc != LOCKSTEP_ENOTFOUND && is_there) return rc == 0;
@@ -589,7 +596,8 @@ static bool follow_base_check(struct backup_follow *f, struct archive *a, raft_i
     struct archive_base *bases = archive_bases(a);
     size_t kept = 0;
     for (size_t i = 0; i < archive_base_count(a); i++)
-        if (bases[i].snapshot.index != index) bases[kept++] = bases[i];
+        if (bases[i].snapshot.index != base.snapshot.index || !archive_origin_same(bases[i].origin, base.origin))
+            bases[kept++] = bases[i];
     buffer_truncate(&a->bases, kept * sizeof *bases);
     return false;
 }
@@ -625,7 +633,7 @@ static void follow_expire_before(struct backup_follow *f, struct archive *a, raf
         const struct archive_base *base = archive_bases(a);
         if (base->snapshot.index >= index) break;
 
-        const struct archive_path path = archive_base_path(a, base->snapshot.index);
+        const struct archive_path path = archive_base_path(a, base->snapshot.index, base->origin);
         follow_notify(f, FOLLOW_EXPIRED, "%s has expired, with its log", path.text);
         follow_expire(f, path.text);
         buffer_consume(&a->bases, sizeof *base);
@@ -641,31 +649,35 @@ static void follow_expire_before(struct backup_follow *f, struct archive *a, raf
     }
 }
 
-/* Expire a whole archive. Directories are queued after their contents, because only an empty one can be removed. */
-static void follow_expire_incarnation(struct backup_follow *f, struct archive *old)
+/* Expire what remains of a folder without its bases and log files. Directories are queued after their contents, because
+ * only an empty one can be removed. */
+static void follow_expire_folder(struct backup_follow *f, const char *folder)
 {
-    const char *folder = old->folder.text;
     struct version_list versions = {0};
     char path[STORAGE_PATH_BYTES_MAX];
-
-    follow_expire_before(f, old, UINT64_MAX);
-    for (size_t at = 0; at < buffer_count(&old->strays);) {
-        const char *name = (const char *)buffer_bytes(&old->strays) + at;
-        if (storage_path(path, folder, name) == 0) follow_expire(f, path);
-        at += strlen(name) + 1;
-    }
 
     (void)version_files_list(f->options.disk, folder, &versions);
     for (unsigned i = 0; i < versions.count; i++) (void)version_file_remove(f->options.disk, folder, &versions.ids[i]);
     if (storage_path(path, folder, VERSION_FOLDER) == 0) follow_expire(f, path);
+    if (storage_path(path, folder, ARCHIVE_CONTINUED_NAME) == 0) follow_expire(f, path);
 
     follow_expire(f, folder);
+}
+
+static void follow_expire_incarnation(struct backup_follow *f, struct archive *old)
+{
+    follow_expire_before(f, old, UINT64_MAX);
+    for (size_t i = 0; i < ARCHIVE_COUNT(struct archive_stray, old->strays); i++)
+        follow_expire(f, archive_stray_path(old, &ARCHIVE_ITEMS(struct archive_stray, old->strays)[i]).text);
+
+    for (size_t i = 0; i < ARCHIVE_COUNT(uint64_t, old->folders); i++)
+        follow_expire_folder(f, archive_folder_path(old, ARCHIVE_ITEMS(uint64_t, old->folders)[i]).text);
 }
 
 /* Expire the files of one archive that are not needed to restore limit_ns or any later time. Restoring limit_ns
  * itself takes the newest base before that time, so that base is the oldest one to keep (BK3).
  *
- * Returns true if there is such a base and the archives of earlier incarnations are no longer needed. */
+ * Returns true if there is such a base and the incarnations that had ended by limit_ns are no longer needed. */
 static bool follow_expire_archive(struct backup_follow *f, struct archive *a, uint64_t cluster_id, uint64_t limit_ns,
                                   bool has_earlier)
 {
@@ -681,8 +693,8 @@ static bool follow_expire_archive(struct backup_follow *f, struct archive *a, ui
         if (has_point && base.snapshot.next_position - 1 > f->point.position) continue;
 
         /* Verify the base before removing the alternatives. That is expensive, so skip it if nothing older exists. */
-        if (i == 0 && !has_earlier) return false;
-        if (!follow_base_check(f, a, base.snapshot.index, true)) return false;
+        if (base.snapshot.index == archive_bases(a)->snapshot.index && !has_earlier) return false;
+        if (!follow_base_check(f, a, base, true)) return false;
 
         follow_expire_before(f, a, base.snapshot.index);
         if (a == &f->archive && base.snapshot.index > f->cursor.index) {
@@ -692,6 +704,43 @@ static bool follow_expire_archive(struct backup_follow *f, struct archive *a, ui
         return has_point || f->point.cluster_id == 0;
     }
     return false;
+}
+
+/* Expire the files of the incarnations other than the attached one.
+ * has_kept  the attached incarnation has a verified base that covers the retention period */
+static void follow_expire_others(struct backup_follow *f, uint64_t limit_ns, bool has_kept)
+{
+    char ignored[1] = "";
+    struct buffer list;
+    int rc = backup_order_list(f->options.disk, f->options.directory, ORDER_NEWEST, &list, ignored, sizeof ignored);
+    const uint64_t attached_id = f->folder.cluster_id;
+    uint64_t others_end_ns = UINT64_MAX;
+
+    /* Go from newer to older archives. Once one has a base that covers the retention period, the archives that have
+     * nothing in that period expire completely. An old cluster may have returned, so the attached incarnation is not
+     * always the newest, and an earlier one may have recent commands. */
+    for (size_t i = ARCHIVE_COUNT(struct order_item, list); rc == 0 && i-- > 0;) {
+        const struct order_item *item = &ARCHIVE_ITEMS(struct order_item, list)[i];
+        const uint64_t cluster_id = item->folder.cluster_id;
+        const bool has_expired = has_kept && item->end_ns <= limit_ns;
+        struct archive other;
+        if (cluster_id == attached_id) continue;
+
+        if (archive_load(&other, f->options.disk, item->folder.path.text, ignored, sizeof ignored) == 0) {
+            follow_expire_merged(f, &other, UINT64_MAX, 0);
+            if (has_expired)
+                follow_expire_incarnation(f, &other);
+            else if (!has_kept)
+                has_kept = follow_expire_archive(f, &other, cluster_id, limit_ns, i > 0);
+        }
+        archive_close(&other);
+
+        if (!has_expired) others_end_ns = MIN(others_end_ns, item->end_ns);
+    }
+
+    /* If the list is unreadable, do not verify the base in every round only to try again. */
+    if (attached_id == f->folder.cluster_id) f->others_end_ns = others_end_ns;
+    buffer_close(&list);
 }
 
 /* Queue all files that have left the retention period. This writes nothing, so it also works on a full disk. */
@@ -705,40 +754,15 @@ static void follow_find_expired(struct backup_follow *f)
     const bool is_attached = f->folder.cluster_id != 0;
     const bool is_full = f->is_full;
     if (is_attached) follow_expire_merged(f, &f->archive, is_full ? UINT64_MAX : 0, now_ns / ARCHIVE_NS_PER_S);
-    bool has_kept =
-        is_attached && follow_expire_archive(f, &f->archive, f->folder.cluster_id, limit_ns, f->has_earlier);
+
+    const bool has_earlier = f->others_end_ns <= limit_ns;
+    const bool has_kept =
+        is_attached && follow_expire_archive(f, &f->archive, f->folder.cluster_id, limit_ns, has_earlier);
     f->is_full = false;
 
     /* Earlier incarnations expire once this one has an old enough base. Until then they are trimmed only on a full
      * disk, which would otherwise keep a new incarnation from storing its first base. */
-    bool visits_earlier = has_kept ? f->has_earlier : is_full;
-    if (!visits_earlier) return;
-
-    char ignored[1] = "";
-
-    struct buffer folders;
-    const bool is_listed =
-        archive_folders(f->options.disk, f->options.directory, &folders, ignored, sizeof ignored) == 0;
-    if (has_kept && is_listed) f->has_earlier = false;
-
-    /* Go from newer to older archives. Once one has a base that covers the retention period (has_kept), all older
-     * archives expire completely. */
-    for (size_t i = ARCHIVE_COUNT(struct archive_folder, folders); i-- > 0;) {
-        const struct archive_folder *folder = &ARCHIVE_ITEMS(struct archive_folder, folders)[i];
-        struct archive earlier;
-        if (is_attached && folder->number >= f->folder.number) continue;
-
-        if (archive_load(&earlier, f->options.disk, folder->path.text, ignored, sizeof ignored) == 0) {
-            follow_expire_merged(f, &earlier, UINT64_MAX, 0);
-            if (has_kept)
-                follow_expire_incarnation(f, &earlier);
-            else
-                has_kept = follow_expire_archive(f, &earlier, folder->cluster_id, limit_ns, i > 0);
-        }
-        archive_close(&earlier);
-    }
-
-    buffer_close(&folders);
+    if (has_kept ? has_earlier : is_full) follow_expire_others(f, limit_ns, has_kept);
 }
 
 /* --- merging --- */
@@ -767,7 +791,7 @@ static void follow_merge(struct backup_follow *f)
         if (fitting < 2) continue;
 
         char why[STORAGE_PATH_BYTES_MAX + 256];
-        if (archive_logs_merge(a, first, fitting, why, sizeof why) == LOCKSTEP_ECORRUPT)
+        if (archive_logs_merge(a, first, fitting, f->writer, why, sizeof why) == LOCKSTEP_ECORRUPT)
             follow_notify(f, FOLLOW_CORRUPT, "%s", why);
         return;
     }
@@ -791,11 +815,14 @@ static int follow_fetch_base(struct backup_follow *f, raft_index index_min, char
     /* The log is copied during these requests too, and may move to another incarnation. So check after each one. */
     int rc = backup_fetch_head(&fetch, index_min, &head);
     if (rc != 0 || fetch.cluster_id != f->folder.cluster_id) return rc;
-    const struct archive_path path = archive_base_path(&f->archive, head.last);
+
+    /* Two bases of one entry differ, even from one member, so each base has its own writer. */
+    const struct archive_origin origin = {.writer = f->options.new_writer()};
+    const struct archive_path path = archive_base_path(&f->archive, head.last, origin);
     rc = backup_fetch_whole(&fetch, &head, &(struct backup_target){f->options.disk, path.text, NULL}, &summary);
     if (rc != 0 || fetch.cluster_id != f->folder.cluster_id) return rc;
 
-    if (archive_base_add(&f->archive, &head) != 0)
+    if (archive_base_add(&f->archive, &head, origin.writer) != 0)
         return text_fail(LOCKSTEP_ENOMEM, why, why_capacity, "out of memory; free some memory");
 
     f->bytes_since_base = 0;
@@ -827,7 +854,7 @@ int backup_follow_tend(struct backup_follow *f, char *why, size_t why_capacity)
     const struct archive_base *base = follow_base(f);
     if (base != NULL) {
         raft_index index = base->snapshot.index;
-        if (follow_base_check(f, &f->archive, index, f->checked != index + 1)) f->checked = index + 1;
+        if (follow_base_check(f, &f->archive, *base, f->checked != index + 1)) f->checked = index + 1;
         base = follow_base(f);
     }
     if (f->folder.cluster_id == 0) return 0;

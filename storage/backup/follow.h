@@ -40,6 +40,7 @@ struct follow_options {
     /* Called while a base is being verified, and may call backup_follow_log(). Returning false cancels the read. May
      * be NULL. */
     bool (*meanwhile)(void *context);
+    uint64_t (*new_writer)(void); /* a random number for the names of files, which no other host has; never 0 */
 };
 
 struct backup_follow;
@@ -62,8 +63,8 @@ int backup_follow_tend(struct backup_follow *follow, char *why, size_t why_capac
 /* Whether the end of the copied log can be restored, which needs a base. */
 bool backup_follow_is_whole(const struct backup_follow *follow);
 
-/* The number of the archive from which this position of the current incarnation can be restored; 0 = none. */
-uint64_t backup_follow_folder_with(const struct backup_follow *follow, uint64_t cluster_id, log_position position);
+/* Whether this incarnation is the current one, and can be restored to this position. */
+bool backup_follow_has(const struct backup_follow *follow, uint64_t cluster_id, log_position position);
 void backup_follow_set_point(struct backup_follow *follow, struct follow_point point);
 
 #endif

@@ -19,6 +19,7 @@
 
 #include "base/text.h"
 #include "lockstep/errors.h"
+#include "storage/backup/order.h"
 
 #define PLAN_ADVICE "`lockstep backup verify --list` shows the restorable ranges"
 
@@ -235,7 +236,7 @@ static int plan_give_version(struct plan_reading *r, const struct machine_versio
     for (unsigned i = 0; i < r->given.count; i++)
         if (version_same(&r->given.ids[i], &version->id)) return 0;
 
-    int rc = version_file_read(a->disk, a->folder.text, &version->id, &file);
+    int rc = archive_version_read(a, &version->id, &file);
     if (rc != 0)
         return text_fail(rc == LOCKSTEP_ENOTFOUND ? LOCKSTEP_ECORRUPT : rc, r->why, r->why_capacity,
                          "%s: the log needs version %s of the state machine, and " VERSION_FOLDER
@@ -312,134 +313,32 @@ int backup_plan_read(struct backup_plan *plan, const struct backup_sink *sink, c
 
 /* --- finding the end and the base --- */
 
-/* The search for the end of a backup, and for the last entry that is "timely": not later than the requested time. */
-struct plan_scan {
-    struct archive *archive;
-    uint64_t time_ns;
-    raft_index last;    /* the newest entry or snapshot */
-    raft_index timely;  /* the newest of those that are not later than time_ns */
-    uint64_t timely_ns; /* the log time of `timely` */
-};
-
-/* Account for an entry or snapshot. Log time can go backwards (M12), so a timely entry may follow one that is too
- * late. */
-static void plan_scan_point(struct plan_scan *scan, raft_index index, uint64_t time_ns)
-{
-    scan->last = MAX(scan->last, index);
-    if (time_ns > scan->time_ns || index < scan->timely) return;
-
-    scan->timely = index;
-    scan->timely_ns = time_ns;
-}
-
 static int plan_scan_head(void *context, const struct backup_head *head)
 {
-    return archive_base_add(((struct plan_scan *)context)->archive, head);
+    return archive_base_add(((struct archive_scan *)context)->archive, head, 0);
 }
 
 static int plan_scan_entry(void *context, const uint8_t *entry, const struct entry_header *header)
 {
-    struct plan_scan *scan = context;
-    plan_scan_point(scan, header->index, header->time_ns);
+    struct archive_scan *scan = context;
+    archive_scan_point(scan, header->index, header->time_ns);
     return archive_change_add(scan->archive, entry, header);
 }
 
-/* Scan the bases, and then the log files, newest first. A file is read only if its name allows for a newer timely
- * entry. */
-static int plan_scan_archive(struct plan_scan *scan, bool needs_time, char *why, size_t why_capacity)
-{
-    struct archive *a = scan->archive;
-    for (size_t i = 0; i < archive_base_count(a); i++) {
-        const struct entry_base *snapshot = &archive_bases(a)[i].snapshot;
-        plan_scan_point(scan, snapshot->index, snapshot->time_ns);
-    }
-    if (a->corrupt_base != 0)
-        scan->last = MAX(scan->last, a->corrupt_base - 1); /* a restore must not silently end earlier */
-
-    for (size_t i = archive_log_count(a); i-- > 0;) {
-        const struct archive_log *log = &archive_logs(a)[i];
-        struct entry_header header;
-        scan->last = MAX(scan->last, log->last);
-        if (!needs_time || log->last <= scan->timely) break;
-        if (log->time_s > scan->time_ns / ARCHIVE_NS_PER_S) continue;
-
-        int rc = archive_log_read(a, log, NULL, why, why_capacity);
-        if (rc != 0) return rc;
-        for (size_t at = 0; archive_entry_next(a, &at, &header) != NULL;)
-            plan_scan_point(scan, header.index, header.time_ns);
-    }
-    return 0;
-}
-
-/* The time of an archive's newest entry up to a time; 0 = there is none, or the files cannot be read. */
-static uint64_t plan_timely_ns(struct archive *a, uint64_t time_ns)
-{
-    struct plan_scan scan = {.archive = a, .time_ns = time_ns};
-    char ignored[1] = "";
-    (void)plan_scan_archive(&scan, true, ignored, sizeof ignored);
-    return scan.timely_ns;
-}
-
-/* Whether time_ns belongs to one of the earlier incarnations in `folders`, rather than to the archive `a` (BK4).
- *
- * An entry with that time in `a` is no proof, because a restored cluster inherits old entries with their original
- * times. `a` was certainly running if its first base had been made by then, or if by then it had an entry that is
- * newer than everything in the earlier archives. */
-static bool plan_is_earlier(struct archive *a, const struct archive_folder *folders, size_t count, uint64_t time_ns)
-{
-    if (count == 0) return false;
-    if (archive_base_count(a) > 0 && archive_bases(a)[0].made_ns <= time_ns) return false;
-
-    uint64_t ended_ns = 0;
-    for (size_t i = 0; i < count; i++) {
-        struct archive earlier;
-        char ignored[1] = "";
-        if (archive_load(&earlier, a->disk, folders[i].path.text, ignored, sizeof ignored) == 0) {
-            const struct archive_log *logs = archive_logs(&earlier);
-            const size_t files = archive_log_count(&earlier);
-
-            /* The last file may be corrupt, but the name still gives a lower bound. */
-            const uint64_t read_ns = plan_timely_ns(&earlier, UINT64_MAX);
-            const uint64_t named_ns = files > 0 ? logs[files - 1].time_s * ARCHIVE_NS_PER_S : 0;
-            ended_ns = MAX(ended_ns, MAX(read_ns, named_ns));
-        }
-        archive_close(&earlier);
-    }
-
-    /* If time_ns lies after all earlier archives but before the first entry of `a`, it is unknown which incarnation
-     * ran. Choose `a`, so that the restore is rejected rather than silently using an older state. */
-    const uint64_t timely_ns = plan_timely_ns(a, time_ns);
-    return ended_ns != 0 && (timely_ns != 0 ? timely_ns : time_ns) <= ended_ns;
-}
-
-/* Load the incarnation that ran at the time of `until`, or else the newest that has a base. If `path` contains no
- * incarnations, try `path` as the directory of a single incarnation. */
+/* Load the incarnation that ran at the time of `until`, or else the newest. If `path` contains no incarnations, it is
+ * the directory of a single one. */
 static int plan_load_folder(struct backup_plan *plan, const struct disk *disk, const char *path,
-                            const struct buffer *list, struct backup_until until, char *why, size_t why_capacity)
+                            struct backup_until until, char *why, size_t why_capacity)
 {
-    const struct archive_folder *folders = ARCHIVE_ITEMS(struct archive_folder, *list);
-    size_t left = ARCHIVE_COUNT(struct archive_folder, *list);
-    do {
-        const char *candidate = path;
-        if (left > 0) {
-            left--;
-            candidate = folders[left].path.text;
-        }
+    const uint64_t time_ns = until.kind == BACKUP_UNTIL_TIME ? until.value : ORDER_NEWEST;
+    struct archive_path chosen;
+    int rc = backup_order_choose(disk, path, time_ns, &chosen, why, why_capacity);
+    if (rc != 0) return rc;
 
-        archive_close(&plan->archive);
-        int rc = archive_load(&plan->archive, disk, candidate, why, why_capacity);
-        if (rc == 0 && until.kind == BACKUP_UNTIL_TIME && plan_is_earlier(&plan->archive, folders, left, until.value))
-            continue;
-
-        if (rc != 0 || buffer_count(&plan->archive.bases) > 0) return rc;
-
-        /* Skip only an empty archive. Falling back from one that has data would silently restore an older state. */
-        if (left > 0 && (buffer_count(&plan->archive.logs) > 0 || plan->archive.corrupt_base != 0))
-            return text_fail(
-                LOCKSTEP_EGONE, why, why_capacity,
-                "%s: this incarnation has no usable base; specify the directory of an earlier one: " PLAN_ADVICE,
-                plan->archive.folder.text);
-    } while (left > 0);
+    archive_close(&plan->archive);
+    rc = archive_load(&plan->archive, disk, chosen.text, why, why_capacity);
+    if (rc == 0) rc = archive_check_writers(&plan->archive, why, why_capacity);
+    if (rc != 0 || archive_base_count(&plan->archive) > 0) return rc;
 
     return text_fail(LOCKSTEP_ENOTFOUND, why, why_capacity,
                      "%s: has no complete base; specify a directory that `lockstep backup follow` has written", path);
@@ -449,7 +348,7 @@ static int plan_load_folder(struct backup_plan *plan, const struct disk *disk, c
 static int plan_find_end(struct backup_plan *plan, struct backup_until until, char *why, size_t why_capacity)
 {
     struct archive *a = &plan->archive;
-    struct plan_scan scan = {.archive = a, .time_ns = until.kind == BACKUP_UNTIL_TIME ? until.value : UINT64_MAX};
+    struct archive_scan scan = {.archive = a, .time_ns = until.kind == BACKUP_UNTIL_TIME ? until.value : UINT64_MAX};
     const struct backup_sink sink = {
         .context = &scan, .head = plan_scan_head, .entry = plan_scan_entry, .skips_pairs = true};
 
@@ -457,7 +356,7 @@ static int plan_find_end(struct backup_plan *plan, struct backup_until until, ch
      * sink sets no message of its own. */
     snprintf(why, why_capacity, "out of memory; free some memory");
     int rc = plan->is_folder ? 0 : plan_read_base(plan, &sink, why, why_capacity);
-    if (rc == 0) rc = plan_scan_archive(&scan, until.kind == BACKUP_UNTIL_TIME, why, why_capacity);
+    if (rc == 0) rc = archive_scan(&scan, until.kind == BACKUP_UNTIL_TIME, why, why_capacity);
 
     plan->end = (struct log_point){scan.last, UINT64_MAX};
     if (until.kind == BACKUP_UNTIL_POSITION)
@@ -497,7 +396,7 @@ static int plan_choose_base(struct backup_plan *plan, bool is_strict, char *why,
         if (plan->end.position < end_min) continue;
 
         /* A dry run, without a sink. */
-        if (plan->is_folder) plan->base = archive_base_path(a, base->snapshot.index);
+        if (plan->is_folder) plan->base = archive_base_path(a, base->snapshot.index, base->origin);
         rc = plan_give_all(&r);
         bool base_is_bad = !r.base_is_intact && (rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_EIO);
         if (!base_is_bad || !plan->is_folder) break;
@@ -514,8 +413,9 @@ static void plan_find_doubts(struct backup_plan *plan, struct backup_until until
     /* Tell the user if a newer base would have been used, had its header been readable. */
     if (plan->archive.corrupt_base > plan->summary.head.snapshot.base.index + 1 &&
         plan->archive.corrupt_base - 1 <= plan->summary.base.index)
-        snprintf(plan->avoided, sizeof plan->avoided, "%s: is corrupt",
-                 archive_base_path(&plan->archive, plan->archive.corrupt_base - 1).text);
+        snprintf(
+            plan->avoided, sizeof plan->avoided, "%s: is corrupt",
+            archive_base_path(&plan->archive, plan->archive.corrupt_base - 1, plan->archive.corrupt_base_origin).text);
 
     if (plan->archive.corrupt_change > plan->summary.base.index)
         text_append(plan->doubts, sizeof plan->doubts,
@@ -541,11 +441,11 @@ int backup_plan_open(struct backup_plan *plan, const struct disk *disk, const ch
     struct buffer folders;
     *plan = (struct backup_plan){.is_folder = archive_folders(disk, path, &folders, why, why_capacity) == 0,
                                  .progress = progress};
+    buffer_close(&folders);
     archive_open(&plan->archive, disk, path);
     plan->base = plan->archive.folder;
 
-    int rc = plan->is_folder ? plan_load_folder(plan, disk, path, &folders, until, why, why_capacity) : 0;
-    buffer_close(&folders);
+    int rc = plan->is_folder ? plan_load_folder(plan, disk, path, until, why, why_capacity) : 0;
     if (rc == 0) rc = plan_find_end(plan, until, why, why_capacity);
     if (rc != 0) return rc;
 
@@ -594,7 +494,7 @@ void backup_plan_begin_before(struct backup_plan *plan, const struct archive_ran
         const raft_index index = base->snapshot.index;
         const bool is_nearer = index > range->from.index && index <= range->to.index &&
                                plan_is_before(&base->snapshot, point) && !archive_base_is_outdated(a, base);
-        if (index == range->from.index || is_nearer) plan->base = archive_base_path(a, index);
+        if (index == range->from.index || is_nearer) plan->base = archive_base_path(a, index, base->origin);
     }
 }
 

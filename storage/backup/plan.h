@@ -30,7 +30,8 @@ struct backup_plan {
 /* Choose the base, and check every byte that is needed. backup_plan_close() must follow, also after an error.
  * path  a file; the directory of a continuous backup, for the incarnation that ran at the time, or else the newest;
  *       or the directory of one incarnation
- * EGONE: the backup does not reach that point. ECORRUPT, EVERSION, ENOTFOUND, EINVAL, EIO, ENOMEM. */
+ * EGONE: the backup does not reach that point. EEXIST: the choice is ambiguous (BK10).
+ * ECORRUPT, EVERSION, ENOTFOUND, EINVAL, EIO, ENOMEM. */
 int backup_plan_open(struct backup_plan *plan, const struct disk *disk, const char *path, struct backup_until until,
                      backup_progress_fn *progress, char *why, size_t why_capacity);
 

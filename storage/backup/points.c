@@ -26,6 +26,7 @@ struct points_head {
 /* The fields of a file name. */
 struct points_file {
     uint64_t block, count, time_s;
+    uint64_t writer; /* 0 = the name has none, as in release 0.4 */
     bool is_unfinished;
 };
 
@@ -48,24 +49,30 @@ static struct archive_path points_path(const char *directory, const struct point
 {
     struct archive_path path = {""};
     text_append(path.text, sizeof path.text, "%s/points", directory);
-    if (file != NULL)
-        text_append(path.text, sizeof path.text, "/%08" PRIu64 "-%03" PRIu64 "-%" PRIu64 "%s", file->block, file->count,
-                    file->time_s, file->is_unfinished ? ".new" : "");
+    if (file == NULL) return path;
+
+    text_append(path.text, sizeof path.text, "/%08" PRIu64 "-%03" PRIu64 "-%" PRIu64, file->block, file->count,
+                file->time_s);
+    if (file->writer != 0) text_append(path.text, sizeof path.text, "-%020" PRIu64, file->writer);
+    if (file->is_unfinished) text_append(path.text, sizeof path.text, ".new");
     return path;
 }
 
 /* Parse a file name. The name is formatted again and compared, so only names that this module writes are accepted. */
 static void points_on_name(void *files, const char *name)
 {
-    uint64_t numbers[3] = {0};
+    uint64_t numbers[4] = {0};
     char *end = (char *)(uintptr_t)name;
-    for (int i = 0; i < 3; i++) {
+    for (int i = 0; i < 4; i++) {
         if (*end == '-') end++;
         numbers[i] = strtoull(end, &end, 10);
     }
 
-    const struct points_file file = {
-        .block = numbers[0], .count = numbers[1], .time_s = numbers[2], .is_unfinished = *end != 0};
+    const struct points_file file = {.block = numbers[0],
+                                     .count = numbers[1],
+                                     .time_s = numbers[2],
+                                     .writer = numbers[3],
+                                     .is_unfinished = *end != 0};
     const struct archive_path path = points_path("", &file);
     if (strcmp(strrchr(path.text, '/') + 1, name) == 0) (void)buffer_append(files, &file, sizeof file);
 }
@@ -74,11 +81,17 @@ static int points_compare_files(const void *one, const void *other)
 {
     const struct points_file *a = one, *b = other;
     if (a->block != b->block) return a->block > b->block ? -1 : 1;
+    if (a->writer != b->writer) return a->writer > b->writer ? -1 : 1;
     if (a->count != b->count) return a->count > b->count ? -1 : 1;
     return 0;
 }
 
-/* List the files, newest first. The caller closes *ret. */
+static bool points_same_block(const struct points_file *one, const struct points_file *other)
+{
+    return one->block == other->block && one->writer == other->writer;
+}
+
+/* List the files, each host's newest first. The caller closes *ret. */
 static int points_list(const struct disk *disk, const char *directory, struct buffer *ret)
 {
     const struct archive_path folder = points_path(directory, NULL);
@@ -92,6 +105,16 @@ static int points_list(const struct disk *disk, const char *directory, struct bu
 }
 
 /* --- reading --- */
+
+bool points_is_later(const struct restore_point *one, const struct restore_point *other)
+{
+    /* Log time can go backwards (M12), but positions cannot. Shards keep their places unless the map has changed. */
+    for (uint64_t i = 0; i < MIN(one->count, other->count); i++) {
+        const struct point_shard *a = &one->shards[i], *b = &other->shards[i];
+        if (a->cluster_id == b->cluster_id && a->position != b->position) return a->position > b->position;
+    }
+    return one->time_ns > other->time_ns;
+}
 
 struct points_reading {
     uint32_t version; /* of the file */
@@ -152,7 +175,7 @@ int points_read(const struct disk *disk, const char *directory,
     int corruption = 0;
     for (size_t i = 0; rc == 0 && wants_more && i < ARCHIVE_COUNT(struct points_file, list); i++) {
         /* A block's newest file has all of the block's points. The older files serve only if that one is unreadable. */
-        if (files[i].is_unfinished || (read != NULL && read->block == files[i].block)) continue;
+        if (files[i].is_unfinished || (read != NULL && points_same_block(read, &files[i]))) continue;
 
         path = points_path(directory, &files[i]);
         rc = points_load(disk, path.text, r);
@@ -211,7 +234,7 @@ static int points_begin_block(struct points_writer *w, uint64_t now_ns)
     for (size_t i = 0; rc == 0 && i < count; i++) {
         const struct points_file *file = &files[i];
         if (newest == NULL && !file->is_unfinished) newest = file;
-        const bool is_merged = kept != NULL && kept->block == file->block;
+        const bool is_merged = kept != NULL && points_same_block(kept, file);
         const bool has_expired = file->time_s < (now_ns - MIN(now_ns, w->keep_ns)) / ARCHIVE_NS_PER_S;
 
         const struct archive_path path = points_path(w->directory, file);
@@ -254,7 +277,7 @@ int points_add(struct points_writer *w, const struct restore_point *point, uint6
     }
 
     const struct points_file file = {
-        .block = w->block, .count = w->count + 1, .time_s = point->time_ns / ARCHIVE_NS_PER_S};
+        .block = w->block, .count = w->count + 1, .time_s = point->time_ns / ARCHIVE_NS_PER_S, .writer = w->writer};
     const struct archive_path path = points_path(w->directory, &file);
     head.crc = storage_record_crc(buffer_bytes(&next), buffer_count(&next));
     buffer_consume(&next, sizeof head);

@@ -118,12 +118,13 @@ const char *version_file_problem(int error)
     }
 }
 
-/* Write under a temporary name and then rename, so that a file with the final name is always complete. */
+/* Write under a temporary name and then rename, so that a file with the final name is always complete. Tools that copy
+ * a backup recognize an unfinished file by its ending (BK2). */
 static int version_file_write(const struct disk *disk, const char *directory, const struct version_file *from)
 {
     char unfinished[STORAGE_PATH_BYTES_MAX];
     struct disk_file *file = NULL;
-    int rc = storage_path(unfinished, directory, VERSION_FOLDER "/unfinished");
+    int rc = storage_path(unfinished, directory, VERSION_FOLDER "/unfinished.new");
     if (rc != 0) return rc;
 
     (void)disk->unlink(disk->context, unfinished); /* a crash may have left this file */

@@ -279,7 +279,7 @@ class OnDisk(BackupCase):
 
 
 class Continuous(BackupCase):
-    def follow(self, endpoints):
+    def follow(self, endpoints, base_every="1s"):
         command = [
             settings.PROGRAM,
             "backup",
@@ -288,7 +288,7 @@ class Continuous(BackupCase):
             "--from",
             ",".join(endpoints),
             "--base-every",
-            "1s",
+            base_every,
         ]
         popen = process.start(command, self.said)
         self.addCleanup(process.end, popen)
@@ -355,7 +355,7 @@ class Continuous(BackupCase):
                     follower.send_signal(signal.SIGTERM)
                     self.assertEqual(follower.wait(settings.timeout(60)), 0)
                     follower = self.follow(cluster.endpoints())
-            self.wait(lambda: len(list(self.folder.glob("0001-*/base-*"))) > 1, "a second base")
+            self.wait(lambda: len(list(self.folder.glob("*/base-*[0-9]"))) > 1, "a second base")
             self.assertIn("The continuous backup is ", self.lockstep("status", "--to", ",".join(cluster.endpoints())))
             time.sleep(self.random.uniform(0, 1))
             load.wait_in_flight()
@@ -389,9 +389,47 @@ class Continuous(BackupCase):
         listed = self.lockstep("backup", "verify", "--list", self.folder).splitlines()[-1].split()[3]
         self.assertIn(f"position {end},", self.lockstep("backup", "verify", self.folder, "--until", listed))
         self.assertIn(
-            "its parent directory", self.lockstep("backup", "follow", next(self.folder.glob("0001-*")), code=5)
+            "its parent directory", self.lockstep("backup", "follow", next(self.folder.glob("*/base-*")).parent, code=5)
         )
         self.assertIn("with its zone", self.lockstep("backup", "verify", self.folder, "--until", text[:19], code=2))
+
+    def test_a_base_comes_from_a_member_that_joined_later_and_a_new_host_adds_to_the_bucket(self):
+        cluster = self.cluster(nodes=1).start()
+        first, late = cluster.ready(), cluster.newcomer("n2")
+        self.addCleanup(late.close)
+        self.folder, self.said = cluster.directory / "old", cluster.directory / "follow.txt"
+        follower = self.follow([first.client_endpoint], base_every="1h")
+        self.wait(lambda: self.reached() >= 0, "the first base")
+
+        late.start(bootstrap=False)
+        late.status_now()
+        cluster.change("add", "n2", "--learner", "--client", late.client_endpoint, "--peer", late.peer_endpoint)
+        joined = first.write(b"put key joined").position
+        self.wait(lambda: self.reached() >= joined, "a round after the join")
+        self.wait(lambda: late.status_now().applied_position >= joined, "the learner has the command")
+
+        first.kill()
+        late.kill()
+        self.lockstep("recover", "--config", late.config, "--node", "n2", "--confirm", cluster.name)
+        late.start(bootstrap=False)
+        self.wait(lambda: late.readyz()[0] == 200, "the recovered node serves")
+        recovered = late.write(b"put key recovered").position
+        self.wait(lambda: self.reached() >= recovered, self.said.read_text)
+        process.end(follower)
+
+        bucket = shutil.copytree(self.folder, cluster.directory / "bucket", ignore=shutil.ignore_patterns("*.new"))
+        newest = late.write(b"put key newest").position
+        self.folder = cluster.directory / "new"
+        follower = self.follow([late.client_endpoint], base_every="1h")
+        self.wait(lambda: self.reached() >= newest, self.said.read_text)
+        process.end(follower)
+
+        def files(directory):
+            return {path.relative_to(directory) for path in directory.glob("*/*")}
+
+        self.assertEqual(files(bucket) & files(self.folder), set())
+        shutil.copytree(self.folder, bucket, dirs_exist_ok=True)
+        self.assertEqual(self.json("backup", "verify", bucket)["last_position"], newest)
 
     def check_state(self, node, applied, position):
         self.assertEqual(node.status_now().applied_position, position)

@@ -388,7 +388,11 @@ class FindingABug(GuideCase):
         output = pathlib.Path(self.directory, "follow.out")
         backup = process.start(follow.split(), output, self.environment, self.directory)
         self.addCleanup(process.end, backup)
-        until(lambda: list(pathlib.Path(self.directory).glob("past/*/base-*0")), settings.timeout(60), output.read_text)
+        until(
+            lambda: list(pathlib.Path(self.directory).glob("past/*/base-*[0-9]")),
+            settings.timeout(60),
+            output.read_text,
+        )
         self.follow([(f"({load[0]})", load[1]), query])
         backup.terminate()
         self.assertEqual(backup.wait(settings.timeout(60)), 0)
@@ -431,7 +435,7 @@ class Backups(GuideCase):
             return last is not None and int(last[1]) >= deletion and listed
 
         listed = until(has_deletion, settings.timeout(60), "the backup has the deletion", pause=0.2)
-        cluster_id = re.search(r"backup/0001-(\w+)", listed)[1]
+        cluster_id = re.search(r"backup/(\w+)", listed)[1]
         tail = re.sub(r"[0-9a-f]{16}", cluster_id, tail).replace("--from 8", f"--from {deletion}")
         self.assertIn("del a", self.run_command(tail))
 

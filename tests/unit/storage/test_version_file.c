@@ -87,7 +87,7 @@ TEST(a_full_disk_refuses_a_new_file_but_not_a_stored_file)
     uint64_t bytes;
     sim_disk_capacity(sim, sizeof content / 2);
     ck_assert_int_eq(file_store(), LOCKSTEP_ENOSPC);
-    ck_assert_ptr_null(sim_disk_bytes(sim, "d/plugins/unfinished", &bytes));
+    ck_assert_ptr_null(sim_disk_bytes(sim, "d/plugins/unfinished.new", &bytes));
     ck_assert_uint_eq(files_listed(), 0);
     sim_disk_capacity(sim, UINT64_MAX);
     ck_assert_int_eq(file_store(), 0);
