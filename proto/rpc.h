@@ -31,6 +31,11 @@ enum permission {
 };
 enum { PERMISSIONS_ALL = 2 * PERMISSION_SHARD - 1 };
 
+/* Clients fail over by Ping or by health checks, so any permission to send requests allows both. */
+#define PERMISSIONS_PING                                                                                               \
+    (PERMISSION_MONITOR | PERMISSION_READ | PERMISSION_WRITE | PERMISSION_OPERATE | PERMISSION_DEPLOY |                \
+     PERMISSION_BACKUP)
+
 /* Starts the first line of a TLS connection on which a node forwards for a client (F12). The client's name and a
  * newline follow. */
 #define RPC_WORKS_FOR "lockstep-for "
@@ -47,10 +52,7 @@ enum { PERMISSIONS_ALL = 2 * PERMISSION_SHARD - 1 };
     X(RPC_ENTITY_WATCH, method_entity_watch, "/lockstep.v1.Entities/Watch", PERMISSION_READ, RPC_STREAMING)            \
     X(RPC_LOCATE, method_locate, "/lockstep.v1.Lockstep/Locate",                                                       \
       PERMISSION_READ | PERMISSION_WRITE | PERMISSION_TAIL | PERMISSION_MONITOR, RPC_IDEMPOTENT)                       \
-    X(RPC_PING, method_ping, "/lockstep.v1.Lockstep/Ping",                                                             \
-      PERMISSION_MONITOR | PERMISSION_READ | PERMISSION_WRITE | PERMISSION_OPERATE | PERMISSION_DEPLOY |               \
-          PERMISSION_BACKUP,                                                                                           \
-      RPC_IDEMPOTENT)                                                                                                  \
+    X(RPC_PING, method_ping, "/lockstep.v1.Lockstep/Ping", PERMISSIONS_PING, RPC_IDEMPOTENT)                           \
     X(RPC_OPEN_SESSION, method_open_session, "/lockstep.v1.Lockstep/OpenSession", PERMISSION_WRITE,                    \
       RPC_FORWARDED | RPC_IDEMPOTENT)                                                                                  \
     X(RPC_KEEP_ALIVE, method_keep_alive, "/lockstep.v1.Lockstep/KeepAlive", PERMISSION_WRITE,                          \
@@ -68,8 +70,8 @@ enum { PERMISSIONS_ALL = 2 * PERMISSION_SHARD - 1 };
       RPC_IDEMPOTENT)                                                                                                  \
     X(RPC_SUPPORT, method_support, "/lockstep.v1.Admin/Support", PERMISSION_OPERATE, RPC_IDEMPOTENT)                   \
     X(RPC_BACKUP, method_backup, "/lockstep.v1.Admin/Backup", PERMISSION_BACKUP, RPC_IDEMPOTENT)                       \
-    X(RPC_HEALTH_CHECK, method_health_check, "/grpc.health.v1.Health/Check", PERMISSION_MONITOR, RPC_IDEMPOTENT)       \
-    X(RPC_HEALTH_WATCH, method_health_watch, "/grpc.health.v1.Health/Watch", PERMISSION_MONITOR, RPC_STREAMING)        \
+    X(RPC_HEALTH_CHECK, method_health_check, "/grpc.health.v1.Health/Check", PERMISSIONS_PING, RPC_IDEMPOTENT)         \
+    X(RPC_HEALTH_WATCH, method_health_watch, "/grpc.health.v1.Health/Watch", PERMISSIONS_PING, RPC_STREAMING)          \
     X(RPC_REFLECTION, method_reflection, "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",                  \
       PERMISSION_MONITOR | PERMISSION_READ | PERMISSION_WRITE, RPC_STREAMING)                                          \
     X(RPC_REFLECTION_ALPHA, method_reflection, "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",       \

@@ -92,4 +92,5 @@ void node_status_read(struct node *node, struct node_status *ret)
     /* Readiness depends on the modules' warnings, so it comes last. */
     ret->not_ready = node_health_not_ready(&node->health, ret);
     ret->ready = ret->not_ready == NULL;
+    ret->only_queries = !ret->ready && node_health_serves_only_queries(&node->health, ret);
 }

@@ -2,7 +2,7 @@
 /* health.c - grpc.health.v1: Check and Watch. Thread: loop.
  *   ""                      this process serves
  *   "lockstep.v1.Lockstep"  this node can serve commands and queries: a leader is known, and the node has applied up
- *                           to a recent commit
+ *                           to a recent commit. While the whole cluster rejects commands, queries suffice
  *   "bank.v1.Bank"          the same, for each service of the state machine's active version (SV12)
  *   "lockstep.leader"       this node leads: a load balancer that watches this service finds the leader
  *   HealthCheckRequest {string service = 1}, HealthCheckResponse {ServingStatus status = 1}. */
@@ -54,7 +54,9 @@ static enum serving health_status_of(struct api *api, enum health_service servic
     if (service == HEALTH_PROCESS) return SERVING;
 
     node_status_read(api->node, &api->status);
-    if (service == HEALTH_LOCKSTEP) return api->status.ready ? SERVING : NOT_SERVING;
+
+    /* A stub sends nothing while no node is SERVING. Full disks must not also cost it its queries. */
+    if (service == HEALTH_LOCKSTEP) return api->status.ready || api->status.only_queries ? SERVING : NOT_SERVING;
     return api->status.raft.role == RAFT_LEADER && api->status.raft.writable ? SERVING : NOT_SERVING;
 }
 

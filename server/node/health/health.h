@@ -138,6 +138,9 @@ void node_health_describe(struct health *health, const struct node_status *statu
 const char *node_health_not_ready(struct health *health, const struct node_status *status);
 /* The same, without the leader's trouble, which a client would meet at every node. */
 const char *node_health_own_trouble(struct health *health, const struct node_status *status);
+/* Whether the leader rejects all commands, as with full disks, while this node's replica is current and answers
+ * queries. */
+bool node_health_serves_only_queries(const struct health *health, const struct node_status *status);
 
 /* --- alerts.c --- */
 

@@ -295,6 +295,23 @@ const char *node_health_not_ready(struct health *health, const struct node_statu
     return leader->health.state.refuses ? "the leader cannot serve commands; see `lockstep status`" : NULL;
 }
 
+bool node_health_serves_only_queries(const struct health *health, const struct node_status *status)
+{
+    if (health->failed != 0 || health->stopping || health->leader == 0) return false;
+    if (!status->runner.started || health_catches_up(health, status)) return false;
+
+    /* A query writes nothing, so a full disk is the only problem of its own that this node may have. */
+    for (uint32_t i = 0; i < status->warning_count; i++) {
+        const enum problem_code code = status->warned[i].code;
+        const bool is_own = status->warned[i].peer == NODE_WARNING_OWN;
+        if (is_own && problem_kinds[code].effects != 0 && code != PROBLEM_DISK_FULL) return false;
+    }
+
+    if (status->raft.role == RAFT_LEADER) return node_cluster_leader_refuses(health, status);
+    const struct report_body *leader = health_leader_report(health);
+    return leader != NULL && leader->health.state.refuses;
+}
+
 static void health_check_space(struct node_status *ret, struct disk_space space, uint64_t needed_bytes,
                                const char *directory)
 {

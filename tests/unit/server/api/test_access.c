@@ -263,8 +263,8 @@ TEST_LOOP(each_rpc_needs_exactly_its_permission_before_any_message, 0, __builtin
                                         [RPC_BACKUP] = "backup",
                                         [RPC_DESCRIBE_MACHINE] = "monitor",
                                         [RPC_OVERVIEW] = "monitor",
-                                        [RPC_HEALTH_CHECK] = "monitor",
-                                        [RPC_HEALTH_WATCH] = "monitor",
+                                        [RPC_HEALTH_CHECK] = "monitor read write operate deploy backup",
+                                        [RPC_HEALTH_WATCH] = "monitor read write operate deploy backup",
                                         [RPC_REFLECTION] = "monitor read write",
                                         [RPC_REFLECTION_ALPHA] = "monitor read write"};
     const char *granted = access_permission_name(ann.permissions = 1u << _i);

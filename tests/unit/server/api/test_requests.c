@@ -558,6 +558,8 @@ TEST(health_tells_ready_and_leading_apart)
     rig.node.status.ready = false;
     ck_assert_int_eq(health("lockstep.v1.Lockstep"), NOT_SERVING);
     ck_assert_int_eq(health(""), SERVING);
+    rig.node.status.only_queries = true;
+    ck_assert_int_eq(health("lockstep.v1.Lockstep"), SERVING);
     rig_close(&rig);
 }
 

@@ -154,6 +154,24 @@ TEST(leader_without_a_majority_of_disks_is_not_ready)
     ck_assert(!status_of(cluster, leader).ready);
 }
 
+TEST(nodes_with_full_disks_still_serve_queries_unless_they_lose_the_leader)
+{
+    begin();
+    cluster_log_full(cluster, follower, true);
+    trickle(2);
+    ck_assert(!status_of(cluster, follower).only_queries); /* the other nodes can serve everything */
+
+    cluster_log_full(cluster, other, true);
+    trickle(2);
+    ck_assert(status_of(cluster, leader).only_queries);
+    ck_assert(status_of(cluster, follower).only_queries);
+
+    cluster_kill(cluster, leader);
+    cluster_kill(cluster, other);
+    cluster_run(cluster, 2 * SECOND);
+    ck_assert(!status_of(cluster, follower).only_queries);
+}
+
 TEST(node_without_a_cluster_names_the_nodes_that_it_waits_for)
 {
     cluster = cluster_open(&(struct cluster_options){.nodes = 4, .seed = unit_seed(1)});
