@@ -55,6 +55,7 @@ struct grpc_call {
     LIST_ENTRY(grpc_call) link;
     TAILQ_ENTRY(grpc_call) ready_link;
     void *user;
+    const struct grpc_pair *label; /* from grpc_call_label_set(); NULL = none */
     enum call_answer answer;
     bool opened;         /* between call_open and finish or cancel */
     bool finished;       /* no callbacks follow; received data is dropped */
@@ -103,9 +104,15 @@ struct grpc_conn {
 
 /* ---- the end of an answer ---- */
 
-enum { NV_MAX = GRPC_PAIRS_MAX + 1 + 3 };
+enum { NV_MAX = GRPC_PAIRS_MAX + 5 }; /* :status, content-type, grpc-status, grpc-message and the label */
 
 static const char CONTENT_TYPE[] = "application/grpc";
+
+static size_t nv_add_label(nghttp2_nv *nv, size_t count, const struct grpc_pair *label)
+{
+    if (label != NULL && label->value.bytes > 0) nv[count++] = grpc_nv_copied(label->name, label->value);
+    return count;
+}
 
 static size_t nv_add_trailers(nghttp2_nv *nv, size_t count, enum grpc_status status, const struct grpc_pairs *pairs)
 {
@@ -126,6 +133,7 @@ static void submit_only_trailers(struct grpc_call *call, enum grpc_status status
     nv[0] = grpc_nv_static(":status", "200");
     nv[1] = grpc_nv_static("content-type", CONTENT_TYPE);
     size_t count = nv_add_trailers(nv, 2, status, pairs);
+    count = nv_add_label(nv, count, call->label);
 
     call->answer = ANSWER_ENDED;
     grpc_session_submitted(&call->conn->session,
@@ -136,6 +144,8 @@ static int submit_trailers(struct grpc_call *call)
 {
     nghttp2_nv nv[NV_MAX];
     size_t count = nv_add_trailers(nv, 0, call->status, call->trailers);
+    count = nv_add_label(nv, count, call->label);
+
     call->answer = ANSWER_ENDED;
     return nghttp2_submit_trailer(call->conn->session.http2, call->stream.id, nv, count);
 }
@@ -319,6 +329,10 @@ static void request_complete(struct grpc_call *call)
     struct grpc_conn *conn = call->conn;
     if (call->stream.header_bytes > GRPC_HEADER_LIST_BYTES_MAX) {
         end_by_codec(call, GRPC_RESOURCE_EXHAUSTED, "the header list is over 8192 bytes; send less metadata");
+    } else if (call->stream.metadata != NULL && call->stream.metadata->is_incomplete) {
+        /* The entry that did not fit may be a precondition, which must not be ignored. */
+        end_by_codec(call, GRPC_RESOURCE_EXHAUSTED,
+                     "the metadata named lockstep-* are too many or too long; send less");
     } else if (call->has_bad_header) {
         end_by_codec(call, GRPC_INTERNAL,
                      "the request has two paths, or a header with a character that HTTP/2 forbids");
@@ -487,13 +501,17 @@ static ssize_t read_replies(nghttp2_session *session, int32_t stream, uint8_t *t
 static void submit_headers(struct grpc_call *call)
 {
     struct grpc_conn *conn = call->conn;
-    nghttp2_nv nv[] = {grpc_nv_static(":status", "200"), grpc_nv_static("content-type", CONTENT_TYPE)};
     nghttp2_data_provider provider = {.source.ptr = call, .read_callback = read_replies};
+
+    nghttp2_nv nv[3];
+    nv[0] = grpc_nv_static(":status", "200");
+    nv[1] = grpc_nv_static("content-type", CONTENT_TYPE);
+    const size_t count = nv_add_label(nv, 2, call->label);
 
     TAILQ_REMOVE(&conn->ready, call, ready_link);
     call->answer = ANSWER_MESSAGES;
     grpc_session_submitted(&conn->session,
-                           nghttp2_submit_response(conn->session.http2, call->stream.id, nv, 2, &provider));
+                           nghttp2_submit_response(conn->session.http2, call->stream.id, nv, count, &provider));
 }
 
 /* The queued bytes that count against this call's next reply. Replies passed to grpc_call_send() may far exceed the
@@ -621,6 +639,11 @@ void grpc_call_consumed(struct grpc_call *call, size_t n)
 void grpc_call_user_set(struct grpc_call *call, void *user)
 {
     call->user = user;
+}
+
+void grpc_call_label_set(struct grpc_call *call, const struct grpc_pair *label)
+{
+    call->label = label;
 }
 
 void *grpc_call_user(const struct grpc_call *call)

@@ -109,6 +109,10 @@ bool grpc_conn_awaits_client(const struct grpc_conn *conn);
 void grpc_call_user_set(struct grpc_call *call, void *user);
 void *grpc_call_user(const struct grpc_call *call);
 
+/* Send this metadata entry with the call's response headers, and again with its trailers, whoever ends the call. The
+ * entry is read each time, and is left out while its value is empty. It must outlive the connection. */
+void grpc_call_label_set(struct grpc_call *call, const struct grpc_pair *label);
+
 /* Queue a reply. Errors  LOCKSTEP_EFULL: wait for call_writable, or finish; LOCKSTEP_ENOMEM: finish. */
 int grpc_call_reply(struct grpc_call *call, const uint8_t *bytes, size_t n);
 

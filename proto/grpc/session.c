@@ -127,22 +127,25 @@ void grpc_stream_free(struct grpc_session *session, struct grpc_stream *stream)
 void grpc_pairs_init(struct grpc_pairs *pairs)
 {
     pairs->count = pairs->bytes = 0;
+    pairs->is_incomplete = false;
 }
 
 static char *pairs_append_text(struct grpc_pairs *pairs, struct grpc_text text)
 {
     char *to = pairs->text + pairs->bytes;
     memcpy(to, text.at, text.bytes);
-    pairs->bytes += text.bytes;
+    pairs->bytes += (uint32_t)text.bytes;
     return to;
 }
 
 void grpc_pairs_add(struct grpc_pairs *pairs, struct grpc_text name, struct grpc_text value)
 {
-    /* A pair that does not fit is dropped. */
-    if (pairs->count == sizeof pairs->pair / sizeof pairs->pair[0]) return;
-    size_t capacity = sizeof pairs->text - pairs->bytes;
-    if (name.bytes > capacity || value.bytes > capacity - name.bytes) return;
+    const bool is_full = pairs->count == sizeof pairs->pair / sizeof pairs->pair[0];
+    const size_t capacity = sizeof pairs->text - pairs->bytes;
+    if (is_full || name.bytes > capacity || value.bytes > capacity - name.bytes) {
+        pairs->is_incomplete = true;
+        return;
+    }
 
     struct grpc_pair *pair = &pairs->pair[pairs->count++];
     pair->name = (struct grpc_text){pairs_append_text(pairs, name), name.bytes};

@@ -78,7 +78,8 @@ void grpc_stream_free(struct grpc_session *session, struct grpc_stream *stream);
 
 /* Names and values, copied, with bounded memory. */
 struct grpc_pairs {
-    size_t count, bytes;
+    uint32_t count, bytes;
+    bool is_incomplete;                                                   /* a pair did not fit */
     struct grpc_pair pair[GRPC_PAIRS_MAX + 1];                            /* the owner's, and grpc-message */
     char text[GRPC_STATUS_MESSAGE_BYTES_MAX + GRPC_PAIRS_BYTES_MAX + 16]; /* the struct fits into 1 KiB of the pool */
 };

@@ -389,7 +389,7 @@ class Commands(ShardsCase):
         shutil.rmtree(node.data)
         self.shards[2].start().settled()
         self.wait(
-            lambda: "not a member of the shard" in self.shards.run("ask", "pump/b", "set", "--timeout", "500ms")[2]
+            lambda: "not a member of the cluster" in self.shards.run("ask", "pump/b", "set", "--timeout", "500ms")[2]
         )
         self.assertEqual(self.shards.objects("list", "pump", shard=2), [])
 

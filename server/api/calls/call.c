@@ -12,6 +12,7 @@
  * and their answers are dropped. */
 #include <string.h>
 
+#include "base/text.h"
 #include "server/api/calls/calls.h"
 
 /* ---- the lifecycle of a call ---- */
@@ -130,6 +131,12 @@ void call_cancel(struct call *call)
     call_release(call, GRPC_CANCELLED);
 }
 
+/* A call can begin before the node has joined its cluster, so update the id before the codec sends it. */
+static void call_update_label(const struct call *call)
+{
+    if (call->names_cluster) (void)api_cluster_label(call_api(call));
+}
+
 void call_finish_with(struct call *call, enum grpc_status status, const char *message, const struct grpc_pair *pairs,
                       size_t pair_count)
 {
@@ -142,6 +149,7 @@ void call_finish_with(struct call *call, enum grpc_status status, const char *me
         if (!call->may_be_applied || !grpc_text_equals(pairs[i].value, "not-appended")) trailers[count++] = pairs[i];
 
     audit_outcome(&call->audit, status, message, NULL);
+    call_update_label(call);
     if (call->grpc != NULL)
         grpc_call_finish(call->grpc, status, grpc_text(message), trailers, count);
     else
@@ -214,6 +222,8 @@ int call_put_as(struct call *call, const struct pb_type *type, const void *respo
 void call_send(struct call *call, struct grpc_outbox *responses)
 {
     if (responses->bytes == 0 && call->unary) return;
+
+    call_update_label(call);
     if (call->grpc != NULL)
         grpc_call_send(call->grpc, responses);
     else
@@ -253,6 +263,25 @@ enum pb_durability api_durability(const struct api *api)
 {
     static_assert(DURABILITY_LEVEL_FSYNC == 1 && DURABILITY_LEVEL_OS == 2, "as in the API");
     return (enum pb_durability)node_options_of(api->node)->level;
+}
+
+const char *api_durability_name(const struct api *api)
+{
+    return node_options_of(api->node)->level == DURABILITY_LEVEL_OS ? "os" : "fsync";
+}
+
+const struct grpc_pair *api_cluster_label(struct api *api)
+{
+    const uint64_t id = node_cluster_id(api->node);
+    if (id == api->cluster.id) return &api->cluster.label;
+
+    const uint64_t big_endian_id = __builtin_bswap64(id);
+    (void)text_write_hex(api->cluster.text, &big_endian_id, sizeof big_endian_id);
+
+    const struct grpc_text value = {api->cluster.text, id != 0 ? sizeof api->cluster.text : 0};
+    api->cluster.label = (struct grpc_pair){grpc_text("lockstep-cluster-id"), value};
+    api->cluster.id = id;
+    return &api->cluster.label;
 }
 
 char *response_text(const char *text)

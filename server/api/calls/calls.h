@@ -76,6 +76,7 @@ struct call {
     bool may_wait;             /* the call may stay open until a deferred reply or a job arrives */
     bool may_retry;            /* false: the client retries, and wants each error immediately */
     bool may_split;            /* ProposeStream may answer one message with several responses */
+    bool names_cluster;        /* the gRPC response has the metadata lockstep-cluster-id (SV27) */
     bool asked;                /* the first message has arrived */
     bool half_closed;          /* the last message has arrived */
     bool may_be_applied;       /* an earlier attempt, or an earlier unanswered command, may be in the log */
@@ -204,6 +205,13 @@ int call_put_as(struct call *call, const struct pb_type *type, const void *respo
 /* The cluster's durability. */
 enum pb_durability api_durability(const struct api *api);
 
+/* The same as the value of the metadata lockstep-durability. */
+const char *api_durability_name(const struct api *api);
+
+/* Update and return the metadata lockstep-cluster-id. The value is empty until the node has joined a cluster. The pair
+ * lives as long as the API server. */
+const struct grpc_pair *api_cluster_label(struct api *api);
+
 /* A text as a field of a response. protobuf-c only reads the text, but its structs have non-const pointers. */
 char *response_text(const char *text);
 
@@ -244,6 +252,9 @@ const char *call_unserved_text(const struct api *api, struct grpc_text path);
 
 /* Prefix for a rejection that is replayed because of an idempotency key. */
 #define CALL_REPEATED_REFUSAL "this is the first answer for this idempotency key, so another try needs a new key: "
+
+/* The message for LOCKSTEP_EREPLIED. */
+#define CALL_REPLY_EVICTED "the command was applied, once; its reply is no longer kept"
 
 /* End the call with an error of the node: status, message and trailers follow from the error.
  * what  the subject of the message: "the command", "the query" */

@@ -103,7 +103,7 @@ static const char *error_text(struct api *api, int error, const char *what, char
     case LOCKSTEP_EWINDOW:
         return "the seq is below the session's window: the client had already confirmed this command's reply";
     case LOCKSTEP_EDENIED: return "the client lacks a permission for this request; the node's refusals.log names it";
-    case LOCKSTEP_EREPLIED: return "the command was applied, once; its reply is no longer kept";
+    case LOCKSTEP_EREPLIED: return CALL_REPLY_EVICTED;
     case LOCKSTEP_EQUARANTINED:
         return "a command of this client with the same bytes crashed or hung the state machine less than a minute ago";
     case LOCKSTEP_EMACHINE: return "the state machine failed on this query, now or less than a minute ago";

@@ -20,25 +20,28 @@ static bool request_has_metadata(const struct grpc_request *request, const char 
     return false;
 }
 
-/* Whether the call has the metadata `name`, with a value other than this cluster id. */
-static bool request_names_other_id(const struct grpc_request *request, const char *name, uint64_t cluster_id)
+/* How a cluster id in the call's metadata compares with this node's. */
+enum id_match { ID_ABSENT, ID_SAME, ID_OTHER, ID_MALFORMED };
+
+/* Compare every value of the metadata `name` with this node's cluster id. */
+static enum id_match request_match_id(const struct api *api, const struct grpc_request *request, const char *name)
 {
-    char own[17];
+    enum id_match match = ID_ABSENT;
     for (size_t i = 0; i < request->pair_count; i++) {
         if (!grpc_text_equals(request->pairs[i].name, name)) continue;
 
-        const uint64_t big_endian_id = __builtin_bswap64(cluster_id);
-        *text_write_hex(own, &big_endian_id, sizeof big_endian_id) = 0;
-        if (cluster_id == 0 || !grpc_text_equals(request->pairs[i].value, own)) return true;
-    }
-    return false;
-}
+        const struct grpc_text value = request->pairs[i].value;
+        uint64_t big_endian_id;
+        if (value.bytes != 2 * sizeof big_endian_id ||
+            !text_parse_hex(value.at, value.bytes, (uint8_t *)&big_endian_id))
+            return ID_MALFORMED;
 
-/* Whether the call is addressed to a different shard, for example by a map from before a restore (SH14). */
-static bool request_targets_other_cluster(const struct api *api, const struct grpc_request *request)
-{
-    const uint64_t shard_id = node_shards(api->node) != 0 ? node_cluster_id(api->node) : 0;
-    return request_names_other_id(request, "lockstep-cluster-id", shard_id);
+        /* A node that has not joined a cluster has the id 0, which must match nothing. */
+        const uint64_t id = __builtin_bswap64(big_endian_id);
+        if (id == 0 || id != node_cluster_id(api->node)) return ID_OTHER;
+        match = ID_SAME;
+    }
+    return match;
 }
 
 /* Charge a new call to the client's quota. Returns false if the quota is exceeded, and the call has ended. */
@@ -82,6 +85,7 @@ struct route {
     const char *path;
     enum permission permission;
     bool is_unary;
+    bool is_built_in;                        /* an RPC of proto/rpc.h */
     const struct pb_method *typed;           /* set for the methods of proto/api/methods.h */
     const struct service_method *of_service; /* NULL while the state machine starts */
 };
@@ -94,7 +98,8 @@ static struct route route_of(const struct api *api, struct grpc_text path)
             return (struct route){.method = methods[rpc],
                                   .path = rpc_path(rpc),
                                   .permission = rpc_permission(rpc),
-                                  .is_unary = !rpc_is(rpc, RPC_STREAMING)};
+                                  .is_unary = !rpc_is(rpc, RPC_STREAMING),
+                                  .is_built_in = true};
 
     /* A runtime method opens with the permission of the equivalent RPC. The request is checked again later (F3). */
     const struct pb_method *typed = pb_method_at(word_of_bytes(path.at, path.bytes));
@@ -117,8 +122,7 @@ static struct route route_of(const struct api *api, struct grpc_text path)
                           .of_service = method};
 }
 
-/* Reject a call before call_begin(). `is_wrong_cluster` adds a trailer saying that the client reached the wrong cluster
- * (SH14). */
+/* Reject a call before call_begin(). `cause` is the trailer lockstep-cause; "" = none. */
 static void call_refuse(const struct call *first, enum grpc_status status, const char *why, const char *cause)
 {
     const struct grpc_pair pairs[] = {call_not_appended, {grpc_text("lockstep-cause"), grpc_text(cause)}};
@@ -131,6 +135,42 @@ static void call_refuse(const struct call *first, enum grpc_status status, const
         first->carrier->finish(first->connection, status, why, pairs, pair_count);
 }
 
+/* Check the cluster ids that the call names: the caller's precondition (SV27, SH14), and the origin of a redirect
+ * (C15). Returns false if the call was rejected. The status is UNAVAILABLE, because the caller may have another address
+ * that leads to the right cluster. */
+static bool call_check_cluster(const struct call *first, const struct grpc_request *request)
+{
+    const struct api *api = first->connection->api;
+    const enum id_match target = request_match_id(api, request, "lockstep-cluster-id");
+    const enum id_match referrer = request_match_id(api, request, "lockstep-referrer");
+
+    /* A node learns from its state machine that it belongs to a shard. Until then it cannot route a request. */
+    const bool may_be_unaware_of_shard =
+        first->method != &method_service_call && node_shards(api->node) == 0 && !node_machine_has_caught_up(api->node);
+
+    if (target == ID_MALFORMED) {
+        call_refuse(first, GRPC_INVALID_ARGUMENT,
+                    "lockstep-cluster-id is malformed; send the 16 hexadecimal digits from an earlier response", "");
+    } else if (target != ID_ABSENT &&
+               (node_cluster_id(api->node) == 0 || (target == ID_SAME && may_be_unaware_of_shard))) {
+        call_refuse(
+            first, GRPC_UNAVAILABLE,
+            "this node is starting, and is not a member of the cluster that the call names yet; ask another node",
+            "cluster");
+    } else if (target == ID_OTHER) {
+        call_refuse(first, GRPC_UNAVAILABLE,
+                    "this node is not a member of the cluster that the call names; check the address. A restored or "
+                    "recovered cluster has a new id, and a shard then needs `lockstep shard rejoin`",
+                    "cluster");
+    } else if (referrer == ID_OTHER || referrer == ID_MALFORMED) {
+        call_refuse(first, GRPC_UNAVAILABLE, "this node is not a member of the cluster that advertises this address",
+                    "referrer");
+    } else {
+        return true;
+    }
+    return false;
+}
+
 /* Begin a call, or reject it and return NULL. */
 static struct call *call_begin_checked(const struct call *first, const struct grpc_request *request)
 {
@@ -139,18 +179,7 @@ static struct call *call_begin_checked(const struct call *first, const struct gr
         call_refuse(first, GRPC_UNIMPLEMENTED, call_unserved_text(connection->api, request->path), "");
         return NULL;
     }
-    if (request_targets_other_cluster(connection->api, request)) {
-        call_refuse(first, GRPC_UNAVAILABLE,
-                    "this node is starting, or is not a member of the shard that the map names here; after a restore "
-                    "or a recovery, run `lockstep shard rejoin`",
-                    "cluster");
-        return NULL;
-    }
-    if (request_names_other_id(request, "lockstep-referrer", node_cluster_id(connection->api->node))) {
-        call_refuse(first, GRPC_UNAVAILABLE, "this node is not a member of the cluster that advertises this address",
-                    "referrer");
-        return NULL;
-    }
+    if (request->pair_count > 0 && !call_check_cluster(first, request)) return NULL;
 
     /* Check the permission before any message is read, so that unauthorized input is never parsed (F3). */
     if ((first->unlimited_permissions & first->permission) == 0 &&
@@ -185,6 +214,12 @@ void call_open(struct connection *connection, struct grpc_call *grpc, const stru
                          .may_retry = !request_has_metadata(request, "lockstep-retry", "no"),
                          .may_split = !route.is_unary && request_has_metadata(request, "lockstep-split", "yes"),
                          .may_wait = !request_has_metadata(request, "lockstep-wait", "no")};
+
+    /* The RPCs of proto/rpc.h have the cluster id in their messages. A stranger does not learn it (SV27). */
+    if (!route.is_built_in && grpc != NULL && admission_permissions(connection) != 0) {
+        first.names_cluster = true;
+        grpc_call_label_set(grpc, api_cluster_label(connection->api));
+    }
 
     connection->api->counters.calls++;
     if (route.of_service != NULL) first.counts = method_counts_begin_call(connection->api, route.of_service);

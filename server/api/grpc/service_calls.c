@@ -12,7 +12,8 @@
  *
  * The node's callbacks must not submit new requests, so they only queue the call for service_calls_serve().
  * Rules in ../README.md: SV3 any-node; SV4 wait-for-a-leader; SV5 statuses-for-strangers; SV7 events-wake;
- * SV10 streams-of-commands; SV11 once-by-key; SV22 responses-in-parts; SV25 well-formed-requests.
+ * SV10 streams-of-commands; SV11 once-by-key; SV22 responses-in-parts; SV25 well-formed-requests;
+ * SV27 replies-name-their-cluster.
  *
  * A step is one run of a query's handler. The cursor is opaque data in which the handler records where to continue,
  * and is stored here between steps. The output of a step arrives from the state machine process in chunks, which are
@@ -53,7 +54,8 @@ struct service_call {
     struct call *call;
     enum lockstep_method_kind kind; /* 0: unknown until the state machine has started */
     bool streams_requests, streams_responses, needs_operate, is_pipelined;
-    bool is_repeated; /* the answer is replayed for the call's idempotency key (SV11) */
+    bool is_repeated;      /* the answer is replayed for the call's idempotency key (SV11) */
+    log_position position; /* of the command that was answered last; 0: none */
     STAILQ_HEAD(, service_call_message) messages;
     size_t message_count;   /* received so far, including answered ones */
     bool has_asked_message; /* the command or step in the node has the first of `messages` */
@@ -108,6 +110,28 @@ static void service_call_wake(struct call *call)
 
 /* --- the end of a call --- */
 
+/* End the call with the outcome of the request that was answered last. For a command, the trailers say where it is in
+ * the log (SV27). `own` are further trailers. */
+static void service_call_conclude(struct call *call, enum grpc_status status, const char *message,
+                                  const struct grpc_pair *own, size_t own_count)
+{
+    const struct service_call *service_call = call->service_call;
+    struct grpc_pair pairs[GRPC_PAIRS_MAX];
+    char position[24];
+    size_t count = 0;
+
+    for (size_t i = 0; i < own_count; i++) pairs[count++] = own[i];
+    if (service_call->is_repeated) pairs[count++] = call_repeated;
+
+    if (service_call->position != 0) {
+        snprintf(position, sizeof position, "%" PRIu64, service_call->position);
+        pairs[count++] = (struct grpc_pair){grpc_text("lockstep-position"), grpc_text(position)};
+        pairs[count++] =
+            (struct grpc_pair){grpc_text("lockstep-durability"), grpc_text(api_durability_name(call_api(call)))};
+    }
+    call_finish_with(call, status, message, pairs, count);
+}
+
 /* End a call whose requests are all answered. */
 static void service_call_succeed(struct service_call *service_call)
 {
@@ -121,7 +145,7 @@ static void service_call_succeed(struct service_call *service_call)
         call_fail_quota(call, QUOTA_MEMORY);
         return;
     }
-    call_finish_with(call, GRPC_OK, "", &call_repeated, service_call->is_repeated ? 1 : 0);
+    service_call_conclude(call, GRPC_OK, "", NULL, 0);
 }
 
 /* End the call with the state machine's own error code and message (SV5). */
@@ -147,11 +171,10 @@ static void service_call_refuse(struct call *call, int32_t returned, struct lock
     char own_code[8];
     snprintf(own_code, sizeof own_code, "%" PRIu16, rejection.code);
 
-    struct grpc_pair pairs[3] = {{grpc_text("lockstep-outcome"), grpc_text("refused")}};
+    struct grpc_pair pairs[2] = {{grpc_text("lockstep-outcome"), grpc_text("refused")}};
     size_t count = 1;
     if (rejection.has_code) pairs[count++] = (struct grpc_pair){grpc_text("lockstep-code"), grpc_text(own_code)};
-    if (is_repeated) pairs[count++] = call_repeated;
-    call_finish_with(call, status, text, pairs, count);
+    service_call_conclude(call, status, text, pairs, count);
 }
 
 /* End the call with an error from the node. */
@@ -503,10 +526,13 @@ static void service_call_applied(struct call *call, const struct reply *outcome)
     /* A client-streaming method returns only the last command's response, so discard the previous one. */
     grpc_outbox_close(&service_call->responses);
     service_call->is_repeated = outcome->is_repeated || outcome->error == LOCKSTEP_EREPLIED;
+    if (outcome->error == 0 || outcome->error == LOCKSTEP_EREPLIED) service_call->position = outcome->position;
 
     if (outcome->error == LOCKSTEP_EREPLIED && outcome->code != 0) {
         service_call_refuse(call, outcome->code,
                             lockstep_text("the first copy was rejected; its text is no longer kept"));
+    } else if (outcome->error == LOCKSTEP_EREPLIED) {
+        service_call_conclude(call, GRPC_ALREADY_EXISTS, CALL_REPLY_EVICTED, NULL, 0);
     } else if (outcome->error != 0 && service_call->ahead_count > 0) {
         service_call_fail_pipeline(call);
     } else if (outcome->error != 0) {
@@ -517,7 +543,8 @@ static void service_call_applied(struct call *call, const struct reply *outcome)
     } else if (outcome->code != 0) {
         service_call_refuse(call, outcome->code, (struct lockstep_bytes){outcome->body, outcome->body_bytes});
     } else if (grpc_outbox_claim(&service_call->responses, &call->connection->budget, outcome->body_bytes, &to) != 0) {
-        call_finish(call, GRPC_RESOURCE_EXHAUSTED, "applied, but too many responses wait for this client; read them");
+        service_call_conclude(call, GRPC_RESOURCE_EXHAUSTED,
+                              "applied, but too many responses wait for this client; read them", NULL, 0);
     } else {
         if (outcome->body_bytes > 0) memcpy(to, outcome->body, outcome->body_bytes);
         grpc_outbox_commit(&service_call->responses, outcome->body_bytes);

@@ -107,7 +107,8 @@ void http_call_fail_response(struct http_call *http_call, int error, const char 
 bool http_call_write(struct http_call *http_call, int status, const char *content_type, const void *bytes, size_t n)
 {
     struct connection *connection = http_call->connection;
-    char headers[sizeof http_call->headers + sizeof HTTP_PRIVATE_HEADERS];
+    char headers[sizeof http_call->headers + sizeof HTTP_PRIVATE_HEADERS +
+                 sizeof "lockstep-cluster-id: 0123456789abcdef\r\n"];
     uint8_t *to = pool_take(&connection->budget, HTTP1_RESPONSE_HEAD_BYTES_MAX + n);
     if (to == NULL) return false;
 
@@ -122,6 +123,11 @@ bool http_call_write(struct http_call *http_call, int status, const char *conten
 
         http_call->keep_alive &= body_bytes != HTTP1_UNTIL_CLOSE && !connection->api->stopping;
         snprintf(headers, sizeof headers, HTTP_PRIVATE_HEADERS "%s", http_call->headers);
+
+        const struct grpc_text cluster_id = api_cluster_label(connection->api)->value;
+        if (http_call->names_cluster && cluster_id.bytes > 0)
+            text_append(headers, sizeof headers, "lockstep-cluster-id: %.*s\r\n", (int)cluster_id.bytes, cluster_id.at);
+
         end = http1_response_head((char *)to, status, content_type, headers, body_bytes, http_call->keep_alive,
                                   time(NULL));
         http_call->has_head = true;
@@ -380,6 +386,11 @@ static void http_call_reply(struct call *call, const struct reply *reply)
     snprintf(http_call->headers, sizeof http_call->headers,
              "lockstep-code: %" PRId32 "\r\nlockstep-index: %" PRIu64 "\r\n%s", reply->code, reply->index,
              reply->is_repeated ? "lockstep-repeated: yes\r\n" : "");
+    if (call->method == &method_propose)
+        text_append(http_call->headers, sizeof http_call->headers,
+                    "lockstep-position: %" PRIu64 "\r\nlockstep-durability: %s\r\n", reply->position,
+                    api_durability_name(call_api(call)));
+
     if (http_call_write(http_call, reply->code == 0 ? 200 : 409, "application/octet-stream", reply->body,
                         reply->body_bytes))
         call_finish(call, GRPC_OK, "");
@@ -528,10 +539,14 @@ static void http_call_begin(struct http_call *http_call, const struct http1_requ
                           [HTTP1_POST] = verb == VERB_ANY || verb == VERB_POST,
                           [HTTP1_OTHER] = false};
 
+    /* Neither a web page nor a client without permissions learns the cluster id. */
+    const bool is_rebound = http_is_rebound(http_call->connection, request);
+    http_call->names_cluster = !request->has_origin && !is_rebound && admission_permissions(http_call->connection) != 0;
+
     if (request->has_origin) {
         http_call_fail(http_call, GRPC_PERMISSION_DENIED, "a web page may not call this node; send no Origin header",
                        true);
-    } else if (http_is_rebound(http_call->connection, request)) {
+    } else if (is_rebound) {
         http_call_fail(http_call, GRPC_PERMISSION_DENIED, HTTP_REBOUND_TEXT, true);
     } else if (target->kind == HTTP_CALL_TOO_EARLY) {
         /* Parse the request anyway, because a resumed stream must get this error as an event (HE3). */

@@ -24,8 +24,9 @@ struct http_call {
     enum json_form form;  /* of the responses */
     struct grpc_outbox responses;
     bool keep_alive, omits_body;
-    bool has_begun; /* the stream has had a step, so its head is due */
-    bool has_head;  /* the head is written */
+    bool has_begun;     /* the stream has had a step, so its head is due */
+    bool has_head;      /* the head is written */
+    bool names_cluster; /* the head has the header lockstep-cluster-id (SV27) */
     bool is_for_entities;
     struct entity_call entities;
 

@@ -242,6 +242,13 @@ struct api {
     uint64_t health_table_hash;         /* hash of the service table at that time */
     bool changed;                       /* the node's status may have changed: tell the watchers at the next flush */
 
+    /* The metadata lockstep-cluster-id, which the gRPC codec borrows; see api_cluster_label(). */
+    struct {
+        struct grpc_pair label;
+        uint64_t id;
+        char text[16];
+    } cluster;
+
     uint64_t scanned_ns;      /* when the once-per-second tasks last ran */
     size_t heap_peak_bytes;   /* see api_memory_return() */
     uint64_t history_base;    /* see view_history(); 0: not chosen yet */

@@ -190,6 +190,12 @@ static void on_end(void *owner, struct grpc_client_call *call, const struct grpc
         if (grpc_text_equals(pair.name, "lockstep-cause")) text_copy(seen->cause, sizeof seen->cause, pair.value);
         if (grpc_text_equals(pair.name, "lockstep-code")) text_copy(seen->code, sizeof seen->code, pair.value);
         if (grpc_text_equals(pair.name, "lockstep-error-bin")) text_copy(seen->error, sizeof seen->error, pair.value);
+        if (grpc_text_equals(pair.name, "lockstep-cluster-id"))
+            text_copy(seen->cluster_id, sizeof seen->cluster_id, pair.value);
+        if (grpc_text_equals(pair.name, "lockstep-position"))
+            text_copy(seen->position, sizeof seen->position, pair.value);
+        if (grpc_text_equals(pair.name, "lockstep-durability"))
+            text_copy(seen->durability, sizeof seen->durability, pair.value);
         if (grpc_text_equals(pair.name, "lockstep-repeated"))
             text_copy(seen->repeated, sizeof seen->repeated, pair.value);
         if (grpc_text_equals(pair.name, "lockstep-retry-after-ms"))

@@ -201,6 +201,122 @@ TEST_LOOP(repeated_answer_is_marked_and_a_repeated_refusal_asks_for_a_new_key, 0
     ck_assert_str_eq(call->message, _i < 2 ? "" : _i == 2 ? "over the quota" : CALL_REPEATED_REFUSAL "over the quota");
 }
 
+#define CLUSTER_ID "00000000c0ffee01"
+
+static void join_cluster(void)
+{
+    rig.node.status.identity.bootstrap.cluster_id = 0xc0ffee01;
+}
+
+static const struct {
+    struct reply reply;
+    enum grpc_status status;
+    const char *position, *durability;
+} placed_answers[] = {
+    {{.position = 41}, GRPC_OK, "41", "os"},
+    {{.position = 41, .is_repeated = true}, GRPC_OK, "41", "os"},
+    {{.position = 41, .code = GRPC_NOT_FOUND}, GRPC_NOT_FOUND, "41", "os"},
+    {{.position = 41, .error = LOCKSTEP_EREPLIED}, GRPC_ALREADY_EXISTS, "41", "os"},
+    {{.position = 41, .error = LOCKSTEP_ESKIPPED}, GRPC_ABORTED, "41", ""},
+    {{.position = 41, .error = LOCKSTEP_EUNKNOWN}, GRPC_UNAVAILABLE, "", ""},
+};
+
+/* SV27 */
+TEST_LOOP(answer_to_a_command_names_its_cluster_and_its_position, 0, sizeof placed_answers / sizeof *placed_answers)
+{
+    rig.node.options.level = DURABILITY_LEVEL_OS;
+    rig.node.status.identity.bootstrap.cluster_id = 0;
+    const struct client_call *call = start(0, COUNTER "Add", false);
+
+    join_cluster(); /* while the call is open */
+    fake_reply(&rig.node, placed_answers[_i].reply);
+    rig_settle(&rig);
+
+    ck_assert_uint_eq(call->ends, 1);
+    ck_assert_int_eq(call->status, placed_answers[_i].status);
+    ck_assert_str_eq(call->cluster_id, CLUSTER_ID);
+    ck_assert_str_eq(call->position, placed_answers[_i].position);
+    ck_assert_str_eq(call->durability, placed_answers[_i].durability);
+}
+
+TEST_LOOP(stream_of_commands_has_a_position_only_if_its_last_command_was_answered, 0, 2) /* SV27 */
+{
+    const bool is_lost = _i == 1;
+    const struct client_call *call = start(0, COUNTER "AddEach", true);
+    ck_assert_int_eq(grpc_client_message(call->call, (const uint8_t *)"xy", 2), 0);
+    grpc_client_half_close(call->call);
+
+    fake_reply(&rig.node, (struct reply){.position = 41});
+    rig_settle(&rig);
+    fake_reply(&rig.node, (struct reply){.position = 45, .error = is_lost ? LOCKSTEP_EUNKNOWN : 0});
+    rig_settle(&rig);
+
+    ck_assert_uint_eq(call->ends, 1);
+    ck_assert_str_eq(call->position, is_lost ? "" : "45");
+}
+
+TEST(query_and_unknown_method_name_the_cluster_but_no_position) /* SV27 */
+{
+    join_cluster();
+    const struct client_call *query = start(0, COUNTER "Get", false);
+    give((struct step_chunk){.status = GRPC_NOT_FOUND, .is_refusal = true, .position = 41});
+    const struct client_call *unknown = start(1, COUNTER "Nothing", false);
+
+    ck_assert_str_eq(query->outcome, "refused");
+    ck_assert_str_eq(query->cluster_id, CLUSTER_ID);
+    ck_assert_str_eq(query->position, "");
+    ck_assert_int_eq(unknown->status, GRPC_UNIMPLEMENTED);
+    ck_assert_str_eq(unknown->cluster_id, CLUSTER_ID);
+}
+
+static const struct {
+    const char *cluster_id;
+    enum grpc_status status;
+} preconditions[] = {
+    {CLUSTER_ID, GRPC_OK},
+    {"00000000C0FFEE01", GRPC_OK},
+    {"00000000c0ffee02", GRPC_UNAVAILABLE},
+    {"0000000000000000", GRPC_UNAVAILABLE},
+    {"c0ffee01", GRPC_INVALID_ARGUMENT},
+    {"0000000xc0ffee01", GRPC_INVALID_ARGUMENT},
+    {"", GRPC_INVALID_ARGUMENT},
+};
+
+/* SV27 */
+TEST_LOOP(command_runs_only_in_the_cluster_that_it_names, 0, sizeof preconditions / sizeof *preconditions)
+{
+    join_cluster();
+    const char *const *metadata = METADATA("lockstep-cluster-id", preconditions[_i].cluster_id);
+    const struct client_call *call = rig_request(client, 0, COUNTER "Add", word_of("xx"), 0, metadata);
+    const struct client_call *propose = rig_request(client, 1, rpc_path(RPC_PROPOSE), word_of(""), 0, metadata);
+    rig_settle(&rig);
+
+    const bool is_met = preconditions[_i].status == GRPC_OK;
+    ck_assert_uint_eq(open_count(), is_met ? 2 : 0);
+    fake_answer(&rig.node, open_count(), 0);
+    rig_settle(&rig);
+
+    ck_assert_int_eq(call->status, preconditions[_i].status);
+    ck_assert_int_eq(propose->status, preconditions[_i].status);
+    ck_assert_str_eq(call->outcome, is_met ? "" : "not-appended");
+    ck_assert_str_eq(call->cause, preconditions[_i].status == GRPC_UNAVAILABLE ? "cluster" : "");
+    ck_assert_str_eq(call->cluster_id, CLUSTER_ID);
+}
+
+TEST(precondition_that_does_not_fit_into_the_metadata_is_not_ignored) /* SV27 */
+{
+    char filler[820] = "";
+    memset(filler, 'f', sizeof filler - 1);
+    const char *const *metadata = METADATA("lockstep-f", filler, "lockstep-cluster-id", "00000000c0ffee02");
+
+    const struct client_call *call = rig_request(client, 0, COUNTER "Add", word_of("xx"), 0, metadata);
+    rig_settle(&rig);
+
+    ck_assert_uint_eq(open_count(), 0);
+    ck_assert_int_eq(call->status, GRPC_RESOURCE_EXHAUSTED);
+    ck_assert_str_eq(call->outcome, "not-appended");
+}
+
 TEST(key_that_cannot_count_is_refused) /* SV11 */
 {
     static const char session_1[] = "\x11\1\1\1\1\1\1\1\1\x19\1\1\1\1\1\1\1\1",

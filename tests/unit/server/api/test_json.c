@@ -134,6 +134,36 @@ TEST(pipelined_calls_are_answered_in_order_even_after_a_half_close)
     close(fd);
 }
 
+#define CLUSTER_HEADER "lockstep-cluster-id: 00000000c0ffee01\r\n"
+
+TEST_LOOP(answer_to_a_command_names_its_cluster_and_its_position, 0, 2) /* SV27 */
+{
+    rig.node.status.identity.bootstrap.cluster_id = 0xc0ffee01;
+    rig.node.position = 40;
+
+    int fd = begin(_i == 0 ? POST("/add", CLUSTER_HEADER) : POST("/v1/propose", CLUSTER_HEADER));
+    answer_next();
+    RIG_IDLE_UNTIL(&rig, has_come(fd, "\r\n\r\n"));
+
+    ck_assert(has_come(fd, "HTTP/1.1 200") && has_come(fd, CLUSTER_HEADER));
+    ck_assert(has_come(fd, "lockstep-position: 41\r\nlockstep-durability: fsync\r\n"));
+    close(fd);
+}
+
+TEST_LOOP(error_names_the_cluster_except_to_a_web_page, 0, 2) /* SV27 */
+{
+    const bool is_web_page = _i == 1;
+    rig.node.status.identity.bootstrap.cluster_id = 0xc0ffee01;
+
+    int fd = begin(is_web_page ? POST("/add", "Origin: null\r\n")
+                               : POST("/add", "Lockstep-Cluster-Id: 00000000c0ffee02\r\n"));
+    RIG_IDLE_UNTIL(&rig, has_come(fd, "not-appended"));
+
+    ck_assert(has_come(fd, CLUSTER_HEADER) != is_web_page);
+    ck_assert_uint_eq(rig.node.asked_count, 0);
+    close(fd);
+}
+
 TEST(unknown_outcome_does_not_look_like_a_refusal)
 {
     int fd = begin(POST("/v1/propose", ""));

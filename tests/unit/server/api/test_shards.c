@@ -197,9 +197,12 @@ TEST(call_that_names_another_cluster_is_refused) /* SH14 */
                        "not-appended", "not a member");
         ck_assert_str_eq(call->cause, "cluster");
     }
-    near->node.status.runner.shards = 0; /* the cluster was made anew, or its machine has not started */
+
+    near->node.status.runner.shards = 0; /* the state machine has not started, so the node cannot route */
+    near->node.status.runner.started = false;
     expect_failure(start(ASK_PATH, PLACE, 0, METADATA("lockstep-cluster-id", NEAR_ID)), GRPC_UNAVAILABLE,
                    "not-appended", "not a member");
+    ck_assert_str_eq(call->cluster_id, NEAR_ID);
 }
 
 TEST(node_forwards_nothing_to_another_cluster_at_the_owners_address) /* SH14 */
