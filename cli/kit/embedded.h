@@ -17,6 +17,8 @@ struct embedded_file {
 extern const struct embedded_file embedded_build_files[];
 /* For `machine new`: the files of examples/templates and examples/service. */
 extern const struct embedded_file embedded_templates[];
+/* For `machine new --service`: the channel configuration of examples/service, in each language. */
+extern const struct embedded_file embedded_channels[];
 /* For `machine new --typescript`: the npm package lockstep-machine. */
 extern const struct embedded_file embedded_package[];
 

@@ -28,6 +28,13 @@ template_files = files(
   typescript / 'package.json',
   typescript / 'tsconfig.json',
 )
+channel_files = files(
+  service / 'Channel.java',
+  service / 'channel.go',
+  service / 'channel.hpp',
+  service / 'channel.js',
+  service / 'channel.py',
+)
 kit_sources = [
   files(
     'build.c',
@@ -45,6 +52,12 @@ kit_sources = [
     input: template_files,
     output: 'embedded_templates.c',
     command: [find_program('embed.sh'), 'embedded_templates', '@INPUT@'],
+    capture: true,
+  ),
+  custom_target(
+    input: channel_files,
+    output: 'embedded_channels.c',
+    command: [find_program('embed.sh'), 'embedded_channels', '@INPUT@'],
     capture: true,
   ),
   custom_target(

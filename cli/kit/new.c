@@ -14,8 +14,6 @@
 #include "cli/local/local_cluster.h"
 #include "statemachine/records/address.h"
 
-#define PACKAGE_DIRECTORY "lockstep-machine"
-
 /* The flags before FLAG_CPP select a starter. */
 enum { FLAG_ENTITIES, FLAG_PLAIN, FLAG_SERVICE, FLAG_SQL, FLAG_TYPESCRIPT, FLAG_CPP };
 enum { STARTER_FILES_MAX = 5, STARTER_STEPS = 6, FILE_NAME_BYTES = 2 * LOCKSTEP_WORD_BYTES };
@@ -24,10 +22,21 @@ struct starter_step {
     const char *command, *comment;
 };
 
+/* A subdirectory of a project, whose files are written as they are. */
+struct starter_directory {
+    const char *path, *description;
+    const struct embedded_file *files;
+};
+
+static const struct starter_directory package_directory = {"lockstep-machine", "the library", embedded_package};
+static const struct starter_directory channel_directory = {"channel", "the gRPC channel for your clients",
+                                                           embedded_channels};
+
 /* A kind of project. Every template that ends in .c has a counterpart that ends in .cpp. */
 struct starter {
     bool flags[FLAG_CPP];
     const char *templates[STARTER_FILES_MAX + 1]; /* ends with NULL */
+    const struct starter_directory *directory;    /* NULL = none */
     struct starter_step steps[STARTER_STEPS];
 };
 
@@ -75,6 +84,7 @@ static const struct starter starters[] = {
     {
         .flags = {[FLAG_SERVICE] = true},
         .templates = {"bank.proto", "bank.c", "bank.txt", "Makefile"},
+        .directory = &channel_directory,
         .steps = {
             {"machine build NAME.c NAME.proto", "build NAME.so, as `make` does"},
             {"machine run NAME.so", "open a prompt; try `Deposit {\"name\":\"ann\",\"cents\":5}`"},
@@ -99,6 +109,7 @@ static const struct starter starters[] = {
     {
         .flags = {[FLAG_PLAIN] = true, [FLAG_SERVICE] = true},
         .templates = {"plain-service.proto", "plain-service.c", "plain-service.txt", "Makefile"},
+        .directory = &channel_directory,
         .steps = {
             {"machine build NAME.c NAME.proto", "build NAME.so, as `make` does"},
             {"machine run NAME.so", "open a prompt; try `Add {\"amount\":5}`, `Get {}`"},
@@ -123,6 +134,7 @@ static const struct starter starters[] = {
     {
         .flags = {[FLAG_TYPESCRIPT] = true},
         .templates = {"machine.ts", "machine.test.ts", "machine.txt", "package.json", "tsconfig.json"},
+        .directory = &package_directory,
         .steps = {
             {"machine build NAME.ts", "build NAME.so"},
             {"machine run NAME.so", "open a prompt; try `hold {\"seat\":7,\"buyer\":\"ada\"}`, `+ 10s`"},
@@ -229,19 +241,19 @@ static int project_write_file(struct project *project, const char *template, cha
     return starter_write_text(path, project_expand(project, text));
 }
 
-/* Write the TypeScript library. Returns 0, or an errno. */
-static int starter_write_package(void)
+/* Write the whole directory, or nothing. Returns 0, or an errno. */
+static int starter_write_directory(const struct starter_directory *directory)
 {
-    if (mkdir(PACKAGE_DIRECTORY, 0777) != 0) return errno;
+    if (mkdir(directory->path, 0777) != 0) return errno;
 
     int error = 0;
-    for (const struct embedded_file *file = embedded_package; file->name != NULL && error == 0; file++) {
-        char path[sizeof PACKAGE_DIRECTORY + FILE_NAME_BYTES];
-        snprintf(path, sizeof path, PACKAGE_DIRECTORY "/%s", file->name);
+    for (const struct embedded_file *file = directory->files; file->name != NULL && error == 0; file++) {
+        char path[2 * FILE_NAME_BYTES];
+        snprintf(path, sizeof path, "%s/%s", directory->path, file->name);
         error = starter_write_text(path, file->text);
     }
 
-    if (error != 0) cluster_remove(PACKAGE_DIRECTORY);
+    if (error != 0) cluster_remove(directory->path);
     return error;
 }
 
@@ -266,9 +278,9 @@ static int project_write(const struct cli *cli, struct project *project)
         project->path_count++;
     }
 
-    if (starter->flags[FLAG_TYPESCRIPT]) {
-        int error = starter_write_package();
-        if (error != 0) return project_fail(cli, project, PACKAGE_DIRECTORY, error);
+    if (starter->directory != NULL) {
+        int error = starter_write_directory(starter->directory);
+        if (error != 0) return project_fail(cli, project, starter->directory->path, error);
     }
     return EXIT_OK;
 }
@@ -279,10 +291,11 @@ static void project_print_text(const struct cli *cli, struct project *project)
     for (size_t i = 1; i < project->path_count; i++)
         printf("%s %s", i + 1 < project->path_count ? "," : " and", project->paths[i]);
 
-    if (project->starter->flags[FLAG_TYPESCRIPT])
-        puts(", and the library in " PACKAGE_DIRECTORY "/. Next:\n  npm install");
-    else
-        puts(". Next:");
+    const struct starter_directory *directory = project->starter->directory;
+    if (directory != NULL) printf(", and %s in %s/", directory->description, directory->path);
+
+    puts(". Next:");
+    if (project->starter->flags[FLAG_TYPESCRIPT]) puts("  npm install");
 
     /* Align the comments after the longest command. */
     const struct starter_step *steps = project->starter->steps;
@@ -304,7 +317,7 @@ static void project_print_json(struct project *project)
     Output__Created *output = OUTPUT(Created, .n_files = 0);
 
     for (size_t i = 0; i < project->path_count; i++) OUTPUT_ADD(output, files, project->paths[i]);
-    if (starter->flags[FLAG_TYPESCRIPT]) OUTPUT_ADD(output, files, PACKAGE_DIRECTORY);
+    if (starter->directory != NULL) OUTPUT_ADD(output, files, output_text(starter->directory->path));
 
     for (size_t i = 0; i < STARTER_STEPS; i++)
         OUTPUT_ADD(output, next, output_text(project_expand(project, starter->steps[i].command)));

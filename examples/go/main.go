@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
 // This client of examples/tickets buys each seat named on standard input. It needs only the generated gRPC stubs and
-// the address of one node, which forwards each call to the right shard and leader.
+// channel.go. Any node forwards each call to the right shard and leader.
 package main
 
 import (
@@ -20,44 +20,13 @@ import (
 	pb "lockstep/v1"
 )
 
-const (
-	attemptTimeout = 10 * time.Second
-	retryDelay     = 100 * time.Millisecond
-	keyWindow      = 45 * time.Second // a busy cluster may forget an idempotency key after a minute
-)
-
-func isRetryable(err error) bool {
-	code := status.Code(err)
-	return code == codes.Unavailable || code == codes.DeadlineExceeded
-}
-
-// retry calls a unary method until it succeeds, fails permanently, or ctx ends. The request must be safe to repeat.
-func retry[Request, Response any](
-	ctx context.Context,
-	method func(context.Context, Request, ...grpc.CallOption) (Response, error),
-	request Request,
-) (Response, error) {
-	for {
-		attempt, cancel := context.WithTimeout(ctx, attemptTimeout)
-		response, err := method(attempt, request)
-		cancel()
-
-		if !isRetryable(err) || ctx.Err() != nil {
-			return response, err
-		}
-		time.Sleep(retryDelay)
-	}
-}
-
 // ask sends a message to an entity, and returns the answer as JSON.
 func ask(entities pb.EntitiesClient, address, message, fields string) string {
 	// All attempts share an idempotency key, so the message is applied once. This key is unique only because the
 	// program never sends the same message to an entity twice.
 	ctx := metadata.AppendToOutgoingContext(context.Background(), "idempotency-key", address+"/"+message)
-	ctx, cancel := context.WithTimeout(ctx, keyWindow)
-	defer cancel()
 
-	response, err := retry(ctx, entities.Ask, &pb.AskRequest{Address: address, Message: message, Fields: fields})
+	response, err := call(ctx, entities.Ask, &pb.AskRequest{Address: address, Message: message, Fields: fields})
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -108,10 +77,10 @@ func watchTickets(entities pb.EntitiesClient, started chan<- struct{}, onSold fu
 
 	// Each new stream resumes from the last bookmark, so no change is lost or repeated.
 	for {
-		if err := readStream(); !isRetryable(err) {
+		if err := readStream(); !isTransient(err, nil) {
 			log.Fatal(err)
 		}
-		time.Sleep(retryDelay)
+		time.Sleep(retryPause)
 	}
 }
 
@@ -120,7 +89,10 @@ func processPayments(jobs pb.JobsClient) {
 	ctx := context.Background()
 
 	for {
-		taken, err := retry(ctx, jobs.Take, &pb.TakeRequest{Queue: "payments", Count: 16, LeaseMs: 2000})
+		taken, err := call(ctx, jobs.Take, &pb.TakeRequest{Queue: "payments", Count: 16, LeaseMs: 2000})
+		if isTransient(err, nil) {
+			continue // a worker outlasts any outage
+		}
 		if err != nil {
 			log.Fatal(err)
 		}
@@ -130,9 +102,10 @@ func processPayments(jobs pb.JobsClient) {
 			fmt.Println("charged", job.Origin, job.Id)
 
 			// NotFound means that the job is already finished, for example by an attempt whose response was lost.
+			// After an outage, the lease expires and the job is delivered again.
 			answer := &pb.FinishRequest{Id: job.Id, Message: "charged", Fields: `{"payment":1}`}
-			_, err := retry(ctx, jobs.Finish, answer)
-			if err != nil && status.Code(err) != codes.NotFound {
+			_, err := call(ctx, jobs.Finish, answer)
+			if err != nil && status.Code(err) != codes.NotFound && !isTransient(err, nil) {
 				log.Fatal(err)
 			}
 		}
@@ -143,7 +116,7 @@ func listTickets(entities pb.EntitiesClient) {
 	request := &pb.ListRequest{Type: "ticket", By: "key"}
 
 	for {
-		page, err := retry(context.Background(), entities.List, request)
+		page, err := call(context.Background(), entities.List, request)
 		if err != nil {
 			log.Fatal(err)
 		}
@@ -161,10 +134,10 @@ func listTickets(entities pb.EntitiesClient) {
 
 func main() {
 	if len(os.Args) != 2 {
-		log.Fatal("usage: buy HOST:PORT < SEATS")
+		log.Fatal("usage: buy ENDPOINTS < SEATS")
 	}
 
-	connection, err := grpc.Dial(os.Args[1], grpc.WithInsecure())
+	connection, err := connect(os.Args[1], grpc.WithInsecure())
 	if err != nil {
 		log.Fatal(err)
 	}

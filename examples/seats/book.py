@@ -1,4 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
+import json
 import os
 import sys
 import time
@@ -7,20 +8,36 @@ import grpc
 from lockstep_pb2 import ProposeRequest
 from lockstep_pb2_grpc import LockstepStub
 
+# Connect to all nodes, use the healthy ones, and ping them to detect a dead host.
+SERVICE_CONFIG = {
+    "loadBalancingConfig": [{"round_robin": {}}],
+    "healthCheckConfig": {"serviceName": "lockstep.v1.Lockstep"},
+    "methodConfig": [{"name": [{}], "waitForReady": True}],
+}
+OPTIONS = {
+    "grpc.service_config": json.dumps(SERVICE_CONFIG),
+    "grpc.keepalive_time_ms": 2000,
+    "grpc.keepalive_timeout_ms": 2000,
+    "grpc.http2.ping_timeout_ms": 2000,
+    "grpc.http2.max_pings_without_data": 0,
+    "grpc.max_reconnect_backoff_ms": 2000,
+}
 RETRYABLE = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED)
 
 seat, key = sys.argv[1:]
 request = ProposeRequest(command=seat.encode())
-stub = LockstepStub(grpc.insecure_channel("ipv4:" + os.environ["LOCKSTEP_ENDPOINTS"]))
+target = "ipv4:" + os.environ["LOCKSTEP_ENDPOINTS"]
+stub = LockstepStub(grpc.insecure_channel(target, list(OPTIONS.items())))
 
-for _attempt in range(20):
+deadline = time.time() + 30
+while time.time() < deadline:
     try:
-        response = stub.Propose(request, metadata=[("idempotency-key", key)], timeout=2)
+        response = stub.Propose(request, metadata=[("idempotency-key", key)], timeout=10)
         break
     except grpc.RpcError as error:
         if error.code() not in RETRYABLE:
             raise
-        time.sleep(0.5)
+        time.sleep(0.1)
 else:
     sys.exit("no answer; try again with the same key")
 

@@ -1,30 +1,33 @@
 // SPDX-License-Identifier: Apache-2.0
-// client.js ENDPOINTS - deposits 5 cents exactly once, with nothing but grpc-js and bank.proto.
+// client.js ENDPOINTS [-] - deposits 5 cents exactly once for ann, or for each name on standard input.
 'use strict';
 
-const { randomUUID } = require('crypto');
+const readline = require('readline');
 const grpc = require('@grpc/grpc-js');
 const loader = require('@grpc/proto-loader');
+const channel = require('./channel');
 
 const { Bank } = grpc.loadPackageDefinition(loader.loadSync(`${__dirname}/bank.proto`, { longs: String })).bank.v1;
 
-// gRPC picks any reachable node, and retries a call that fails with UNAVAILABLE.
 function connect(endpoints) {
-  const options = { 'grpc.service_config': JSON.stringify(require('./retries.json')) };
-  return new Bank(`ipv4:${endpoints}`, grpc.credentials.createInsecure(), options);
+  return channel.connect(Bank, endpoints);
 }
 
-// All attempts have the same key, so the cluster applies only one of them.
-function deposit(bank, name, cents) {
-  const metadata = new grpc.Metadata();
-  metadata.set('idempotency-key', randomUUID());
-  return new Promise((resolve, reject) => {
-    bank.Deposit({ name, cents }, metadata, (error, account) => (error ? reject(error) : resolve(account.cents)));
-  });
+async function deposit(bank, name, cents) {
+  const account = await channel.call(bank, 'Deposit', { name, cents });
+  return account.cents;
+}
+
+async function main(endpoints, input) {
+  const bank = connect(endpoints);
+  const names = input === '-' ? readline.createInterface({ input: process.stdin }) : ['ann'];
+
+  for await (const name of names) {
+    console.log(`${name} has ${await deposit(bank, name, 5)} cents`);
+  }
+  bank.close();
 }
 
 module.exports = { connect, deposit };
 
-if (require.main === module) {
-  deposit(connect(process.argv[2]), 'ann', 5).then((cents) => console.log(`ann has ${cents} cents`));
-}
+if (require.main === module) main(process.argv[2], process.argv[3]);

@@ -12,7 +12,6 @@ import grpc
 from harness import process, settings
 from harness.api import CALL_SECONDS, Client, again
 from harness.case import main
-from harness.waiting import until
 from test_guide import GuideCase, steps
 
 # The kit checks the invariant after every order, which would be too slow for a full book.
@@ -107,12 +106,16 @@ class OrderBook(ExampleCase):
         place = client.channel.unary_unary("/orderbook.v1.OrderBook/PlaceOrder")
         lost_replies = []
 
-        def lose_reply(request, context):
+        def lose_first_reply(request, context):
             key = [pair for pair in context.invocation_metadata() if pair.key == "idempotency-key"]
-            lost_replies.append(again(lambda: place(request, CALL_SECONDS, key, wait_for_ready=True)))
+            reply = again(lambda: place(request, CALL_SECONDS, key, wait_for_ready=True))
+            if lost_replies:
+                return reply
+
+            lost_replies.append(reply)
             context.abort(grpc.StatusCode.UNAVAILABLE, "the reply was lost")
 
-        methods = {"PlaceOrder": grpc.unary_unary_rpc_method_handler(lose_reply)}
+        methods = {"PlaceOrder": grpc.unary_unary_rpc_method_handler(lose_first_reply)}
         proxy = grpc.server(
             futures.ThreadPoolExecutor(1), [grpc.method_handlers_generic_handler("orderbook.v1.OrderBook", methods)]
         )
@@ -120,12 +123,12 @@ class OrderBook(ExampleCase):
         proxy.start()
         self.addCleanup(proxy.stop, None)
 
-        # The first endpoint hangs. The proxy is listed twice, in case a stall of the host outlasts one attempt.
+        # The first endpoint hangs, so all attempts go to the proxy.
         with socket.create_server(("127.0.0.1", 0)) as hung:
-            endpoints = [f"127.0.0.1:{hung.getsockname()[1]}", proxy_endpoint, proxy_endpoint, *self.endpoints]
+            endpoints = [f"127.0.0.1:{hung.getsockname()[1]}", proxy_endpoint]
             out = self.shell(f"LOCKSTEP_ENDPOINTS={','.join(endpoints)} build/trade buy 2 102")
 
-        until(lambda: lost_replies, settings.timeout(60), "the proxy has placed the order")
+        self.assertTrue(lost_replies)
         self.assertEqual(out, "order 5: 0 resting\n  filled 2 at 102 against order 1\n")
         self.assertEqual(self.shell("build/trade depth"), "ask 5 at 102\n")
 

@@ -646,6 +646,10 @@ class Starters(KitCase):
     def follow_service(self, flags, script):
         """Build a new service with its Makefile's command, test it, and check a script's expectations."""
         self.machine(f"new my_shop --service {flags} {self.language_flag}")
+        for name in ("channel.py", "channel.go", "channel.hpp", "channel.js", "Channel.java"):
+            written = pathlib.Path(self.directory, "channel", name).read_text()
+            self.assertEqual(written, (settings.SOURCE / "examples/service" / name).read_text())
+
         code, build, errors = process.run(
             ["make", "--dry-run", "--silent", "LOCKSTEP=lockstep"], directory=self.directory
         )

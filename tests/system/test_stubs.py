@@ -3,20 +3,16 @@
 curl."""
 
 import importlib
-import itertools
 import json
 import pathlib
+import re
 import shutil
 import sys
-import threading
-import uuid
-from concurrent import futures
 
 import grpc
 
 from harness import node, process, settings
-from harness.case import Case, main, say
-from harness.waiting import until
+from harness.case import Case, main
 
 NODE_CALLS = """
 const bank = require('./client').connect(process.argv[1]);
@@ -29,16 +25,9 @@ bank.Deposit({ name: 'node', cents: -1 }, (error) => {
   });
 });
 """
-# Prints each balance, until the file `stop` exists.
-NODE_LOAD = """
-const { connect, deposit } = require('./client');
-for (const endpoints of process.argv.slice(1)) {
-  const bank = connect(endpoints);
-  for (let i = 0; i < 4; i++) (async () => {
-    while (!require('fs').existsSync('stop')) console.log(await deposit(bank, 'node', 1));
-  })();
-}
-"""
+# The copies of the channel configuration that keep other examples self-contained.
+CHANNEL_COPIES = {"go/channel.go": "service/channel.go", "orderbook/channel.hpp": "service/channel.hpp"}
+EXAMPLES = settings.SOURCE / "examples"
 
 
 class Bank(Case):
@@ -59,8 +48,6 @@ class Bank(Case):
         sys.path.insert(0, str(self.folder))
         sys.modules.pop("client", None)
         self.client, self.pb = map(importlib.import_module, ("client", "bank_pb2"))
-        self.nodes = self.cluster(machine=str(self.folder / "bank.so"))
-        self.nodes.machine_may_fail = False
 
     def command(self, *words):
         code, out, errors = process.run(words, settings.timeout(60), directory=self.folder)
@@ -73,6 +60,8 @@ class Bank(Case):
         )
 
     def test_each_client_gets_responses_refusals_and_a_stream_from_a_follower(self):
+        self.nodes = self.cluster(machine=str(self.folder / "bank.so"))
+        self.nodes.machine_may_fail = False
         endpoint = self.nodes.followers(self.nodes.start_steady())[0].client_endpoint
         self.assertEqual(self.command("/usr/bin/python3", "client.py", endpoint), "ann has 5 cents\n")
         self.assertEqual(self.command("node", "client.js", endpoint), "ann has 10 cents\n")
@@ -96,77 +85,63 @@ class Bank(Case):
             (refusal.exception.code(), refusal.exception.details()),
             (grpc.StatusCode.OUT_OF_RANGE, "the balance would be too large"),
         )
+        self.check_metadata(bank, endpoint)
 
-    def test_with_keys_and_the_clients_own_retries_each_deposit_counts_once_while_leaders_are_killed(self):
-        self.nodes.start().settled()
-        endpoints = self.nodes.endpoints()
-        targets = [",".join(endpoints[i:] + endpoints[:i]) for i in range(len(endpoints))]  # a channel for each node
-        balances, stop, printed = {"python": [], "curl": []}, threading.Event(), self.folder / "node.out"
+    def check_metadata(self, bank, endpoint):  # SV27
+        cluster_id = f"{self.nodes.leader().status_now().cluster_id:016x}"
+        in_this_cluster = [("lockstep-cluster-id", cluster_id)]
+        request = self.pb.DepositRequest(name="eve", cents=1)
 
-        def by_python(bank):
-            while not stop.is_set():
-                balances["python"].append(self.client.deposit(bank, "python", 1))
+        _, first = self.client.channel.call(bank.Deposit.with_call, request, "once", in_this_cluster)
+        position = str(self.nodes.leader().status_now().applied_position)
+        expected = {"lockstep-cluster-id": cluster_id, "lockstep-position": position, "lockstep-durability": "fsync"}
+        self.assertEqual(dict(first.trailing_metadata()), expected)
 
-        def by_curl():
-            for endpoint in itertools.takewhile(lambda _: not stop.is_set(), itertools.cycle(endpoints)):
-                account = self.curl(
-                    endpoint,
-                    "Deposit",
-                    {"name": "curl", "cents": 1},
-                    "-H",
-                    f"Idempotency-Key: {uuid.uuid4()}",
-                    "--fail",
-                    "--retry",
-                    50,
-                    "--retry-all-errors",
-                    "--retry-delay",
-                    1,
-                )
-                balances["curl"].append(int(account["cents"]))
+        # A retry by HTTP has the position of the copy that was applied.
+        flags = ["-D", "head", "-H", "Idempotency-Key: once", "-H", f"Lockstep-Cluster-Id: {cluster_id}"]
+        self.assertEqual(self.curl(endpoint, "Deposit", {"name": "eve", "cents": 1}, *flags)["cents"], "1")
+        headers = dict(re.findall(r"(?m)^(lockstep-.*): (.*)$", (self.folder / "head").read_text()))
+        self.assertEqual(headers, {**expected, "lockstep-repeated": "yes"})
 
-        def counts():
-            for worker in workers:
-                assert not worker.done(), worker.result()
-            assert javascript.poll() is None, printed.read_text()[-2000:]
-            return len(balances["python"]), len(balances["curl"]), printed.stat().st_size
+        other_id = f"{int(cluster_id, 16) ^ 1:016x}"
+        with self.assertRaises(grpc.RpcError) as refusal:
+            bank.Deposit(request, metadata=[("lockstep-cluster-id", other_id)])
+        self.assertEqual(
+            dict(refusal.exception.trailing_metadata()),
+            {"lockstep-cluster-id": cluster_id, "lockstep-cause": "cluster", "lockstep-outcome": "not-appended"},
+        )
 
-        def wait_for_deposits():
-            before = counts()
-            until(
-                lambda: all(now > then + 2 for now, then in zip(counts(), before)),
-                settings.timeout(60),
-                "deposits of all clients",
-            )
+        stream = bank.Follow(self.pb.AccountRequest(name="eve"), metadata=in_this_cluster)
+        self.assertEqual(next(stream).cents, 1)
+        self.assertEqual(dict(stream.initial_metadata()), {"lockstep-cluster-id": cluster_id})
+        stream.cancel()
 
-        javascript = process.start(["node", "-e", NODE_LOAD, *targets], printed, directory=self.folder)
-        self.addCleanup(process.end, javascript)
-        pool = self.enterContext(futures.ThreadPoolExecutor(16))
-        self.addCleanup(stop.set)
-        workers = [
-            pool.submit(by_curl),
-            *(pool.submit(by_python, bank) for bank in 4 * [*map(self.client.connect, targets)]),
-        ]
-        kills = settings.by_length(1, 2, 20)
-        for _ in range(kills):
-            wait_for_deposits()
-            leader = self.nodes.leader()
-            leader.kill()
-            self.nodes.leader()
-            leader.start()
-            self.nodes.settled()
-        wait_for_deposits()
-        stop.set()
-        (self.folder / "stop").touch()
-        for worker in workers:
-            worker.result()
-        self.assertEqual(javascript.wait(settings.timeout(60)), 0, printed.read_text()[-2000:])
+    def test_a_client_that_may_call_only_one_method_passes_its_health_check_over_tls(self):
+        cluster = self.cluster(nodes=1, machine=str(self.folder / "bank.so"), tls=True)
+        till = cluster.grant("till", ["write:/bank.v1.Bank/Deposit"])
+        endpoint = cluster.start().ready().client_endpoint
 
-        balances["node"] = [*map(int, printed.read_text().split())]
-        bank = self.client.connect(targets[0])
-        for name, seen in balances.items():
-            say(f"{name}: {len(seen)} deposits through {kills} killed leaders")
-            self.assertEqual(bank.Balance(self.pb.AccountRequest(name=name)).cents, len(seen), name)
-            self.assertTrue(sorted(seen) == [*range(1, len(seen) + 1)], f"{name}: each deposit gets its own balance")
+        with self.client.channel.connect(f"127.0.0.1:1,{endpoint}", till.grpc(), "localhost") as channel:
+            self.assertEqual(self.client.deposit(self.client.bank_pb2_grpc.BankStub(channel), "ann", 1), 1)
+
+
+class Channels(Case):
+    def test_every_example_has_the_channel_configuration_that_the_failover_test_uses(self):
+        for copy, original in CHANNEL_COPIES.items():
+            self.assertEqual((EXAMPLES / copy).read_text(), (EXAMPLES / original).read_text(), copy)
+
+        def settings_in(file):
+            """The lines of the service config, and the options."""
+            text = (EXAMPLES / file).read_text().replace("True", "true")
+            config = re.findall(r'"(?:loadBalancing|healthCheck|method)Config": .*[]}]', text)
+            return config, re.findall(r'"(grpc\.[\w.]+)"[:,] (\d+)', text)
+
+        config, options = settings_in("service/channel.py")
+        self.assertEqual((len(config), len(options)), (3, 5))
+        for file in ("seats/book.py", "service/channel.hpp"):
+            self.assertEqual(settings_in(file), (config, options), file)
+        for file in ("service/channel.go", "service/channel.js", "service/Channel.java"):
+            self.assertEqual(settings_in(file)[0], config, file)
 
 
 if __name__ == "__main__":

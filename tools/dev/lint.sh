@@ -128,8 +128,8 @@ format_go() {
     [ -z "$differences" ]
 }
 
-# examples/go imports generated gRPC stubs, so the system test that generates them also vets that example.
-lint_go() { sources '*.go' | grep -v ^examples/go/ | GOCACHE=$PWD/build/go-cache on_files -n 1 go vet; }
+# The gRPC clients in examples/ import generated stubs, so the system tests that generate those also vet the clients.
+lint_go() { sources '*.go' | grep -v -e ^examples/go/ -e ^examples/service/ | GOCACHE=$PWD/build/go-cache on_files -n 1 go vet; }
 
 format_shell() { shell_files | on_files "$conda_bin/shfmt" --indent 4 "$(by_mode --diff --write)"; }
 
