@@ -4,6 +4,7 @@
 
 dump_log = executable('dump_log', 'dump_log.c', dependencies: dep_storage)
 in_flight = executable('in_flight', 'in_flight.c', dependencies: dep_cli)
+propose_lines = executable('propose_lines', 'propose_lines.c', dependencies: dep_client)
 bad_disk = shared_module('bad_disk', 'bad_disk.c', name_prefix: '')
 large_pages = shared_module('large_pages', 'large_pages.c', name_prefix: '')
 wrong_clock = shared_module('wrong_clock', 'wrong_clock.c', name_prefix: '')
@@ -70,6 +71,7 @@ system_tests = {
   'example_c_client': ['examples', 'CClient'],
   'example_orderbook': ['examples', 'OrderBook'],
   'exit_codes': ['exit_codes'],
+  'failover': ['failover'],
   'fault': ['fault'],
   'forwarded_port': ['forwarded_port'],
   'grpc': ['grpc', 'Conformance'],
@@ -238,6 +240,7 @@ system_variables = {
 system_depends = [
   system_stubs,
   in_flight,
+  propose_lines,
   dump_log,
   bad_disk,
   wrong_clock,

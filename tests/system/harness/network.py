@@ -87,9 +87,18 @@ class Network:
             if other != name:
                 self.partition_both(name, other)
 
+    def drop_replies(self, name):
+        """The node still receives the clients' requests, but nothing from it reaches them."""
+        self._inside(name, "iptables", "-w", "-A", "OUTPUT", "-d", CLIENT, "-j", "DROP")
+
+    def silence(self, name):
+        """Drop all packets to and from the node, as if its host had lost power."""
+        for chain in ("INPUT", "OUTPUT"):
+            self._inside(name, "iptables", "-w", "-A", chain, "-j", "DROP")
+
     def heal(self):
         for name in self.names:
-            self._inside(name, "iptables", "-w", "-F", "INPUT")
+            self._inside(name, "iptables", "-w", "-F")
 
     def close(self):
         for holder in self._holders.values():
