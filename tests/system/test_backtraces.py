@@ -8,7 +8,7 @@ import resource
 import shutil
 
 from harness import process, settings
-from harness.case import main
+from harness.case import full_length_only, main
 from test_kit import KitCase
 from test_machine import MachineCase, start_faulty, switched_on
 
@@ -64,6 +64,7 @@ class Kit(CrashCase):
                     self.machine("run crashing.so", 1, line),
                 )
 
+    @full_length_only
     def test_a_call_that_hangs_shows_where(self):
         self.assertIn(f"hangs\n{indented(calls('hang'))}", self.machine("run crashing.so --call-timeout 4s", 1, "hang"))
 
@@ -73,6 +74,7 @@ class Kit(CrashCase):
             frames_of(json.loads(self.machine("test crashing.so - --length 4 -o json", 1, "divide"))["failure"]), DIVIDE
         )
 
+    @full_length_only
     def test_the_names_of_cpp_are_demangled(self):
         shutil.copy(SOURCE, self.file("crashing.cpp"))
         self.machine("build crashing.cpp")
@@ -104,6 +106,7 @@ class Nodes(CrashCase, MachineCase):
             frames_of(self.json("machine", "skip", "--list", to=follower.client_endpoint)["skipped"][0]), DIVIDE
         )
 
+    @full_length_only
     def test_the_log_shows_where_a_query_hangs(self):
         self.nodes = self.cluster(
             nodes=1, machine=f"{self.directory}/crashing.so", sections={"runner": {"call_timeout": "1s"}}
@@ -118,6 +121,7 @@ class Nodes(CrashCase, MachineCase):
         with switched_on("snapshot", node):
             self.wait(lambda: node.write(b"add") and "backtrace: faulty_snapshot_write at " in node.output.read_text())
 
+    @full_length_only
     def test_the_log_names_the_core_dump_and_gdb_finds_the_symbols(self):
         if resource.getrlimit(resource.RLIMIT_CORE)[1] != resource.RLIM_INFINITY:
             self.skipTest("this user may not dump cores")
@@ -150,6 +154,7 @@ class Debugger(CrashCase):
             out, rf"SIGFPE(.*\n)*.*return 100 / people;\n(.*\n)*.*#0 .*share_of_each .* at .*{place('100 /')}"
         )
 
+    @full_length_only
     def test_a_gdb_that_follows_the_child_stops_at_the_crash(self):
         self.file("lines").write_text("divide\n")
         _, out, _ = process.run(
@@ -175,6 +180,7 @@ class Debugger(CrashCase):
         )
         self.assertRegex(out, rf"#0 .*share_of_each .* at .*{place('100 /')}")
 
+    @full_length_only
     def test_a_failure_of_the_test_is_repeated_under_gdb(self):
         self.file("lines").write_text("fine\nread\n")
         out = self.machine("test crashing.so lines --gdb --length 4", 1, "continue\n")

@@ -17,10 +17,11 @@ import grpc
 
 from harness import process, settings
 from harness.api import APPLIED, NOT_APPENDED, fate, trailers
-from harness.case import Case, main, say
+from harness.case import Case, full_length_only, main, say
 from harness.cluster import until
 
 KILLS = settings.by_length(2, 3, 40)
+RESTORES = settings.by_length(2, 2, 5)  # to random positions
 
 
 class BackupCase(Case):
@@ -181,6 +182,7 @@ class OnDisk(BackupCase):
     def test_a_backup_starts_over_at_another_member_if_an_sstable_is_corrupt(self):
         self.back_up_despite_corruption(with_dead_member=False)
 
+    @full_length_only
     def test_a_backup_starts_over_at_another_member_while_a_third_is_down(self):
         self.back_up_despite_corruption(with_dead_member=True)
 
@@ -375,7 +377,7 @@ class Continuous(BackupCase):
             f"of {max(lost, default=0) - min(lost, default=0):.2f} s"
         )
         self.assertIn(f"--until {end}", self.lockstep("backup", "verify", self.folder, "--until", str(end + 1), code=5))
-        for position in (skipped, *(self.random.randint(1, end) for _ in range(5))):
+        for position in (skipped, *(self.random.randint(1, end) for _ in range(RESTORES))):
             node, result = self.restored(cluster, self.folder, "--until", str(position))
             self.check_state(node, applied, position)
         moment = datetime.datetime.fromtimestamp(

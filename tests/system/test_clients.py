@@ -20,7 +20,7 @@ from concurrent import futures
 import grpc
 from harness import privileges, process, python_client, settings
 from harness.api import again, entities_pb2, entities_pb2_grpc, jobs_pb2, pb, rpc
-from harness.case import Case, main
+from harness.case import Case, full_length_only, main
 from harness.clients import SECONDS, Failure, behaviour, start_drivers
 from harness.cluster import STEADY, Cluster
 from harness.waiting import until
@@ -29,6 +29,7 @@ from test_machine import build
 DEAD = "127.0.0.1:1"
 HIGH, LOW = 2**64 - 1, -(2**63)
 BEYOND_A_CONNECTION = 1100  # a connection carries 1,024 calls, and a session's window has as many commands
+PENDING_REPLIES = settings.by_length(40, 40, BEYOND_A_CONNECTION)
 ROUNDS = settings.by_length(1, 1, 10)
 ODD_KEYS = [
     "a b",
@@ -344,7 +345,7 @@ class Faults(SharedCluster):
 
     @behaviour
     def test_pending_replies_outlive_the_leader_and_hold_up_no_command(self, client):
-        addresses = [f"{client.box}/{number}" for number in range(BEYOND_A_CONNECTION)]
+        addresses = [f"{client.box}/{number}" for number in range(PENDING_REPLIES)]
         seconds = settings.HANG_SECONDS  # these calls last through all the waits below
         held = [client.start("ask", address=address, message="hold", timeout=seconds) for address in addresses]
         until(lambda: len(client.list(type=f"{client.box}/")) == len(addresses), SECONDS, "all are held", pause=0.3)
@@ -663,6 +664,7 @@ class OtherClusters(ClientsCase):
             client.driver.popen.send_signal(signal.SIGCONT)
             self.assertEqual(client.propose(command="incr visits 1")["reply"], str(count))
 
+    @full_length_only
     def test_large_answers_wait_for_space_on_their_connection(self):
         self.connect([self.cluster(nodes=1).start().settled().client_endpoint])
         value = "x" * 1_000_000
@@ -675,6 +677,7 @@ class OtherClusters(ClientsCase):
             with self.fails("Invalid", "limit"):
                 client.propose(command=f"put large {value * 5}")
 
+    @full_length_only
     def test_watches_hold_up_no_command(self):
         self.connect([self.cluster(nodes=1).start().settled().client_endpoint])
         for client in self.clients:

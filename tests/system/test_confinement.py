@@ -9,7 +9,7 @@ import re
 import subprocess
 
 from harness import process, settings
-from harness.case import main
+from harness.case import full_length_only, main
 from test_machine import BANK, MachineCase, build
 
 LANGUAGES = settings.SOURCE / "tests/system/languages"
@@ -88,21 +88,20 @@ class Languages(MachineCase):
         )
         self.assertRegex(output, r"stack backtrace:\n(.*\n)*.*work::language_work")
 
-    if settings.FULL:
-
-        def test_go(self):
-            self.run_machine(
-                [
-                    "go",
-                    "build",
-                    "-buildmode=c-shared",
-                    "-ldflags",
-                    f"-extldflags={self.directory}/shell.o",
-                    "-o",
-                    "shell.so",
-                    LANGUAGES / "work.go",
-                ]
-            )
+    @full_length_only
+    def test_go(self):
+        self.run_machine(
+            [
+                "go",
+                "build",
+                "-buildmode=c-shared",
+                "-ldflags",
+                f"-extldflags={self.directory}/shell.o",
+                "-o",
+                "shell.so",
+                LANGUAGES / "work.go",
+            ]
+        )
 
 
 if __name__ == "__main__":

@@ -12,7 +12,7 @@ import etcd3gw.watch
 
 from harness import node as javascript
 from harness import process, settings
-from harness.case import Case, main
+from harness.case import Case, full_length_only, main
 from harness.cluster import STEADY
 from harness.waiting import until
 
@@ -158,6 +158,7 @@ class Etcdctl(Case):
         self.nodes.ready()
         wait_for_figures()
 
+    @full_length_only
     def test_the_same_works_with_a_certificate_that_has_the_permissions(self):
         cluster = self.cluster(machine="etcd-api", tls=True)
         writer, reader = cluster.grant("writer", ["read", "write"]), cluster.grant("reader", ["read"])

@@ -412,7 +412,7 @@ class Comparison(Case):
 
 class Short(Comparison):
     def test_random_calls_get_the_same_answers(self):
-        self.compare(settings.by_length(300, 1500, 10_000))
+        self.compare(settings.by_length(300, 500, 10_000))
 
 
 class Etcd34(Comparison):

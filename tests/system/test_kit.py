@@ -10,7 +10,7 @@ import struct
 import textwrap
 
 from harness import process, settings
-from harness.case import Case, main
+from harness.case import Case, full_length_only, main
 
 LINES = "add {1..9}\nmark\nrecall\n? mark\n"
 MANAGED_LINES = LINES + "+ {1..2}s\n"
@@ -52,6 +52,14 @@ class KitCase(Case):
             self.assertEqual(failure["probe"], probe, failure)
             self.assertIn(sentence, failure["text"] + failure["advice"], failure)
             self.assertLessEqual(len(failure["lines"]), lines_max, failure)
+
+    def finds_each(self, words, rows, **options):
+        """Each row has the other arguments of finds(). Below full length, only the first row of each probe runs."""
+        probes = set()
+        for mistake, probe, *expected in rows:
+            if settings.FULL or probe not in probes:
+                self.finds(words, mistake, probe, *expected, **options)
+            probes.add(probe)
 
 
 class Commands(KitCase):
@@ -247,6 +255,7 @@ class Commands(KitCase):
         self.assertIn({"type": "poll", "phase": "lost"}, report["unreached"])
         self.assertGreater(report["dead_letters"], 0)
 
+    @full_length_only
     def test_tiny_limits_are_met_and_lose_nothing(self):
         self.build("entities")
         counts = self.run_machine_test("entities.so --rounds 4 --length 200", 0, seed=1)["limits"]
@@ -255,6 +264,7 @@ class Commands(KitCase):
             counts["caused"], sum(counts[name] for name in ("handled", "jobs", "failed_jobs", "dead_letters"))
         )
 
+    @full_length_only
     def test_generated_answers_give_no_warning(self):
         self.file("order.c").write_text((settings.SOURCE / "examples" / "shop" / "order.c").read_text())
         self.machine("build order.c")
@@ -311,8 +321,7 @@ class Mistakes(KitCase):
 
     def test_each_mistake_of_a_plain_machine_is_found_and_named(self):
         self.build("machine")
-        self.finds("machine.so - --call-timeout 4s", "hang", "crashes", "apply() hangs", 4)
-        for row in [
+        rows = [
             ("open", "crashes", "open() returned -3", 0),
             ("exit", "crashes", "exit status 3", 2),
             ("fatal", "crashes", "a fault with code 9: broken", 2),
@@ -340,12 +349,17 @@ class Mistakes(KitCase):
             ("invariant writes", "invariant", "must only read", 1),
             ("writes more", "snapshots", "must read exactly", 1),
             ("no snapshot", "snapshots", "returned an error", 1),
-        ]:
-            self.finds("machine.so -", *row)
+        ]
+        self.finds_each("machine.so -", rows)
+
+    @full_length_only
+    def test_a_hang_is_found_and_named(self):
+        self.build("machine")
+        self.finds("machine.so - --call-timeout 4s", "hang", "crashes", "apply() hangs", 4)
 
     def test_each_mistake_of_a_managed_machine_is_found_and_named(self):
         self.build("managed")
-        for row in [
+        rows = [
             ("get", "pointers", "apply() writes into the bytes that it has read from the map, at the key total", 2),
             ("next key", "pointers", "at the key mark", 1),
             ("query next", "pointers", "() writes into", 2),
@@ -364,11 +378,12 @@ class Mistakes(KitCase):
             ("scratch", "processes", "has not written", 1),
             ("unterminated", "processes", "not NUL-terminated", 3),
             ("static", "snapshots", "outside the map", 3),
-        ]:
-            self.finds("managed.so -", *row, lines=MANAGED_LINES, rounds=20)
+        ]
+        self.finds_each("managed.so -", rows, lines=MANAGED_LINES, rounds=20)
         failure = self.run_machine_test("managed.so -", 1, "kept", lines=MANAGED_LINES)["failure"]
         self.assertIn("pointer from an earlier call", failure["advice"])
 
+    @full_length_only
     def test_a_cache_that_survives_a_rollback_by_the_quota_is_found(self):
         append = """static long cached = -1;
             static int append(struct lockstep_state *state, struct lockstep_bytes name, struct lockstep_bytes value) {
@@ -397,6 +412,7 @@ class Mistakes(KitCase):
         self.machine("test new.so - --from old.so --rounds 1", 0, "a\nb\n")
         self.finds("new.so - --from old.so", "", "upgrade", "a key is too long", 2, rounds=5, lines="a\nlong\nlonger\n")
 
+    @full_length_only
     def test_each_mistake_of_a_conversion_is_found_and_named(self):
         self.build("managed", "old", "-DSPOILS_CONVERT=1")
         self.build("managed", "new", '-DSPOILS_CONVERT=1 -DVERSION="2"')
@@ -415,6 +431,7 @@ class Mistakes(KitCase):
             "convert() does not run", self.machine("test new.so - --from new.so --rounds 1 --skip symbols", 0, LINES)
         )
 
+    @full_length_only
     def test_a_failed_upgrade_is_marked_and_its_cause_is_named(self):
         self.build_tiny("old", "lockstep_put(state, command, command); return 0;")
         crash = "if (lockstep_get(state, command, NULL)) __builtin_trap(); return 0;"
@@ -437,6 +454,7 @@ class Mistakes(KitCase):
             self.assertIn("'lockstep machine run' makes no upgrade", out)
             self.assertEqual(re.findall(r"Likely cause: (.*)\.", out), [cause] if cause else [])
 
+    @full_length_only
     def test_the_invariant_of_a_managed_machine_is_checked_after_commands_and_after_an_upgrade(self):
         invariant = """static int invariant(struct lockstep_state *state)
             { return lockstep_get(state, lockstep_text("b"), NULL) ? lockstep_reject(state, 1, "b is stored") : 0; }
@@ -462,6 +480,7 @@ class Mistakes(KitCase):
             "warning: the state machine answered no query.*\nwarning: no timer fired",
         )
 
+    @full_length_only
     def test_a_warning_that_means_a_bug_fails_the_build(self):
         for body, table, more, warning in [
             ("return 0;", ".init = init", "static void init(struct lockstep_state *state) {}", "pointer-types"),
@@ -631,6 +650,7 @@ class Starters(KitCase):
             "> + 10s\ntick at 10s\n  * seat/7  free\n> ? list\n0 held\n",
         )
 
+    @full_length_only
     def test_new_entities_build_pass_and_run(self):
         self.assertIn(
             "tick at 10s\n  * tally/1  closed  total=5",
@@ -810,6 +830,7 @@ class Services(KitCase):
         self.assertEqual([(o["expected"], o["holds"]) for o in results], cases)
         self.assertIn("the JSON is not a my_shop.v1.AccountBalance", results[-1]["why"])
 
+    @full_length_only
     def test_each_mistake_of_a_handler_is_found_and_named(self):
         mistake = '#define IS(name) (strcmp(getenv("MACHINE_MISTAKE"), name) == 0)\n'
         self.build_changed(
@@ -857,6 +878,7 @@ class Services(KitCase):
             self.build_changed(("proto", "int64 cents", "google.protobuf.Timestamp cents"), code=2),
         )
 
+    @full_length_only
     def test_a_proto_file_may_have_optional_fields_maps_and_any_method_name_and_its_header_may_be_included_indirectly(
         self,
     ):
@@ -877,6 +899,7 @@ class Services(KitCase):
             'Deposit {"name":"a","cents":0,"notes":{"b":"c"}}\n= {"name":"a"}\nDeposit {"name":"a"}\n= refused...\n',
         )
 
+    @full_length_only
     def test_files_keep_the_folders_of_their_package_and_may_import_from_other_folders(self):
         for name, text in (
             ("api/shop/v1/item", 'package shop.v1;\nimport "money.proto"; message Item { Money price = 1; }'),
@@ -893,6 +916,7 @@ class Services(KitCase):
             "more/bill.proto my_shop.proto '--flags=-O0 -I vendor'"
         )
 
+    @full_length_only
     def test_the_template_decodes_zeros_and_large_requests_but_not_with_endless_memory(self):
         self.build_changed(
             (
@@ -913,6 +937,7 @@ class Services(KitCase):
         for result, words in zip(out.splitlines(), ("name must have", '"cents":"5"', "is malformed"), strict=True):
             self.assertIn(words, result)
 
+    @full_length_only
     def test_a_machine_in_cxx_uses_protobufs_library_and_can_be_upgraded(self):  # SV15
         self.file("note.proto").write_text(
             'syntax = "proto3"; import "google/protobuf/empty.proto"; message Note { optional string text = 1; }'

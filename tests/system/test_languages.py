@@ -12,7 +12,7 @@ import tempfile
 import grpc
 
 from harness import process, settings
-from harness.case import main
+from harness.case import full_length_only, main
 from test_calls import SUPPORT, Counter, Note
 from test_machine import BANK, MachineCase, build, is_bad, metric_lines
 
@@ -463,26 +463,24 @@ class Go(LanguageCase):
             )
             self.assertEqual(set(self.diagnostics("shell.so", 1)), found)
 
-    if settings.FULL:
-
-        def test_a_real_machine_passes_unless_it_depends_on_the_order_of_a_map(self):
-            (self.folder / "order.go").write_text(
-                """package main
-                import "C"
-                //export language_work
-                func language_work() C.int {
-                    for key := range map[C.int]int{1: 1, 2: 2, 3: 3, 4: 4} { return key }; return 0 }
-                func main() {}""".replace("    ", "")
+    @full_length_only
+    def test_a_real_machine_passes_unless_it_depends_on_the_order_of_a_map(self):
+        (self.folder / "order.go").write_text(
+            """package main
+            import "C"
+            //export language_work
+            func language_work() C.int {
+                for key := range map[C.int]int{1: 1, 2: 2, 3: 3, 4: 4} { return key }; return 0 }
+            func main() {}""".replace("    ", "")
+        )
+        self.shell(f"cc -c -fPIC -I{settings.SOURCE} -I{INCLUDE} {LANGUAGES}/shell.c")
+        for source in (LANGUAGES / "work.go", self.folder / "order.go"):
+            self.shell(
+                f"go build -buildmode=c-shared -ldflags -extldflags={self.folder}/shell.o -o {source.stem}.so {source}"
             )
-            self.shell(f"cc -c -fPIC -I{settings.SOURCE} -I{INCLUDE} {LANGUAGES}/shell.c")
-            for source in (LANGUAGES / "work.go", self.folder / "order.go"):
-                self.shell(
-                    f"go build -buildmode=c-shared -ldflags -extldflags={self.folder}/shell.o "
-                    f"-o {source.stem}.so {source}"
-                )
-            self.assertEqual(self.diagnostics("work.so"), {"go": "note"})
-            self.machine("test work.so - --rounds 2 --length 20", "work\n")
-            self.assertEqual(self.failure("order.so", "work\n" * 50)["probe"], "processes")
+        self.assertEqual(self.diagnostics("work.so"), {"go": "note"})
+        self.machine("test work.so - --rounds 2 --length 20", "work\n")
+        self.assertEqual(self.failure("order.so", "work\n" * 50)["probe"], "processes")
 
 
 if __name__ == "__main__":

@@ -17,7 +17,7 @@ import grpc
 
 from harness import privileges, process, settings
 from harness.api import Client
-from harness.case import Case, main, say
+from harness.case import Case, full_length_only, main, say
 from harness.cluster import until
 
 MIB = 1 << 20
@@ -219,6 +219,7 @@ class Corruption(StateCase):
 
 
 class SmallDisk(StateCase):
+    @full_length_only
     def test_a_state_at_its_quota_can_be_overwritten_and_deleted(self):  # J11
         cluster = self.make(1, 2 * MIB, "256MiB")
         privileges.mount_tmpfs(self, cluster["n1"].data, "size=100m")

@@ -4,7 +4,7 @@
 import pathlib
 
 from harness import node, ports, process, settings
-from harness.case import Case, main
+from harness.case import Case, full_length_only, main
 from harness.watched import Watched
 
 SOURCE = """#include <lockstep/state.h>
@@ -82,6 +82,7 @@ class Watch(Case):
         self.assertEqual(local.call("query", "get"), "one 3")
         self.assertEqual(local.wait(lambda: local.texts("log")), ["query"])
 
+    @full_length_only
     def test_a_halted_cluster_takes_the_next_save_after_a_fix_that_crashes_too(self):
         self.save("words.c", SOURCE)
         self.save_word("one")
@@ -109,6 +110,7 @@ class Watch(Case):
         self.assertNotRegex(local.output.read_text(), "[\x1b\x9b]")
         local.wait(lambda: ":   2J now" in local.output.read_text())  # as the node has written it to its log
 
+    @full_length_only
     def test_a_save_cancels_the_build_that_it_has_outdated(self):
         self.save("words.c", SOURCE)
         self.save_word("one")
@@ -143,6 +145,7 @@ class Watch(Case):
         local.expect("active")
         self.assertEqual(local.call("query", "get"), "later 0")
 
+    @full_length_only
     def test_typescript_follows_imports_and_shows_an_exception_with_its_line(self):
         head = "import { command } from 'lockstep-machine';\nimport { work } from './lib/work';\n"
         self.save("app.ts", head + "export const run = command(() => work());\n")

@@ -23,7 +23,7 @@ import grpc
 
 from harness import network, ports, privileges, process, settings
 from harness.api import CALL_SECONDS, pb, trailers
-from harness.case import Case, main, say
+from harness.case import Case, full_length_only, main, say
 from harness.clients import Failure, open_clients
 from harness.cluster import Cluster, until
 
@@ -308,6 +308,7 @@ class FaultyCommands(SharedFaulty):
         self.check_costs_one_error("null when full", SEGV)
         self.wait_snapshots()
 
+    @full_length_only
     def test_a_state_in_the_reserve_is_restored_by_a_restart_and_an_upgrade(self):  # X3
         self.nodes = start_faulty(self.cluster(nodes=1, machine="./faulty.so", sections=self.sections))
         node = self.nodes.settled()
@@ -385,6 +386,7 @@ class FaultyCommands(SharedFaulty):
         self.assertRegex(self.wait(backup_with_the_command, 120), "skipped +1 command")
         self.assertIsNotNone(hanging.exception())
 
+    @full_length_only
     def test_a_leak_costs_a_new_start_each_time_the_memory_is_used_up(self):  # X3
         with switched_on("slow-start", self.leader), self.under_load("leak"):
             for _ in range(3):
@@ -396,6 +398,7 @@ class FaultyCommands(SharedFaulty):
                         break
                 self.wait(lambda: self.leader.metric("snapshot_index") >= index)
 
+    @full_length_only
     def test_a_leak_that_outruns_the_snapshots_does_not_halt_the_machine_for_ever(self):  # X3
         self.nodes = start_faulty(self.cluster(nodes=1, machine="./faulty.so", sections=self.sections))
         node = self.nodes.settled()
@@ -433,6 +436,7 @@ class FaultyCommands(SharedFaulty):
         self.assertEqual([result.outcome == pb.OUTCOME_APPLIED for result in results], [True] * 15 + [False, True])
         self.assertEqual(self.count(), 17)
 
+    @full_length_only
     def test_a_snapshot_that_lacked_memory_is_taken_again_with_more(self):  # X3, X8
         self.nodes = start_faulty(
             self.cluster(nodes=1, machine="./faulty.so", sections={**self.sections, "storage": {"snapshot_age": "1s"}})
@@ -602,6 +606,7 @@ class Backups(MachineCase):
         with switched_on("restore", self.node):
             self.assertIn("\n    faulty_restore at ", self.verify("--restore", code=7))
 
+    @full_length_only
     def test_verify_applies_the_log_with_its_skips_and_versions(self):  # X6, U3
         """The backup is of a follower whose machine never ran, because a machine takes a snapshot after each machine
         change."""
@@ -705,6 +710,7 @@ class Versions(BankCase):
             )
         )
 
+    @full_length_only
     def test_local_keeps_its_version_until_the_rebuilt_file_is_activated(self):  # U1
         port = ports.free_base()
         to, hint = f"127.0.0.1:{port}", "lockstep machine upgrade --configured"
@@ -728,6 +734,7 @@ class Versions(BankCase):
             local.send_signal(signal.SIGINT)
             self.assertEqual(local.wait(settings.timeout(30)), 0)
 
+    @full_length_only
     def test_the_bank_refuses_a_zero_byte_and_the_map_of_an_unknown_version(self):  # MS7
         self.start_bank(nodes=1)
         self.assertEqual(self.nodes["n1"].write(b"open carol\0and more").code, 1)
@@ -736,6 +743,7 @@ class Versions(BankCase):
         self.lockstep("machine", "upgrade", build(source, f"{self.directory}/third.so"))
         self.assertIn("version 3: its format is unknown", self.lockstep("machine", "upgrade", self.first, code=5))
 
+    @full_length_only
     def test_upgrade_shows_the_warnings_of_the_check(self):
         self.start_bank(nodes=1)
         source = pathlib.Path(self.directory, "clock.c")

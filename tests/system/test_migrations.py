@@ -7,7 +7,7 @@ import shutil
 
 import test_languages
 from harness import process, settings
-from harness.case import main
+from harness.case import full_length_only, main
 from harness.cluster import until
 from test_guide import code_blocks
 from test_machine import MachineCase, build
@@ -70,6 +70,7 @@ class TypeScript(Project, MachineCase):
 
         until(holds, settings.timeout(60), "the backfill reaches its next state")
 
+    @full_length_only
     def test_a_backfill_meets_a_full_quota_a_killed_leader_a_second_upgrade_and_a_restore(self):
         self.start(nodes=3)
 
@@ -105,6 +106,7 @@ class TypeScript(Project, MachineCase):
         for field in ("id", "size", "name"):
             self.assertTrue(self.rows_by(field) == sorted(expected, key=lambda row: row[field]), field)
 
+    @full_length_only
     def test_a_bad_row_and_a_duplicate_stop_the_backfill_until_they_are_fixed(self):
         self.start(nodes=1)
         self.put(id=2000)
@@ -189,6 +191,7 @@ class Native(test_languages.LanguageCase):
     def test_the_backfill_of_the_guide_in_c(self):
         self.follow_guide(self.build_c("second", code_blocks("docs/migrations.md", "c")[0]))
 
+    @full_length_only
     def test_the_backfill_of_the_guide_in_rust(self):
         library = f"--crate-name lockstep_state -L {settings.BUILD}/sdk {test_languages.CRATE}/lib.rs"
         self.shell(f"rustc --edition 2021 --crate-type rlib {library}")
@@ -198,6 +201,7 @@ class Native(test_languages.LanguageCase):
         )
         self.follow_guide(self.folder / "second.so")
 
+    @full_length_only
     def test_a_long_pause_needs_confirmation_and_watchers_get_the_changes(self):
         upgrade = ("machine", "upgrade", self.build_c("slow", PRICES, "-DSLOW"))
         code, out, errors = process.run_once(self.command(*upgrade))

@@ -62,7 +62,7 @@ class Pauses(Case):
             bytes_min=100 << 10,
             bytes_max=200 << 10,
         ) as load:
-            goal = settings.by_length(20 << 20, 40 << 20, 200 << 20)
+            goal = settings.by_length(20 << 20, 20 << 20, 200 << 20)
             while sum(len(c.payload) for c in load.commands if c.outcome == api.APPLIED) < goal:
                 load.wait_acknowledged(50)
             after = max(c.index for c in load.commands)

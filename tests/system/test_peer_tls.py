@@ -6,7 +6,7 @@ import signal
 
 from harness import peer, ports, process, settings
 from harness.api import APPLIED
-from harness.case import Case, main
+from harness.case import Case, full_length_only, main
 from harness.cluster import Office, until
 from harness.tls import Authority, Identity
 
@@ -36,6 +36,7 @@ class PeerCase(Case):
 
 
 class Changes(PeerCase):
+    @full_length_only
     def test_three_rolling_restarts_turn_tls_on(self):  # P2
         cluster = self.cluster().start()
         cluster.settled()
@@ -87,6 +88,7 @@ class Changes(PeerCase):
         self.assertEqual([c.why for c in load.commands if c.outcome != APPLIED], [])
         self.judge(cluster, load)
 
+    @full_length_only
     def test_members_are_added_and_replaced(self):
         cluster = self.secured().start()
         cluster.settled()

@@ -6,11 +6,12 @@ import pathlib
 import re
 import subprocess
 import sys
+import tempfile
 import urllib.error
 import urllib.request
 
 from harness import ports, process, python_client, settings
-from harness.case import Case, main
+from harness.case import Case, full_length_only, main
 from harness.waiting import until
 from test_machine import build
 
@@ -115,30 +116,43 @@ print(next(watch).phase, len(list(client.list(prefix))))
 
 
 class Package(Case):
+    """The tests share one installation."""
+
+    @classmethod
+    def setUpClass(cls):
+        settings.TEMPORARY.mkdir(parents=True, exist_ok=True)
+        root = pathlib.Path(
+            cls.enterClassContext(tempfile.TemporaryDirectory(prefix="python-", dir=settings.TEMPORARY))
+        )
+        cls.python = root / "venv/bin/python"
+        cls.copy = python_client.copy_sources(root / "copy")  # pip builds in the source folder
+
+        venv = "/usr/bin/python3", "-m", "venv", "--system-site-packages", "--without-pip", root / "venv"
+        install = cls.python, "-m", "pip", "install", "--no-index", "--no-build-isolation", "--no-deps", cls.copy
+        for command in venv, install:
+            code, out, errors = process.run(command, settings.timeout(60))
+            assert code == 0, out + errors
+
+    def setUp(self):
+        super().setUp()
+        self.folder = pathlib.Path(self.directory)
+        self.service = self.folder / "service.py"
+        self.service.write_text(re.search(r"```python\n(.*?)```", (PACKAGE / "README.md").read_text(), re.S)[1])
+
     def succeed(self, *command, **options):
         code, out, errors = process.run(command, settings.timeout(60), **options)
         self.assertEqual((code, errors), (0, ""), out)
         return out
 
-    def setUp(self):
-        super().setUp()
-        self.folder = pathlib.Path(self.directory)
-        self.python, self.service = self.folder / "venv/bin/python", self.folder / "service.py"
-        self.service.write_text(re.search(r"```python\n(.*?)```", (PACKAGE / "README.md").read_text(), re.S)[1])
-        self.succeed("/usr/bin/python3", "-m", "venv", "--system-site-packages", "--without-pip", self.folder / "venv")
-        self.copy = python_client.copy_sources(self.folder / "copy")  # pip builds in the source folder
-
-        # Debian 13's h2 declares a newer hyperframe than Debian has, so pip cannot resolve the indirect dependencies
-        # without a network. `pip check` then reports on the package's own.
-        install = "-m", "pip", "install", "--no-index", "--no-build-isolation", "--no-deps"
-        code, out, errors = process.run([self.python, *install, self.copy], settings.timeout(60))
-        self.assertEqual(code, 0, out + errors)
-
+    def test_the_dependencies_of_the_package_are_met(self):
+        """Debian 13's h2 declares a newer hyperframe than Debian has, so pip cannot resolve the indirect dependencies
+        without a network. `pip check` still reports on the package's own."""
         _, report, errors = process.run([self.python, "-m", "pip", "check"], settings.timeout(60))
         self.assertTrue(report, errors)
         self.assertNotRegex(report, r"(?m)^lockstep ")
 
-    def check_types(self):
+    @full_length_only
+    def test_the_installed_package_is_typed(self):
         mypy = "/usr/bin/python3", "-m", "mypy", "--cache-dir", self.folder / "cache"
         self.succeed(*mypy, "lockstep", SHOP / "worker.py", self.service, directory=self.copy)
         _, out, _ = process.run(
@@ -169,7 +183,7 @@ class Package(Case):
     def test_the_package_can_be_imported_from_a_checkout(self):
         subprocess.run([sys.executable, "-B", "-c", "import lockstep; lockstep.Client"], cwd=PACKAGE, check=True)
 
-    def test_the_installed_package_is_typed_and_does_what_its_guide_shows(self):
+    def test_the_installed_package_does_what_its_guide_shows(self):
         server = self.cluster(nodes=1, machine=build(SHOP / "order.c", self.folder / "order.so")).start().settled()
         environment = {"LOCKSTEP_ENDPOINTS": server.client_endpoint}
         self.succeed(
@@ -187,7 +201,6 @@ class Package(Case):
                 self.succeed(self.python, "-c", FORKED, threads, environment=environment, directory=self.folder),
                 "placed 102\n",
             )
-        self.check_types()
 
     def test_the_package_coexists_with_stubs_that_define_the_same_messages_in_another_file(self):
         protos = settings.SOURCE / "proto/lockstep/v1"

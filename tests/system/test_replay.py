@@ -11,7 +11,7 @@ import subprocess
 import tempfile
 
 from harness import process, settings
-from harness.case import main
+from harness.case import full_length_only, main
 from test_backups import BackupCase
 
 SOURCE = settings.SOURCE / "tests" / "system" / "debugged.c"
@@ -94,6 +94,7 @@ class Managed(ReplayCase):
             r"added\n.*add bad 1\n1\n.*\nthe invariant does not hold now: ",
         )
 
+    @full_length_only
     def test_a_crash_of_the_invariant_is_named_and_gdb_stops_there(self):
         self.start()
         guilty = self.propose("add a 1", "add fatal 1")[1]
@@ -102,6 +103,7 @@ class Managed(ReplayCase):
             out, rf"invariant\(\) ended with signal 6(.*\n)*{guilty}  (.*\n)*.*none before that command(.*\n)*.*SIGABRT"
         )
 
+    @full_length_only
     def test_a_slow_invariant_is_checked_at_intervals_and_the_command_is_found_exactly(self):
         self.start()
         guilty = self.propose("add slow 1", *["add a 1"] * 1776, "add bad 1", *["add a 1"] * 500)[1777]
@@ -231,6 +233,7 @@ class Managed(ReplayCase):
         self.assertEqual(self.found("different", "--machine", self.version(1)), different)
         self.assertEqual(self.found("fails", "--machine", self.version(1)), crash)
 
+    @full_length_only
     def test_gdb_stops_in_the_handler_of_a_timer_with_its_arguments(self):
         self.start()
         self.propose("later bad 12")
@@ -241,6 +244,7 @@ class Managed(ReplayCase):
 
 
 class Sources(ReplayCase):
+    @full_length_only
     def test_a_folder_reaches_back_to_its_oldest_snapshot_and_a_cluster_only_to_its_newest(self):
         self.start(sections={"storage": {"snapshot_after": "16KiB"}})
         end_backup, folder = self.follow("--every", "100ms", "--base-every", "1s"), self.nodes.directory / "past"
@@ -346,6 +350,7 @@ class Sources(ReplayCase):
 
 
 class OtherKinds(ReplayCase):
+    @full_length_only
     def test_an_entity_is_watched_and_debugged_when_another_entity_changes_it(self):
         shop = self.build("shop", settings.SOURCE / "examples/shop/order.c", "--native")
         self.start(shop)
@@ -371,6 +376,7 @@ class OtherKinds(ReplayCase):
             "--native", self.replay("--until", change["command"]["position"], "--gdb", "--machine", sandboxed, code=2)
         )
 
+    @full_length_only
     def test_a_method_of_a_service_is_asked_and_shown_in_json(self):
         bank = shutil.copytree(settings.SOURCE / "examples/service", self.builds / "service")
         self.assertEqual(

@@ -7,7 +7,7 @@ import pathlib
 import shutil
 
 from harness import process, settings
-from harness.case import main
+from harness.case import full_length_only, main
 from test_machine import BANK, MachineCase, machines_of, sha256
 
 SOURCE = """#include <lockstep/entity.h>
@@ -62,6 +62,7 @@ class Build(MachineCase):
         self.assertEqual(list((folder / "tmp").iterdir()), [])
         return out + errors
 
+    @full_length_only
     def test_the_names_of_wasm2c_are_not_guessed_from_the_macros_of_its_runtime(self):
         # wabt 1.0.34 has the new names, but not yet this macro. The wrapper gives the installed wabt such a mismatch.
         wrapper = self.directory / "wasm2c"
@@ -79,6 +80,7 @@ class Build(MachineCase):
 
         self.build({"one.c": source()}, PATH=f"{self.directory}:{os.environ['PATH']}")
 
+    @full_length_only
     def test_a_handler_logs_a_line_except_in_a_run_that_is_undone(self):
         """Above the quota, each command first has a run that is undone. The last command is then refused."""
         logging = source(result='lockstep_log(turn, "n is\\n%u", ((const struct one *)message)->n), 0')
@@ -91,15 +93,14 @@ class Build(MachineCase):
                 )[2]
                 self.assertEqual(errors, "  log: one/1: n is 5\n  log: one/1: n is 6\n")
 
+    @full_length_only
     def test_same_sources_give_the_same_bytes_in_any_folder(self):
         two_files = {
             "one.c": "int other(void);\n" + source(result="other()"),
             "an other.c": "int other(void) { return N; }\n",
         }
         rust = {"one.rs": (settings.SOURCE / "examples/languages/seat.rs").read_text()}
-        builds = [(two_files, "--flags=-DN=1"), (two_files, "--flags=-DN=1", "--native")] + (
-            [(rust,)] if settings.FULL else []
-        )
+        builds = [(two_files, "--flags=-DN=1"), (two_files, "--flags=-DN=1", "--native"), (rust,)]
         for files, *words in builds:
             first, second = (
                 json.loads(self.build(files, *words, "-o", "json", folder=folder)) for folder in ("a", "b c")
@@ -107,6 +108,7 @@ class Build(MachineCase):
             self.assertEqual(first, second)
             self.assertEqual(first["sha256"], sha256(self.directory / "a/one.so"))
 
+    @full_length_only
     def test_mistakes_are_named_and_leave_the_old_file(self):
         self.assertRegex(self.build({"one.c": BANK.read_text()}), "built one.so: bank .*, native")
         before = sha256(self.directory / "project/one.so")

@@ -12,7 +12,7 @@ from concurrent import futures
 
 from harness import settings
 from harness.api import again, jobs_pb2
-from harness.case import main
+from harness.case import full_length_only, main
 from harness.clients import SECONDS, Failure, behaviour
 from harness.cluster import Cluster
 from harness.shards import Shards, bucket_of
@@ -141,6 +141,7 @@ class ThreeShards(ShardsCase):
         waiting.result(SECONDS)
         self.assertIn(self.add(client, address), (3,) if caught.exception.kind == "Unavailable" else (3, 4))
 
+    @full_length_only
     @behaviour
     def test_a_pending_reply_follows_its_entity(self, client):
         for options in ({}, {"idempotency_key": client.own}):
@@ -229,6 +230,7 @@ class ThreeShards(ShardsCase):
             resumed = self.another(client, 3).open_watch("watch", target=address, resume=watch.name)
             self.assertEqual([self.next_after(each, "count", count - 1) for each in (watch, resumed)], [count] * 2)
 
+    @full_length_only
     @behaviour
     def test_a_watch_that_is_resumed_after_moves_gives_the_present_state_and_then_the_changes(self, client):  # SV19
         address = self.place(3)
@@ -257,6 +259,7 @@ class ThreeShards(ShardsCase):
         seen += self.changes(self.another(client, 3).open_watch("watch", target="box", resume=watch.name), addresses, 6)
         self.assertCountEqual(seen, [*itertools.product(addresses, (2, 3, 4)), (addresses[0], 5)])
 
+    @full_length_only
     @behaviour
     def test_the_epochs_in_a_watch_of_a_type_give_the_order_of_an_entitys_changes(self, client):  # SH12
         address, watch = self.place(1), client.open_watch("watch", target="box")
@@ -318,6 +321,7 @@ class ChangingShards(ShardsCase):
                 [(other, 1)],
             )
 
+    @full_length_only
     @behaviour
     def test_a_client_goes_on_when_the_shard_of_its_first_endpoint_is_removed(self, client):
         def remove():

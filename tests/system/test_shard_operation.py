@@ -16,7 +16,7 @@ import grpc
 
 from harness import ports, process, settings
 from harness.api import CALL_SECONDS, Client, entities_pb2, jobs_pb2, pb, shards_pb2
-from harness.case import Case, main
+from harness.case import Case, full_length_only, main
 from harness.cluster import Node
 from harness.shards import Shards, bucket_of, relays_of
 from harness.waiting import until
@@ -135,6 +135,7 @@ class Problems(Case):
         see_problems(one)
         wait_for(two, "shard_buckets", lambda count: count == 2)
 
+    @full_length_only
     def test_a_recovered_shard_is_fenced_until_it_rejoins_and_a_removed_one_says_so(self):
         shards, one, two = two_shards(self)
         shards.move("runner/2", 2)
@@ -425,6 +426,7 @@ class Local(Case):
     def test_shards_are_made_and_continued(self):
         self.check()
 
+    @full_length_only
     def test_a_shard_that_is_added_after_an_upgrade_runs_the_active_version(self):
         local, run = self.start_local(
             "--nodes", 1, "--machine", pumps(self.directory, 1), "--durability", "os", "--port", ports.free_base()
@@ -437,6 +439,7 @@ class Local(Case):
             [json.loads(row)["buckets"] for row in run("shard", "list", "-o", "json")[1].splitlines()], [512, 512]
         )
 
+    @full_length_only
     def test_shards_with_tls_are_made_and_continued(self):
         self.check("--tls")
 

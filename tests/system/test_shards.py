@@ -26,7 +26,7 @@ import grpc
 
 from harness import clients, process, settings
 from harness.api import CALL_SECONDS, UNKNOWN, Client, again, entities_pb2, fate, jobs_pb2, refusal, trailers
-from harness.case import main, say
+from harness.case import full_length_only, main, say
 from harness.cluster import Cluster
 from harness.shards import Shards, bucket_of, relays_of
 from harness.waiting import until
@@ -417,6 +417,7 @@ class Commands(ShardsCase):
         )
         self.assertEqual(code, 0, errors)
 
+    @full_length_only
     def test_a_cluster_that_does_not_fit_is_not_added(self):
         for name, options, why in [
             ("other", {"machine": pumps(self.directory, 2)}, "give both the same version"),
@@ -575,6 +576,7 @@ class Outages(ShardsCase):
         jobs = again(lambda: survivor.client.jobs.Take(jobs_pb2.TakeRequest(queue="q"), settings.timeout(60)).jobs)
         self.assertEqual([job.origin for job in jobs], ["box/b"])
 
+    @full_length_only
     def test_a_watch_of_a_type_outlasts_new_shards_and_a_client_that_does_not_read(self):  # SV18
         self.shards = Shards(self, nodes=1, machine=build(BOXES, f"{self.directory}/boxes.so"))
         node = self.shards[1]["n1"]
@@ -765,6 +767,7 @@ class Backups(ShardsCase):
             say(f"{until_ns}: {balances()}")
             self.assertEqual(sum(balances()), 0)
 
+    @full_length_only
     def test_one_restored_shard_shows_its_loss_and_a_shard_that_the_backup_lacks_fences_itself(self):  # SH9, SH17
         self.shards = Shards(self, nodes=1, machine=build(BANK, f"{self.directory}/bank.so"))
         folder = f"{self.directory}/backup"
@@ -863,66 +866,65 @@ class Go(ShardsCase):
             report.append(f"$ lockstep {command}\n{out}{errors}")
         return "\n".join(report)
 
-    if settings.FULL:
+    @full_length_only
+    def test_generated_stubs_and_one_address_buy_each_seat_once_while_leaders_die_and_buckets_move(self):  # SV18
+        self.shards = Shards(self, machine=build(TICKETS, f"{self.directory}/tickets.so"))
+        self.shards.add()
+        program = self.background([self.build_program(), self.shards[1].endpoints()[0]])
+        seats, lines, ends = [], collections.defaultdict(list), threading.Event()
 
-        def test_generated_stubs_and_one_address_buy_each_seat_once_while_leaders_die_and_buckets_move(self):  # SV18
-            self.shards = Shards(self, machine=build(TICKETS, f"{self.directory}/tickets.so"))
-            self.shards.add()
-            program = self.background([self.build_program(), self.shards[1].endpoints()[0]])
-            seats, lines, ends = [], collections.defaultdict(list), threading.Event()
+        def want_seat():
+            seats.append(f"s{len(seats)}")
+            print(seats[-1], file=program.stdin, flush=True)
 
-            def want_seat():
-                seats.append(f"s{len(seats)}")
-                print(seats[-1], file=program.stdin, flush=True)
+        def buy():
+            for _ in range(VISITORS):
+                want_seat()
+            for verb, *words in map(str.split, program.stdout):
+                lines[verb].append(tuple(words))
+                if verb == "bought":
+                    program.stdin.close() if ends.is_set() else want_seat()
 
-            def buy():
-                for _ in range(VISITORS):
-                    want_seat()
-                for verb, *words in map(str.split, program.stdout):
-                    lines[verb].append(tuple(words))
-                    if verb == "bought":
-                        program.stdin.close() if ends.is_set() else want_seat()
+        threading.Thread(target=buy, daemon=True).start()
 
-            threading.Thread(target=buy, daemon=True).start()
+        def unfinished():
+            return self.describe_unfinished(seats, lines)
 
-            def unfinished():
-                return self.describe_unfinished(seats, lines)
+        def has_exited():
+            return program.poll() is not None
 
-            def has_exited():
-                return program.poll() is not None
+        def buy_some():
+            count = len(lines["bought"]) + 2 * VISITORS
+            until(lambda: len(lines["bought"]) > count or has_exited(), settings.timeout(120), unfinished)
+            if has_exited():
+                self.fail(f"early exit with code {program.returncode}: {unfinished()}")
 
-            def buy_some():
-                count = len(lines["bought"]) + 2 * VISITORS
-                until(lambda: len(lines["bought"]) > count or has_exited(), settings.timeout(120), unfinished)
-                if has_exited():
-                    self.fail(f"early exit with code {program.returncode}: {unfinished()}")
-
-            for words in ["rebalance"], ["remove", "2"]:
+        for words in ["rebalance"], ["remove", "2"]:
+            buy_some()
+            moves = self.start_at(1, "shard", *words)
+            for number in 1, 2, 1, 2:
+                leader = self.shards[number].ready()
+                leader.kill()
+                leader.start()
                 buy_some()
-                moves = self.start_at(1, "shard", *words)
-                for number in 1, 2, 1, 2:
-                    leader = self.shards[number].ready()
-                    leader.kill()
-                    leader.start()
-                    buy_some()
-                self.assertEqual(moves.wait(settings.timeout(300)), 0)
-            ends.set()
-            until(has_exited, settings.timeout(120), unfinished)
-            self.assertEqual(program.returncode, 0, unfinished())
-            self.wait(lambda: len(lines["listed"]) >= len(seats))
+            self.assertEqual(moves.wait(settings.timeout(300)), 0)
+        ends.set()
+        until(has_exited, settings.timeout(120), unfinished)
+        self.assertEqual(program.returncode, 0, unfinished())
+        self.wait(lambda: len(lines["listed"]) >= len(seats))
 
-            tickets = sorted(f"ticket/{seat}" for seat in seats)
-            self.assertEqual(lines["listed"], [(ticket, "sold") for ticket in tickets])
-            self.assertCountEqual(lines["bought"], [(seat, '{"payment":1}') for seat in seats])
-            self.assertCountEqual(lines["changed"], itertools.product(tickets, ("free", "held", "sold")))
-            self.assertCountEqual(
-                [cart for cart, _ in set(lines["charged"])],
-                [f"cart/{seat}" for seat in seats],
-                "one job for each payment",
-            )
-            self.assertCountEqual([job["address"] for job in self.shards.objects("jobs", "printing")], tickets)
-            self.assertEqual(self.shards.objects("dead-letters"), [])
-            say(f"{len(seats)} tickets sold")
+        tickets = sorted(f"ticket/{seat}" for seat in seats)
+        self.assertEqual(lines["listed"], [(ticket, "sold") for ticket in tickets])
+        self.assertCountEqual(lines["bought"], [(seat, '{"payment":1}') for seat in seats])
+        self.assertCountEqual(lines["changed"], itertools.product(tickets, ("free", "held", "sold")))
+        self.assertCountEqual(
+            [cart for cart, _ in set(lines["charged"])],
+            [f"cart/{seat}" for seat in seats],
+            "one job for each payment",
+        )
+        self.assertCountEqual([job["address"] for job in self.shards.objects("jobs", "printing")], tickets)
+        self.assertEqual(self.shards.objects("dead-letters"), [])
+        say(f"{len(seats)} tickets sold")
 
 
 if __name__ == "__main__":

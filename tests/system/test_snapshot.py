@@ -12,7 +12,7 @@ from harness.cluster import until
 
 KEYS = settings.by_length(2000, 2000, 40000)
 VALUE = b"v" * 1000
-ROUNDS = settings.by_length(2, 3, 40)
+ROUNDS = settings.by_length(2, 2, 40)
 
 
 class Snapshots(Case):

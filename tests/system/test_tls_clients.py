@@ -14,7 +14,7 @@ from concurrent import futures
 
 from harness import ports, process, settings
 from harness.api import entities_pb2
-from harness.case import Case, main, say
+from harness.case import Case, full_length_only, main, say
 from harness.clients import Failure, open_clients
 from harness.tls import Authority
 from harness.waiting import until
@@ -108,6 +108,7 @@ class Refusals(ClientCase):
             say(f"{client.driver.language}: {caught.exception}")
             client.driver.end()
 
+    @full_length_only
     def test_every_client_names_each_cause_without_waiting_for_its_deadline(self):
         cluster = self.cluster(nodes=1, tls=True)
         ours, other = cluster.authority, Authority(cluster.directory / "other", cluster.name)
@@ -159,6 +160,7 @@ class Renewal(ClientCase):
             self.assertEqual(int(client.propose(command=f"incr {client.driver.language} 1")["reply"]), count)
         return f"{client.driver.language}: {count} commands"
 
+    @full_length_only
     def test_no_call_fails_while_the_ca_and_all_certificates_are_replaced(self):
         cluster = self.cluster(nodes=1, tls=True)
         app, stopped = cluster.grant("app", ["read", "write"]), threading.Event()
@@ -309,6 +311,7 @@ class Commands(ClientCase):
             local.terminate()
             self.finish(local)
 
+    @full_length_only
     def test_bench_ignores_the_certificates_of_another_cluster(self):
         stranger = Authority(f"{self.directory}/tls", "other").client("eve")
         for flags in (["--tls"], []):

@@ -11,7 +11,7 @@ import shutil
 import urllib.request
 
 from harness import node, process, settings
-from harness.case import Case, main
+from harness.case import Case, full_length_only, main
 from harness.cluster import until
 
 HEAD = "import { command, table, timer } from 'lockstep-machine';\n"
@@ -110,6 +110,7 @@ class Engine(Project):
 
 
 class Builds(Project):
+    @full_length_only
     def test_what_cannot_run_in_a_node_is_refused_with_a_sentence(self):
         for text, sentence in [
             ("export const wait = command(async () => {});", r"a handler cannot be async.*\n.* at wrong\.ts:2"),
@@ -149,8 +150,11 @@ class Builds(Project):
 
 
 class Library(Project):
-    def test_the_types_fit_and_the_unit_tests_pass(self):
+    @full_length_only
+    def test_the_types_fit(self):
         self.succeed("node", "node_modules/typescript/bin/tsc")
+
+    def test_the_unit_tests_pass(self):
         self.succeed(
             "node", "--import", "tsx", "--test", "library.test.ts", LOCKSTEP_SEED=str(settings.SEED), TZ="Asia/Tokyo"
         )
@@ -213,6 +217,7 @@ class InACluster(Project):
             self.machine("replay", "--from", self.to, "--query", 'get "math"'), r" math\n.*\n  after +\[-0\.852"
         )
 
+    @full_length_only
     def test_a_rollback_loses_no_work_and_only_watchable_tables_are_published(self):
         first = (
             HEAD
@@ -245,6 +250,7 @@ class InACluster(Project):
         self.assertIn("paid/ada", events)
         self.assertNotIn("hash", events)
 
+    @full_length_only
     def test_tables_are_paged_by_every_kind_of_id_and_by_their_cost(self):  # MS20
         source = r"""export const mixed = table<any>(), costly = table<any>();
             const ids = ['', "'7'", '7', '7n', '8', 'a b/\0', '\ud800', 7n, 9n, -1.5, 7, 1e21];
@@ -278,6 +284,7 @@ class InACluster(Project):
         first = int(self.lockstep("query", "now"))
         until(lambda: int(self.lockstep("query", "now")) > first, 60, "the time of a query advances")
 
+    @full_length_only
     def test_a_migration_may_take_more_steps_and_make_more_garbage_than_a_command(self):
         first = (
             HEAD

@@ -20,6 +20,12 @@ def say(text):
     print(text, flush=True)
 
 
+def full_length_only(test):
+    """Decorate an expensive test method that only `./dev test long soak` runs. At other lengths, unittest does not see
+    the method, so it is not reported as skipped."""
+    return test if settings.FULL else None
+
+
 class Case(unittest.TestCase):
     def run(self, result=None):
         """If the test hangs, print the stack of every thread and exit."""
