@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-# Suites: unit, scenario, explore, mutants, conformance, sim, fuzz, powercut, smoke, system. Run one with:
+# Suites: unit, scenario, explore, mutants, conformance, sim, fuzz, powercut, smoke, system, extended. Run one with:
 # meson test -C build --suite unit. `./dev test` leaves out the suite system.
 # A test is also in the suite slow if its short form takes much more than a second. `./dev test` leaves out that suite.
 # CI leaves out the suite extended, which `./dev test long` runs.
@@ -8,7 +8,7 @@
 add_test_setup(
   'quick',
   is_default: true,
-  exclude_suites: ['system', 'slow'],
+  exclude_suites: ['system', 'slow', 'extended'],
   env: {'LOCKSTEP_SHORT': '1'},
   timeout_multiplier: 3,
 )

@@ -61,13 +61,14 @@ system_tests = {
   'entities_replies': ['replies'],
   'entities_shop': ['shop'],
   'entities_status': ['entities', 'Status'],
-  'etcd_clients': ['etcd_clients'],
+  'etcd_clients': ['etcd_clients', 'Etcdctl'],
   'etcd_compare': ['etcd_compare', 'Short'],
   'etcd_export': ['etcd_export', 'Export'],
   'etcd_export_disturbed': ['etcd_export', 'Disturbed'],
   'etcd_faults': ['etcd_faults', 'Faults'],
   'etcd_guide': ['guide', 'Etcd'],
   'etcd_import': ['etcd_import', 'Import', 'Guide'],
+  'etcd_libraries': ['etcd_clients', 'Libraries'],
   'example_c_client': ['examples', 'CClient'],
   'example_orderbook': ['examples', 'OrderBook'],
   'exit_codes': ['exit_codes'],
@@ -90,12 +91,14 @@ system_tests = {
   'kill_loop': ['kill', 'OneInALoop', 'ThreeInALoop'],
   'kit': ['kit', 'Commands'],
   'kit_cpp': ['kit', 'CppStarters'],
-  'kit_entities': ['kit', 'EntityMistakes', 'Starters'],
+  'kit_entities': ['kit', 'EntityMistakes'],
   'kit_invariants': ['kit', 'Invariants'],
   'kit_mistakes': ['kit', 'Mistakes'],
   'kit_services': ['kit', 'Services'],
+  'kit_starters': ['kit', 'Starters'],
   'languages_banks': ['languages', 'Banks'],
-  'languages_crate': ['languages', 'Crate', 'Go'],
+  'languages_crate': ['languages', 'Crate'],
+  'languages_go': ['languages', 'Go'],
   'large_pages': ['large_pages'],
   'large_state': ['large_state', 'Transfers', 'Corruption', 'SmallDisk'],
   'levels': ['levels'],
@@ -111,11 +114,13 @@ system_tests = {
   'managed_guide': ['guide', 'Managed'],
   'members': ['members', 'GrowAndShrink', 'Replace', 'KillInTheMiddle', 'Refusals'],
   'members_move': ['members', 'Move'],
-  'metrics': ['metrics'],
+  'metrics': ['metrics', 'Values', 'Scraped'],
+  'metrics_rules': ['metrics', 'Rules'],
   'migrations': ['migrations', 'TypeScript', 'Native'],
   'node_package': ['node_package'],
   'offline': ['offline'],
-  'page': ['page'],
+  'page': ['page', 'Outages', 'Calls'],
+  'page_views': ['page', 'Views', 'Data', 'Exceptions', 'OfShards'],
   'pause': ['pause'],
   'peer_tls': ['peer_tls'],
   'plain_guide': ['guide', 'Plain'],
@@ -176,6 +181,34 @@ if has_sql
 endif
 # `./dev test` runs these, as the suite smoke. They are short, and need neither root nor npm nor a browser.
 smoke_tests = ['kill_3', 'entities_commands']
+# CI leaves these out. They form the suite extended, which `./dev test long soak` and `stalls` run. README.md says which
+# tests must stay in CI.
+extended_tests = [
+  'backups_guide',
+  'disk_as_root',
+  'entities_guide',
+  'entities_openapi',
+  'etcd_libraries',
+  'example_orderbook',
+  'http_clients',
+  'kit_cpp',
+  'kit_entities',
+  'kit_invariants',
+  'languages_crate',
+  'managed_guide',
+  'metrics_rules',
+  'page_views',
+  'plain_guide',
+  'records',
+  'replay_guide',
+  'rooms',
+  'service_guide',
+  'shards_tickets',
+  'sql_guide',
+  'tickets',
+  'toolchain',
+  'typescript_guide',
+]
 # These start first, so that no long test runs alone at the end.
 longest_tests = [
   'builds_kv',
@@ -184,9 +217,9 @@ longest_tests = [
   'clients_faults',
   'entities_guide',
   'kit_entities',
-  'kit_mistakes',
   'machine_faults',
   'page',
+  'page_views',
   'peer_tls',
   'sessions',
   'shard_clients',
@@ -264,11 +297,19 @@ foreach name : sanitized_tests.get(get_option('b_sanitize'), system_tests.keys()
   foreach word : system_tests[name]
     arguments += arguments.length() == 0 ? files('test_' + word + '.py') : word
   endforeach
+
+  suite = 'system'
+  if name in smoke_tests
+    suite = 'smoke'
+  elif name in extended_tests
+    suite = 'extended'
+  endif
+
   test(
     'system_' + name,
     python3,
     args: arguments,
-    suite: name in smoke_tests ? 'smoke' : 'system',
+    suite: suite,
     env: system_variables + (
       name in smoke_tests ? {'MALLOC_PERTURB_': '165'} : {}
     ),

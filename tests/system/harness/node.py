@@ -9,6 +9,7 @@ import os
 import pathlib
 import shutil
 import subprocess
+import sys
 import unittest
 
 from harness import process, settings
@@ -131,6 +132,7 @@ def install(tree):
 if __name__ == "__main__":  # before the tests, so that none of them waits for the network
     package()
     browser()
-    etcd_client()
-    openapi()
     typescript()
+    if "--no-extended" not in sys.argv:  # only the suite extended uses these
+        etcd_client()
+        openapi()
