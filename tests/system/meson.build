@@ -227,39 +227,57 @@ longest_tests = [
   'shards_tickets',
   'snapshot',
 ]
-sanitized_tests = {
-  # These tests feed every parser, and run each kind of state machine until its node shuts down cleanly.
-  'address,undefined': [
+
+# A sanitizer build has only the following tests. CI runs the first list, and `./dev test long sanitizers` runs both.
+selected_tests = system_tests.keys()
+if get_option('b_sanitize').contains('address')
+  # Together, these feed every parser, and run each kind of state machine until its node shuts down cleanly.
+  selected_tests = [
     'backups',
-    'backups_on_disk',
-    'calls',
-    'confinement',
     'entities_commands',
     'entities_http',
-    'entities_replies',
-    'entities_status',
-    'etcd_compare',
     'etcd_export',
     'grpc',
     'hostile',
     'json',
-    'kit',
+    'kit_scripts',
     'machine_crash',
+    'status_output',
+    'tail_hostile',
+    'tls_library',
+    'typescript_engine',
+  ] + (has_sql ? ['sql_runtime'] : [])
+  extended_tests = [
+    'backups_on_disk',
+    'calls',
+    'confinement',
+    'entities_replies',
+    'entities_status',
+    'etcd_compare',
+    'kit',
     'managed',
     'replay',
     'restart',
     'shards',
     'shared_memory',
-    'status_output',
     'support',
-    'tail_hostile',
-    'tls_library',
-    'typescript_engine',
     'watch',
-  ] + (has_sql ? ['sql_runtime'] : []),
-  # These tests exercise every thread of a node and its state machine, including during startup and shutdown.
-  'thread': ['backups', 'calls', 'json', 'kill_3', 'machine_crash', 'restart', 'snapshot', 'support', 'watch'],
-}
+  ]
+  selected_tests += extended_tests
+  system_tests += {
+    'kit_scripts': [
+      'kit',
+      'Commands.test_a_script_from_windows_is_read_or_its_encoding_is_named',
+      'Commands.test_check_names_symbols_and_survives_corrupt_sections',
+      'Commands.test_expectations_match_the_printed_lines_in_their_order',
+    ],
+  }
+elif threads_alone
+  # Together, these exercise every thread of a node and its state machine, including during startup and shutdown.
+  selected_tests = ['backups', 'json', 'kill_3', 'machine_crash', 'snapshot', 'support', 'watch']
+  extended_tests = ['calls', 'restart']
+  selected_tests += extended_tests
+endif
 
 system_variables = {
   'LOCKSTEP_BUILD': meson.project_build_root(),
@@ -292,7 +310,7 @@ system_depends = [
   service_machines,
   threads_alone ? [] : lockstep_sim,
 ]
-foreach name : sanitized_tests.get(get_option('b_sanitize'), system_tests.keys())
+foreach name : selected_tests
   arguments = []
   foreach word : system_tests[name]
     arguments += arguments.length() == 0 ? files('test_' + word + '.py') : word

@@ -23,9 +23,11 @@ test_quick() {
     check "build: gcc" compile_for_quick_tests && setup=quick suites build "$jobs"
 }
 
+npm_options=()
+
 # test_system [OPTION...]: the options choose the tests
 test_system() {
-    check "npm packages of the system tests" system_python -m harness.node
+    check "npm packages of the system tests" system_python -m harness.node "${npm_options[@]}"
     check "Prometheus: Debian's package, unpacked" system_python -m harness.prometheus
     check "etcd: Debian's package, unpacked" system_python -m harness.etcd
     check "the next format level, for the upgrade tests" system_python -m harness.programs
@@ -72,7 +74,10 @@ same_simulations() {
 
 part_lint() { lint_all; }
 
-part_system() { test_system --suite smoke --suite system; }
+part_system() {
+    local npm_options=(--no-extended)
+    test_system --suite smoke --suite system
+}
 
 part_asan() {
     test_sanitized build/asan --no-suite explore --no-suite extended
