@@ -96,17 +96,6 @@ groups:
       summary: 'More than 5 % of the calls of the {{ $labels.kind }} {{ $labels.method }} fault.'
       description: '`lockstep machine calls` lists the faults with their source lines.'
 
-  # A few faults in a row already raise LockstepProblem. This rule names a method that is broken for many of its callers.
-  - alert: LockstepMethodFaults
-    expr: |
-      sum by (job, kind, method) (rate(lockstep_calls_total{outcome="faulted"}[5m]))
-        / sum by (job, kind, method) (rate(lockstep_calls_total[5m])) > 0.05
-    for: 10m
-    labels: {severity: critical}
-    annotations:
-      summary: 'More than 5 % of the calls of the {{ $labels.kind }} {{ $labels.method }} fault.'
-      description: '`lockstep machine calls` lists the faults with their source lines.'
-
   - alert: LockstepLeaderChanges
     expr: max by (job) (round(increase(lockstep_leader_changes_total[15m]))) > 4
     for: 1m
