@@ -71,7 +71,7 @@ EXTRA_FILES = {
     "include/lockstep/v1": ["proto/lockstep/v1/*.proto"],
     "share/doc/lockstep": ["README.md", "CHANGELOG.md", "SECURITY.md"],
     "share/doc/lockstep/docs": ["docs/*.*"],
-    "share/lockstep": ["dist/*.json", "dist/*.toml", "dist/*.yml"],
+    "share/lockstep": ["dist/*.json", "dist/*.toml", "dist/*.yml", "dist/offsite.sh"],
     "share/lockstep/etcd-api": ["statemachine/machines/etcd_api/*.proto"],
     "share/lockstep/sql": ["statemachine/machines/sql/sql.proto"],
 }

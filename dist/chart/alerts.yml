@@ -122,3 +122,16 @@ groups:
     annotations:
       summary: No backup of the last 26 hours is known.
       description: Run `lockstep backup follow`, or `lockstep backup create` once a day.
+
+# This metric comes from offsite.sh, and not from the nodes. Its job's name must not begin with "lockstep".
+- name: lockstep-offsite
+  rules:
+  # The metric disappears with its host, so the rule remembers it until LockstepBackupOld has taken over. A new host that
+  # copies to the same remote ends the alert.
+  - alert: LockstepOffsiteOld
+    expr: time() - max by (remote) (max_over_time(lockstep_offsite_timestamp_seconds[2d])) > 15 * 60
+    for: 15m
+    labels: {severity: warning}
+    annotations:
+      summary: 'No copy of the backup to {{ $labels.remote }} has succeeded recently.'
+      description: Read `journalctl -u lockstep-offsite` on the backup host, or the log of the container `offsite`.

@@ -40,9 +40,14 @@ backup:
   keep: 7d
   size: 50Gi
   className: "" # choose a class that does not fail together with the nodes' volumes
+  offsite: # docs/disaster-recovery.md
+    remote: "" # an rclone remote and a path, such as offsite:demo; by default, nothing is copied
+    secret: rclone # the Secret that has rclone.conf
+    keep: 30d
 
 restore:
   enabled: false # stop all pods, and restore the backup into a new volume for each shard's first node
+  offsite: false # download the backup from backup.offsite.remote, instead of reading the backup's volume
   until: "" # a time, or without shards a position; by default the backup's end
   alone: false # take no restore point of all shards; needed to go back to before the cluster had shards
   shards: [] # the numbers of the shards in the backup, if a removal has left a gap, such as [1, 2, 4]

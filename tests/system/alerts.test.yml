@@ -99,6 +99,27 @@ tests:
   - {expr: *firing, eval_time: 28h}
   - {expr: *firing, eval_time: 30h, exp_samples: [{labels: '{alertname="LockstepBackupOld"}', value: 1}]}
 
+- name: an off-site copy is old if it never succeeds, begins to fail, or loses its host, but not if that host is replaced
+  interval: 1m
+  input_series:
+  - {series: 'lockstep_cluster_works{job="lockstep", instance="a"}', values: 1x120}
+  - {series: 'lockstep_offsite_timestamp_seconds{instance="p", remote="offsite:never"}', values: 0x120}
+  - {series: 'lockstep_offsite_timestamp_seconds{instance="q", remote="offsite:fails"}', values: 0+60x60 3600x59}
+  - {series: 'lockstep_offsite_timestamp_seconds{instance="r", remote="offsite:lost"}', values: 0+60x60 stale}
+  - {series: 'lockstep_offsite_timestamp_seconds{instance="s", remote="offsite:replaced"}', values: 0+60x60 stale}
+  - {series: 'lockstep_offsite_timestamp_seconds{instance="t", remote="offsite:replaced"}', values: _x70 0x4 4500+60x45}
+  promql_expr_test:
+  - expr: &firing_off_site count by (alertname, remote) (ALERTS{alertstate="firing"})
+    eval_time: 85m
+    exp_samples:
+    - {labels: '{alertname="LockstepOffsiteOld", remote="offsite:never"}', value: 1}
+  - expr: *firing_off_site
+    eval_time: 120m
+    exp_samples:
+    - {labels: '{alertname="LockstepOffsiteOld", remote="offsite:never"}', value: 1}
+    - {labels: '{alertname="LockstepOffsiteOld", remote="offsite:fails"}', value: 1}
+    - {labels: '{alertname="LockstepOffsiteOld", remote="offsite:lost"}', value: 1}
+
 - name: a shard that is down, and later fenced, leaves buckets unserved; another application is not blamed
   interval: 1m
   input_series:

@@ -252,6 +252,7 @@ class Installed(Case):
 
     def back_up(self):
         self.assertEqual(self.sh("systemd-analyze verify lockstep-backup.service"), "")
+        self.assertEqual(self.sh("systemd-analyze verify lockstep-offsite.service lockstep-offsite.timer"), "")
         self.sh("echo 'BACKUP_FLAGS=--keep 30d' >/etc/lockstep/backup.env; systemctl enable --now lockstep-backup")
         self.wait("lockstep status | grep 'The continuous backup is'")
         self.sh("lockstep backup verify --restore /var/lib/lockstep-backup")

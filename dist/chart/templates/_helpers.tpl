@@ -37,13 +37,50 @@ securityContext:
 
 {{- define "lockstep.container" -}}
 name: lockstep
+{{ include "lockstep.image" . }}
+{{- end }}
+
+{{- define "lockstep.image" -}}
 image: {{ .Values.image | quote }}
 securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
+{{- end }}
+
+{{/* The volume with rclone.conf. */}}
+{{- define "lockstep.rclone" -}}
+{name: rclone, secret: {secretName: {{ .Values.backup.offsite.secret | quote }}, defaultMode: 0440}}
+{{- end }}
+
+{{/* The container that copies the backup off site, as lockstep-offsite.timer does on a host. */}}
+{{- define "lockstep.offsite" -}}
+name: offsite
+{{ include "lockstep.image" . }}
+command:
+- sh
+- -c
+- |
+  # The shell runs a trap only between commands, or during `wait`.
+  trap exit TERM
+  rclone serve http /offsite --include metrics --addr :7601 --dir-cache-time 0 &
+  while :; do
+    /usr/share/lockstep/offsite.sh /backup/follow /offsite & wait $!
+    sleep 60 & wait $!
+  done
+resources: {requests: {cpu: 10m, memory: 128Mi}}
+ports: [{name: offsite, containerPort: 7601}]
+env:
+- {name: RCLONE_CONFIG, value: /etc/rclone/rclone.conf}
+- {name: OFFSITE_REMOTE, value: {{ .Values.backup.offsite.remote | quote }}}
+- {name: OFFSITE_KEEP, value: {{ .Values.backup.offsite.keep | quote }}}
+volumeMounts:
+- {name: backup, mountPath: /backup, readOnly: true}
+- {name: rclone, mountPath: /etc/rclone, readOnly: true}
+- {name: offsite, mountPath: /offsite}
 {{- end }}
 
 {{/* The template of a client's pod. Keys: root, component, client, shard, command; claim, which is mounted at /backup; restart. */}}
 {{- define "lockstep.client" -}}
 {{ $hasTls := ne .root.Values.certificates.mode "none" -}}
+{{ $hasOffsite := and .claim .root.Values.backup.offsite.remote -}}
 metadata:
   labels: { {{ include "lockstep.labels" (list .root .component) }}, lockstep-client: "true" }
 spec:
@@ -69,12 +106,19 @@ spec:
     {{- if .claim }}
     - {name: backup, mountPath: /backup}
     {{- end }}
+  {{- if $hasOffsite }}
+  - {{ include "lockstep.offsite" .root | indent 4 | trim }}
+  {{- end }}
   volumes:
   {{- if $hasTls }}
   - {name: tls, secret: {secretName: {{ .root.Release.Name }}-client-{{ .client }}, defaultMode: 0440}}
   {{- end }}
   {{- if .claim }}
   - {name: backup, persistentVolumeClaim: {claimName: {{ .claim }}}}
+  {{- end }}
+  {{- if $hasOffsite }}
+  - {{ include "lockstep.rclone" .root }}
+  - {name: offsite, emptyDir: {}}
   {{- end }}
 {{- end }}
 

@@ -49,6 +49,15 @@ spec:
     spec:
       {{- include "lockstep.pod" $ | nindent 6 }}
       restartPolicy: Never
+      {{- if $.Values.restore.offsite }}
+      initContainers:
+      - name: download
+        {{- include "lockstep.image" $ | nindent 8 }}
+        command: [rclone, --config, /etc/rclone/rclone.conf, copy, --transfers, "32", {{ required "restore.offsite needs backup.offsite.remote" $.Values.backup.offsite.remote | quote }}, /backup/follow]
+        volumeMounts:
+        - {name: backup, mountPath: /backup}
+        - {name: rclone, mountPath: /etc/rclone, readOnly: true}
+      {{- end }}
       containers:
       - args: [backup, restore, /backup/follow, --config, /etc/lockstep/lockstep.toml, --node, {{ $shard }}-0, --shard, "{{ with $.Values.restore.shards }}{{ index . $at }}{{ else }}{{ add1 $at }}{{ end }}"{{ if $.Values.restore.alone }}, --alone{{ end }}
           {{- $until := $.Values.restore.until }}{{ if ne (toString $until) "" }}, --until, {{ kindIs "string" $until | ternary $until (int64 $until) | quote }}{{ end }}]
@@ -60,6 +69,11 @@ spec:
         - {name: config, mountPath: /etc/lockstep, readOnly: true}
       volumes:
       - {name: data, persistentVolumeClaim: {claimName: data-{{ $shard }}-0}}
+      {{- if $.Values.restore.offsite }}
+      - {name: backup, ephemeral: {volumeClaimTemplate: {spec: {{ include "lockstep.claim" $.Values.backup }}}}}
+      - {{ include "lockstep.rclone" $ }}
+      {{- else }}
       - {name: backup, persistentVolumeClaim: {claimName: {{ $name }}}}
+      {{- end }}
       - {name: config, configMap: {name: {{ $shard }}}}
 {{- end }}

@@ -13,6 +13,20 @@ spec:
     - {targetLabel: job, replacement: lockstep-{{ $.Release.Namespace }}-{{ $shard }}}
     - {targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_name]}
 {{- end }}
+{{- if and .Values.monitoring.podMonitor .Values.backup.enabled .Values.backup.offsite.remote }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PodMonitor
+metadata:
+  name: {{ .Release.Name }}-backup
+  labels: {{ toJson .Values.monitoring.labels }}
+spec:
+  selector: {matchLabels: { {{ include "lockstep.labels" (list . (print .Release.Name "-backup")) }} }}
+  podMetricsEndpoints:
+  - port: offsite
+    relabelings: # the alerts would take a job whose name begins with "lockstep" for a cluster
+    - {targetLabel: job, replacement: offsite-{{ .Release.Namespace }}-{{ .Release.Name }}}
+{{- end }}
 {{- if .Values.monitoring.alerts }}
 ---
 apiVersion: monitoring.coreos.com/v1

@@ -1,0 +1,102 @@
+#!/bin/sh
+# SPDX-License-Identifier: Apache-2.0
+# Copies a continuous backup to a bucket through rclone, and expires old files there. See docs/disaster-recovery.md.
+#
+#   offsite.sh BACKUP STATE
+#
+# BACKUP is the directory of `lockstep backup follow`, and is only read. STATE is a directory for this script, in which
+# the file `metrics` tells Prometheus when the last successful run began.
+#
+#   OFFSITE_REMOTE   an rclone remote with a path that belongs to this cluster alone, such as offsite:demo
+#   OFFSITE_KEEP     the minimum number of days for which a file stays in the bucket; default: 30d
+#
+# The script can be killed at any time. It never overwrites an object, and never deletes one that BACKUP still has.
+# Exit status: 2 if a setting is invalid, and otherwise that of the step that failed.
+set -eu
+export LC_ALL=C
+
+fail() {
+    echo "lockstep-offsite: $2" >&2
+    exit "$1"
+}
+
+matches() { printf '%s\n' "$1" | grep -q -x -E "$2"; }
+
+# metrics_write SECONDS
+metrics_write() {
+    cat >"$state/metrics.new" <<END
+# HELP lockstep_offsite_timestamp_seconds Unix time at which the last successful off-site copy began, or 0.
+# TYPE lockstep_offsite_timestamp_seconds gauge
+lockstep_offsite_timestamp_seconds{remote="$remote"} $1
+END
+    mv "$state/metrics.new" "$state/metrics"
+}
+
+# Reads a list of files, and prints those whose whole content is in another file of the same writer. The names are
+# described in storage/backup/archive.h and points.h.
+superseded() {
+    awk -F / '
+        { count = split($NF, part, "-"); directory = substr($0, 1, length($0) - length($NF)) }
+        $NF ~ /^log-[0-9]+-[0-9]+-[0-9]+-[0-9]+(-change)?$/ { print directory part[5], part[2], part[3], $0 }
+        directory == "points/" && count == 4 { print directory part[1] "-" part[4], 0, part[2], $0 }' |
+        sort -k 1,1 -k 2,2n -k 3,3nr |
+        awk '$1 == series && $3 + 0 <= last { print $4; next } { series = $1; last = $3 + 0 }'
+}
+
+# bucket_list FILE [FLAG...]: lists the bases, log files and restore points in the bucket. Plugins are left out, because
+# a recent log file can need an old one.
+bucket_list() {
+    list=$1
+    shift
+    rclone lsf --recursive --files-only --use-server-modtime "$@" "$remote" >"$list.all"
+    sed -n -E '\#^((shard-[0-9]+/)?([0-9]+-)?[0-9a-f]{16}/(base|log)-|points/)[-0-9a-z]+$#p' "$list.all" >"$list"
+}
+
+# bucket_delete FILE: deletes the listed files, except those that the local backup still has.
+bucket_delete() {
+    sort "$1" >"$state/candidates"
+    comm -23 "$state/candidates" "$state/local" >"$state/delete"
+    [ ! -s "$state/delete" ] || rclone delete --files-from-raw "$state/delete" "$remote"
+}
+
+[ $# = 2 ] || fail 2 "usage: offsite.sh BACKUP STATE"
+backup=$1 state=$2 remote=${OFFSITE_REMOTE:-} keep=${OFFSITE_KEEP:-30d}
+
+# The remote becomes a label, so it must not be a connection string, which can contain a secret.
+matches "$remote" '[A-Za-z0-9_][A-Za-z0-9_-]*:[A-Za-z0-9_./-]+' ||
+    fail 2 "set OFFSITE_REMOTE to a remote from rclone.conf and a path, such as offsite:demo"
+
+# The alert must also fire if no copy ever succeeds.
+grep -q -s -F "{remote=\"$remote\"}" "$state/metrics" || metrics_write 0
+
+matches "$keep" '[1-9][0-9]{0,4}d' || fail 2 "OFFSITE_KEEP is \"$keep\"; set it to a number of days, such as 30d"
+command -v rclone >/dev/null || fail 1 "rclone is missing; install it"
+
+began=$(date +%s)
+[ -d "$backup" ] || fail 1 "$backup does not exist; start \`lockstep backup follow\`"
+find "$backup/" -ignore_readdir_race -type f ! -name '*.new' -printf '%P\n' >"$state/local"
+sort -o "$state/local" "$state/local"
+grep -q '/base-' "$state/local" || fail 1 "$backup has no base yet; check that \`lockstep backup follow\` is running"
+
+# The oldest files go first, so that an interrupted copy lacks only the end of the log. Sizes are compared instead of
+# times, because two hosts store the same plugin at different times.
+rclone copy --immutable --size-only --exclude '*.new' --exclude /lock \
+    --check-first --order-by modtime,ascending --transfers 8 "$backup" "$remote"
+
+# `backup follow` writes a file per second, and merges them later. Without this step, the bucket would collect millions
+# of small files, which every copy would have to list and a restore would have to download.
+bucket_list "$state/remote"
+superseded <"$state/remote" >"$state/superseded"
+bucket_delete "$state/superseded"
+
+# Age alone is no reason to delete a file: the only base of an idle cluster can be arbitrarily old. But the local backup
+# is complete in itself, so once it is verified and copied, the bucket can do without all other files. Verification
+# reads every byte, and so runs only once a day.
+if [ -z "$(find "$state" -name expired -mtime 0)" ]; then
+    lockstep backup verify "$backup" >/dev/null
+    bucket_list "$state/old" --min-age "$keep"
+    bucket_delete "$state/old"
+    touch "$state/expired"
+fi
+
+metrics_write "$began"
