@@ -127,6 +127,14 @@ check_large_state() {
     check "$name" system_python tests/system/test_large_state.py
 }
 
+check_disaster() {
+    local name=docs/disaster-recovery.md
+    has_micromamba "$name" || return 0
+    check "build: bench_delay" compile_quick enabled tests/bench/bench_delay || return
+    check "rclone and Helm: from conda-forge" system_python -m harness.conda || return
+    check "$name" system_python tests/system/test_disaster.py
+}
+
 long_endurance() {
     local -x LOCKSTEP_FULL=1
     local end minutes_left
@@ -134,6 +142,7 @@ long_endurance() {
     built || return
 
     end=$((SECONDS + 60 * ${minutes:-$full_minutes}))
+    check_disaster
     check_large_state
     minutes_left=$(minutes_until "$end")
     LOCKSTEP_MINUTES=$minutes_left check "$minutes_left minutes of load with faults" \

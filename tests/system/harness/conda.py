@@ -12,13 +12,14 @@ PACKAGES = [
     "coredns",
     "grpcurl=1",
     "traefik=3",
+    "rclone=1",
 ]
 FOLDER = settings.BUILD / "tests" / "system" / "conda"
 
 
 def program(name):
     path = FOLDER / "bin" / name
-    assert path.exists(), f"{name} is missing; ./dev test long etcd or packages installs it"
+    assert path.exists(), f"{name} is missing; ./dev test long endurance, etcd or packages installs it"
     return path
 
 
