@@ -7,6 +7,9 @@
 #include <string.h>
 #include <unistd.h>
 
+/* The node keeps the library's table of this module, so the included copy needs another name. */
+#define node_observers_module unused_observers_module
+
 #include "base/assert.h"
 #include "lockstep/errors.h"
 #include "proto/log/ring_reader.h"

@@ -4,6 +4,9 @@
 #include <stdlib.h>
 #include <string.h>
 
+/* The node keeps the library's table of this module, so the included copy needs another name. */
+#define node_loads_module unused_loads_module
+
 #include "server/node/layers.h"
 #include "server/node/replication/loads.c" /* two tests look at the module's private state */
 #include "tests/unit/server/node/nodes.h"
