@@ -78,6 +78,14 @@ find "$backup/" -ignore_readdir_race -type f ! -name '*.new' -printf '%P\n' >"$s
 sort -o "$state/local" "$state/local"
 grep -q '/base-' "$state/local" || fail 1 "$backup has no base yet; check that \`lockstep backup follow\` is running"
 
+# With a wrong password, this host would upload files that no restore can read, so first decrypt one from the bucket.
+# rclone exits with 3 if the path does not exist yet.
+rclone lsf --recursive --files-only --use-server-modtime --include 'base-*' "$remote" >"$state/bases" || [ $? = 3 ]
+if read -r base <"$state/bases"; then
+    rclone cat --count 1 "$remote/$base" >/dev/null ||
+        fail 1 "cannot read $remote/$base; check the password in rclone.conf"
+fi
+
 # The oldest files go first, so that an interrupted copy lacks only the end of the log. Sizes are compared instead of
 # times, because two hosts store the same plugin at different times.
 rclone copy --immutable --size-only --exclude '*.new' --exclude /lock \

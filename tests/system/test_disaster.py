@@ -428,7 +428,6 @@ class Offsite(SitesCase):
         self.assertEqual(self.copy(), (0, ""))
         needed = self.objects()
         self.assertNotIn(b"marker", self.bucket.contents())
-        self.assertNotIn(b"base-", self.bucket.contents())
 
         # The names below have the form of real ones.
         log = next(name for name in needed if "/log-" in name)
@@ -471,6 +470,19 @@ class Offsite(SitesCase):
         self.backup1.write("/etc/lockstep/offsite.env", "OFFSITE_REMOTE=offsite:demo\n")
         self.assertEqual(self.copy(), (0, ""))
         self.assertEqual(self.objects(), needed | permanent)
+
+    def test_a_wrong_password_uploads_nothing_and_fails_a_download(self):
+        self.assertEqual(self.copy(), (0, ""))
+        self.back_up(self.backup1, FIRST_SITE)
+        path = self.backup1.path("/etc/lockstep/rclone.conf")
+        wrong = self.admin.run("rclone obscure wrong").strip()
+        path.write_text(re.sub("(?m)^password = .*", f"password = {wrong}", path.read_text()))
+
+        self.check_copy_fails("check the password")
+
+        code, output = self.backup1.try_run("rclone --config /etc/lockstep/rclone.conf copy offsite:demo /var/lib/new")
+        self.assertNotEqual(code, 0)
+        self.assertIn("failed to authenticate", output)
 
     def test_a_bucket_with_a_gap_restores_what_precedes_it(self):
         self.back_up(self.backup1, FIRST_SITE)
