@@ -138,6 +138,7 @@ static const char *order_doubt(const struct order_item *chosen, const struct ord
 
     if (other->end_ns == 0 || (chosen->incarnation == 0 && time_ns == ORDER_NEWEST))
         return "files of one of them are missing or corrupt";
+    if (other->begin_ns > chosen->end_ns) return "the second began after the first had ended";
     if (other->timely_ns > chosen->begin_ns)
         return "the second was still running after the first had begun, or their clocks were wrong";
 

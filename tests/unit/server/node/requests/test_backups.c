@@ -1247,6 +1247,21 @@ TEST(a_replaced_host_adds_to_the_bucket_and_the_newest_data_is_restored) /* BK2,
     expect_restored("bucket", the_end, last_position());
 }
 
+/* A shard's last restore point may be from before its recovery. The clocks are not to blame for that. */
+TEST(a_choice_that_has_a_successor_is_rejected_with_that_reason) /* BK10 */
+{
+    begin_with((struct cluster_options){.nodes = 1, .snapshot_after_bytes = KEEPS_LOG});
+    write_and_follow_on("b");
+    const uint64_t first_id = node_cluster_id(cluster_node(cluster, 0));
+    recover_alone();
+    write_and_follow_on("b");
+
+    const int rc = backup_order_check(sim_disk(disk), "b", ORDER_NEWEST, first_id, false, why, sizeof why);
+
+    ck_assert_int_eq(rc, LOCKSTEP_EEXIST);
+    expect_words(why, "began after the first had ended");
+}
+
 TEST(the_overlapping_files_of_two_followers_form_one_log) /* BK2 */
 {
     struct archive_range range;
