@@ -430,12 +430,15 @@ static int status_show_shards(const struct cli *cli, const Lockstep__V1__Overvie
     return code;
 }
 
-/* A fenced shard is shown alone, because its map may still list the shards from which it was copied (SH14). */
+/* A fenced shard is shown alone, because its map may still list the shards from which it was copied (SH14). A copy
+ * that is not fenced yet sends no map. */
 static bool status_means_all_shards(const struct cli *cli, const Lockstep__V1__OverviewResponse *overview)
 {
     const Lockstep__V1__Shard *own = overview->application != NULL ? overview->application->shard : NULL;
-    return own != NULL && own->n_map <= APPLICATION_SHARDS_MAX && cli->shard == 0 && cli->values[CLIENTS] == NULL &&
-           strcmp(own->mode, "fenced") != 0 && strcmp(own->mode, "removed") != 0;
+    if (own == NULL || own->n_map == 0 || own->n_map > APPLICATION_SHARDS_MAX) return false;
+
+    return cli->shard == 0 && cli->values[CLIENTS] == NULL && strcmp(own->mode, "fenced") != 0 &&
+           strcmp(own->mode, "removed") != 0;
 }
 
 static int status_show(const struct cli *cli, const Lockstep__V1__OverviewResponse *overview)

@@ -88,6 +88,11 @@ static void status_print_queues(const Lockstep__V1__OverviewResponse *overview, 
 
 static void status_print_shards(const Lockstep__V1__Shard *shard, bool is_wide)
 {
+    if (shard->n_map == 0) {
+        printf("\nThis shard has new addresses and may be a copy, so it lists no other shards.\n");
+        return;
+    }
+
     char text[256] = "";
     size_t count = is_wide ? shard->n_map : MIN(shard->n_map, ROWS_SHOWN);
     text_append(text, sizeof text, "This shard is %.16s. It has %s of the 1,024 buckets.", shard->mode,

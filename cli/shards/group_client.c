@@ -258,7 +258,8 @@ static int group_client_read_overview(const struct cli *cli, struct lockstep_cli
     /* An incomplete list is good enough if the user wants the shard that has just answered. */
     if (is_whole || cli->shard == map->self) return EXIT_OK;
     return cli_fail(cli, EXIT_NOT_READY, cli->command->name,
-                    map->self != 0 ? "ask another shard, or give --shard with the number of the shard of --to"
+                    map->self != 0 ? "see 'lockstep status'; ask another shard, or give --shard with the number of the "
+                                     "shard of --to"
                                    : "ask another shard, or omit --shard",
                     "this shard cannot list the other shards at the moment");
 }

@@ -220,9 +220,8 @@ static int shard_list_run(struct cli *cli)
     struct group_client *client;
     int rc = group_client_open(cli, NULL, &client);
 
-    /* For an unsharded cluster, group_check_members() produces the error message. */
-    if (rc == EXIT_OK && client->group.map.last == 0)
-        rc = group_client_exit(client, group_check_members(&client->group));
+    /* A copy would list the original shards as its own. */
+    if (rc == EXIT_OK) rc = group_client_exit(client, group_check_first(&client->group));
     if (rc == EXIT_OK) rc = cli->values[BUCKETS_FLAG] != NULL ? shard_list_buckets(client) : shard_list_shards(client);
     group_client_close(client);
     return rc;
@@ -235,7 +234,7 @@ const struct command command_shard_list = {
                "SHA-256 of the "
                "plugin. A second table has the partition keys with the most turns in about the last 20 s of each "
                "shard's work, if any stand out. 'lockstep shard move' moves their buckets.\n"
-               "Exit status: 3 if a shard does not serve, 5 if the cluster is not a shard.\n",
+               "Exit status: 3 if a shard does not serve, 5 if the cluster is not a shard, or a copy of one.\n",
     .talks = true,
     .flags = flags,
     .run = shard_list_run,

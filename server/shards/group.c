@@ -194,8 +194,7 @@ int group_read(struct group *group, const char *endpoints)
     return 0;
 }
 
-/* Fails if the cluster that was read first is no shard, or a restored copy whose map names the original shards. */
-static int group_check_first(struct group *group)
+int group_check_first(struct group *group)
 {
     const struct group_member *first = &group->members[group->first];
     if (group->map.last == 0)

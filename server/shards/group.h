@@ -163,7 +163,10 @@ int group_read_one(struct group *group, const char *endpoints);
 /* Read and merge the maps of all shards. A failure is recorded in the member's `error`. */
 void group_read_members(struct group *group);
 
-/* Fails unless every shard that is not leaving has answered. */
+/* Fails if the cluster that was read first is no shard, or a restored copy whose map names the original shards. */
+int group_check_first(struct group *group);
+
+/* The same, but also fails unless every shard that is not leaving has answered. */
 int group_check_members(struct group *group);
 
 /* Tell all shards the map, in the order of their numbers. A shard that is leaving or removed may fail. */

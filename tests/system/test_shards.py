@@ -817,6 +817,16 @@ class Backups(ShardsCase):
             "backup", "create", "--alone", "--from", self.shards[1].endpoints()[0], "--to", f"{self.directory}/1.backup"
         )
         before = self.shards.objects("list", "box"), self.shards.objects("jobs", "q")
+
+        # A cloned volume is not fenced, and its map names the original shards as well.
+        clone = self.cluster(directory=pathlib.Path(self.directory, "clone"), name="s1", **self.shards.options)
+        self.shards[1]["n1"].pause()
+        shutil.copytree(self.shards[1]["n1"].data, clone["n1"].data)
+        self.shards[1]["n1"].resume()
+        self.shards.clusters["clone"] = clone.start()
+        self.wait(lambda: "lists no other shards" in self.shards.run("status", shard="clone")[1])
+        self.assertIn("cannot list the other shards", self.shards.run("jobs", "q", "--shard", 2, shard="clone")[2])
+
         cluster = self.cluster(directory=pathlib.Path(self.directory, "copy"), name="s1", **self.shards.options)
         self.lockstep_alone(
             "backup", "restore", f"{self.directory}/1.backup", "--config", cluster.config, "--node", "n1"
@@ -828,6 +838,7 @@ class Backups(ShardsCase):
             ["ask", "box/a", "add"],
             ["ask", "box/b", "add"],
             ["shard", "add", self.shards.start_cluster("s3").endpoints()[0]],
+            ["shard", "list"],
         ):
             self.assertIn("shard rejoin", self.shards.run(*words, shard="copy")[2])
         for target in "entities/box/a/add", "entities/box/b/add", "jobs/q/take":

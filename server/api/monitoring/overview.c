@@ -445,6 +445,33 @@ static void view_queues(struct view *view, bool with_problem)
     }
 }
 
+/* Whether a comma-separated list has the client address of a member of this cluster. */
+static bool view_names_a_member(const struct view *view, const char *endpoints)
+{
+    const struct node_member_options *members = node_options_of(view->api->node)->members;
+    for (const char *at = endpoints; *at != 0; at += strspn(at, ",")) {
+        const size_t length = strcspn(at, ",");
+        for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
+            if (strlen(members[peer].client) == length && strncmp(at, members[peer].client, length) == 0) return true;
+        at += length;
+    }
+    return false;
+}
+
+/* Whether the shard map may be that of the application from which this node was copied. The command line would follow
+ * it to the original shards (SH14). A recovered copy is fenced only once its state machine has reached the recovery,
+ * and a halted one never does. Until then, its map has other addresses for this shard. */
+static bool view_map_may_be_foreign(const struct view *view, const struct application *figures)
+{
+    if (node_may_be_copy(view->api->node)) return true;
+
+    for (size_t i = 0; i < figures->totals.map_row_count; i++) {
+        const struct application_map_row *row = &figures->map_rows[i];
+        if (row->number == figures->totals.shard.number) return !view_names_a_member(view, row->endpoints);
+    }
+    return false;
+}
+
 static void view_shard(struct view *view, const struct application *figures)
 {
     const struct tls_policy *tls = view->api->options.tls;
@@ -466,6 +493,9 @@ static void view_shard(struct view *view, const struct application *figures)
     to->outbox_messages = from->outbox_messages;
     to->outbox_bytes = from->outbox_bytes;
     to->tls_required = tls != NULL && tls->clients == TLS_REQUIRE;
+
+    /* Nobody routes by the map of a fenced shard, and its operator needs to see the old addresses. */
+    if (mode != SHARD_MODE_FENCED && view_map_may_be_foreign(view, figures)) return;
 
     for (to->map = view->application.map_list; to->n_map < figures->totals.map_row_count; to->n_map++) {
         const struct application_map_row *row = &figures->map_rows[to->n_map];

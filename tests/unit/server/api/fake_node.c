@@ -152,8 +152,7 @@ uint32_t node_shards(const struct node *node)
 
 bool node_may_be_copy(const struct node *node)
 {
-    (void)node;
-    return false;
+    return node->may_be_copy;
 }
 
 enum node_machine_kind node_machine_kind_of(const struct node *node)

@@ -31,6 +31,7 @@ struct node {
     unsigned leader; /* slot */
     int refuse;      /* the result of node_propose, node_query and node_transfer; 0 = accepted */
     bool hands_over;
+    bool may_be_copy;
     uint32_t served_epoch;                       /* of every bucket */
     uint64_t quarantined_seq;                    /* node_propose refuses this command; 0 = none */
     struct node_machine_request machine_request; /* the last one */

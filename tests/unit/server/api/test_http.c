@@ -181,6 +181,29 @@ TEST(a_probe_on_a_full_client_port_is_answered_and_displaces_no_client) /* F11 *
     rig_close(&rig);
 }
 
+TEST(a_copy_of_a_shard_does_not_reveal_the_original_shards) /* SH14 */
+{
+    static struct application figures = {
+        .totals = {.shard = {.number = 1, .shards = 2, .mode = SHARD_MODE_SERVING}, .map_row_count = 2},
+        .map_rows = {{.number = 1, .endpoints = "a:1,b:10"}, {.number = 2, .endpoints = "c:1"}}};
+    ports_set_up();
+    rig.node.overview.application.figures = &figures;
+    strcpy(rig.node.options.members[0].client, "b:10");
+    answer_has(GET("/status.json"), "\"endpoints\":\"c:1\"");
+
+    rig.node.may_be_copy = true;
+    answer_has(GET("/status.json"), "\"map\":[]");
+
+    /* The copy was recovered, but its state machine has not come that far. */
+    rig.node.may_be_copy = false;
+    strcpy(rig.node.options.members[0].client, "b:1");
+    answer_has(GET("/status.json"), "\"map\":[]");
+
+    figures.totals.shard.mode = SHARD_MODE_FENCED;
+    answer_has(GET("/status.json"), "\"endpoints\":\"c:1\"");
+    rig_close(&rig);
+}
+
 TEST(a_link_leads_to_the_monitor_port_if_others_can_reach_it) /* O6 */
 {
     static const struct {
