@@ -400,8 +400,11 @@ static void displacement_update(struct replication *replication, const struct co
     struct node_peers *peers = replication->peers;
     if (node_is_operational(replication) && !peers->is_displaced) return;
 
+    /* During a repair the storage is closed, and the entry that has raised the level may be a corrupt one. */
+    const bool has_level = known->format_level >= NODE_DISPLACED_LEVEL || replication->storage == NULL;
+
     peers->is_confirmed = strcmp(replication->options.confirm_move, node_peers_move_token(replication).text) == 0;
-    peers->is_displaced = known->format_level >= NODE_DISPLACED_LEVEL && peers_differ_from_file(replication, known);
+    peers->is_displaced = has_level && peers_differ_from_file(replication, known);
 }
 
 bool replication_may_be_copy(const struct replication *replication)

@@ -345,6 +345,11 @@ static int query_take(struct requests *requests, const struct node_query *query,
         return LOCKSTEP_EFULL;
     }
 
+    /* Until a replica has applied the recovery, it is not fenced, and its map may lead to the original of a copy
+     * (SH14). */
+    const struct storage_configuration *known = node_configuration_known(&requests->replication);
+    if (query->kind == KIND_GET_MAP && known->configuration.incarnation > 1) index = MAX(index, known->index);
+
     struct node_read read = {
         .record = {.kind = query->kind, .min_index = query->min_index > index ? query->min_index : index},
         .deadline_ns = now_ns + (query->timeout_ns != 0 ? query->timeout_ns : NODE_READ_WAIT_NS),

@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "kit/sim/host/sim_host.h"
+#include "proto/api/methods.h"
 #include "tests/unit/server/node/members.h"
 
 /* Node i ends, and comes back with its directory at another port. */
@@ -218,6 +219,36 @@ TEST(recovered_copy_is_a_cluster_of_its_own)
     cluster_close(cluster);
 }
 
+TEST(new_member_of_a_recovered_copy_gives_no_shard_map_from_before_the_recovery) /* SH14 */
+{
+    enum { COMMANDS = 10 };
+    struct cluster *cluster = start(2, 1, 69);
+    propose_some(cluster, COMMANDS);
+    cluster_run(cluster, SECOND);
+    for (unsigned i = 0; i < 2; i++) cluster_kill(cluster, i);
+    ck_assert_int_eq(cluster_recover(cluster, 0), 0);
+    for (unsigned i = 0; i < 2; i++) ck_assert(cluster_start(cluster, i));
+    ck_assert_int_eq(cluster_run_until_writable(cluster, 10 * SECOND), 0);
+
+    cluster_change_kind(cluster, 0, NODE_CHANGE_ADD, 1, 20 * SECOND);
+    while (!status_of(cluster, 1).operational) cluster_run(cluster, CLUSTER_MS / 100);
+    cluster_pause(cluster, 0, true);
+    cluster_run(cluster, SECOND);
+    ck_assert_uint_lt(cluster_applied_count(cluster, 1), COMMANDS);
+
+    const struct node_query for_map = {.kind = KIND_GET_MAP, .consistency = NODE_LOCAL};
+    const uint32_t map = cluster_query_with(cluster, 1, &for_map, false);
+    const uint32_t other = cluster_query(cluster, 1, NODE_LOCAL, false);
+    cluster_run(cluster, SECOND);
+    ck_assert(cluster_query_result(cluster, other)->done);
+    ck_assert(!cluster_query_result(cluster, map)->done);
+
+    cluster_pause(cluster, 0, false);
+    cluster_run(cluster, 3 * SECOND);
+    ck_assert(cluster_query_result(cluster, map)->done);
+    cluster_close(cluster);
+}
+
 TEST(confirmed_lone_node_admits_a_member_that_its_file_lacks)
 {
     struct cluster *cluster = start(2, 1, 65);
@@ -268,6 +299,40 @@ TEST(cluster_that_moved_at_level_400_is_upgraded_and_finalized_after_its_moves)
     cluster_run(cluster, SECOND);
     restart_all_at(cluster, 3, 8);
     expect_inert(cluster, 0);
+    cluster_close(cluster);
+}
+
+TEST(copy_that_cannot_read_the_entry_with_its_level_contacts_nobody)
+{
+    struct cluster *cluster = cluster_open(&(struct cluster_options){.nodes = 3, .seed = unit_seed(68)});
+    for (unsigned i = 0; i < 3; i++) {
+        cluster_build_install(cluster, i, (struct node_build){.levels = {400, 400}});
+        ck_assert(cluster_start(cluster, i));
+    }
+    ck_assert_int_ge(cluster_run_until_writable(cluster, 10 * SECOND), 0);
+
+    for (unsigned i = 0; i < 3; i++) cluster_build_install(cluster, i, (struct node_build){.levels = {400, 500}});
+    restart_all_at(cluster, 3, SIM_PEER_PORT);
+    ck_assert_int_ge(cluster_run_until_writable(cluster, 10 * SECOND), 0);
+    cluster_run(cluster, 3 * SECOND);
+
+    const unsigned copy = (leader_of(cluster) + 1) % 3;
+    const raft_index stored = status_of(cluster, copy).storage.stored;
+
+    /* The entry with the new level stays in the journal, which is not read after a corrupt entry in the log. */
+    cluster_thread_late(cluster, NODE_LOG, 5 * SECOND);
+    ck_assert(finalize_upgrade(cluster).done);
+    ck_assert_uint_eq(status_of(cluster, copy).storage.stored, stored);
+
+    cluster_crash(cluster, copy);
+    cluster_corrupt(cluster, copy, stored);
+    restart_at(cluster, copy, 9);
+    expect_inert(cluster, copy);
+
+    /* If it was a move after all, the members dial the node, and the repair succeeds. */
+    ck_assert(!status_of(cluster, copy).operational);
+    ck_assert_int_eq(change(cluster, NODE_CHANGE_MOVE, copy), 0);
+    ck_assert(cluster_run_until_level(cluster, 60 * SECOND));
     cluster_close(cluster);
 }
 
