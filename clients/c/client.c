@@ -60,6 +60,7 @@ static void client_iterate_one(struct lockstep_client *client, uint64_t now_ns)
 {
     for (uint32_t i = 0; i < client->endpoint_count; i++) endpoint_step(&client->endpoints[i], now_ns);
     search_step(client, now_ns);
+    client_members_step(client, now_ns);
 
     /* A callback of stream_step() may close any stream except s. */
     for (struct lockstep_stream *s = LIST_FIRST(&client->streams); s != NULL; s = LIST_NEXT(s, link))

@@ -5,7 +5,8 @@
  * endpoint.c   addresses and connections; chooses the endpoint for the next call
  * identity.c   the files for TLS
  * resolve.c    looks up host names in a separate thread
- * search.c     looks for a new leader while the leader is silent, and for new members
+ * search.c     looks for a new leader while the leader is silent
+ * members.c    follows changes of membership
  * session.c    sessions, and the numbers of commands
  * operation.c  a request with one answer: attempts, retries, deadlines, results
  * heap.c       the operations by their due times
@@ -117,7 +118,7 @@ struct endpoint {
     uint32_t failures;        /* failed dials in a row */
     uint32_t late_greetings;  /* those of them that connected, but got no greeting in time */
     enum locate_state locate; /* the search's call */
-    bool lists_members;       /* the search's call for the list of members is running */
+    bool lists_members;       /* the call for the list of members is running */
     uint64_t member_id;       /* from the last answer to that call; 0 = not known */
 
     char referrer[17]; /* the id, in hex, of the cluster that has named this learnt address (C15); "" = not known */
@@ -148,8 +149,6 @@ struct leader_search {
     /* While a follower forwards the requests: */
     uint64_t recheck_ns;          /* it is not asked for the leader before this time */
     const struct endpoint *named; /* the leader that it has named, until that node answers; NULL = none */
-
-    uint64_t members_ns; /* an answer after this time makes the client ask for the members; 0 = it follows none */
 };
 
 /* --- operations --- */
@@ -344,6 +343,7 @@ struct lockstep_client {
     uint64_t choose_again_ns;           /* while operations wait: when endpoint_choose() should run again */
     const struct endpoint *leader_hint; /* the leader that a redirect named last; NULL = none yet */
     struct leader_search search;
+    uint64_t members_ns;      /* an answer after this time makes the client ask for the members; 0 = it follows none */
     bool prefers_own_sockets; /* use the Unix sockets of the nodes that own_user runs (U8) */
     uid_t own_user;
     struct endpoint endpoints[LOCKSTEP_ENDPOINTS_MAX];
@@ -498,10 +498,13 @@ uint64_t endpoint_leader_doubted_ns(const struct lockstep_client *client);
 void endpoint_presume_leader(struct endpoint *leader);
 
 /* Ask other endpoints for the leader, if the presumed leader is silent. */
-/* Add the members in a response to Locate to the endpoints. */
-void search_learn_members(struct lockstep_client *client, const struct lockstep_status *status);
 void search_step(struct lockstep_client *client, uint64_t now_ns);
 uint64_t search_deadline_ns(const struct lockstep_client *client);
+
+/* Ask for the members, if that is due (C16). */
+void client_members_step(struct lockstep_client *client, uint64_t now_ns);
+/* Add the members in a response to Locate to the endpoints. */
+void client_members_learn(struct lockstep_client *client, const struct lockstep_status *status);
 
 /* The result of a call that ended. */
 struct attempt {

@@ -6,6 +6,7 @@ lib_client = static_library(
   'heap.c',
   'identity.c',
   'message.c',
+  'members.c',
   'open.c',
   'operation.c',
   'resolve.c',

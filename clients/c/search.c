@@ -14,68 +14,11 @@
  * If the leader is unreachable, a follower forwards the requests and sends no more redirects. The client then asks
  * that follower periodically, so that it returns to the leader when that becomes possible (C12).
  *
- * A client can outlive all nodes that its application has listed. While it gets answers, it therefore asks for the
- * current members once per second (C16).
- *
  * Thread: the owner's. Owns: client->search, and each endpoint's Locate call. */
 #include <string.h>
 #include <sys/param.h>
 
 #include "clients/c/internal.h"
-
-/* --- members --- */
-
-void client_follow_members(struct lockstep_client *client)
-{
-    if (client->search.members_ns == 0) client->search.members_ns = client_now_ns() + CLIENT_MEMBERS_MS * CLIENT_MS_NS;
-}
-
-void search_learn_members(struct lockstep_client *client, const struct lockstep_status *status)
-{
-    for (uint32_t i = 0; i < status->member_count; i++)
-        (void)endpoint_learn(client, status->members[i].client, status->cluster_id);
-}
-
-static void search_members_answer(void *owner, struct endpoint *endpoint, const uint8_t *bytes, size_t n)
-{
-    (void)owner;
-    struct lockstep_status status;
-
-    /* A node without a cluster has only the addresses in its configuration file, and no id to protect them (C15). */
-    if (status_read(word_of_bytes(bytes, n), &status) && status.cluster_id != 0)
-        search_learn_members(endpoint->client, &status);
-}
-
-static void search_members_end(void *owner, struct endpoint *endpoint, const struct grpc_client_result *result)
-{
-    (void)owner;
-    endpoint->lists_members = false;
-
-    /* Do not fill the node's log with denials. */
-    if (result->status == GRPC_PERMISSION_DENIED) endpoint->client->search.members_ns = UINT64_MAX;
-}
-
-static struct call_owner members_owner = {search_members_answer, search_members_end};
-
-/* Ask a node that has just answered. This needs no timer, so an idle client stays silent. */
-static void search_members_step(struct lockstep_client *client, uint64_t now_ns)
-{
-    struct leader_search *search = &client->search;
-    if (search->members_ns == 0 || now_ns < search->members_ns) return;
-
-    for (struct endpoint *e = client->endpoints; e < client->endpoints + client->endpoint_count; e++) {
-        if (e->state != ENDPOINT_READY || e->draining || e->lists_members) continue;
-        if (e->answered_ns < search->members_ns) continue;
-
-        int rc = endpoint_start_unary(e, rpc_path(RPC_LOCATE), 0, NULL, 0, word_of(""), &members_owner,
-                                      &(struct grpc_client_call *){0});
-        e->lists_members = rc == 0;
-        search->members_ns = now_ns + CLIENT_MEMBERS_MS * CLIENT_MS_NS;
-        return;
-    }
-}
-
-/* --- the leader --- */
 
 static call_answer_handler search_answer;
 
@@ -134,7 +77,6 @@ void search_step(struct lockstep_client *client, uint64_t now_ns)
     }
 
     search_recheck(client, now_ns);
-    search_members_step(client, now_ns);
 
     /* An endpoint chosen in an earlier step may have connected since. */
     for (struct endpoint *e = client->endpoints; e < client->endpoints + client->endpoint_count; e++)

@@ -459,7 +459,7 @@ static void watch_found(void *context, const struct lockstep_result *result, con
     if (watch_notice_shards(watch, status->shards)) return;
 
     /* Learn the other members now, while this one still answers. */
-    search_learn_members(watch->client, status);
+    client_members_learn(watch->client, status);
     client_follow_members(watch->client);
 
     watch_await_response(watch, 0);
