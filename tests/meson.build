@@ -17,8 +17,8 @@ add_test_setup('all', timeout_multiplier: 3)
 # A test whose tools are missing is replaced by this program, so that it is reported as skipped.
 skip_test = find_program('skip.sh')
 
-# With a sanitizer, the simulator's other workloads add little to `sim` and `sim_accounts`, and are very slow.
-slow_model = get_option('b_sanitize') == 'none' ? ['slow'] : ['slow', 'extended']
+# The suites of a slow test whose subject is not a parser. CI runs such a test only without ASan.
+slow_suites = get_option('b_sanitize').contains('address') ? ['slow', 'extended'] : ['slow']
 
 # TSan finds races, and there is none in one thread.
 threads_alone = get_option('b_sanitize') == 'thread'

@@ -386,6 +386,7 @@ class EquippedHost(FakeHost):
         self.fake_tool("id", "echo 0")
         self.fake_tool("df", "echo 1000000")
         self.fake_tool("nproc", "echo 2")
+        (self.tree / "tools/dev/dependencies.txt").write_text("")  # probing the packages would take most of the time
 
         # Both test runners leave the given results in each build directory.
         results = "for b in build build/asan build/tsan build/O2; do mkdir -p $b/meson-logs"

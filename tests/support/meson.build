@@ -12,8 +12,9 @@ dep_one_thread = threads_alone ? disabler() : declare_dependency(
   dependencies: dep_asan_shadow,
   link_whole: static_library('one_thread', 'one_thread.c'),
 )
-# Both linkers are much faster than the default one. gold starts sooner, but not every distribution still has it.
-quick_link = get_option('b_lto') ? [] : cc.first_supported_link_argument('-fuse-ld=gold', '-fuse-ld=lld')
+# Both linkers are much faster than the default one. gold starts sooner, but warns about the sanitizers' libraries.
+linkers = get_option('b_sanitize') == 'none' ? ['-fuse-ld=gold', '-fuse-ld=lld'] : ['-fuse-ld=lld']
+quick_link = get_option('b_lto') ? [] : cc.first_supported_link_argument(linkers)
 # Tests spend their time in the product, so their own sources are not optimised. check turns each assertion into a
 # string after macro expansion, and the macros of pb.h make those strings very long.
 dep_unit_threads = declare_dependency(

@@ -54,7 +54,7 @@ if get_option('b_sanitize') == 'none' # the model runs no code of the product
     'skip_short',
     skip_exe,
     args: '--short',
-    suite: ['explore', 'slow'],
+    suite: ['explore', 'extended'],
     env: cpu_limit['120s'],
     timeout: blocked_timeout,
   )
@@ -67,14 +67,14 @@ if get_option('b_sanitize') == 'none'
     'shards_model_short',
     shards_model_exe,
     args: '--short',
-    suite: ['explore', 'slow'],
+    suite: ['explore', 'extended'],
     env: cpu_limit['120s'],
     timeout: blocked_timeout,
   )
   test(
     'marks_model',
     executable('marks', 'marks.c', 'intern.c', dependencies: dep_base),
-    suite: ['explore', 'slow'],
+    suite: ['explore', 'extended'],
     env: cpu_limit['120s'],
     timeout: blocked_timeout,
   )

@@ -26,7 +26,7 @@ if not threads_alone
     'powercut_canary',
     powercut,
     args: ['--canary', '--first-seed', '6'],
-    suite: ['powercut'] + slow_model,
+    suite: ['powercut'] + slow_suites,
     env: powercut_env,
     depends: recorder,
     timeout: 120,

@@ -12,7 +12,7 @@ foreach name : ['rules', 'simulation']
   test(
     'shards_' + name,
     executable('test_shards_' + name, 'test_' + name + '.c', dependencies: [dep_rig, dep_unit]),
-    suite: ['unit', 'slow'],
+    suite: ['unit'] + (name == 'rules' ? ['slow'] : slow_suites),
     env: test_env + cpu_limit['300s'],
     timeout: blocked_timeout,
   )

@@ -13,7 +13,7 @@ test(
   'sim_slow',
   find_program('short.sh'),
   args: ['12', lockstep_sim, '--machine', machine_kv, '--slow'],
-  suite: ['sim'] + slow_model,
+  suite: ['sim'] + slow_suites,
   env: cpu_limit['300s'],
   timeout: blocked_timeout,
   priority: 1,
@@ -23,7 +23,7 @@ test(
   'sim_counter',
   find_program('short.sh'),
   args: ['10', lockstep_sim, '--machine', machine_counter],
-  suite: ['sim'] + slow_model,
+  suite: ['sim'] + slow_suites,
   env: cpu_limit['300s'],
   timeout: blocked_timeout,
 )
@@ -44,7 +44,7 @@ foreach name, seeds : {'accounts': '16', 'backfill': '3', 'locks': '8'}
     'sim_' + name,
     find_program('short.sh'),
     args: [seeds, lockstep_sim, '--machine', builds[0], '--second', builds[1]],
-    suite: ['sim'] + (name == 'accounts' ? ['slow'] : slow_model),
+    suite: ['sim'] + slow_suites,
     env: cpu_limit['300s'],
     timeout: blocked_timeout,
   )
@@ -61,7 +61,7 @@ test(
   'sim_lease',
   executable('test_sim_lease', 'test_lease.c', dependencies: [dep_simulator, dep_one_thread]),
   args: machine_kv,
-  suite: ['sim'] + slow_model,
+  suite: ['sim'] + slow_suites,
   env: cpu_limit['120s'],
   timeout: blocked_timeout,
 )
@@ -81,7 +81,7 @@ foreach name : ['borders', 'forgets']
       ),
       'machine replies differently at position',
     ],
-    suite: ['sim'] + slow_model,
+    suite: ['sim'] + slow_suites,
     env: cpu_limit['120s'],
     timeout: blocked_timeout,
   )

@@ -73,7 +73,7 @@ if get_option('b_sanitize') == 'none'
     'client_installed',
     python3,
     args: [files('test_installed.py'), meson.project_build_root(), find_program('meson').full_path()],
-    suite: ['unit', 'slow'],
+    suite: ['unit'] + slow_suites,
     env: {'PYTHONDONTWRITEBYTECODE': '1'},
     timeout: 120,
   )

@@ -31,7 +31,7 @@ if get_option('b_sanitize') == 'none'
     'sandbox_languages',
     executable('test_sandbox_languages', 'test_languages.c', dependencies: dep_builder),
     depends: lockstep_exe,
-    suite: 'system',
+    suite: 'extended',
     env: test_env,
     timeout: 600,
   )

@@ -96,7 +96,7 @@ foreach name, source : node_tests
       source,
       dependencies: [dep_cluster, dep_unit, name == 'replication_fetch' ? dep_own_copy : []],
     ),
-    suite: name in slow_node_tests ? ['unit', 'slow'] : 'unit',
+    suite: ['unit'] + (name in slow_node_tests ? slow_suites : []),
     env: node_env + cpu_limit['600s'],
     timeout: blocked_timeout,
   )

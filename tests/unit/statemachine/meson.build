@@ -88,7 +88,7 @@ test(
     ),
     find_program('meson').full_path(),
   ],
-  suite: ['unit', 'slow'],
+  suite: ['unit'] + slow_suites,
   env: {'PYTHONDONTWRITEBYTECODE': '1'},
   timeout: 120,
 )
