@@ -69,11 +69,14 @@ static bool member_is_caught_up(void *listener, raft_member id)
     return node_member_progress(&node->apply, id).is_caught_up;
 }
 
-static raft_index member_applied_index(void *listener, raft_member id)
+static struct member_indexes member_indexes_read(void *listener, raft_member id)
 {
     struct node *node = listener;
     const struct report *report = node_report_of(&node->apply, id);
-    return report != NULL ? report->applied_index : 0;
+    if (report == NULL) return (struct member_indexes){.is_heard = false};
+
+    return (struct member_indexes){
+        .is_heard = true, .applied = report->applied_index, .snapshot = report->snapshot.index};
 }
 
 static void on_command_applied(void *listener, log_position position, const struct reply *reply)
@@ -105,7 +108,7 @@ static void node_wire_events(struct node *node)
     node->on_reads_confirmed = on_reads_confirmed;
     node->on_snapshot_wanted = on_snapshot_wanted;
     node->member_is_caught_up = member_is_caught_up;
-    node->member_applied_index = member_applied_index;
+    node->member_indexes = member_indexes_read;
     node->on_command_applied = on_command_applied;
     node->on_query_answered = on_query_answered;
     node->on_state_replaced = on_state_replaced;

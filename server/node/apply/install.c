@@ -5,8 +5,9 @@
  *   FETCH the chunks ──> fetch the PAIRS, if the donor has them in SSTables (DK10)
  *                    ──> RESTORE: a second machine starts from both ──> PLACE the snapshot, adopt that machine
  *
- * - A follower that lags behind the leader's log fetches from the leader. If the core agrees, one transaction replaces
- *   the log, and ring, core and machine continue after the snapshot. This case has priority.
+ * - A follower that lags behind the leader's log fetches from the leader, and keeps that donor after a change of
+ *   leader (DK10). If the core agrees, one transaction replaces the log, and ring, core and machine continue after
+ *   the snapshot. This case has priority.
  * - D3: a replica that is halted or differs fetches from a healthy member. Its log stays.
  * - Until PLACE the node works as if no snapshot had come. A snapshot is placed only after its donor has confirmed the
  *   stored checksum, and a machine has read it completely with the right hash.
@@ -14,6 +15,7 @@
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/text.h"
 #include "server/node/apply/apply.h"
@@ -27,12 +29,13 @@ enum install_step { INSTALL_IDLE, INSTALL_FETCH, INSTALL_PAIRS, INSTALL_RESTORE,
 struct node_install {
     struct raft_message announced; /* the newest InstallSnapshot */
     enum install_step step;
-    bool for_log; /* the snapshot is the leader's, and is to replace the log */
+    bool for_log; /* a leader has asked for the snapshot, which is to replace the log */
     raft_member donor;
     bool is_disputed;                    /* D7: by the donor's last report */
     raft_index needed;                   /* the snapshot must contain this entry */
     struct storage_snapshot snapshot;    /* that the newest chunk belongs to */
     uint64_t chunk_ns;                   /* when that chunk came; for D3 also when FETCH began */
+    uint64_t busy_ns;                    /* when our own storage last kept us from taking a chunk */
     struct storage_incoming_pairs pairs; /* of that snapshot, for the status */
     const char *setback;                 /* why the pairs are being fetched again; NULL = this is the first attempt */
     struct child *child;
@@ -157,8 +160,7 @@ static void install_fetch(struct apply *apply, const struct storage_incoming *he
 {
     struct node_install *in = apply->install;
     struct fetch_chunk chunk;
-    raft_member from = in->for_log ? in->announced.from : in->donor;
-    if (!node_fetch_snapshot(&apply->replication, held, in->needed, from, &chunk)) return;
+    if (!node_fetch_snapshot(&apply->replication, held, in->needed, in->donor, &chunk)) return;
 
     struct storage_snapshot is = snapshot_from_bytes(&chunk.head.snapshot);
     if (in->step != INSTALL_FETCH || is.base.index < in->needed) return;
@@ -310,21 +312,35 @@ static void install_begin(struct apply *apply, bool for_log, raft_index needed)
     in->needed = needed;
 }
 
+/* Whether the donor of a snapshot for the log has begun to send it, and still does. A donor that is down is noticed by
+ * its missing reports, and one that cannot read its state by the missing chunks. */
+static bool install_donor_answers(const struct apply *apply)
+{
+    const struct node_install *in = apply->install;
+    if (!in->for_log || in->step == INSTALL_IDLE || in->chunk_ns == 0) return false;
+
+    uint64_t silence_ns = apply->now_ns - MAX(in->chunk_ns, in->busy_ns);
+    return node_report_of(apply, in->donor) != NULL && silence_ns <= FETCH_PAIRS_SILENCE_NS;
+}
+
 /* Whether the running install still serves this need. The leader's log may have been compacted since it began. */
 static bool install_is_useful(const struct apply *apply, bool for_log, raft_index needed)
 {
     const struct node_install *in = apply->install;
     if (needed == 0 || for_log != in->for_log) return false;
     if (in->step == INSTALL_RESTORE) return needed <= (for_log ? in->snapshot.base.index : in->needed);
-    if (in->step == INSTALL_PAIRS && for_log)
-        return needed <= in->snapshot.base.index && in->donor == in->announced.from;
+
+    /* Each member has its own snapshot, so another donor would have to start from the beginning (DK10). */
+    bool keeps_donor = in->donor == in->announced.from || install_donor_answers(apply);
+    if (in->step == INSTALL_PAIRS && for_log) return needed <= in->snapshot.base.index && keeps_donor;
     if (in->step == INSTALL_PAIRS)
         return needed <= in->snapshot.base.index && apply->now_ns - in->chunk_ns <= FETCH_PAIRS_SILENCE_NS;
 
     /* With frequent flushes, the leader's base can move more often than once per round trip. Starting over each time
      * would never let a reply arrive, so only a snapshot that has become too old is given up. */
     bool is_too_old = in->chunk_ns != 0 && in->snapshot.base.index < needed;
-    if (for_log) return needed >= in->needed && !is_too_old && in->donor == in->announced.from;
+    bool asks_too_much = in->chunk_ns == 0 && needed < in->needed;
+    if (for_log) return !is_too_old && !asks_too_much && keeps_donor;
 
     return needed <= in->needed && apply->now_ns - in->chunk_ns <= INSTALL_SILENCE_NS;
 }
@@ -335,12 +351,18 @@ void node_install_step(struct apply *apply)
     struct storage_incoming held;
     struct storage_status status;
 
-    /* A new leader may still have the entries, so fetching waits for its InstallSnapshot. */
+    /* A new leader may still have the entries, so a new transfer waits for its InstallSnapshot. */
+    bool is_announced = in->announced.term == raft_current_term(apply->raft);
     bool for_log =
-        install_log_lags(apply) && (in->announced.term == raft_current_term(apply->raft) || node_install_runs(apply));
+        install_log_lags(apply) && (is_announced || install_donor_answers(apply) || node_install_runs(apply));
     raft_index needed = for_log ? in->announced.as.install.index : install_state_needed(apply);
     if (needed == 0 && in->step == INSTALL_IDLE) return;
-    if (!storage_incoming(apply->storage, &held)) return; /* the storage is still busy with our last request */
+
+    /* The storage is still busy with our last request. */
+    if (!storage_incoming(apply->storage, &held)) {
+        in->busy_ns = apply->now_ns;
+        return;
+    }
 
     storage_status_read(apply->storage, &status);
 
@@ -354,8 +376,8 @@ void node_install_step(struct apply *apply)
         bool is_over = needed == 0 && !install_log_lags(apply);
         bool is_outgrown = for_log && needed > in->snapshot.base.index;
         if (in->step == INSTALL_PAIRS && !is_over)
-            install_setback(apply, is_outgrown ? "the sender could not keep the log for that long"
-                                               : "its sender was lost or has changed");
+            install_setback(apply,
+                            is_outgrown ? "the leader could not keep the log for that long" : "its sender was lost");
         install_cancel(apply, is_over);
     }
     if (in->step == INSTALL_IDLE && needed != 0) install_begin(apply, for_log, needed);

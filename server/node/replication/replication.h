@@ -7,6 +7,13 @@
 #include "server/node/common/common.h"
 #include "storage/snapshot/file.h"
 
+/* What a member has last reported about its replica. All zero if it has not reported recently. */
+struct member_indexes {
+    bool is_heard;
+    raft_index applied;
+    raft_index snapshot; /* the last one that the member has written; 0 = none */
+};
+
 enum { NODE_CHILDREN_MAX = 8 }; /* the machine, its successor, two readers of snapshots, three for a dry run, a spare */
 
 enum {
@@ -55,9 +62,9 @@ struct replication {
     void (*on_configuration_committed)(void *listener, const struct storage_configuration *configuration);
     /* The read rounds up to ready_ticket are confirmed with this index, and those up to failed_ticket are given up. */
     void (*on_reads_confirmed)(void *listener, uint64_t ready_ticket, uint64_t failed_ticket, raft_index index);
-    void (*on_snapshot_wanted)(void *listener, raft_index needed);      /* a member needs a newer snapshot */
-    bool (*member_is_caught_up)(void *listener, raft_member id);        /* a query rather than an event (O12) */
-    raft_index (*member_applied_index)(void *listener, raft_member id); /* by its last report; 0 = not known */
+    void (*on_snapshot_wanted)(void *listener, raft_index needed); /* a member needs a newer snapshot */
+    bool (*member_is_caught_up)(void *listener, raft_member id);   /* a query rather than an event (O12) */
+    struct member_indexes (*member_indexes)(void *listener, raft_member id);
 
     /* Each of these structs is defined in the file of its name. */
     struct node_clocks *clocks;

@@ -9,6 +9,7 @@
  *   a transfer or a backup  pins its snapshot, and also the log after that snapshot
  *   a follower              needs the log after its match index
  *   any member              with SSTables, needs the log after its applied index, even while it is down
+ *                           if that log is gone, needs the log after the snapshot of whichever member is its donor
  *
  * Snapshots are taken as usual meanwhile; only compaction waits. A reader loses its claim without progress,
  * or when compaction passes that reader because the log has outgrown its budget. */
@@ -201,12 +202,14 @@ static raft_index retention_followers_match(struct replication *replication, raf
     return lowest;
 }
 
-/* The lowest applied index of the other members that can still catch up from this log, connected or not. With
- * SSTables, snapshots come every few seconds, and even a short absence would cost a transfer of the whole state. Any
- * member may be the leader by then, so all of them keep the log (DK11). */
-static raft_index retention_members_applied(struct replication *replication, raft_index base)
+/* The index after which the other members need this log, connected or not. With SSTables, snapshots come every few
+ * seconds, and even a short absence would cost a transfer of the whole state. Any member may be the leader by then, so
+ * all of them keep the log (DK11). */
+static raft_index retention_members_need(struct replication *replication, raft_index base)
 {
     raft_index lowest = UINT64_MAX;
+    raft_index oldest_snapshot = UINT64_MAX;
+    bool awaits_transfer = false;
     for (unsigned peer = 0; peer < replication->peers_used; peer++) {
         const struct node_peer *member = node_peer_at(replication, peer);
         struct retention_follower *follower = &replication->retention->followers[peer];
@@ -217,11 +220,23 @@ static raft_index retention_members_applied(struct replication *replication, raf
         follower->id = member->id;
 
         /* A restarted member reports a lower index while it replays its own log. */
-        raft_index reported = replication->member_applied_index(replication->listener, member->id);
-        follower->applied = MAX(follower->applied, reported);
-        if (follower->applied >= base) lowest = MIN(lowest, follower->applied);
+        const struct member_indexes reported = replication->member_indexes(replication->listener, member->id);
+        follower->applied = MAX(follower->applied, reported.applied);
+
+        if (follower->applied >= base) {
+            lowest = MIN(lowest, follower->applied);
+            if (reported.snapshot != 0) oldest_snapshot = MIN(oldest_snapshot, MAX(reported.snapshot, base));
+        } else if (reported.is_heard) {
+            /* The member is receiving a state, and only its donor knows of which entry. If this node becomes the
+             * leader without the log after that entry, the transfer starts over. */
+            lowest = base;
+        } else {
+            awaits_transfer = true;
+        }
     }
-    return lowest;
+
+    /* Members flush at different entries, so a transfer may begin with a snapshot that is older than ours. */
+    return awaits_transfer ? MIN(lowest, oldest_snapshot) : lowest;
 }
 
 /* How much log may be kept for readers. The storage also applies the disk budget (J11). */
@@ -249,8 +264,8 @@ void node_retention_step(struct replication *replication, uint64_t interval_byte
     storage_status_read(replication->storage, &status);
     raft_index match = retention_followers_match(replication, status.base);
     if (status.tables.count != 0) {
-        raft_index applied = retention_members_applied(replication, status.base);
-        match = MIN(match, applied);
+        raft_index needed = retention_members_need(replication, status.base);
+        match = MIN(match, needed);
     }
 
     storage_retain(replication->storage, MIN(pinned, match),

@@ -173,6 +173,32 @@ TEST(an_install_goes_on_where_it_was_after_the_follower_crashed) /* resume; T40 
     ck_assert_uint_gt(resumed, 0);
 }
 
+TEST(the_chunks_of_a_snapshot_keep_coming_from_the_previous_leader) /* DK10 */
+{
+    struct cluster *cluster = start(3, 0x531);
+    const unsigned leader = leader_of(cluster), away = (leader + 1) % 3, next = (leader + 2) % 3;
+    cluster_crash(cluster, away);
+    propose_many(cluster, leader, 2000, 4);
+    cluster_run(cluster, SECOND);
+
+    /* The next leader must have the log after this snapshot. */
+    (void)node_snapshot_want(&cluster_node(cluster, leader)->apply);
+    cluster_run(cluster, SECOND);
+    ck_assert_uint_ge(status_of(cluster, leader).storage.snapshot, status_of(cluster, next).storage.base);
+
+    sim_net_shape(cluster_net(cluster), leader, away, (struct sim_net_shape){100 * CLUSTER_MS, 20000});
+    ck_assert(cluster_start(cluster, away));
+    ck_assert_uint_gt(run_until_more_is_held(cluster, leader, away, 0), 0);
+
+    ck_assert_int_eq(cluster_transfer(cluster, leader, cluster_node(cluster, next)->apply.identity.name), 0);
+    ck_assert(run_until_installed(cluster, away, 20 * SECOND));
+
+    ck_assert_uint_eq(leader_of(cluster), next);
+    ck_assert_uint_eq(node_fetch_progress(&cluster_node(cluster, next)->replication, away)->index, 0);
+    check_level(cluster);
+    cluster_close(cluster);
+}
+
 TEST(another_leader_in_the_middle_takes_the_install_over) /* T39, T63 */
 {
     for (uint64_t round = 0; round < unit_rounds(4); round++) {

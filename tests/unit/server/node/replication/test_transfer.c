@@ -134,6 +134,65 @@ TEST(the_donor_flushes_and_compacts_while_a_member_receives_its_pairs) /* DK10 *
     ck_assert_uint_eq(node_fetch_progress(&cluster_node(cluster, leader)->replication, far)->index, pinned);
 }
 
+static unsigned hand_over(unsigned from)
+{
+    const unsigned to = 3 - from - far;
+    ck_assert_int_eq(cluster_transfer(cluster, from, cluster_node(cluster, to)->apply.identity.name), 0);
+    for (unsigned ms = 0; ms < 5000 && cluster_transfer_result(cluster) == 1; ms++) cluster_run(cluster, CLUSTER_MS);
+
+    ck_assert_uint_eq(leader_of(cluster), to);
+    return to;
+}
+
+static void flush_on(unsigned i)
+{
+    propose_many(cluster, leader, 15, 5);
+    cluster_run(cluster, 100 * CLUSTER_MS);
+    (void)node_snapshot_want(&cluster_node(cluster, i)->apply);
+    cluster_run(cluster, 100 * CLUSTER_MS);
+}
+
+static void expect_one_transfer(unsigned donor, raft_index pinned)
+{
+    expect_caught_up(1);
+    ck_assert_uint_eq(node_fetch_progress(&cluster_node(cluster, donor)->replication, far)->index, pinned);
+    ck_assert_uint_eq(node_fetch_progress(&cluster_node(cluster, 3 - donor - far)->replication, far)->index, 0);
+}
+
+/* _i: 0 = the cluster is idle; 1 = the next leader flushes during the transfer */
+TEST_LOOP(a_transfer_keeps_its_donor_across_a_change_of_leader, 0, 2) /* DK10, DK11 */
+{
+    miss_commands(LONG_ABSENCE);
+    return_over_a_link(20000);
+    run_until_midway();
+    const raft_index pinned = node_fetch_progress(&cluster_node(cluster, leader)->replication, far)->index;
+
+    cluster_pause(cluster, far, true);
+    for (int i = 0; i < 3 * _i; i++) flush_on(3 - leader - far);
+    cluster_pause(cluster, far, false);
+
+    (void)hand_over(leader);
+    cluster_run(cluster, 500 * CLUSTER_MS);
+    ck_assert_uint_eq(status_of(cluster, far).storage.installs, 0);
+
+    expect_one_transfer(leader, pinned);
+}
+
+TEST(members_keep_the_log_after_each_others_snapshots_for_a_later_transfer) /* DK11 */
+{
+    const unsigned other = 3 - leader - far;
+    miss_commands(LONG_ABSENCE);
+    flush_on(leader);
+    cluster_run(cluster, 2 * SECOND);
+
+    flush_on(other);
+    cluster_run(cluster, 2 * SECOND);
+
+    const raft_index offered = status_of(cluster, leader).storage.snapshot;
+    ck_assert_uint_gt(status_of(cluster, other).storage.snapshot, offered);
+    ck_assert_uint_le(status_of(cluster, other).storage.base, offered);
+}
+
 static int report_little_space(void *context, const char *path, uint64_t *ret_free_bytes, uint64_t *ret_size_bytes)
 {
     (void)context, (void)path;
