@@ -525,7 +525,7 @@ struct node_status {
     bool ready;            /* /readyz: the cluster serves commands, and this node works and has caught up */
     const char *not_ready; /* the reason if ready is false; owned by the node */
     bool only_queries;     /* not ready, because the whole cluster rejects commands; this node still answers queries */
-    bool machine_is_slow;  /* a call into the machine has lasted 5 s (X9) */
+    bool machine_is_slow;  /* a call into the machine has lasted 5 s, or outlasts its timeout (X9) */
     bool machine_halted;   /* the state machine has failed twice at the same place in the log (X4) */
     bool may_upgrade;      /* all members are configured with one file, which is not known to have been active (U1) */
     bool state_differs;    /* this replica is stopped, because a majority has other hashes (D2) */

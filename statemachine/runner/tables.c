@@ -50,7 +50,7 @@ void runner_on_bus_error(struct runner *runner, const void *address)
 /* --- slow SSTables --- */
 
 /* Report progress if the current call has read from the disk since the last check. An endless loop may read forever,
- * so a call gets credit only for as many bytes as all SSTables have (DK15). */
+ * so a call gets credit only for as many bytes as all SSTables have, and a query gets none (DK15). */
 static void runner_tables_note_progress(void *context)
 {
     struct runner *runner = context;
@@ -67,7 +67,9 @@ static void runner_tables_note_progress(void *context)
     if (call != tables->call) tables->read_bytes_max = read_bytes + tables->file_bytes;
     tables->call = call;
 
-    if (read_bytes > tables->read_bytes && read_bytes <= tables->read_bytes_max) runner->services.progress(runner);
+    /* A timeout costs a query only its own answer, while commands would wait for as long as the credit lasts. */
+    const bool has_credit = runner->board->call != CALL_QUERY && read_bytes <= tables->read_bytes_max;
+    if (read_bytes > tables->read_bytes && has_credit) runner->services.progress(runner);
     tables->read_bytes = read_bytes;
 }
 

@@ -5,7 +5,8 @@
  *   devour   takes scratch memory again and again
  *   scan     reads every value
  *
- * Any other command is a key, which gets a value of 1 MiB. Each command replies with the number of keys. */
+ * Any other command is a key, which gets a value of 1 MiB. Each command replies with the number of keys.
+ * Any query reads every value. */
 #include "lockstep/state.h"
 
 static bool hungry_is(struct lockstep_bytes command, const char *word)
@@ -38,4 +39,12 @@ static int hungry_apply(struct lockstep_state *state, struct lockstep_bytes comm
     return 0;
 }
 
-LOCKSTEP_MANAGED("hungry", "1", .apply = hungry_apply);
+static int hungry_query(struct lockstep_state *state, struct lockstep_bytes query)
+{
+    (void)query;
+    struct lockstep_range all = {0};
+    while (lockstep_next(state, &all)) continue;
+    return 0;
+}
+
+LOCKSTEP_MANAGED("hungry", "1", .apply = hungry_apply, .query = hungry_query);

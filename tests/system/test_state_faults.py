@@ -3,6 +3,7 @@
 
 import os
 
+import grpc
 from harness import privileges, settings
 from harness.api import pb
 from harness.case import main
@@ -86,9 +87,23 @@ class Cgroups(HungryCase):
         self.drop_cache(node)
         node.wrapper = self.enterClassContext(privileges.read_limit(node.data, 2 * MIB))
         node.start()
+        self.wait_warning(node, "has spent more than runner.call_timeout in apply()")
         self.wait_warning(node, "mostly waits for the disk")
         self.wait(lambda: node.readyz()[0] == 200, 120)
         self.assertEqual(metric(node, "machine_faults_total"), 0)
+
+    def test_a_cold_query_ends_at_the_call_timeout(self):  # DK15
+        node = self.start(32, call_timeout="1s")
+        self.wait(lambda: metric(node, "memtable_bytes") < 2 * MIB)
+        node.kill()
+        self.drop_cache(node)
+        node.wrapper = self.enterClassContext(privileges.read_limit(node.data, 2 * MIB))
+        node.start()
+        self.wait(lambda: node.readyz()[0] == 200, 120)
+
+        with self.assertRaisesRegex(grpc.RpcError, "did not return within runner.call_timeout"):
+            node.client.query(b"scan")
+        self.assertEqual(node.write(b"0").reply, b"32")
 
     @staticmethod
     def drop_cache(node):

@@ -202,6 +202,7 @@ struct child {
     struct child_tables tables;
 
     uint64_t stuck_ns;            /* for how long the runner has had work and made no progress (X9) */
+    bool outlasts_timeout;        /* the call has run for runner.call_timeout, but has reported progress (X9) */
     uint64_t start_ns;            /* how long the child needed to start */
     uint64_t saved_ns, marked_ns; /* status.apply_ns at the last snapshot for the disk, and at the last marker (N1) */
     uint64_t writer_stuck_ns;     /* for how long snapshot_write() has written nothing */

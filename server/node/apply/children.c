@@ -411,6 +411,7 @@ static void child_poll_status(const struct apply *apply, struct child_private *c
     /* A long call that reports progress makes the node unready, but does not time out (MS11). */
     bool is_hung = child->stuck_ns > 0 && now->call.progress == before.call.progress;
     c->hung_ns = is_hung ? c->hung_ns + apply->passed_ns : 0;
+    child->outlasts_timeout = child->stuck_ns >= apply->options.call_timeout_ns && child->stuck_ns > c->hung_ns;
 
     bool writer_stalls = child_writer_is_in_call(now) && now->writer_steps == before.writer_steps;
     child->writer_stuck_ns = writer_stalls ? child->writer_stuck_ns + apply->passed_ns : 0;

@@ -9,25 +9,33 @@
 
 #define WATCHDOG_SLOW_NS (5000 * NODE_MS)
 
-struct node_watchdog {
-    struct problem_text why; /* "" = the machine is not slow */
+enum watchdog_state {
+    WATCHDOG_QUIET,
+    WATCHDOG_SLOW,
+    WATCHDOG_OVERDUE, /* only its progress has kept the call from timing out (DK15, MS11) */
 };
 
-static uint64_t watchdog_stuck_ns(const struct apply *apply)
+struct node_watchdog {
+    enum watchdog_state state;
+    struct problem_text why; /* unless the state is WATCHDOG_QUIET */
+};
+
+static enum watchdog_state watchdog_state_of(const struct child *child)
 {
-    return apply->machine->child != NULL ? apply->machine->child->stuck_ns : 0;
+    if (child == NULL) return WATCHDOG_QUIET;
+    if (child->outlasts_timeout) return WATCHDOG_OVERDUE;
+    return child->stuck_ns >= WATCHDOG_SLOW_NS ? WATCHDOG_SLOW : WATCHDOG_QUIET;
 }
 
 void node_watchdog_step(struct apply *apply)
 {
     struct node_watchdog *w = apply->watchdog;
-    bool is_slow = watchdog_stuck_ns(apply) >= WATCHDOG_SLOW_NS;
-    bool was_slow = w->why.line[0] != 0;
-    if (is_slow == was_slow) return;
+    const enum watchdog_state state = watchdog_state_of(apply->machine->child);
+    if (state == w->state) return;
 
     apply->changed = true;
-    w->why.line[0] = 0;
-    if (!is_slow) {
+    w->state = state;
+    if (state == WATCHDOG_QUIET) {
         if (child_runs(apply->machine->child)) node_log(apply, NODE_LOG_INFO, "the state machine has resumed");
         return;
     }
@@ -35,21 +43,29 @@ void node_watchdog_step(struct apply *apply)
     const struct runner_call *call = &apply->machine->child->status.call;
     char command[48] = "";
     if (call->kind == CALL_APPLY) snprintf(command, sizeof command, " at command %" PRIu64, call->at.position);
-    w->why = problem_fact("machine %s does not return from %s%s", apply->options.plugin->name,
-                          machine_call_text(call->kind), command);
-    problem_advise(&w->why,
-                   "this node still replicates and votes, and restarts the state machine after runner.call_timeout");
+
+    const char *name = apply->options.plugin->name;
+    if (state == WATCHDOG_OVERDUE) {
+        w->why = problem_fact("machine %s has spent more than runner.call_timeout in %s%s", name,
+                              machine_call_text(call->kind), command);
+        problem_advise(&w->why, "this node lets the call continue while it reads from the disk or changes keys, "
+                                "up to the size of the state");
+    } else {
+        w->why = problem_fact("machine %s does not return from %s%s", name, machine_call_text(call->kind), command);
+        problem_advise(
+            &w->why, "this node still replicates and votes, and restarts the state machine after runner.call_timeout");
+    }
     node_log(apply, NODE_LOG_WARN, "%s", w->why.line);
 }
 
 bool node_machine_hangs_in_apply(const struct apply *apply)
 {
-    return apply->watchdog->why.line[0] != 0 && node_machine_status(apply)->call.kind == CALL_APPLY;
+    return apply->watchdog->state != WATCHDOG_QUIET && node_machine_status(apply)->call.kind == CALL_APPLY;
 }
 
 static void watchdog_status(const struct apply *apply, struct node_status *ret)
 {
-    ret->machine_is_slow = apply->watchdog->why.line[0] != 0;
+    ret->machine_is_slow = apply->watchdog->state != WATCHDOG_QUIET;
     if (ret->machine_is_slow) node_warn_about(ret, NODE_WARNING_OWN, PROBLEM_MACHINE_STALLED, &apply->watchdog->why);
 }
 

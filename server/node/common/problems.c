@@ -211,7 +211,8 @@ const struct problem_kind problem_kinds[] = {
             .meaning = "A call into the state machine has lasted 5 s. The node applies no commands meanwhile, but it "
                        "still stores log entries and votes.",
             .by_itself = "Leadership moves to a member that has applied more. After runner.call_timeout (30 s), the "
-                         "node kills the state machine's process and restarts it.",
+                         "node kills the state machine's process and restarts it. A command gets more time while it "
+                         "reads from the disk or changes keys, up to the size of the state.",
             .to_do = "Look for an infinite loop in the state machine. If the call is meant to take that long, raise "
                      "runner.call_timeout.",
         },

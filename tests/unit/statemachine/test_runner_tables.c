@@ -427,23 +427,61 @@ static uint64_t read_from_disk(void *context)
     return read_bytes += read_step_bytes;
 }
 
-static uint64_t scan_progress(uint64_t step_bytes)
+static int scanner_scan(struct lockstep_state *state, struct lockstep_bytes request)
 {
-    const uint64_t before = rig_status(&rig).call.progress;
-    read_step_bytes = step_bytes;
-    ck_assert_str_ne(ask("list key"), "none");
-    return rig_status(&rig).call.progress - before;
+    (void)request;
+    struct lockstep_range range = {.prefix = lockstep_text("put")};
+    while (lockstep_next(state, &range)) continue;
+    return 0;
 }
 
-TEST(reading_from_the_disk_is_progress_until_a_call_has_read_the_size_of_all_sstables)
+static int scanner_apply(struct lockstep_state *state, struct lockstep_bytes command)
 {
+    if (command.count == strlen("scan")) return scanner_scan(state, command);
+
+    lockstep_put(state, command, command);
+    return 0;
+}
+
+/* Start a state machine that scans 100 keys in an SSTable, both for the command "scan" and for any query. */
+static void scanner_start(void)
+{
+    static const struct lockstep_managed scanner = {
+        .size = sizeof scanner, .name = "kv", .version = "1", .apply = scanner_apply, .query = scanner_scan};
+    rig.machine = managed_machine(&scanner);
     rig.look_ns = 1000000000;
     rig.disk_read_bytes = read_from_disk;
     rig_start(&rig);
     fill(100);
     flush();
+}
+
+static uint64_t scan_progress(uint64_t step_bytes)
+{
+    const uint64_t before = rig_status(&rig).call.progress;
+    read_step_bytes = step_bytes;
+    apply("scan");
+    return rig_status(&rig).call.progress - before;
+}
+
+TEST(reading_from_the_disk_is_progress_until_a_call_has_read_the_size_of_all_sstables)
+{
+    scanner_start();
 
     ck_assert_uint_eq(scan_progress(0), 0);
     ck_assert_uint_eq(scan_progress(manifest.tables[0].file_bytes / 2), 3);
     ck_assert_uint_gt(scan_progress(1), 10);
+}
+
+TEST(a_query_gets_no_credit_for_reading_from_the_disk)
+{
+    scanner_start();
+    const uint64_t progress = rig_status(&rig).call.progress;
+    const uint64_t read_before = read_bytes;
+    read_step_bytes = 1;
+
+    ck_assert_str_ne(ask("scan"), "none");
+
+    ck_assert_uint_gt(read_bytes - read_before, 10);
+    ck_assert_uint_eq(rig_status(&rig).call.progress, progress);
 }

@@ -217,6 +217,25 @@ TEST(call_timeout_counts_from_the_last_progress) /* X9, MS11 */
     run_until(status_of(cluster, leader).counters.machine_faults == 1, 15 * SECOND);
 }
 
+/* _i: 0 = the timeout is shorter than the 5 s after which every call is reported; 1 = it is longer */
+TEST_LOOP(status_names_a_command_that_outlasts_the_call_timeout, 0, 2) /* X9, DK15 */
+{
+    const unsigned timeout_s = _i == 0 ? 2 : 8;
+    begin_with((struct cluster_options){.nodes = 1});
+    cluster_node(cluster, leader)->options.call_timeout_ns = timeout_s * SECOND;
+    fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .how = CLUSTER_LOOPS});
+    (void)propose_to(CLUSTER_FAULTY);
+
+    for (unsigned second = 0; second <= timeout_s; second++) {
+        if (second < timeout_s) ck_assert_ptr_null(strstr(warnings_of(leader), "has spent more"));
+        cluster_run(cluster, SECOND);
+        cluster_node(cluster, leader)->machine->child->channel.board->call_progress++;
+    }
+
+    expect_words(warnings_of(leader), "has spent more than runner.call_timeout in apply() at command");
+    ck_assert_uint_eq(status_of(cluster, leader).counters.machine_faults, 0);
+}
+
 /* --- a lack of memory --- */
 
 static const struct cluster_fault no_memory = {.call = CALL_APPLY, .how = CLUSTER_NO_MEMORY};
