@@ -359,10 +359,10 @@ static int log_patch(struct opening *o)
     return 0;
 }
 
-/* Verify the whole log, newest entry first. Each entry holds the checksum of the previous one, so reading backwards
- * identifies a corrupt or missing entry. The state machine would read the log now anyway.
+/* Verify the log down to the entry `first`, newest entry first. Each entry holds the checksum of the previous one, so
+ * reading backwards identifies a corrupt or missing entry. The state machine would read the log now anyway.
  * A corrupt entry that the snapshot covers is not needed, and the log then begins after the snapshot (J7). */
-static int log_check(struct opening *o)
+static int log_check(struct opening *o, raft_index first)
 {
     struct storage *s = o->storage;
     struct table_state *table = &s->table;
@@ -371,7 +371,7 @@ static int log_check(struct opening *o)
     uint32_t expected = table->last_crc;
     raft_index bad = 0; /* the lowest bad entry */
 
-    for (raft_index i = table->last_index; o->has_table && i > table->base.index; i--) {
+    for (raft_index i = table->last_index; o->has_table && i > table->base.index && i >= first; i--) {
         const uint8_t *entry = NULL;
         struct entry_header header;
         int rc = table_entry_read(s->kv, o->txn, i, &entry, &header);
@@ -405,7 +405,8 @@ static int log_check(struct opening *o)
     if (o->result->dropped_entry != 0 || o->options->replacement != NULL) table->entries_bytes = bytes_after_snapshot;
 
     if (run.index != 0) missing_add(o, &run);
-    if (bad == 0 && o->has_table && expected != table->base.crc)
+    bool reaches_base = o->has_table && first <= table->base.index + 1;
+    if (bad == 0 && reaches_base && expected != table->base.crc)
         bad = table->base.index + 1; /* no other record names this entry's checksum */
 
     if (bad == 0) return 0;
@@ -508,6 +509,21 @@ static int opening_replay(struct opening *o)
                              o->options->patch_count, o->power_lost, &o->recovery, why, sizeof why);
     if (o->recovery.missing.index != 0) missing_add(o, &o->recovery.missing);
     return rc == 0 ? 0 : opening_refuse(o, rc, "%s", why);
+}
+
+/* The replay compares frames with their entries in data.mdb, and log_check() has left out those before the snapshot.
+ * Such an entry must not prevent a start. So after a failure, verify them too, and try again if they are dropped. */
+static int opening_replay_with_fallback(struct opening *o)
+{
+    int rc = opening_replay(o);
+    if (rc != LOCKSTEP_ECORRUPT || o->result->dropped_entry != 0) return rc;
+
+    int checked = log_check(o, 0);
+    if (checked != 0) return checked;
+    if (o->result->dropped_entry == 0) return rc;
+
+    o->result->missing_count = 0;
+    return opening_replay(o);
 }
 
 /* --- configurations ----------------------------------------------------------------------------------------------- */
@@ -1041,13 +1057,14 @@ static int open_steps(struct opening *o)
     s->shape = journal_shape(MAX(options->journal_bytes, s->table.shape.bytes), entry_bytes_max);
     s->shape.frame_bytes_max = MAX(s->shape.frame_bytes_max, s->table.shape.frame_bytes_max);
 
-    /* Verify the log in data.mdb, and find the live tail in the journal. */
+    /* Verify the log in data.mdb, and find the live tail in the journal. Entries before the snapshot's last one serve
+     * only other readers, and can be as large as the state. storage_read() verifies them (J7). */
     rc = replacement_adopt(o);
     if (rc == 0) rc = log_patch(o);
-    if (rc == 0) rc = log_check(o);
+    if (rc == 0) rc = log_check(o, s->table.snapshot.base.index);
     if (rc == 0) rc = table_last(o);
     if (rc == 0) rc = journal_find(o);
-    if (rc == 0) rc = opening_replay(o);
+    if (rc == 0) rc = opening_replay_with_fallback(o);
     if (rc == 0 && o->restarts_log) rc = replacement_restart_log(o);
     if (rc == 0) rc = recovered_runs(o, &run_count);
     if (rc == 0) rc = memory_open(o, entry_bytes_max);

@@ -431,6 +431,25 @@ static bool is_gone(const struct storage *s, raft_index index)
     return index <= atomic_load_explicit(&s->base_index, memory_order_acquire);
 }
 
+/* Read and verify an entry. The start has not followed the chain of checksums before the snapshot, so such an entry
+ * must also be the one that its successor names (J7). A corrupt successor is reported when it is read itself. */
+static int reader_entry_read(struct storage_reader *reader, raft_index index, const uint8_t **ret_entry,
+                             struct entry_header *ret_header)
+{
+    const struct storage *s = reader->storage;
+    int rc = table_entry_read(s->kv, reader->txn, index, ret_entry, ret_header);
+    if (index >= atomic_load_explicit(&s->snapshot_index, memory_order_relaxed)) return rc;
+    if (rc != 0) return rc == LOCKSTEP_EVERSION ? LOCKSTEP_ECORRUPT : rc;
+
+    const void *value = NULL;
+    size_t count = 0;
+    struct entry_header next;
+    if (s->kv->get(reader->txn, TABLE_ENTRIES, index + 1, &value, &count) != 0) return 0;
+    if (entry_header_read(value, count, &next) != 0 || next.index != index + 1) return 0;
+
+    return next.previous_crc == ret_header->header_crc ? 0 : LOCKSTEP_ECORRUPT;
+}
+
 int storage_read(struct storage_reader *reader, raft_index index, const uint8_t **ret_entry,
                  struct entry_header *ret_header)
 {
@@ -452,7 +471,7 @@ int storage_read(struct storage_reader *reader, raft_index index, const uint8_t 
 
     /* The log thread may have compacted the entry since the check above. That thread raises base_index before it
      * commits, so a second check distinguishes compaction from an entry that the disk has lost. */
-    int rc = table_entry_read(s->kv, reader->txn, index, ret_entry, ret_header);
+    int rc = reader_entry_read(reader, index, ret_entry, ret_header);
     if (rc == LOCKSTEP_ENOTFOUND && is_gone(s, index)) return LOCKSTEP_EGONE; /* compacted in the meantime */
     if (rc == LOCKSTEP_ENOTFOUND) rc = LOCKSTEP_ECORRUPT;                     /* a gap is corruption, not the end */
     if (rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_EIO) corruption_note(s, &s->corrupt_entry, index);
@@ -481,7 +500,7 @@ int storage_read_range(struct storage_reader *reader, raft_index first, raft_ind
          * range; the error is reported when a later range begins there. */
         raft_index next = first + ret->count;
         if (ret->count == STORAGE_RANGE_ENTRIES_MAX || next > last) break;
-        if (table_entry_read(reader->storage->kv, reader->txn, next, &entry, &header) != 0) break;
+        if (reader_entry_read(reader, next, &entry, &header) != 0) break;
         if (ret->bytes + header.bytes > bytes_max) break;
     }
 

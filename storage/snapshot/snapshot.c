@@ -741,9 +741,10 @@ static int fill_dead_entries(struct storage *s, struct kv_txn *txn, struct table
 
 /* The progress of a compaction. */
 struct compaction {
-    bool due;           /* another transaction is needed */
-    uint64_t bytes_due; /* bytes to erase until the log has shrunk to the size that is kept */
-    raft_index corrupt; /* remove all entries up to this index, regardless of keep_bytes (J7); 0 = none */
+    bool due;            /* another transaction is needed */
+    uint64_t bytes_due;  /* bytes to erase until the log has shrunk to the size that is kept */
+    raft_index corrupt;  /* remove all entries up to this index, regardless of keep_bytes (J7); 0 = none */
+    bool leaves_entries; /* the base has jumped over entries that are not erased yet */
 };
 
 /* Whether a reader still needs the first entry of the log, and the log is within the budget for readers (J10). */
@@ -755,9 +756,23 @@ static bool compaction_must_wait(const struct storage *s, const struct table_sta
     return table->base.index >= s->retain_index && table->entries_bytes <= budget_bytes + s->keep_more_bytes;
 }
 
+/* Set entries_bytes to the size of the log after the snapshot. The size of a missing entry cannot be subtracted. */
+static int compaction_count_after_snapshot(struct storage *s, struct kv_txn *txn, struct table_state *next)
+{
+    next->entries_bytes = 0;
+    for (raft_index index = next->snapshot.base.index + 1; index <= next->last_index; index++) {
+        const void *value = NULL;
+        size_t count = 0;
+        int rc = s->kv->get(txn, TABLE_ENTRIES, index, &value, &count);
+        if (rc != 0 && rc != LOCKSTEP_ENOTFOUND) return rc;
+        if (rc == 0) next->entries_bytes += count;
+    }
+    return 0;
+}
+
 /* Erase a batch of entries that the snapshot covers, and advance the base. The new base is taken from the header of
  * the last erased entry. If that header is corrupt, compaction continues to the next intact entry, or to the
- * snapshot's own entry (J7). */
+ * snapshot's own entry. If an entry is missing, the base jumps to the snapshot (J7). */
 static int fill_compact(struct storage *s, struct kv_txn *txn, struct table_state *next, void *context)
 {
     struct compaction *progress = context;
@@ -772,6 +787,14 @@ static int fill_compact(struct storage *s, struct kv_txn *txn, struct table_stat
         struct entry_header header;
 
         int rc = s->kv->get(txn, TABLE_ENTRIES, erased + 1, &value, &count);
+        if (rc == LOCKSTEP_ENOTFOUND) {
+            rc = compaction_count_after_snapshot(s, txn, next);
+            if (rc != 0) return rc;
+
+            progress->leaves_entries = true;
+            erased = snapshot->index;
+            break;
+        }
         if (rc != 0) return rc == LOCKSTEP_EIO ? rc : LOCKSTEP_ECORRUPT;
 
         bool follows = erased == next->base.index;
@@ -833,6 +856,7 @@ static bool compaction_step(struct storage *s)
         return false;
     }
 
+    s->dead_entries_due = progress.leaves_entries;
     s->compact_due = progress.due;
     s->compact_bytes_due = progress.bytes_due;
     show_snapshot(s);

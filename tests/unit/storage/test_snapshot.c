@@ -1000,6 +1000,107 @@ TEST(corrupt_entries_go_once_a_snapshot_covers_them) /* J7: even entries that th
     simulated_close(&on);
 }
 
+enum { KEPT_ENTRY = 10, KEPT_SNAPSHOT = 20, KEPT_LAST = 25 };
+
+/* Leave a stopped store that has kept its whole log. */
+static void keep_log_and_close(void)
+{
+    store.options.keep_bytes = 1 << 20;
+    reopen();
+    log_grow(KEPT_SNAPSHOT, 1);
+    const struct entry_base base = ring_last(store.ring);
+    log_grow(KEPT_LAST - KEPT_SNAPSHOT, 1);
+    take(&base, 9000);
+    close_store();
+}
+
+enum entry_fault { FAULT_BODY, FAULT_HEADER, FAULT_OTHER_ENTRY, FAULT_MISSING, ENTRY_FAULTS };
+
+static void spoil_entry(raft_index index, enum entry_fault fault)
+{
+    const struct kv *kv = store.options.kv;
+    struct kv_map *map;
+    struct kv_txn *txn;
+    const uint8_t *stored;
+    struct entry_header header;
+    uint8_t entry[1024];
+    char why[256];
+    ck_assert_int_eq(kv->open(kv->context, directory, KV_WRITE, store.options.map_bytes, TABLES, &map, why, sizeof why),
+                     0);
+    ck_assert_int_eq(kv->grow(map, 1 << 20, 0), 0);
+    ck_assert_int_eq(kv->begin_write(map, &txn), 0);
+    ck_assert_int_eq(table_entry_read(kv, txn, index, &stored, &header), 0);
+    memcpy(entry, stored, header.bytes);
+
+    entry[fault == FAULT_HEADER ? 20 : 100] ^= 1;
+    if (fault == FAULT_OTHER_ENTRY) entry_seal(entry, &header);
+
+    int rc = fault == FAULT_MISSING ? kv->erase(txn, TABLE_ENTRIES, index)
+                                    : kv->put(txn, TABLE_ENTRIES, index, entry, header.bytes);
+    ck_assert_int_eq(table_finish(kv, txn, rc), 0);
+    kv->close(map);
+}
+
+TEST_LOOP(an_entry_before_the_snapshot_is_verified_when_it_is_read, 0, ENTRY_FAULTS) /* J7 */
+{
+    static struct storage_range range;
+    keep_log_and_close();
+    spoil_entry(KEPT_ENTRY, (enum entry_fault)_i);
+
+    open_store();
+    ck_assert_uint_eq(store.recovered.base.index, 0);
+    ck_assert_int_eq(storage_read_range(reader, 1, KEPT_LAST, 1 << 20, &range), 0);
+    ck_assert_uint_lt(range.count, KEPT_ENTRY);
+    const uint64_t entry_bytes = range.entries[0].iov_len;
+    ck_assert_int_eq(read_entry(KEPT_ENTRY), LOCKSTEP_ECORRUPT);
+    storage_read_end(reader);
+
+    store_run_log(&store, 1000000000);
+    ck_assert_int_eq(storage_failed(store.storage, NULL), 0);
+    ck_assert_int_eq(read_entry(KEPT_ENTRY), LOCKSTEP_EGONE);
+
+    reopen();
+    ck_assert_uint_eq(status().log_bytes, (KEPT_LAST - status().base) * entry_bytes);
+    for (raft_index index = status().base + 1; index <= KEPT_LAST; index++) ck_assert_int_eq(read_entry(index), 0);
+}
+
+TEST_LOOP(the_first_entry_after_the_snapshot_is_verified_at_the_start, 0, ENTRY_FAULTS) /* J7 */
+{
+    keep_log_and_close();
+    spoil_entry(KEPT_SNAPSHOT + 1, (enum entry_fault)_i);
+
+    ck_assert_int_eq(store_open(&store), LOCKSTEP_ECORRUPT);
+    ck_assert_uint_eq(store.recovered.missing[0].index, KEPT_SNAPSHOT + 1);
+}
+
+TEST(a_corrupt_entry_before_the_snapshot_does_not_stop_the_replay_of_the_journal) /* J7 */
+{
+    store.options.keep_bytes = 1 << 20;
+    reopen();
+
+    /* The frame ends with an entry that is not committed, so the checkpoint stays before all of its entries. */
+    store.hard_state.term = 1;
+    store_persist(&store, 0, true);
+    struct entry_base base = {0};
+    for (raft_index index = 1; index <= KEPT_LAST; index++) {
+        ck_assert(store_append(&store, 1, 300, 7));
+        if (index == KEPT_SNAPSHOT) base = ring_last(store.ring);
+    }
+    store_persist(&store, 1, false);
+    store_run_journal(&store, 0);
+    storage_commit(store.storage, KEPT_LAST - 1);
+    store_run_log(&store, 1000000000);
+    take(&base, 9000);
+    close_store();
+    spoil_entry(KEPT_ENTRY, FAULT_BODY);
+
+    open_store();
+
+    ck_assert_uint_eq(store.recovered.dropped_entry, KEPT_ENTRY);
+    ck_assert_uint_eq(store.recovered.base.index, KEPT_SNAPSHOT);
+    ck_assert_uint_eq(store.recovered.last.index, KEPT_LAST);
+}
+
 TEST(an_install_that_finds_no_space_for_a_name_is_tried_again) /* J8, T43 */
 {
     static struct storage_install_configuration none;

@@ -193,6 +193,28 @@ TEST(members_keep_the_log_after_each_others_snapshots_for_a_later_transfer) /* D
     ck_assert_uint_le(status_of(cluster, other).storage.base, offered);
 }
 
+TEST(a_corrupt_entry_in_the_kept_log_costs_the_absent_member_a_transfer) /* J7, DK11 */
+{
+    const raft_index corrupt = status_of(cluster, far).raft.last_index + 2;
+    miss_commands(SHORT_ABSENCE);
+    flush_on(leader);
+    flush_on(3 - leader - far);
+
+    for (unsigned i = 0; i < 3; i++) {
+        if (i == far) continue;
+        cluster_crash(cluster, i);
+        cluster_corrupt(cluster, i, corrupt);
+        ck_assert_msg(cluster_start(cluster, i), "%s", cluster_why(cluster));
+        ck_assert_uint_gt(status_of(cluster, i).storage.snapshot, corrupt);
+        ck_assert_uint_lt(status_of(cluster, i).storage.base, corrupt);
+    }
+    leader = leader_of(cluster);
+    ck_assert(cluster_start(cluster, far));
+
+    expect_caught_up(1);
+    ck_assert_uint_ge(status_of(cluster, leader).storage.base, corrupt);
+}
+
 static int report_little_space(void *context, const char *path, uint64_t *ret_free_bytes, uint64_t *ret_size_bytes)
 {
     (void)context, (void)path;
