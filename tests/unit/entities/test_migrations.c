@@ -255,6 +255,18 @@ TEST(an_added_timer_counts_from_the_upgrade_and_follows_a_rewind)
     ck_assert_uint_eq(count_in(".list", " free "), SEATS);
 }
 
+TEST(a_running_timer_keeps_its_time_when_the_record_is_converted)
+{
+    UPGRADE(first, .rules = timed_rules);
+    tick_while_due();
+
+    version->machine.time_ns += LOCKSTEP_SECONDS(5);
+    tick();
+    UPGRADE(wider, .rules = timed_rules);
+    tick_while_due();
+    ck_assert_uint_eq(count_in(".list", " 1010000000000 "), SEATS);
+}
+
 TEST(a_cancelled_timer_does_not_fire_before_the_backfill_removes_it)
 {
     UPGRADE(first, .rules = timed_rules);
