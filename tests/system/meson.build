@@ -209,6 +209,8 @@ extended_tests = [
   'toolchain',
   'typescript_guide',
 ]
+# CI runs these with ASan, at the same length, so it does not repeat them without.
+extended_tests += ['entities_http', 'etcd_export', 'grpc', 'hostile', 'status_output', 'tail_hostile', 'tls_library']
 # These start first, so that no long test runs alone at the end.
 longest_tests = [
   'builds_kv',

@@ -55,14 +55,14 @@ compile_optimised() {
     configure build/O2 gcc "${optimised[@]}" -Dtests=enabled && ninja -C build/O2 -j "$processors" "$@"
 }
 
-# compile_sanitized DIRECTORY SANITIZERS: optimising instrumented code would take longer than it saves in the tests
+# compile_sanitized DIRECTORY SANITIZERS OPTIMISATION: inlining instrumented code is slow, and gains the tests little
 compile_sanitized() {
-    make "$1" clang "${common[@]}" -Dtests=enabled "-Db_sanitize=$2" -Doptimization=0 -Db_lundef=false \
-        "${unity[@]}" '-Dc_args=-fno-sanitize-recover=all -g1'
+    make "$1" clang "${common[@]}" -Dtests=enabled "-Db_sanitize=$2" "-Doptimization=$3" -Db_lundef=false \
+        "${unity[@]}" '-Dc_args=-fno-sanitize-recover=all -fno-inline-functions -g1'
 }
 
-compile_asan() { compile_sanitized build/asan address,undefined; }
-compile_tsan() { compile_sanitized build/tsan thread; }
+compile_asan() { compile_sanitized build/asan address,undefined 1; }
+compile_tsan() { compile_sanitized build/tsan thread 0; }
 
 # The published figures are measured with the optimisation settings of the released packages.
 compile_as_released() {

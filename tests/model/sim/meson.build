@@ -61,7 +61,7 @@ test(
   'sim_lease',
   executable('test_sim_lease', 'test_lease.c', dependencies: [dep_simulator, dep_one_thread]),
   args: machine_kv,
-  suite: ['sim'] + slow_suites,
+  suite: ['sim', 'extended'],
   env: cpu_limit['120s'],
   timeout: blocked_timeout,
 )
