@@ -103,6 +103,7 @@ lib_cli = static_library(
   c_args: '-DLOCKSTEP_VERSION="' + meson.project_version() + '"',
   dependencies: [dep_server, dep_client, dep_shards, dep_kit],
   include_directories: inc,
+  c_pch: get_option('unity') == 'on' ? 'pch/commands.h' : [],
   override_options: tool_code + separate_objects, # each command's file has its own `flags` and enumerators
 )
 cli_sources = files('main.c')

@@ -22,7 +22,7 @@ lib_client = static_library(
   'watch.c',
   dependencies: [dep_base, dep_proto, dep_threads],
   include_directories: inc,
-  override_options: cold_code + separate_objects, # tests intercept calls between these files with --wrap
+  override_options: tool_code + separate_objects, # tests intercept calls between these files with --wrap
 )
 dep_client = declare_dependency(
   include_directories: inc,

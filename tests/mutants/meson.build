@@ -6,7 +6,7 @@ if get_option('b_sanitize') == 'none' # sanitizer builds omit some of the tests 
     'mutants_apply',
     python3,
     args: [files('run.py'), '--check'] + (has_every_test ? ['--tests-of', meson.project_build_root()] : []),
-    suite: 'mutants',
+    suite: ['mutants', 'slow'],
     timeout: 60,
   )
 endif

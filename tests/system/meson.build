@@ -306,7 +306,6 @@ system_depends = [
   lib_client_shared,
   transcode_module,
   machine_counter,
-  machine_etcd_api,
   machine_kv,
   has_sql ? machine_sql : [],
   service_machines,
@@ -333,7 +332,7 @@ foreach name : selected_tests
     env: system_variables + (
       name in smoke_tests ? {'MALLOC_PERTURB_': '165'} : {}
     ),
-    depends: system_depends,
+    depends: system_depends + (name in smoke_tests ? [] : [machine_etcd_api]),
     timeout: 600,
     priority: name in longest_tests ? 2 : 1,
   )
