@@ -25,6 +25,7 @@
  * A query is "parked" if its index is not committed here yet. Such queries have their own queue, because they may wait
  * for a long time and must not delay the others. */
 #include <string.h>
+#include <sys/param.h>
 
 #include "proto/api/methods.h"
 #include "server/node/requests/requests.h"
