@@ -453,7 +453,11 @@ class ExtendedSuites(EquippedHost):
 
         # The workflow installs micromamba for exactly the suites that need it.
         (self.tree / "bin/micromamba").unlink()
-        in_need = {suite for suite in ("etcd", "packages", "platforms") if "install micromamba" in self.long(suite)}
+        in_need = {
+            suite
+            for suite in ("endurance", "etcd", "packages", "platforms")
+            if "install micromamba" in self.long(suite)
+        }
         self.assertEqual(set(re.findall(r"matrix.suite == '(\w+)'", workflow)), in_need)
 
     def test_a_second_run_on_the_host_waits_for_the_first(self):
@@ -469,7 +473,7 @@ class ExtendedSuites(EquippedHost):
             self.assertIn("waiting", second.stdout.readline())
             self.assertFalse((self.tree / "build/logs").exists())
 
-        self.assertIn("4 passed, 0 failed", second.communicate()[0])
+        self.assertIn("7 passed, 0 failed", second.communicate()[0])
 
     def test_the_lock_is_held_while_a_suite_runs(self):
         self.fake_tool("ninja", "! flock --nonblock lockstep-long-tests.lock env")
@@ -487,7 +491,7 @@ class ExtendedSuites(EquippedHost):
         self.fake_tool("id", "echo 1000")
         self.assertEqual(self.long("endurance", "packages", "platforms").count("this needs root"), 3)
         self.assertEqual(
-            re.findall(r"test_(\w+)\.py|new_debian", self.calls()), ["endurance", "tarball", "architecture"]
+            re.findall(r"test_(\w+)\.py|new_debian", self.calls()), ["disaster", "endurance", "tarball", "architecture"]
         )
 
     def test_the_parts_of_seeds_share_the_time_budget(self):

@@ -98,9 +98,9 @@ jobs:
     steps:
       - *git
       - *checkout
-      - if: matrix.suite == 'etcd' || matrix.suite == 'packages'
+      - if: matrix.suite == 'endurance' || matrix.suite == 'etcd' || matrix.suite == 'packages'
         run: apt-get install -y -q --no-install-recommends bzip2 curl
-      - if: matrix.suite == 'etcd' || matrix.suite == 'packages'
+      - if: matrix.suite == 'endurance' || matrix.suite == 'etcd' || matrix.suite == 'packages'
         uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: /usr/local/bin/micromamba

@@ -33,7 +33,14 @@ ring_exe = executable(
   dependencies: [dep_proto, dep_entries, dep_one_thread, dep_own_copy],
   override_options: separate_objects,
 )
-test('ring_short', ring_exe, args: '--short', suite: ['explore', 'slow'], env: cpu_limit['120s'], timeout: blocked_timeout)
+test(
+  'ring_short',
+  ring_exe,
+  args: '--short',
+  suite: ['explore', 'slow'],
+  env: cpu_limit['120s'],
+  timeout: blocked_timeout,
+)
 # The search must find planted bugs: sleeping without a second look, and checking for sleepers too early.
 foreach plant : ['doorbell-before-publish', 'flag-after-look']
   test(
