@@ -55,14 +55,24 @@ compile_optimised() {
     configure build/O2 gcc "${optimised[@]}" -Dtests=enabled && ninja -C build/O2 -j "$processors" "$@"
 }
 
-# compile_sanitized DIRECTORY SANITIZERS OPTIMISATION: inlining instrumented code is slow, and gains the tests little
-compile_sanitized() {
-    make "$1" clang "${common[@]}" -Dtests=enabled "-Db_sanitize=$2" "-Doptimization=$3" -Db_lundef=false \
-        "${unity[@]}" '-Dc_args=-fno-sanitize-recover=all -fno-inline-functions -g1'
+# compile_tests_outside DIRECTORY [SUITE...]: builds only what the tests outside these suites need
+compile_tests_outside() {
+    local targets
+    ninja -C "$1" build.ninja || return
+    mapfile -t targets < <(python3 tests/targets.py "$@")
+    ninja -C "$1" -j "$processors" "${targets[@]}"
 }
 
-compile_asan() { compile_sanitized build/asan address,undefined 1; }
-compile_tsan() { compile_sanitized build/tsan thread 0; }
+# compile_sanitized DIRECTORY SANITIZERS OPTIMISATION [EXCLUDED_SUITE...]
+# Inlining instrumented code is slow, and gains the tests little.
+compile_sanitized() {
+    configure "$1" clang "${common[@]}" -Dtests=enabled "-Db_sanitize=$2" "-Doptimization=$3" -Db_lundef=false \
+        "${unity[@]}" '-Dc_args=-fno-sanitize-recover=all -fno-inline-functions -g1' &&
+        compile_tests_outside "$1" "${@:4}"
+}
+
+compile_asan() { compile_sanitized build/asan address,undefined 1 "$@"; }
+compile_tsan() { compile_sanitized build/tsan thread 0 "$@"; }
 
 # The published figures are measured with the optimisation settings of the released packages.
 compile_as_released() {

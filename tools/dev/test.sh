@@ -8,13 +8,8 @@ system_python() {
 
 built() { check "build: gcc" compile_quick enabled; }
 
-# Builds only what the quick tests need. The excluded suites are those of the setup `quick` in tests/meson.build.
-compile_for_quick_tests() {
-    local targets
-    compile_quick enabled build.ninja || return
-    mapfile -t targets < <(python3 tests/targets.py build system slow extended)
-    ninja -C build -j "$processors" "${targets[@]}"
-}
+# The excluded suites are those of the setup `quick` in tests/meson.build.
+compile_for_quick_tests() { compile_quick enabled build.ninja && compile_tests_outside build system slow extended; }
 
 test_quick() {
     ensure build unit
@@ -61,8 +56,8 @@ declare -A part_packages=(
 # The build that a part needs, as "NAME=COMMAND".
 declare -A part_build=(
     [system]="build: gcc=compile_quick enabled"
-    [asan]="build/asan: clang=compile_asan"
-    [tsan]="build/tsan: clang=compile_tsan"
+    [asan]="build/asan: clang=compile_asan explore extended"
+    [tsan]="build/tsan: clang=compile_tsan extended"
     [cost]="build/O2: gcc=compile_optimised cost kit/sim/lockstep-sim"
     [unit]="build: gcc=compile_quick enabled"
 )
