@@ -55,6 +55,7 @@ lib_statemachine = static_library(
   'runner/metrics.c',
   'runner/plugin.c',
   'runner/profile.c',
+  'runner/row_counts.c',
   'runner/runner.c',
   'runner/service_table.c',
   'runner/prefix_filter.c',

@@ -16,6 +16,7 @@
 #include <unistd.h>
 
 #include "base/text.h"
+#include "base/word.h"
 #include "cli/cluster/backfills.h"
 #include "cli/common/admin.h"
 #include "cli/kit/check.h"
@@ -55,6 +56,7 @@ struct action {
     bool may_have_changed; /* a leader has begun the action */
     uint64_t began_ns, progress_ns;
     char progress[512]; /* the line that was shown last */
+    char *plans;        /* the plans that the user has seen; NULL = none */
     struct releases releases;
 };
 
@@ -144,23 +146,53 @@ static void action_begin_attempt(struct action *a)
 static void action_print_step(const struct action *a, const char *step, const char *text)
 {
     if (!a->cli->json) {
+        if (a->shard != 0) printf("shard %" PRIu32 ": ", a->shard);
         puts(text);
         fflush(stdout);
         return;
     }
-    output_print(OUTPUT(MachineStep, .step = step, .text = text));
+    output_print(OUTPUT(MachineStep, .step = step, .shard = a->shard, .text = text));
+}
+
+/* For a warning that does not stop a script. */
+static int action_confirm_on_terminal(const struct action *a)
+{
+    const bool can_ask = !a->cli->json && a->cli->terminal && isatty(STDIN_FILENO);
+    return can_ask ? cli_confirm(a->cli, CONFIRM, a->node->cluster) : EXIT_OK;
+}
+
+static void action_remember_plan(struct action *a)
+{
+    char *plans;
+    if (asprintf(&plans, "%s\n%s", a->plans != NULL ? a->plans : "", a->response->text) < 0) return;
+
+    free(a->plans);
+    a->plans = plans;
 }
 
 /* Show the leader's plan, and ask the user to confirm it. The time at the prompt does not count towards --timeout. */
 static int action_confirm(struct action *a)
 {
-    action_print_step(a, "plan", a->response->text);
-    int code = cli_confirm(a->cli, CONFIRM, a->node->cluster);
-    if (a->response->pause_ms != 0)
-        a->request.pause_ms_max = 0;
-    else
-        a->request.confirmed = true;
+    const Lockstep__V1__ChangeMachineResponse *plan = a->response;
+    const bool is_about_dry_run = plan->pause_ms != 0 || plan->has_risks || plan->has_drawbacks;
+    const bool is_only_warning = plan->has_drawbacks && plan->pause_ms == 0 && !plan->has_risks;
 
+    int code;
+    if (is_only_warning) {
+        fprintf(stderr, "%s\n", plan->text);
+        code = action_confirm_on_terminal(a);
+    } else {
+        action_print_step(a, "plan", plan->text);
+        code = cli_confirm(a->cli, CONFIRM, a->node->cluster);
+    }
+
+    /* Accept only what the plan has shown. */
+    if (plan->pause_ms != 0) a->request.pause_ms_max = 0;
+    if (plan->has_risks) a->request.stop_for_risks = false;
+    if (plan->has_drawbacks) a->request.stop_for_drawbacks = false;
+    if (!is_about_dry_run) a->request.confirmed = true;
+
+    action_remember_plan(a);
     action_begin_attempt(a);
     return code;
 }
@@ -190,10 +222,20 @@ static int action_repeat(struct action *a)
     }
 }
 
+/* A result repeats the warnings of its plan, which the user has just read. */
+static void action_print_new_lines(const struct action *a, const char *text)
+{
+    for (struct word rest = word_of(text); rest.bytes > 0;) {
+        const struct word line = word_split(&rest, '\n');
+        if (a->plans == NULL || memmem(a->plans, strlen(a->plans), line.text, line.bytes) == NULL)
+            printf("%.*s\n", (int)line.bytes, line.text);
+    }
+}
+
 static void action_print_result(const struct action *a)
 {
     const struct version_hex id = version_hex(&a->plugin.file.id);
-    char text[2048];
+    char text[8192];
     if (a->request.action == ACTION(STORE))
         snprintf(text, sizeof text, "%s %s (%.12s) is stored on %s", a->plugin.name, a->plugin.version, id.text,
                  a->node->node);
@@ -202,7 +244,7 @@ static void action_print_result(const struct action *a)
 
     if (!a->cli->json) {
         if (a->shard != 0) printf("shard %" PRIu32 ": ", a->shard);
-        puts(text);
+        action_print_new_lines(a, text);
         fflush(stdout);
         return;
     }
@@ -295,8 +337,7 @@ static int action_announce_map(struct action *a)
     } else {
         a->map = "no_convert";
         fprintf(stderr, "warning: version %s has no convert(), so it takes the map of version %s as it is\n", new, old);
-        if (!a->cli->json && a->cli->terminal && isatty(STDIN_FILENO))
-            return cli_confirm(a->cli, CONFIRM, a->node->cluster);
+        return action_confirm_on_terminal(a);
     }
     return EXIT_OK;
 }
@@ -320,6 +361,23 @@ static uint32_t members_newest_level(const Lockstep__V1__DescribeMachineResponse
     uint32_t level = 0;
     for (size_t i = 0; i < node->n_members; i++) level = MAX(level, node->members[i]->format_level);
     return level;
+}
+
+/* The leader examines an upgrade, and a leader of an older release would omit that without a word (U16). */
+static void action_announce_old_members(const struct action *a)
+{
+    enum { EXAMINING_LEVEL_MIN = 500 };
+
+    for (size_t i = 0; i < a->node->n_members; i++) {
+        const Lockstep__V1__MachineMember *member = a->node->members[i];
+        if (!member->heard || member->format_level >= EXAMINING_LEVEL_MIN) continue;
+
+        fprintf(stderr,
+                "warning: %s runs an older lockstep; if such a member leads, the dry run neither compares the rows "
+                "nor tries the way back\n",
+                member->name);
+        return;
+    }
 }
 
 /* Number a minor release like a format level: "0.4.1" is 400. Returns 0 if the text is not a version. */
@@ -472,11 +530,16 @@ static int upgrade_await_shards(struct action *a, const struct shard_map *map)
     return code;
 }
 
-/* With --confirm, the pause is accepted in advance, which saves a second dry run. */
-static uint32_t upgrade_pause_ms_max(const struct action *a)
+/* With --confirm, the pause and the findings are accepted in advance, which saves a second dry run. */
+static void upgrade_request_plan(struct action *a)
 {
     const char *name = a->cli->values[CONFIRM];
-    return name != NULL && strcmp(name, a->node->cluster) == 0 ? 0 : UNCONFIRMED_PAUSE_MS_MAX;
+    action_announce_old_members(a);
+    if (name != NULL && strcmp(name, a->node->cluster) == 0) return;
+
+    a->request.pause_ms_max = UNCONFIRMED_PAUSE_MS_MAX;
+    a->request.stop_for_risks = true;
+    a->request.stop_for_drawbacks = true;
 }
 
 /* Run an action from start to finish, on every shard if necessary. `path` is a plugin file, a version id or NULL.
@@ -491,7 +554,7 @@ static int action_run(const struct cli *cli, Lockstep__V1__MachineAction kind, c
     a.request.force = is_upgrade && cli->values[FORCE] != NULL;
 
     int code = action_prepare(&a, path);
-    if (code == EXIT_OK && is_upgrade) a.request.pause_ms_max = upgrade_pause_ms_max(&a);
+    if (code == EXIT_OK && is_upgrade) upgrade_request_plan(&a);
     if (is_upgrade) signal(SIGINT, upgrade_on_signal);
 
     if (code == EXIT_OK && (is_upgrade || kind == ACTION(FINALIZE_UPGRADE)) && cli->shard == 0)
@@ -505,6 +568,7 @@ static int action_run(const struct cli *cli, Lockstep__V1__MachineAction kind, c
     admin_free(a.response);
     admin_free(a.node);
     lockstep_client_close(a.client);
+    free(a.plans);
     free(a.plugin.file.bytes);
     return code;
 }
@@ -667,13 +731,15 @@ const struct command command_machine_upgrade = {
                "  lockstep machine upgrade --configured     # after a new package or image\n"
                "The dry run applies no commands. To see which replies would change, first run 'lockstep machine "
                "replay --machine FILE.so'.\n"
-               "If the dry run shows that commands would wait for more than 2 s, you must confirm the upgrade. If the "
+               "You must confirm the upgrade if the dry run shows that rows or keys of a managed state disappear, that "
+               "the plugin lacks SQL migrations that have run, or that commands would wait for more than 2 s. If the "
                "new version migrates rows in the background, the command shows the progress of these backfills "
                "until they are complete. It exits with status 6 if one stops.\n"
                "To roll back, pass the older plugin, or its SHA-256 from 'lockstep machine versions'. This works "
-               "even if the active version crashes on new commands. If the active plugin cannot read the snapshots "
-               "that the new plugin's runtime writes, you could not roll back, so you must confirm the "
-               "upgrade.\n" DETAILS_DEPLOY
+               "even if the active version crashes on new commands. The dry run also tries the way back. If there is "
+               "none, the command warns before it changes anything, and on a terminal you must confirm. If the active "
+               "plugin cannot read the snapshots that the new plugin's runtime writes, a script must confirm, "
+               "too. --force with --confirm skips both the way back and the comparison of the rows.\n" DETAILS_DEPLOY
                "The plugin is uploaded to the leader, which sends it to other hosts only over TLS. Without TLS, run "
                "'lockstep machine store' on each host first.\n"
                "Diagnostics from 'lockstep machine check' are printed as warnings and do not stop the upgrade. For "

@@ -377,14 +377,16 @@ enum node_machine_action {
 
 struct node_machine_request {
     enum node_machine_action action;
-    struct version_id id;  /* STORE, UPGRADE */
-    uint64_t ticket;       /* UPGRADE, CONFIGURED: a random number, not 0; another ticket begins another attempt */
-    bool confirmed;        /* SKIP, UPGRADE: decide even though a member may have answered the command (X5) */
-    bool is_dry_run;       /* UPGRADE, CONFIGURED: end after the dry run */
-    bool is_forced;        /* UPGRADE, CONFIGURED: check neither pending work nor rows */
-    uint32_t pause_ms_max; /* UPGRADE, CONFIGURED: a longer pause needs confirmation; 0 = no limit */
-    bool is_of_shard;      /* UPGRADE, CONFIGURED, FINALIZE_UPGRADE: the caller knows that the cluster is a shard */
-    log_position position; /* SKIP */
+    struct version_id id;     /* STORE, UPGRADE */
+    uint64_t ticket;          /* UPGRADE, CONFIGURED: a random number, not 0; another ticket begins another attempt */
+    bool confirmed;           /* SKIP, UPGRADE: decide even though a member may have answered the command (X5) */
+    bool is_dry_run;          /* UPGRADE, CONFIGURED: end after the dry run */
+    bool is_forced;           /* UPGRADE, CONFIGURED: check neither pending work nor rows */
+    uint32_t pause_ms_max;    /* UPGRADE, CONFIGURED: a longer pause needs confirmation; 0 = no limit */
+    bool stops_for_risks;     /* UPGRADE, CONFIGURED: a risk to data needs confirmation (U16) */
+    bool stops_for_drawbacks; /* UPGRADE, CONFIGURED: so does any other warning that has to come beforehand */
+    bool is_of_shard;         /* UPGRADE, CONFIGURED, FINALIZE_UPGRADE: the caller knows that the cluster is a shard */
+    log_position position;    /* SKIP */
     char client[NODE_SOURCE_BYTES_MAX]; /* who asks, for the log */
     /* STORE: the bytes from `offset` on, of a file of total_bytes. */
     const uint8_t *chunk;
@@ -398,11 +400,12 @@ struct node_machine_result {
      * ENOTLEADER, EUNAVAILABLE */
     int error;
     bool done;
-    bool needs_confirmation; /* with EINVAL: the same request with `confirmed` would be carried out */
-    uint64_t pause_ms;       /* with needs_confirmation: the pause, if it exceeds pause_ms_max */
-    raft_index index;        /* UPGRADE, CONFIGURED, when done: of the entry that activated the version */
-    uint64_t offset;         /* STORE: where the next chunk must begin */
-    char text[4096];         /* for people: the result, or the present step */
+    bool needs_confirmation;       /* with EINVAL: the same request with `confirmed` would be carried out */
+    uint64_t pause_ms;             /* with needs_confirmation: the pause, if it exceeds pause_ms_max */
+    bool has_risks, has_drawbacks; /* with needs_confirmation: the request stops for these, and `text` has them */
+    raft_index index;              /* UPGRADE, CONFIGURED, when done: of the entry that activated the version */
+    uint64_t offset;               /* STORE: where the next chunk must begin */
+    char text[6144];               /* for people: the result, or the present step */
 };
 
 /* Start or continue an action, without blocking. Repeat the same request several times per second, until the result

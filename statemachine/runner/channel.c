@@ -39,7 +39,7 @@ static_assert(EVENT_RECORD_BYTES_MAX + MAILBOX_RECORD_HEADER_BYTES <= EVENTS_BYT
 size_t channel_bytes(const struct runner_setup *setup)
 {
     return BOARD_BYTES + INBOX_BYTES + setup->queries_bytes + setup->replies_bytes + EVENTS_BYTES + STATE_BYTES +
-           LINES_BYTES + CALLS_BYTES + SERVICE_TABLE_BYTES_MAX;
+           LINES_BYTES + CALLS_BYTES + sizeof(struct row_counts) + SERVICE_TABLE_BYTES_MAX;
 }
 
 void channel_prepare(void *memory, const struct runner_setup *setup)
@@ -78,7 +78,8 @@ struct channel channel_at(void *memory, const struct runner_setup *setup)
     channel.state = channel_mailbox(&channel.board->state, &next, STATE_BYTES);
     channel.lines = channel_mailbox(&channel.board->lines, &next, LINES_BYTES);
     channel.calls = channel_mailbox(&channel.board->calls, &next, CALLS_BYTES);
-    channel.service = next;
+    channel.row_counts = (void *)next;
+    channel.service = next + sizeof *channel.row_counts;
 
     channel.inbox.warm_bytes = channel.answers.warm_bytes = channel.events.warm_bytes = WARM_BYTES;
     channel.queries.warm_bytes = WARM_BYTES;
@@ -342,6 +343,7 @@ void channel_status_read(const struct channel *channel, struct runner_status *re
         .has_runtime = (flags & RUNNER_HAS_RUNTIME) != 0,
         .has_entities = (flags & RUNNER_HAS_ENTITIES) != 0,
         .uses_map = (flags & RUNNER_USES_MAP) != 0,
+        .takes_ticks = (flags & RUNNER_TAKES_TICKS) != 0,
         .parked = (flags & RUNNER_PARKED) != 0,
         .at_end = (flags & RUNNER_AT_END) != 0,
         .failed = (flags & RUNNER_FAILED) != 0,

@@ -23,6 +23,7 @@
 #include "statemachine/runner/mailbox.h"
 #include "statemachine/runner/metrics.h"
 #include "statemachine/runner/profile.h"
+#include "statemachine/runner/row_counts.h"
 #include "statemachine/runner/service_table.h"
 #include "statemachine/runner/sessions.h"
 #include "storage/configuration.h"
@@ -83,6 +84,7 @@ struct runner_setup {
     bool verifies;          /* N5: the runner only restores a snapshot, and no client waits for that */
     bool tries_upgrade;     /* this restore is part of the dry run of an upgrade (MS7) */
     bool checks_work;       /* that dry run also checks pending work (MS15) and all rows (DK17) */
+    bool is_examined;       /* U16: restore() may warn the operator, and the node may want row counts */
     bool is_unconfined;     /* X12: the process keeps the permissions of the node */
 };
 
@@ -105,19 +107,22 @@ struct hash_board {
 };
 
 enum runner_flag {
-    RUNNER_STARTED = 1,          /* the state machine is open and restored; `version` is set */
-    RUNNER_HAS_HASH = 2,         /* the state machine has a hash(), and the runner calls it (X8) */
-    RUNNER_QUERIES_SEE_TIME = 4, /* see runtime_queries_see_time() */
-    RUNNER_PARKED = 8,           /* the next entry has a required type that this build does not know */
-    RUNNER_AT_END = 16,          /* the runner has reached `end_index` and `end_position` */
-    RUNNER_FAILED = 32,          /* the state machine is never called again; `fault` and `why` are set */
-    RUNNER_HAS_ENTITIES = 64,    /* the state machine's runtime is that of entities */
-    RUNNER_HASH_COMPARED = 128,  /* N4: the snapshot that the runner started from had a hash to compare with */
-    RUNNER_HAS_RUNTIME = 256,    /* N5: a runtime compares its hash with the bytes that it writes */
-    RUNNER_SPOOLS = 512,         /* N6: the state machine writes its snapshots into memory, between two commands */
-    RUNNER_MAPS_LOG = 1024,      /* J9: the runner can read a RECORD_MAPPED_ENTRY */
-    RUNNER_USES_MAP = 2048,      /* DK1: the state machine keeps its pairs in the runner's map */
-    RUNNER_CHECKED = 4096,       /* DK17: no rows are left to check; `check_warning` is set */
+    RUNNER_STARTED = 1,             /* the state machine is open and restored; `version` is set */
+    RUNNER_HAS_HASH = 2,            /* the state machine has a hash(), and the runner calls it (X8) */
+    RUNNER_QUERIES_SEE_TIME = 4,    /* see runtime_queries_see_time() */
+    RUNNER_PARKED = 8,              /* the next entry has a required type that this build does not know */
+    RUNNER_AT_END = 16,             /* the runner has reached `end_index` and `end_position` */
+    RUNNER_FAILED = 32,             /* the state machine is never called again; `fault` and `why` are set */
+    RUNNER_HAS_ENTITIES = 64,       /* the state machine's runtime is that of entities */
+    RUNNER_HASH_COMPARED = 128,     /* N4: the snapshot that the runner started from had a hash to compare with */
+    RUNNER_HAS_RUNTIME = 256,       /* N5: a runtime compares its hash with the bytes that it writes */
+    RUNNER_SPOOLS = 512,            /* N6: the state machine writes its snapshots into memory, between two commands */
+    RUNNER_MAPS_LOG = 1024,         /* J9: the runner can read a RECORD_MAPPED_ENTRY */
+    RUNNER_USES_MAP = 2048,         /* DK1: the state machine keeps its pairs in the runner's map */
+    RUNNER_CHECKED = 4096,          /* DK17: no rows are left to check; `check_warning` is set */
+    RUNNER_COUNTED = 1 << 13,       /* U16: channel.row_counts is complete */
+    RUNNER_TAKES_TICKS = 1 << 14,   /* the state machine has due_ns() */
+    RUNNER_LACKS_CONVERT = 1 << 15, /* the state machine is managed, and takes any map as it is */
 };
 
 /* The use of a snapshot, from the least urgent to the most urgent. */
@@ -157,6 +162,7 @@ struct channel_board {
     _Atomic raft_index paused_index;
     _Atomic raft_index copied_index;   /* J9: the mapped entries up to this index are in the inbox now */
     _Atomic uint32_t watched;          /* wake the node for new events */
+    _Atomic uint32_t counts_wanted;    /* in a dry run: fill channel.row_counts (U16) */
     _Atomic uint32_t application_step; /* enum application_step; the runner writes it, too */
     _Atomic uint64_t stall_bytes;      /* begin no entry while the memtable has this size; 0 = no limit */
     /* An offer of SSTables. While manifest_offered equals manifest_taken, the node may fill the next three members,
@@ -176,6 +182,7 @@ struct channel_board {
     _Atomic uint64_t restore_ns;    /* how long the snapshot took to restore; set before RUNNER_STARTED */
     _Atomic uint64_t checked_rows, check_total; /* the progress of setup.checks_work */
     char check_warning[384];
+    char restore_warning[384], restore_risk[384]; /* from lockstep_reader.warn(); set before RUNNER_STARTED */
     struct machine_fault fault;
     char why[CHANNEL_TEXT_BYTES_MAX];
     _Atomic raft_index applied_index;
@@ -299,6 +306,7 @@ struct channel {
     struct mailbox inbox, queries, answers, events, state, lines, calls;
     _Atomic bool has_unknown_entry; /* the node has put such an entry into the inbox; only then may a runner park */
     uint8_t *service;               /* SERVICE_TABLE_BYTES_MAX bytes, from service_table_encode() */
+    struct row_counts *row_counts;  /* valid with RUNNER_COUNTED */
 };
 
 /* The size of a channel's memory. Most of it is touched only under load. */
@@ -398,7 +406,7 @@ struct runner_status {
     /* the log time at which the next session expires if nothing touches it; UINT64_MAX = there is none */
     uint64_t session_due_ns;
     uint64_t tick_due_ns; /* M9: the result of the state machine's due_ns(); UINT64_MAX = never */
-    bool queries_see_time;
+    bool takes_ticks, queries_see_time;
     uint64_t command_time_ns;   /* M14: of the newest command or tick that this runner gave to apply(); 0 = none */
     uint64_t snapshot_interval; /* N1: bytes of entries between two snapshots */
     uint64_t apply_ns;          /* how long this runner has spent applying entries */

@@ -5,6 +5,7 @@
  *   calls.c      serves the calls of the state machine's service
  *   events.c     passes events and commands to the node, for watchers
  *   profile.c    counts and times calls by method
+ *   row_counts.c counts the rows of a managed state in a dry run
  *   snapshot.c   freezes, writes and restores the state
  *   tables.c     takes manifests, stalls writes, reports unreadable SSTables */
 #ifndef LOCKSTEP_STATEMACHINE_RUNNER_INTERNAL_H
@@ -116,6 +117,14 @@ struct runner_tables {
     uint64_t checked_ns, read_bytes, call, read_bytes_max;
 };
 
+/* The progress of runner_count_rows(). */
+struct runner_counting {
+    bool has_begun;
+    uint64_t table, rows; /* the table that is being read, and its rows so far */
+    size_t after_bytes;
+    char after[2 * LOCKSTEP_STATE_KEY_BYTES_MAX]; /* the id of the last of them */
+};
+
 enum { PROFILE_SLOTS = 2 * PROFILE_METHODS_MAX };
 
 /* Rows are those of channel.profile. profile.c defines a span. */
@@ -208,7 +217,8 @@ struct runner {
         uint64_t sessions_bytes; /* upper bound on the memory needed to copy the sessions */
     } frozen_info;
 
-    struct runtime_check check; /* for setup.checks_work; only for the state machine thread */
+    struct runtime_check check;      /* for setup.checks_work; only for the state machine thread */
+    struct runner_counting counting; /* for board->counts_wanted; likewise */
 };
 
 /* 0 without a clock. */
@@ -288,6 +298,10 @@ static inline void profile_counter_add(_Atomic uint64_t *counter, uint64_t amoun
 {
     atomic_store_explicit(counter, atomic_load_explicit(counter, memory_order_relaxed) + amount, memory_order_relaxed);
 }
+
+/* row_counts.c; for the state machine thread */
+/* Count further rows into channel.row_counts. Returns whether any remain. */
+bool runner_count_rows(struct runner *runner);
 
 /* tables.c; for the state machine thread */
 /* Create runner->map. ENOMEM. */

@@ -1110,6 +1110,10 @@ static void runner_start(struct runner *runner)
     if (runner->runtime->kind != RUNTIME_NONE) flags |= RUNNER_HAS_RUNTIME;
     if (runner->map != NULL) flags |= RUNNER_USES_MAP;
     if (runtime_queries_see_time(&runner->table)) flags |= RUNNER_QUERIES_SEE_TIME;
+    if (runner->table.due_ns != NULL) flags |= RUNNER_TAKES_TICKS;
+
+    const struct lockstep_managed *managed = runtime_definition(&runner->table, RUNTIME_MANAGED);
+    if (managed != NULL && managed->convert == NULL) flags |= RUNNER_LACKS_CONVERT;
     board_flag(runner, flags);
     runner_wake_node(runner);
 }
@@ -1162,6 +1166,23 @@ static bool runner_check_rows(struct runner *runner)
     return false;
 }
 
+/* Do the next part of what the leader's dry run wants to know, and return whether more remains. The counts come first,
+ * because the operator may have to confirm them (U16). */
+static bool runner_examine_state(struct runner *runner)
+{
+    if (runner->board->counts_wanted && (runner->board->flags & RUNNER_COUNTED) == 0) {
+        /* Unlike a query, this call may wait for a cold disk (DK15). */
+        runner_enter(runner, CALL_RESTORE);
+        const bool has_more = runner_count_rows(runner);
+        runner_enter(runner, CALL_NONE);
+
+        if (!has_more && !runner->stopped) board_flag(runner, RUNNER_COUNTED);
+        return true;
+    }
+
+    return runner->setup.checks_work && runner_check_rows(runner);
+}
+
 bool runner_work(struct runner *runner)
 {
     if (!runner->started && !runner->stopped) runner_start(runner);
@@ -1172,7 +1193,8 @@ bool runner_work(struct runner *runner)
 
     if (runner->board->application_step == APPLICATION_WANTED) runner_describe_application(runner);
     bool more = runner_snapshot_step(runner);
-    if (runner->setup.checks_work && !runner->stopped) more |= runner_check_rows(runner);
+    if ((runner->setup.checks_work || runner->setup.is_examined) && !runner->stopped)
+        more |= runner_examine_state(runner);
     if (runner->stopped) return false;
 
     runner_memtable_publish(runner);

@@ -658,6 +658,15 @@ static void source_explain(struct lockstep_reader *reader, const char *why)
     snprintf(source->why, sizeof source->why, "%s", why);
 }
 
+static void source_warn(struct lockstep_reader *reader, const char *text, int needs_confirmation)
+{
+    struct channel_board *board = ((struct source *)(void *)reader)->runner->board;
+    if (needs_confirmation)
+        snprintf(board->restore_risk, sizeof board->restore_risk, "%s", text);
+    else
+        snprintf(board->restore_warning, sizeof board->restore_warning, "%s", text);
+}
+
 /* Read a section header, and check that it has the expected kind. An unknown kind is reported as a newer format, and
  * a known kind in the wrong place as corruption. */
 static bool section_open(struct source *source, enum section kind)
@@ -901,7 +910,8 @@ void runner_restore(struct runner *runner)
                                      .version = runner->setup.written_by,
                                      .explain = source_explain,
                                      .tries_upgrade = runner->setup.tries_upgrade && runner->setup.converts,
-                                     .checks_pending_work = runner->setup.checks_work},
+                                     .checks_pending_work = runner->setup.checks_work,
+                                     .warn = runner->setup.is_examined ? source_warn : NULL},
                             .runner = runner};
 
     const char *why = "";

@@ -360,6 +360,12 @@ static void source_explain(struct lockstep_reader *reader, const char *why)
     strcpy((char *)((struct source *)(void *)reader)->direct->reply, why);
 }
 
+static void source_warn(struct lockstep_reader *reader, const char *text, int needs_confirmation)
+{
+    (void)needs_confirmation;
+    strcpy(((struct source *)(void *)reader)->direct->warning, text);
+}
+
 static int direct_read_map(struct direct *direct, struct source *source)
 {
     struct direct_map_head head;
@@ -385,7 +391,8 @@ int direct_restore(struct direct *direct, const uint8_t *bytes, size_t count, si
                  .read = source_read,
                  .version = direct->written_by != NULL ? direct->written_by : direct->table->version,
                  .explain = source_explain,
-                 .checks_pending_work = direct->checks_work},
+                 .checks_pending_work = direct->checks_work,
+                 .warn = direct->checks_work ? source_warn : NULL},
         .direct = direct,
         .at = bytes,
         .left = count,

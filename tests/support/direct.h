@@ -27,6 +27,7 @@ struct direct {
     bool is_key_brief;
     bool checks_work;       /* the next restore is part of a dry run that was not forced */
     const char *written_by; /* the version that wrote the next snapshot to restore; NULL = the same */
+    char warning[384];      /* from restore(), if checks_work */
     uint64_t progress;      /* calls of host->progress() */
 
     /* The last answer. */

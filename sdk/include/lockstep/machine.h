@@ -262,6 +262,11 @@ struct lockstep_reader {
     /* Not 0 in the leader's dry run of an upgrade or a rollback without --force.
      * restore() may then reject a state with pending work that this version cannot do. */
     uint64_t checks_pending_work;
+
+    /* Since 0.5. NULL except in the leader's dry run, where no client waits for this state machine. Tell the operator
+     * something before the upgrade changes anything. The text is copied; a later one of the same kind replaces it.
+     * needs_confirmation  not 0: data is at risk, so even a script has to confirm the upgrade */
+    void (*warn)(struct lockstep_reader *reader, const char *text, int needs_confirmation);
 };
 
 struct lockstep_service; /* lockstep/service.h */

@@ -184,7 +184,7 @@ struct lockstep_managed {
     int (*init)(struct lockstep_state *state) LOCKSTEP_OPTIONAL;
 
     /* Adapt the map of a version with another `version` text. Runs once, at an upgrade or a rollback, before any other
-     * call, while commands wait. No quota applies, and watchers get its events before those of the next command. To
+     * call, while commands wait. The time is normally under a second old. No quota applies, and watchers get its events before those of the next command. To
      * reject the upgrade, return lockstep_reject(); the operator sees the reason. Without this function, the map is
      * taken as it is. To find a forgotten `version` text, a dry run may also call it read-only, with this file's own
      * text or an unknown one. It must not change the map for its own text. */

@@ -74,6 +74,8 @@ static void change_machine_answer(struct call *call, struct node_machine_result 
     response.needs_confirmation = result->needs_confirmation;
     response.text = result->text;
     response.pause_ms = result->pause_ms;
+    response.has_risks = result->has_risks;
+    response.has_drawbacks = result->has_drawbacks;
     response.index = result->index;
     response.offset = result->offset;
     response.failed = result->error == LOCKSTEP_EINVAL && !result->needs_confirmation;
@@ -122,6 +124,8 @@ static void change_machine_message(struct call *call, const uint8_t *bytes, size
                                            .is_dry_run = message->dry_run,
                                            .is_forced = message->force,
                                            .pause_ms_max = message->pause_ms_max,
+                                           .stops_for_risks = message->stop_for_risks,
+                                           .stops_for_drawbacks = message->stop_for_drawbacks,
                                            .is_of_shard = message->of_shard,
                                            .position = message->position,
                                            .chunk = message->chunk.data,

@@ -154,6 +154,8 @@ struct child_plan {
     bool runs_candidate; /* in a dry run: run this file in place of the version that the log names */
     struct version_id candidate;
     bool checks_work;         /* the candidate checks pending work (MS15) and all rows (DK17) */
+    bool is_examined;         /* the child may warn the operator, and count its rows (U16) */
+    bool is_rollback;         /* the candidate is the active version, which tries the way back (U16) */
     struct log_point end;     /* in a dry run: stop here; index 0 = nowhere */
     log_position answer_from; /* earlier commands get no answer; UINT64_MAX = all */
 
@@ -335,6 +337,12 @@ struct dry_run_report {
     char why[256]; /* FAILED: the reason. PASSED: a warning, or "" */
 };
 
+/* What the leader's dry run does beyond that of the other members, which have the same state. */
+struct dry_run_scope {
+    bool checks_work; /* check pending work (MS15) and all rows (DK17) */
+    bool examines;    /* compare the row counts, and try the way back (U16) */
+};
+
 /* The findings that the leader does not report to the other members. */
 struct dry_run_details {
     uint64_t pause_ns;    /* how long commands would wait for the state to be converted; 0 until that is known */
@@ -343,12 +351,19 @@ struct dry_run_details {
     char warning[384];                  /* from that check */
     bool misses_recent_work;            /* the replica fails, and only its newest snapshot could be checked (MS15) */
     char why[NODE_WHY_BYTES_MAX + 128]; /* the reason of a failure, which a report may truncate */
+
+    /* U16. Each text has any number of lines, and each line begins with a line break. */
+    bool is_counting;
+    bool is_examined;     /* the texts are complete, and pause_ns is known */
+    char risks[1536];     /* how the upgrade endangers data */
+    char drawbacks[1024]; /* what else the operator should know beforehand */
+    char omissions[512];  /* what could not be examined */
 };
 
 const struct dry_run_details *node_dry_run_details(const struct apply *apply);
 const struct dry_run_report *node_dry_run_report(const struct apply *apply);
-/* Begin the leader's dry run, in place of any other dry run. is_forced: check neither pending work nor rows. */
-void node_dry_run_begin(struct apply *apply, const struct version_id *id, bool is_forced);
+/* Begin the leader's dry run, in place of any other dry run. */
+void node_dry_run_begin(struct apply *apply, const struct version_id *id, struct dry_run_scope scope);
 void node_dry_run_end(struct apply *apply);
 /* The version that the dry run tests. Its text is known when the dry run has passed. */
 struct machine_version node_dry_run_version(const struct apply *apply);

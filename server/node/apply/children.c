@@ -810,6 +810,7 @@ static void child_spawn(struct apply *apply, struct child_private *c, const stru
 
     bool verifies = child->plan.source == CHILD_FROM_WRITTEN;
     const struct version_id *writer = child->plan.parent != NULL ? node_version_file(apply, &c->writer) : &c->writer.id;
+    const bool is_rollback = child->plan.is_rollback || version_same(file, &node_record(apply)->previous.id);
 
     /* If the child fails again at the suspect entry, a snapshot just before that entry spares the next replay (N1). */
     raft_index before = child->plan.suspect_index - 1;
@@ -849,8 +850,9 @@ static void child_spawn(struct apply *apply, struct child_private *c, const stru
         .without_report = child_does_without(apply, child, apply->children->report_faults),
         .is_dry_run = child->plan.is_dry_run,
         .abi_max = child->plan.runs_candidate ? node_format_level(&apply->replication) : 0,
-        .tries_upgrade = child->plan.runs_candidate && !version_same(file, &node_record(apply)->previous.id),
+        .tries_upgrade = child->plan.runs_candidate && !is_rollback,
         .checks_work = child->plan.checks_work,
+        .is_examined = child->plan.is_examined,
     };
     memcpy(setup.machine, o->plugin->name, sizeof setup.machine);
     memcpy(setup.written_by, c->writer.text, sizeof setup.written_by);

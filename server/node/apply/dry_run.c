@@ -1,11 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* dry_run.c - tries another version beside the running machine.
- * Owns: the candidate's child, a child that restores the candidate's own snapshot, and a child with the active version.
+ * Owns: the candidate's child, a child that restores the candidate's own snapshot, and those with the active version.
  *
  * Once an upgrade is in the log, a version that does not start halts every replica. So the new version, the
  * "candidate", is first started in a temporary process whose results no client sees (U6). The candidate starts
  * from a snapshot of the running machine, as it will at the upgrade. It cannot compare the hash of that snapshot, so
- * the active version restores such a snapshot first (N5). */
+ * the active version restores such a snapshot first (N5).
+ *
+ * The leader also examines what the upgrade would do (U16). Each arrow is a snapshot, and the children in brackets run
+ * the active version on the leader only. At most two of these children exist at a time.
+ *
+ *   running machine ─> [original] ─> candidate ─> reader
+ *                                              └> [way_back] */
+#include <stdio.h>
 #include <string.h>
 
 #include "base/text.h"
@@ -13,17 +20,25 @@
 
 enum { DRY_RUN_STARTS_MAX = 3 };
 
+/* The candidate checks its rows during all of these. */
+enum dry_run_phase { DRY_RUN_COMPARES, DRY_RUN_READS_OWN_SNAPSHOT, DRY_RUN_GOES_BACK, DRY_RUN_AWAITS_ROWS };
+
 struct node_dry_run {
     struct dry_run_report report;
     struct dry_run_details details;
-    bool is_own;                    /* this node asks the others for the dry run */
-    bool checks_work;               /* only on the leader, because all members have the same work and rows */
-    struct child *candidate;        /* runs the new version */
-    struct child *reader;           /* runs the new version too, and restores a snapshot that `candidate` writes */
-    struct child *active;           /* runs the current version, and verifies that version's snapshot */
-    struct child *replay;           /* runs the current version up to the entry at which the replica fails */
-    unsigned starts;                /* the attempts so far */
-    struct machine_version version; /* of the candidate, once it has passed */
+    bool is_own; /* this node asks the others for the dry run */
+    struct dry_run_scope scope;
+    struct child *candidate;  /* runs the new version */
+    struct child *reader;     /* runs the new version too, and restores a snapshot that `candidate` writes */
+    struct child *active;     /* runs the current version, and verifies that version's snapshot */
+    struct child *replay;     /* runs the current version up to the entry at which the replica fails */
+    struct child *original;   /* runs the current version, and keeps the state that `candidate` has converted */
+    struct child *way_back;   /* runs the current version, and restores a snapshot that `candidate` writes */
+    enum dry_run_phase phase; /* of the started candidate */
+    bool changes_state;       /* a managed state has another hash after the conversion */
+    char original_why[NODE_WHY_BYTES_MAX]; /* why `original` has failed; "" = it has not */
+    unsigned starts;                       /* the attempts so far */
+    struct machine_version version;        /* of the candidate, once it has passed */
 };
 
 const struct dry_run_report *node_dry_run_report(const struct apply *apply)
@@ -43,8 +58,10 @@ struct machine_version node_dry_run_version(const struct apply *apply)
 
 static void dry_run_close_children(struct apply *apply)
 {
+    node_child_close(apply, &apply->dry_run->way_back);
     node_child_close(apply, &apply->dry_run->reader);
     node_child_close(apply, &apply->dry_run->candidate);
+    node_child_close(apply, &apply->dry_run->original);
     node_child_close(apply, &apply->dry_run->active);
     node_child_close(apply, &apply->dry_run->replay);
     apply->dry_run->details.checking_ns = 0;
@@ -63,11 +80,11 @@ static void dry_run_set(struct apply *apply, uint64_t number, const struct versi
     apply->dry_run->report = (struct dry_run_report){.number = number, .id = *id};
 }
 
-void node_dry_run_begin(struct apply *apply, const struct version_id *id, bool is_forced)
+void node_dry_run_begin(struct apply *apply, const struct version_id *id, struct dry_run_scope scope)
 {
     dry_run_set(apply, apply->env.random(apply->env.context) | 1, id); /* never 0 */
     apply->dry_run->is_own = true;
-    apply->dry_run->checks_work = !is_forced;
+    apply->dry_run->scope = scope;
 }
 
 static void dry_run_fail(struct apply *apply, const char *prefix, const char *why)
@@ -91,7 +108,7 @@ static void dry_run_fail_active(struct apply *apply, const char *why)
 
 static bool dry_run_has_work_to_check(const struct apply *apply)
 {
-    return apply->dry_run->checks_work && node_record(apply)->active.runtime.format != 0;
+    return apply->dry_run->scope.checks_work && node_record(apply)->active.runtime.format != 0;
 }
 
 /* A replica that fails at a command offers no state, and its newest snapshot lacks the recent timers, jobs and rows
@@ -118,6 +135,43 @@ static bool dry_run_replay_is_over(struct apply *apply)
     const bool has_arrived = child_runs(t->replay) && log_point_compare(t->replay->end, end) == 0;
     if (!has_arrived || status->applied_index == 0) node_child_close(apply, &t->replay);
     return true;
+}
+
+/* Opens the candidate, with the source in `plan`. Whatever an earlier attempt has found is forgotten. */
+static void dry_run_open_candidate(struct apply *apply, struct child_plan plan)
+{
+    struct node_dry_run *t = apply->dry_run;
+    t->phase = DRY_RUN_COMPARES;
+    t->changes_state = false;
+    t->details = (struct dry_run_details){.misses_recent_work = t->details.misses_recent_work};
+
+    plan.runs_candidate = true;
+    plan.candidate = t->report.id;
+    plan.checks_work = t->scope.checks_work;
+    plan.is_examined = t->scope.examines;
+    t->candidate = node_child_open(apply, &plan);
+    if (t->candidate == NULL) dry_run_close_children(apply);
+}
+
+/* The running state machine moves on, and clients wait for it. So the rows before the upgrade are counted in a copy. */
+static bool dry_run_needs_original(const struct apply *apply)
+{
+    const struct node_dry_run *t = apply->dry_run;
+    const bool has_runtime = node_record(apply)->active.runtime.format != 0;
+    return t->scope.examines && has_runtime && !node_machine_status(apply)->has_entities && t->original_why[0] == 0;
+}
+
+/* Opens the candidate as soon as `original` has started. A state without any entry cannot be handed over. */
+static void dry_run_start_from_original(struct apply *apply)
+{
+    struct node_dry_run *t = apply->dry_run;
+    if (!child_runs(t->original)) return;
+
+    if (t->original->status.applied_index == 0) node_child_close(apply, &t->original);
+    dry_run_open_candidate(apply,
+                           (struct child_plan){.source = t->original != NULL ? CHILD_FROM_PARENT : CHILD_FROM_NEWEST,
+                                               .parent = t->original,
+                                               .is_dry_run = true});
 }
 
 /* Opens the dry run's next child. Called in each iteration until the candidate exists. */
@@ -169,11 +223,85 @@ static void dry_run_start(struct apply *apply)
 
     t->details.misses_recent_work = dry_run_has_work_to_check(apply) && node_machine_fails(apply) && t->replay == NULL;
 
-    plan.runs_candidate = true;
-    plan.candidate = t->report.id;
-    plan.checks_work = t->checks_work;
-    t->candidate = node_child_open(apply, &plan);
-    if (t->candidate == NULL) dry_run_close_children(apply);
+    if (dry_run_needs_original(apply)) {
+        plan.is_examined = true;
+        t->original = node_child_open(apply, &plan);
+    } else {
+        dry_run_open_candidate(apply, plan);
+    }
+}
+
+/* Adds a line to one of the texts in struct dry_run_details. */
+#define DRY_RUN_NOTE(text, ...) text_append(text, sizeof text, "\nwarning: " __VA_ARGS__)
+
+struct dry_run_quote {
+    char text[384];
+};
+
+/* Copies a text from a child's memory, where it may lack its final zero (X1). */
+static struct dry_run_quote dry_run_quote(const char *text, size_t capacity)
+{
+    struct dry_run_quote quote;
+    text_printable(quote.text, sizeof quote.text, text, strnlen(text, capacity));
+    return quote;
+}
+
+/* Asks the child for its row counts, and returns whether they are complete. */
+static bool dry_run_has_counts(struct child *child)
+{
+    struct channel_board *board = child->channel.board;
+    if (!atomic_exchange(&board->counts_wanted, true)) child->process->wake(child->process, RUNNER_MACHINE);
+    return (board->flags & RUNNER_COUNTED) != 0;
+}
+
+static void dry_run_note_losses(struct dry_run_details *details, const struct row_counts *before,
+                                const struct row_counts *after)
+{
+    const struct row_counts *failed = before->failure[0] != 0 ? before : after;
+    if (failed->failure[0] != 0) {
+        DRY_RUN_NOTE(details->omissions, "the rows were not compared, because the %s version cannot count them: %s",
+                     failed == before ? "active" : "new", dry_run_quote(failed->failure, sizeof failed->failure).text);
+        return;
+    }
+
+    char losses[1024];
+    row_counts_find_losses(before, after, losses, sizeof losses);
+    if (losses[0] != 0) DRY_RUN_NOTE(details->risks, "this upgrade deletes data: %s", losses);
+}
+
+/* Finds out what the conversion has done to the data. Returns false while the rows are being counted. */
+static bool dry_run_has_compared(struct apply *apply)
+{
+    struct node_dry_run *t = apply->dry_run;
+    struct dry_run_details *details = &t->details;
+
+    /* Most deployments convert nothing, and need not read any table. */
+    const bool is_comparable = t->original != NULL && !t->original->status.has_entities;
+    if (is_comparable) {
+        const struct lockstep_hash before = t->original->status.state_hash, after = t->candidate->status.state_hash;
+        t->changes_state = before.low != after.low || before.high != after.high || !t->original->status.has_state_hash;
+    }
+
+    if (is_comparable && t->changes_state) {
+        const bool has_before = dry_run_has_counts(t->original), has_after = dry_run_has_counts(t->candidate);
+        details->is_counting = !has_before || !has_after;
+        if (details->is_counting) return false;
+
+        dry_run_note_losses(details, t->original->channel.row_counts, t->candidate->channel.row_counts);
+    } else if (t->original_why[0] != 0) {
+        details->is_counting = false;
+        DRY_RUN_NOTE(details->omissions, "the rows were not compared, because the active version has failed: %s",
+                     t->original_why);
+    }
+
+    const struct channel_board *board = t->candidate->channel.board;
+    const struct dry_run_quote risk = dry_run_quote(board->restore_risk, sizeof board->restore_risk);
+    const struct dry_run_quote warning = dry_run_quote(board->restore_warning, sizeof board->restore_warning);
+    if (risk.text[0] != 0) DRY_RUN_NOTE(details->risks, "%s", risk.text);
+    if (warning.text[0] != 0) DRY_RUN_NOTE(details->drawbacks, "%s", warning.text);
+
+    node_child_close(apply, &t->original);
+    return true;
 }
 
 /* Checks that the new version can read its own snapshots, and starts the child for that if necessary. Returns true
@@ -192,16 +320,64 @@ static bool dry_run_reads_own_snapshot(struct apply *apply)
     return false;
 }
 
+/* Whether the child is still checking its rows (DK17). */
+static bool dry_run_checks_rows(const struct child *child)
+{
+    return child_runs(child) && child->plan.checks_work && (child->channel.board->flags & RUNNER_CHECKED) == 0;
+}
+
+/* Lets the active version take the candidate's state, as in a rollback. Returns whether the result is known. */
+static bool dry_run_has_tried_way_back(struct apply *apply)
+{
+    struct node_dry_run *t = apply->dry_run;
+    const struct machine_version *active = &node_record(apply)->active;
+    if (!t->scope.examines || t->candidate->status.applied_index == 0) return true;
+
+    /* Commands are waiting for the fix, and nobody wants the failing version back. */
+    if (node_machine_fails(apply)) {
+        DRY_RUN_NOTE(t->details.omissions, "the way back was not tried, because the active version is failing");
+        return true;
+    }
+
+    /* The active version can use its own work and rows, unless the conversion has changed them. */
+    const struct child_plan plan = {.source = CHILD_FROM_PARENT,
+                                    .parent = t->candidate,
+                                    .is_dry_run = true,
+                                    .runs_candidate = true,
+                                    .candidate = *node_version_file(apply, active),
+                                    .checks_work = t->scope.checks_work && t->changes_state,
+                                    .is_examined = true,
+                                    .is_rollback = true};
+    if (t->way_back == NULL) t->way_back = node_child_open(apply, &plan);
+
+    if (child_has_ended(t->way_back)) {
+        if (child_is_blamed(t->way_back))
+            DRY_RUN_NOTE(t->details.drawbacks, "there is no way back, because a rollback to version %s would fail: %s",
+                         active->text, t->way_back->why);
+        else
+            DRY_RUN_NOTE(t->details.omissions, "the way back could not be tried: %s", t->way_back->why);
+        return true;
+    }
+    if (!child_runs(t->way_back) || dry_run_checks_rows(t->way_back)) return false;
+
+    if (t->changes_state && (t->way_back->channel.board->flags & RUNNER_LACKS_CONVERT) != 0)
+        DRY_RUN_NOTE(t->details.drawbacks,
+                     "there may be no way back, because version %s has no convert() and would get the new map as it is",
+                     active->text);
+    return true;
+}
+
 /* Notes the started candidate's progress, and returns whether it has no rows left to check (DK17). */
 static bool dry_run_has_checked_rows(struct apply *apply)
 {
     const struct child *candidate = apply->dry_run->candidate;
     const struct channel_board *board = candidate->channel.board;
     struct dry_run_details *details = &apply->dry_run->details;
-    const bool is_done = !candidate->plan.checks_work || (board->flags & RUNNER_CHECKED) != 0;
+    const bool is_done = !dry_run_checks_rows(candidate);
+    const bool reads_rows = !is_done || details->is_counting || dry_run_checks_rows(apply->dry_run->way_back);
 
     details->pause_ns = candidate->spool_ns + board->restore_ns;
-    details->checking_ns = is_done ? 0 : details->checking_ns + apply->passed_ns;
+    details->checking_ns = reads_rows ? details->checking_ns + apply->passed_ns : 0;
     details->checked_rows = board->checked_rows;
     details->check_total = board->check_total;
     if (!is_done) return false;
@@ -227,6 +403,40 @@ static void dry_run_pass(struct apply *apply)
 
     dry_run_close_children(apply);
     node_reports_soon(apply);
+}
+
+/* Takes the started candidate through its phases. */
+static void dry_run_advance(struct apply *apply)
+{
+    struct node_dry_run *t = apply->dry_run;
+    if (t->phase == DRY_RUN_COMPARES && dry_run_has_compared(apply)) t->phase = DRY_RUN_READS_OWN_SNAPSHOT;
+
+    if (t->phase == DRY_RUN_READS_OWN_SNAPSHOT && dry_run_reads_own_snapshot(apply)) {
+        node_child_close(apply, &t->reader);
+        t->phase = DRY_RUN_GOES_BACK;
+    }
+
+    if (t->phase == DRY_RUN_GOES_BACK && dry_run_has_tried_way_back(apply)) {
+        node_child_close(apply, &t->way_back);
+        t->phase = DRY_RUN_AWAITS_ROWS;
+        t->details.is_examined = true;
+    }
+
+    if (dry_run_has_checked_rows(apply) && t->phase == DRY_RUN_AWAITS_ROWS) dry_run_pass(apply);
+}
+
+/* A fault of `original` does not block the upgrade, which may be the fix. The dry run then continues without that child,
+ * or starts over if the candidate still needs its state. */
+static void dry_run_original_ended(struct apply *apply)
+{
+    struct node_dry_run *t = apply->dry_run;
+    if (t->original->fault.cause == CAUSE_OUTDATED) {
+        dry_run_close_children(apply);
+        return;
+    }
+
+    snprintf(t->original_why, sizeof t->original_why, "%s", t->original->why);
+    node_child_close(apply, &t->original);
 }
 
 /* Fails the dry run because the candidate or its reader has ended, or starts it over if the cause is temporary. */
@@ -268,7 +478,13 @@ void node_dry_run_step(struct apply *apply)
 {
     struct node_dry_run *t = apply->dry_run;
     if (!t->is_own) dry_run_follow_leader(apply);
-    if (t->report.number != 0 && t->report.state == DRY_RUN_RUNS && t->candidate == NULL) dry_run_start(apply);
+    if (child_has_ended(t->original)) dry_run_original_ended(apply);
+
+    const bool needs_candidate = t->report.number != 0 && t->report.state == DRY_RUN_RUNS && t->candidate == NULL;
+    if (needs_candidate && t->original == NULL)
+        dry_run_start(apply);
+    else if (needs_candidate)
+        dry_run_start_from_original(apply);
 
     /* Free the replay once it has handed its state over. If it has failed instead, closing it restarts the dry run. */
     const bool has_handed_over = t->candidate != NULL && t->candidate->plan.parent == NULL;
@@ -276,14 +492,15 @@ void node_dry_run_step(struct apply *apply)
 
     if (child_has_ended(t->candidate)) dry_run_child_ended(apply, t->candidate);
     if (child_has_ended(t->reader)) dry_run_child_ended(apply, t->reader);
+    if (t->way_back != NULL && t->way_back->fault.cause == CAUSE_OUTDATED) dry_run_close_children(apply);
 
-    const struct child *successor = t->candidate != NULL ? t->candidate : t->active;
+    const struct child *successor = t->original != NULL ? t->original : t->active;
+    if (t->candidate != NULL) successor = t->candidate;
     if (successor != NULL && successor->plan.parent != NULL && node_child_writes_slowly(apply, successor->plan.parent))
         dry_run_fail_active(apply,
                             "writes nothing in snapshot_write() (if the call is only slow, raise runner.call_timeout)");
 
-    if (child_runs(t->candidate) && dry_run_has_checked_rows(apply) && dry_run_reads_own_snapshot(apply))
-        dry_run_pass(apply);
+    if (child_runs(t->candidate)) dry_run_advance(apply);
 }
 
 const struct apply_module node_dry_run_module = {NODE_STATE(dry_run)};

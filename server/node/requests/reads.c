@@ -287,6 +287,9 @@ static bool query_needs_time(const struct requests *requests, const struct node_
 {
     if (!node_ticks_give_time(requests)) return false;
     if (query->kind == COMMAND_CALL) return query->consistency != NODE_BOUNDED_STALE;
+
+    /* The rows of a managed state machine come from its author's tables(), which may leave out expired ones. */
+    if (query->kind == KIND_LIST_ROWS) return !node_machine_status(&requests->apply)->has_entities;
     return query->kind == COMMAND_MACHINE || query->kind == KIND_READ;
 }
 

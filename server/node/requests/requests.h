@@ -193,6 +193,8 @@ bool node_ticks_give_time(const struct requests *requests);
 /* Whether the next read round must wait for a tick (M14). Call this in every iteration.
  * needs_time  a read of that round can see the time */
 bool node_ticks_hold_reads(struct requests *requests, bool needs_time);
+/* Whether the state machine's time is old. If so, this leader appends a tick, unless ticks are failing (U17). */
+bool node_ticks_renew_time(struct requests *requests);
 /* The outcome of the tick that this node has proposed. */
 void node_ticks_answer(struct requests *requests, const struct reply *outcome);
 /* Another version is active. That version may be repaired, so its timers get a fresh try, without a pause. */

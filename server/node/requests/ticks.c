@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* ticks.c - the leader appends a "tick" when the state machine's timers are due (M9), or when a query needs a
- * recent time (M14).
+/* ticks.c - the leader appends a "tick" when the state machine's timers are due (M9), or when a query or an
+ * upgrade needs a recent time (M14, U17).
  *
  * Replicas must fire a timer at the same place in the log, so they cannot use their own clocks. Instead, the state
  * machine publishes the log time of its next timer, and the leader proposes a tick at that time. A tick is a command
@@ -155,6 +155,16 @@ bool node_ticks_hold_reads(struct requests *requests, bool needs_time)
 
     t->holds_reads = needs_time && !have_their_tick && ticks_are_ours(requests) && ticks_refresh_time(requests);
     return t->holds_reads;
+}
+
+bool node_ticks_renew_time(struct requests *requests)
+{
+    const struct runner_status *status = node_machine_status(&requests->apply);
+    if (!status->takes_ticks || !ticks_are_ours(requests)) return false;
+    if (node_proposals_age_ns(requests, status->command_time_ns) < TICKS_STALE_NS) return false;
+
+    /* A tick that is on its way will do. */
+    return requests->ticks->is_open || ticks_refresh_time(requests);
 }
 
 /* Ends the back-off when a new version takes over. A tick that is in flight still gets its outcome, so is_open

@@ -10,12 +10,14 @@
 #include <inttypes.h>
 #include <stdarg.h>
 #include <stdio.h>
+#include <string.h>
 
 #include "base/text.h"
 #include "server/node/requests/requests.h"
 
 #define UPGRADE_JOIN_NS           (5000 * NODE_MS) /* a member that hears the leader begins the dry run within this time */
 #define UPGRADE_CHECK_PRIORITY_NS (2000 * NODE_MS) /* a longer check of the rows does not delay skips */
+#define UPGRADE_TICK_NS           (5000 * NODE_MS) /* the longest wait for a tick that renews the time */
 #define UPGRADE_NOTABLE_PAUSE_NS  (1000 * NODE_MS)
 
 enum upgrade_step { UPGRADE_NONE, UPGRADE_WAIT, UPGRADE_DRY_RUN, UPGRADE_SWITCH };
@@ -28,10 +30,11 @@ struct node_upgrade {
     uint64_t began_ns;
     struct log_point confirmed_at;  /* where the machine was halted when the operator confirmed */
     raft_index index;               /* of the machine change, in step SWITCH */
-    bool checks_rows;               /* a forced request that joins this dry run starts it again, without the check */
+    struct dry_run_scope scope;     /* a request that joins this dry run starts it again if it wants a smaller scope */
+    uint64_t tick_wanted_ns;        /* since when this step has waited for a recent time; 0 = it has not */
     bool has_used_configured;       /* the configured file has been the active version since this node started */
     char tried[NODE_WHY_BYTES_MAX]; /* the result of the dry run, as the beginning of a sentence */
-    char warning[1024]; /* further lines, about the rows and the first member with a warning; valid with `tried` */
+    char warning[4096]; /* further lines, about the findings and the first member with a warning; valid with `tried` */
     uint64_t pause_ns;  /* as measured by the dry run */
 };
 
@@ -101,6 +104,7 @@ static void upgrade_wait(struct requests *requests)
     if (u->step == UPGRADE_DRY_RUN) node_dry_run_end(&requests->apply);
     u->step = UPGRADE_WAIT;
     u->term = raft_current_term(requests->raft);
+    u->tick_wanted_ns = 0;
     u->result = (struct node_machine_result){.text = "waiting for the leader's machine to start"};
 }
 
@@ -123,10 +127,43 @@ __attribute__((format(printf, 3, 4))) static void upgrade_end(struct requests *r
              version_hex(&u->request.id).text, u->result.text);
 }
 
+/* A conversion sees the time of the newest command, which is old in an idle cluster. So a tick precedes both the dry run
+ * and the switch (U17). A halted state machine would not reach that tick, and a slow one must not block its own fix. */
+static bool upgrade_awaits_time(struct requests *requests)
+{
+    struct node_upgrade *u = requests->upgrade;
+    if (node_machine_fails(&requests->apply) || requests->machine->halt.at.index != 0) return false;
+    if (u->tick_wanted_ns != 0 && requests->now_ns - u->tick_wanted_ns > UPGRADE_TICK_NS) return false;
+
+    const bool is_old = node_ticks_renew_time(requests);
+    if (!is_old)
+        u->tick_wanted_ns = 0;
+    else if (u->tick_wanted_ns == 0)
+        u->tick_wanted_ns = requests->now_ns;
+    return is_old;
+}
+
+/* An urgent upgrade skips the examination only if no finding could stop it. */
+static struct dry_run_scope upgrade_scope(const struct node_machine_request *request)
+{
+    const bool may_stop = request->stops_for_risks || request->stops_for_drawbacks;
+    return (struct dry_run_scope){.checks_work = !request->is_forced, .examines = !request->is_forced || may_stop};
+}
+
+/* Whether the log names this version already, for example because an earlier leader began the upgrade. */
+static bool upgrade_is_logged(const struct requests *requests, const struct version_id *id)
+{
+    const struct machine_record *newest = &node_configuration(&requests->replication)->configuration.machine;
+    return version_same(&newest->active.id, id) && !upgrade_is_blocked(requests);
+}
+
 static void upgrade_begin(struct requests *requests, const struct node_machine_request *request)
 {
     struct node_upgrade *u = requests->upgrade;
     lk_assert(u->step == UPGRADE_WAIT);
+
+    const bool is_logged = upgrade_is_logged(requests, &request->id);
+    if (!is_logged && upgrade_awaits_time(requests)) return;
 
     const struct machine_record *newest = &node_configuration(&requests->replication)->configuration.machine;
     *u = (struct node_upgrade){.step = UPGRADE_SWITCH,
@@ -137,13 +174,11 @@ static void upgrade_begin(struct requests *requests, const struct node_machine_r
                                .has_used_configured = u->has_used_configured,
                                .index = newest->active_index};
 
-    /* The log may name this version already, for example if an earlier leader began the upgrade. Then just await the
-     * result. */
-    if (version_same(&newest->active.id, &request->id) && !upgrade_is_blocked(requests)) return;
+    if (is_logged) return; /* just await the result */
 
     u->step = UPGRADE_DRY_RUN;
-    u->checks_rows = !request->is_forced;
-    node_dry_run_begin(&requests->apply, &request->id, request->is_forced);
+    u->scope = upgrade_scope(request);
+    node_dry_run_begin(&requests->apply, &request->id, u->scope);
 }
 
 static double upgrade_pause_seconds(const struct node_upgrade *u)
@@ -151,23 +186,47 @@ static double upgrade_pause_seconds(const struct node_upgrade *u)
     return (double)u->pause_ns / (1000 * NODE_MS);
 }
 
-/* Describes the progress of the leader's own dry run. Ends the upgrade as soon as the pause turns out to need
- * confirmation, so that the operator does not wait twice for the check of the rows (U15). */
+/* Ends the upgrade if the pause or a finding needs confirmation, and returns whether it has. One plan has all of them,
+ * so the operator is asked only once (U15, U16). */
+static bool upgrade_stop_for_confirmation(struct requests *requests)
+{
+    struct node_upgrade *u = requests->upgrade;
+    const struct dry_run_details *details = node_dry_run_details(&requests->apply);
+    char plan[sizeof u->warning] = "";
+
+    /* While the state machine is halted, commands wait anyway. */
+    const bool is_limited = u->request.pause_ms_max != 0 && requests->machine->halt.at.index == 0;
+    if (is_limited && u->pause_ns / NODE_MS > u->request.pause_ms_max) {
+        u->result.pause_ms = u->pause_ns / NODE_MS;
+        text_append(
+            plan, sizeof plan,
+            "\nthis upgrade pauses all commands for about %.1f s, while the new version loads and converts the state",
+            upgrade_pause_seconds(u));
+    }
+
+    u->result.has_risks = u->request.stops_for_risks && details->risks[0] != 0;
+    u->result.has_drawbacks = u->request.stops_for_drawbacks && details->drawbacks[0] != 0;
+    text_append(plan, sizeof plan, "%s%s", u->result.has_risks ? details->risks : "",
+                u->result.has_drawbacks ? details->drawbacks : "");
+    if (plan[0] == 0) return false;
+
+    u->result.needs_confirmation = true;
+    upgrade_end(requests, LOCKSTEP_EINVAL, "%s%s", plan + strlen("\n"), details->omissions);
+    return true;
+}
+
+/* Describes the progress of the leader's own dry run. Asks for a confirmation as early as possible, so that the operator
+ * does not wait twice for the check of the rows. */
 static void upgrade_follow_dry_run(struct requests *requests)
 {
     struct node_upgrade *u = requests->upgrade;
     const struct dry_run_details *details = node_dry_run_details(&requests->apply);
     u->pause_ns = details->pause_ns;
+    if (details->is_examined && upgrade_stop_for_confirmation(requests)) return;
 
-    /* While the state machine is halted, commands wait anyway. */
-    const bool is_limited = u->request.pause_ms_max != 0 && requests->machine->halt.at.index == 0;
-    if (is_limited && u->pause_ns / NODE_MS > u->request.pause_ms_max) {
-        u->result.needs_confirmation = true;
-        u->result.pause_ms = u->pause_ns / NODE_MS;
-        upgrade_end(
-            requests, LOCKSTEP_EINVAL,
-            "this upgrade pauses all commands for about %.1f s, while the new version loads and converts the state",
-            upgrade_pause_seconds(u));
+    if (details->is_counting) {
+        snprintf(u->result.text, sizeof u->result.text, "dry run on %s: counting the rows before and after the upgrade",
+                 requests->identity.name);
     } else if (details->check_total > 0) {
         snprintf(u->result.text, sizeof u->result.text, "dry run on %s: checked %s of %s rows", requests->identity.name,
                  text_write_count(details->checked_rows).text, text_write_count(details->check_total).text);
@@ -226,6 +285,10 @@ static bool upgrade_collect(struct requests *requests)
     }
 
     const struct dry_run_details *details = node_dry_run_details(&requests->apply);
+    text_append(u->warning, sizeof u->warning, "%s%s%s", details->risks, details->drawbacks, details->omissions);
+    if (!u->scope.examines)
+        text_append(u->warning, sizeof u->warning,
+                    "\nwarning: this forced upgrade has neither compared the rows nor tried the way back");
     if (details->warning[0] != 0) text_append(u->warning, sizeof u->warning, "\nwarning: %s", details->warning);
     if (details->misses_recent_work)
         text_append(u->warning, sizeof u->warning,
@@ -309,6 +372,8 @@ static void upgrade_append_change(struct requests *requests)
     if (at.index == 0 &&
         node_machine_status(&requests->apply)->applied_index < node_machine_change_index(&requests->apply))
         return;
+
+    if (upgrade_awaits_time(requests)) return;
 
     if (node_append_version_change(requests, MACHINE_CHANGE_VERSION, node_dry_run_version(&requests->apply), at,
                                    from) != 0)
@@ -446,6 +511,13 @@ static void upgrade_take(struct requests *requests, const struct node_machine_re
     u->request = *request;
 }
 
+/* Whether a request that joins the dry run is too urgent to wait for its work. */
+static bool upgrade_wants_smaller_scope(const struct node_upgrade *u, const struct node_machine_request *request)
+{
+    const struct dry_run_scope wanted = upgrade_scope(request);
+    return (u->scope.checks_work && !wanted.checks_work) || (u->scope.examines && !wanted.examines);
+}
+
 void node_upgrade_request(struct requests *requests, struct node_machine_request request,
                           struct node_machine_result *ret)
 {
@@ -456,7 +528,7 @@ void node_upgrade_request(struct requests *requests, struct node_machine_request
 
     /* A request for the version that is being installed joins that upgrade. A known ticket polls for the result. */
     bool is_same = version_same(&u->request.id, &request.id);
-    if (is_same && u->step == UPGRADE_DRY_RUN && request.is_forced && u->checks_rows) upgrade_wait(requests);
+    if (is_same && u->step == UPGRADE_DRY_RUN && upgrade_wants_smaller_scope(u, &request)) upgrade_wait(requests);
     if (is_same && u->step != UPGRADE_NONE) upgrade_take(requests, &request);
     if (is_same && u->request.ticket == request.ticket && u->result.error != LOCKSTEP_EUNAVAILABLE) {
         *ret = u->result;

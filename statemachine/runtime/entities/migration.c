@@ -9,9 +9,11 @@
  * rejects an incompatible plugin. The functions return false with the reason in e->why.
  *
  * Rule, defined in README.md: Y24 by-field-names. */
+#include <stdio.h>
 #include <stdlib.h>
 #include <sys/param.h>
 
+#include "base/text.h"
 #include "statemachine/runtime/entities/internal.h"
 
 /* Take the lowest id that is not in the set. */
@@ -72,7 +74,7 @@ static bool migration_match_phases(struct entities *e, struct type *type, const 
 }
 
 /* Returns whether the timer of any entity may change. A timer that this version has added starts at the last command
- * before the upgrade. */
+ * before the upgrade, which is recent (U17). */
 static bool migration_compare_timers(const struct entities *e, uint8_t number, const struct restored_type *old,
                                      struct timer_changes *ret)
 {
@@ -118,6 +120,20 @@ static bool migration_check_forgotten(struct entities *e, const struct type *typ
                        type->behaviour->type, lost.text, lost.text, parent_bytes, lost.text, lost.text);
     }
     return true;
+}
+
+/* That check grows with the state, unlike the rest of an upgrade. So the operator learns of it beforehand (U16). */
+static void migration_warn_of_check(const struct entities *e, const struct type *type, uint64_t count,
+                                    struct lockstep_reader *reader)
+{
+    if (count <= e->metadata.limits.turns || !LOCKSTEP_HAS(reader, warn)) return;
+
+    char text[256];
+    snprintf(text, sizeof text,
+             "this version lacks a field of %s, so commands wait while the upgrade reads all %s entities; to avoid "
+             "that, name the field in .dropped",
+             type->behaviour->type, text_write_count(count).text);
+    reader->warn(reader, text, false);
 }
 
 /* Make the snapshot's layout the newest of the old ones. */
@@ -195,7 +211,8 @@ static void migration_build_indexes(struct entities *e, uint8_t number)
 
 /* --- types --- */
 
-static bool migration_adopt_type(struct entities *e, uint8_t number, struct restored_type *old)
+static bool migration_adopt_type(struct entities *e, uint8_t number, struct restored_type *old,
+                                 struct lockstep_reader *reader)
 {
     struct type *type = &e->types[number];
     const struct lockstep_behaviour *behaviour = type->behaviour;
@@ -217,6 +234,7 @@ static bool migration_adopt_type(struct entities *e, uint8_t number, struct rest
                          e->why))
         return false;
     if (!migration_match_phases(e, type, old) || !migration_check_forgotten(e, type, &conversion)) return false;
+    if (conversion_forgets(&conversion)) migration_warn_of_check(e, type, count, reader);
 
     struct timer_changes timers;
     const bool changes_timers = migration_compare_timers(e, number, old, &timers);
@@ -234,7 +252,7 @@ static bool migration_adopt_type(struct entities *e, uint8_t number, struct rest
     return true;
 }
 
-bool migration_run(struct entities *e, struct restored_type *types, uint32_t count)
+bool migration_run(struct entities *e, struct restored_type *types, uint32_t count, struct lockstep_reader *reader)
 {
     const uint64_t dropped_before = e->catalog.dropped_entries;
     uint64_t used_ids = 0, matched = 0;
@@ -246,7 +264,7 @@ bool migration_run(struct entities *e, struct restored_type *types, uint32_t cou
                            old->stored.type);
         if (number == TYPE_UNKNOWN) continue;
 
-        if (!migration_adopt_type(e, number, old)) return false;
+        if (!migration_adopt_type(e, number, old, reader)) return false;
         used_ids |= UINT64_C(1) << old->state.id;
         matched |= UINT64_C(1) << number;
     }

@@ -226,7 +226,7 @@ static bool restore_on_map(struct entities *e, struct restoring *r)
     for (uint32_t i = 0; i < r->type_count; i++)
         if (!restore_type_state(e, r, &r->types[i])) return false;
 
-    return migration_run(e, r->types, r->type_count);
+    return migration_run(e, r->types, r->type_count, r->reader);
 }
 
 /* Rebuild the shard's caches, and reject a change of layouts while this shard may still have to unpack a bucket.

@@ -14,6 +14,7 @@ enum { SEATS = 40, STEP = 4 };
 /* clang-format off */
 struct first { uint32_t price, note; };                 LOCKSTEP_LAYOUT(first, price, note);
 struct wider { uint64_t price, note, added; };          LOCKSTEP_LAYOUT(wider, price, note, added);
+struct narrower { uint64_t price, note; };              LOCKSTEP_LAYOUT(narrower, price, note);
 struct renamed { uint32_t added, cost; };               LOCKSTEP_LAYOUT(renamed, added, cost);
 struct again { uint32_t fee, note; };                   LOCKSTEP_LAYOUT(again, fee, note);
 struct real { double price; uint32_t note; };           LOCKSTEP_LAYOUT(real, price, note);
@@ -73,6 +74,7 @@ static const char *restore_as(struct lockstep_behaviour seat, uint8_t *snapshot,
     version_open(next, seat);
     next->machine.time_ns = version->machine.time_ns;
     next->machine.position = version->machine.position;
+    next->machine.checks_work = true;
     const bool is_restored = direct_restore(&next->machine, snapshot, bytes, SIZE_MAX) == 0;
     free(snapshot);
 
@@ -169,6 +171,19 @@ TEST(an_upgrade_visits_no_entity_and_the_backfill_announces_each_once)
     ck_assert_uint_eq(count_backfills(), 0);
     ck_assert_uint_eq(count_in(".list", "{\"price\":5,\"note\":7,\"added\":0}"), SEATS);
     check_events(1);
+}
+
+TEST(removing_an_undeclared_field_from_many_entities_is_announced) /* U16 */
+{
+    UPGRADE(wider, .dropped = NULL);
+    ck_assert_str_eq(version->machine.warning, "");
+
+    UPGRADE(narrower, .dropped = NULL);
+    ck_assert_ptr_nonnull(strstr(version->machine.warning, "reads all 40 entities"));
+
+    UPGRADE(wider, .dropped = NULL);
+    UPGRADE(narrower, .dropped = "added");
+    ck_assert_str_eq(version->machine.warning, "");
 }
 
 TEST(a_new_index_is_rejected_until_it_is_complete)

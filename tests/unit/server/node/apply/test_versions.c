@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_versions.c - U1 to U14 on whole simulated nodes. cluster_check() demands one version at each position. */
+/* test_versions.c - U1 to U16 on whole simulated nodes. cluster_check() demands one version at each position. */
 #include "server/node/layers.h"
 #include "storage/directory/boot.h"
 #include "storage/directory/record_file.h"
@@ -97,6 +97,28 @@ TEST(pause_above_the_limit_needs_confirmation) /* U15 */
     request.pause_ms_max = 0;
     expect_done(operate(leader, request));
     expect_words(result.text, "pauses commands for about 2.5 s");
+    expect_healthy(CLUSTER_V2);
+}
+
+TEST(upgrade_without_a_way_back_stops_only_a_request_that_asks_for_that) /* U16 */
+{
+    begin();
+    struct node_machine_request request = request_for(leader, NODE_MACHINE_UPGRADE, CLUSTER_V2);
+    request.stops_for_drawbacks = true;
+    request.is_dry_run = true;
+    expect_done(operate(leader, request));
+
+    fault_everywhere((struct cluster_fault){.call = CALL_RESTORE, .how = CLUSTER_FAILS, .version = CLUSTER_V1});
+    request.ticket++;
+    request.is_dry_run = false;
+    expect_refusal(operate(leader, request), "there is no way back, because a rollback to version 1 would fail");
+    ck_assert(result.needs_confirmation && result.has_drawbacks && !result.has_risks);
+    expect_healthy(CLUSTER_V1);
+
+    request.ticket++;
+    request.stops_for_drawbacks = false;
+    expect_done(operate(leader, request));
+    expect_words(result.text, "\nwarning: there is no way back");
     expect_healthy(CLUSTER_V2);
 }
 

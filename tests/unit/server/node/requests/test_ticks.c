@@ -2,6 +2,7 @@
 /* test_ticks.c - when a leader gives its machine a tick (M9), with whole nodes. */
 #include <stdlib.h>
 
+#include "proto/api/pb.h"
 #include "tests/unit/server/node/machines.h"
 
 static struct cluster_timer *timer;
@@ -214,6 +215,28 @@ TEST_LOOP(query_in_an_idle_cluster_sees_a_recent_time_and_costs_one_tick, 0, 6)
 
     ck_assert_int_lt(query_age_ns((leader + (unsigned)_i % 2) % node_count, levels[_i / 2]), SECOND);
     ck_assert_uint_eq(ticks_after(5 * SECOND), 1);
+}
+
+TEST(listing_of_rows_in_an_idle_cluster_costs_one_tick)
+{
+    begin_idle();
+    const struct node_query request = {.kind = KIND_LIST_ROWS, .consistency = NODE_LINEARIZABLE};
+    (void)cluster_query_with(cluster, leader, &request, false);
+    ck_assert_uint_eq(ticks_after(5 * SECOND), 1);
+}
+
+TEST(upgrade_of_an_idle_cluster_has_a_tick_before_its_dry_run_and_before_its_switch) /* U17 */
+{
+    begin_with((struct cluster_options){.memtable_bytes = 1 << 20, .rows = 20}); /* the dry run takes 2 s */
+    timer = cluster_timer(cluster);
+    ck_assert_uint_eq(ticks_after(5 * SECOND), 0);
+
+    const struct node_machine_request request = upgrade_ask(CLUSTER_V2);
+    ck_assert_uint_eq(ticks_after(SECOND), 1);
+
+    expect_done(operate(leader, request));
+    ck_assert_uint_eq(timer->ticks, 2);
+    ck_assert_uint_eq(timer->last_tick.index + 1, result.index);
 }
 
 TEST(local_query_and_query_after_a_command_cost_no_tick)

@@ -1,0 +1,185 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* row_counts.c - counts the rows of a managed state in a dry run, and compares two such counts (U16).
+ *
+ * The runner uses the methods of `lockstep list`, which the runtime of every release has. A table that does not know
+ * its size is read page by page. Each page is a call of its own, so the call timeout does not depend on the size.
+ *
+ * Thread: the state machine thread counts, and the node's loop compares. */
+#include "statemachine/runner/row_counts.h"
+
+#include <stdio.h>
+#include <string.h>
+#include <sys/param.h>
+
+#include "base/text.h"
+#include "proto/api/pb.h"
+#include "statemachine/runner/internal.h"
+
+/* --- counting --- */
+
+/* Receives the response of a method. */
+struct counting_call {
+    struct lockstep_replies face; /* must be first: the runtime gets a pointer to this member */
+    struct runner *runner;
+    void (*take)(struct runner *runner, struct word response);
+};
+
+static void counting_fail(struct runner *runner, struct word why)
+{
+    struct row_counts *counts = runner->channel.row_counts;
+    snprintf(counts->failure, sizeof counts->failure, "%.*s", WORD_WHOLE(why.bytes > 0 ? why : word_of("no reason")));
+}
+
+static void counting_answer(struct lockstep_replies *replies, enum lockstep_outcome outcome, int32_t code,
+                            const void *bytes, size_t count)
+{
+    const struct counting_call *call = (struct counting_call *)(void *)replies;
+    struct pb_error error = {0};
+    (void)code;
+
+    if (outcome == LOCKSTEP_OK) {
+        call->take(call->runner, word_of_bytes(bytes, count));
+    } else {
+        (void)pb_read(word_of_bytes(bytes, count), &error);
+        counting_fail(call->runner, error.message);
+    }
+}
+
+static void counting_ask(struct runner *runner, enum pb_kind kind, struct word request,
+                         void (*take)(struct runner *runner, struct word response))
+{
+    struct counting_call call = {{.size = sizeof call.face, .answer = counting_answer, .client = ""}, runner, take};
+    (void)runner->runtime->answer(runner->machine, kind, (const uint8_t *)request.text, request.bytes, &call.face);
+}
+
+static void counting_take_tables(struct runner *runner, struct word response)
+{
+    struct row_counts *counts = runner->channel.row_counts;
+    struct pb_list tables = PB_ITEMS_IN(response.text, response.bytes);
+
+    for (struct pb_table_summary summary; pb_next(&tables, &summary);) {
+        if (counts->table_count >= ROW_COUNTS_TABLES_MAX) {
+            counting_fail(runner, word_of("there are too many tables"));
+            return;
+        }
+
+        struct table_count *table = &counts->tables[counts->table_count++];
+        snprintf(table->name, sizeof table->name, "%.*s", WORD_WHOLE(summary.name));
+        table->rows = summary.uncounted ? LOCKSTEP_UNCOUNTED : summary.rows;
+    }
+}
+
+static void counting_take_page(struct runner *runner, struct word response)
+{
+    struct runner_counting *counting = &runner->counting;
+    struct pb_list_rows_response page = {0};
+    struct word last = word_of("");
+    (void)pb_read(response, &page);
+
+    for (struct pb_table_row row; pb_next(&page.rows, &row); counting->rows++) last = row.id;
+
+    if (!page.more) {
+        runner->channel.row_counts->tables[counting->table].rows = counting->rows;
+        counting->rows = counting->after_bytes = 0;
+        return;
+    }
+
+    /* A tables() that ignores `after` would keep the dry run busy forever. */
+    const bool is_stuck = last.bytes == counting->after_bytes && memcmp(last.text, counting->after, last.bytes) == 0;
+    if (is_stuck || last.bytes > sizeof counting->after) {
+        counting_fail(runner, word_of("tables() does not continue after the previous page"));
+        return;
+    }
+
+    memcpy(counting->after, last.text, last.bytes);
+    counting->after_bytes = last.bytes;
+}
+
+static void counting_begin(struct runner *runner)
+{
+    struct row_counts *counts = runner->channel.row_counts;
+    counts->failure[0] = 0;
+    counts->table_count = 0;
+
+    if (runner->runtime->kind != RUNTIME_MANAGED || runner->map == NULL) {
+        counting_fail(runner, word_of("the state machine is not managed"));
+        return;
+    }
+
+    counts->keys = map_all_totals(runner->map).spaces[0].count; /* the author's pairs */
+    counting_ask(runner, KIND_LIST_TABLES, word_of(""), counting_take_tables);
+}
+
+static void counting_read_page(struct runner *runner, const struct table_count *table)
+{
+    const struct runner_counting *counting = &runner->counting;
+    const struct pb_list_rows_request request = {
+        .table = word_of_bytes(table->name, strnlen(table->name, sizeof table->name)),
+        .after = word_of_bytes(counting->after, counting->after_bytes),
+    };
+
+    enum { FRAMING_BYTES = 16 };
+    char bytes[sizeof table->name + sizeof counting->after + FRAMING_BYTES];
+    const char *end = pb_write(bytes, &request);
+    counting_ask(runner, KIND_LIST_ROWS, word_of_bytes(bytes, (size_t)(end - bytes)), counting_take_page);
+}
+
+bool runner_count_rows(struct runner *runner)
+{
+    struct runner_counting *counting = &runner->counting;
+    const struct row_counts *counts = runner->channel.row_counts;
+    if (!counting->has_begun) counting_begin(runner);
+    counting->has_begun = true;
+
+    const uint64_t table_count = MIN(counts->table_count, (uint64_t)ROW_COUNTS_TABLES_MAX);
+    while (counting->table < table_count && counts->tables[counting->table].rows != LOCKSTEP_UNCOUNTED)
+        counting->table++;
+    if (counting->table >= table_count || counts->failure[0] != 0) return false;
+
+    counting_read_page(runner, &counts->tables[counting->table]);
+    return true;
+}
+
+/* --- comparing --- */
+
+/* Search from *next on, and around. Returns NULL if there is no table of that name. */
+static const struct table_count *row_counts_find_table(const struct row_counts *counts, const char *name,
+                                                       uint64_t *next)
+{
+    const uint64_t count = MIN(counts->table_count, (uint64_t)ROW_COUNTS_TABLES_MAX);
+    for (uint64_t tried = 0; tried < count; tried++) {
+        const struct table_count *table = &counts->tables[(*next)++ % count];
+        if (strncmp(table->name, name, sizeof table->name) == 0) return table;
+    }
+    return NULL;
+}
+
+void row_counts_find_losses(const struct row_counts *before, const struct row_counts *after, char *ret, size_t capacity)
+{
+    enum { SHOWN_TABLES_MAX = 10, SHOWN_NAME_BYTES = 64 };
+    const uint64_t table_count = MIN(before->table_count, (uint64_t)ROW_COUNTS_TABLES_MAX);
+    uint64_t next = 0, loss_count = 0;
+    ret[0] = 0;
+
+    if (table_count == 0 && after->keys < before->keys)
+        text_append(ret, capacity, "the map from %s to %s keys", text_write_count(before->keys).text,
+                    text_write_count(after->keys).text);
+
+    for (const struct table_count *old = before->tables; old < before->tables + table_count; old++) {
+        const struct table_count *kept = row_counts_find_table(after, old->name, &next);
+        const uint64_t rows = kept != NULL ? kept->rows : 0;
+        if (rows >= old->rows) continue;
+
+        loss_count++;
+        if (loss_count > SHOWN_TABLES_MAX) continue;
+
+        char name[SHOWN_NAME_BYTES];
+        text_printable(name, sizeof name, old->name, strnlen(old->name, sizeof old->name));
+        text_append(ret, capacity, "%s%s from %s to %s rows%s", loss_count > 1 ? ", " : "", name,
+                    text_write_count(old->rows).text, text_write_count(rows).text,
+                    kept == NULL ? " (the table is gone or renamed)" : "");
+    }
+
+    if (loss_count > SHOWN_TABLES_MAX)
+        text_append(ret, capacity, ", and %s more", text_write_count(loss_count - SHOWN_TABLES_MAX).text);
+}
