@@ -19,6 +19,7 @@ static struct {
     int (*open)(const struct lockstep_host *host, void **ret_machine);
     int (*restore)(void *machine, struct lockstep_reader *reader);
     const char *restored_version;
+    bool is_in_dry_run; /* of the leader, so no client waits for this process */
 } plugin;
 
 /* The kinds up to SQL_CONVERT may write. */
@@ -32,6 +33,7 @@ enum sql_kind {
     SQL_QUERY,
     SQL_INVARIANT,
     SQL_TABLES,
+    SQL_COUNTS,
     SQL_CHECK,
     SQL_REPORT
 };
@@ -71,6 +73,7 @@ static int sql_run_author(struct lockstep_state *state, const struct sql_request
     case SQL_CONVERT: return sql_run_convert(state, request->subject.at);
     case SQL_INVARIANT: return plugin.author->invariant(state);
     case SQL_TABLES: return plugin.tables(state, request->page);
+    case SQL_COUNTS: return sql_dry_run_count_tables(state, request->page);
     case SQL_CHECK: return plugin.author->check(state, request->check);
     case SQL_REPORT: plugin.author->report(state);
     }
@@ -87,6 +90,10 @@ static int sql_run_transaction(struct lockstep_state *state, const struct sql_re
     int result = sql_connection_begin();
     if (result == 0) result = sql_run_author(state, request);
 
+    const char *mistake =
+        result == 0 && request->handler != NULL ? sql_safeguards_end_request(lockstep_sql(state)) : NULL;
+    if (mistake != NULL) result = lockstep_sql_reject(state, SQLITE_MISUSE, mistake);
+
     /* Short statements never reach the progress handler, so nothing may have noticed the step limit yet. */
     if (result == 0 && sql_spend_steps(0) == SQLITE_OK) result = sql_connection_commit();
     return result;
@@ -97,7 +104,7 @@ static int sql_run(struct lockstep_state *state, struct sql_request request)
     sql_call = (struct sql_call){
         .state = state,
         .may_write = request.kind <= SQL_CONVERT,
-        .visits_all = request.kind == SQL_CONVERT || request.kind == SQL_INVARIANT,
+        .visits_all = request.kind == SQL_CONVERT || request.kind == SQL_INVARIANT || request.kind == SQL_COUNTS,
         .subject = request.subject,
     };
     const int result = sql_run_transaction(state, &request);
@@ -161,7 +168,7 @@ static int sql_on_invariant(struct lockstep_state *state)
 
 static int sql_on_tables(struct lockstep_state *state, struct lockstep_page *page)
 {
-    return sql_run(state, (struct sql_request){SQL_TABLES, .page = page});
+    return sql_run(state, (struct sql_request){plugin.is_in_dry_run ? SQL_COUNTS : SQL_TABLES, .page = page});
 }
 
 static int sql_on_check(struct lockstep_state *state, struct lockstep_check *check)
@@ -186,7 +193,11 @@ static int sql_on_restore(void *machine, struct lockstep_reader *reader)
 {
     sql_connection_forget();
     plugin.restored_version = reader->version;
-    return plugin.restore(machine, reader);
+    plugin.is_in_dry_run = LOCKSTEP_HAS(reader, warn);
+    sql_later_migration_count = 0;
+
+    const int rc = plugin.restore(machine, reader);
+    return rc == 0 ? sql_dry_run_confirm_schema(reader, sql_later_migration_count) : rc;
 }
 
 /* --- loading --- */

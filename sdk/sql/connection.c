@@ -68,16 +68,20 @@ int lockstep_sql_reject(struct lockstep_state *state, int sqlite_code, const cha
     return lockstep_reject(state, result, lockstep_format(state, "%.200s (SQLite code %d)", message, code).at);
 }
 
-int lockstep_sql_error(struct lockstep_state *state)
+const char *sql_connection_message(void)
 {
-    sqlite3 *db = lockstep_sql(state);
-    const int code = sqlite3_extended_errcode(db);
-    const char *message = sqlite3_errmsg(db);
+    const char *message = sqlite3_errmsg(connection.db);
+    if (sqlite3_extended_errcode(connection.db) != SQLITE_AUTH || transaction.denial == NULL) return message;
 
     /* "not authorized" alone would suggest a missing permission. */
-    if (code == SQLITE_AUTH && transaction.denial != NULL)
-        message = lockstep_format(state, "%s: %s", message, transaction.denial).at;
-    return lockstep_sql_reject(state, code, message);
+    const char *explained = sqlite3_mprintf("%s: %s", message, transaction.denial);
+    return explained != NULL ? explained : message;
+}
+
+int lockstep_sql_error(struct lockstep_state *state)
+{
+    const int code = sqlite3_extended_errcode(lockstep_sql(state));
+    return lockstep_sql_reject(state, code, sql_connection_message());
 }
 
 /* --- what a statement may do --- */
@@ -141,6 +145,9 @@ static int sql_authorize(void *unused, int action, const char *first, const char
 {
     (void)unused, (void)database, (void)trigger;
 
+    const char *denial = sql_safeguards_inspect(connection.db, action, first, second);
+    if (denial != NULL) return sql_deny(denial);
+
     switch (action) {
     case SQLITE_ATTACH: return sql_deny("a state machine has only one database");
     case SQLITE_PRAGMA: return sql_authorize_pragma(first, second);
@@ -203,6 +210,7 @@ static void sql_connection_reset(bool loads_schema)
     transaction = (struct sql_transaction){0};
     sql_compiler_begin();
     sql_limits_begin();
+    sql_safeguards_begin();
     sql_wrappers_begin();
     sql_pages_begin(loads_schema);
     sql_temporary_begin();

@@ -125,6 +125,28 @@ void sql_wrappers_begin(void);
 /* Replace bm25(), highlight() and snippet() by versions that count their steps. */
 void sql_fulltext_register(sqlite3 *db);
 
+/* --- safeguards.c (SQ6) --- */
+
+void sql_safeguards_begin(void);
+
+/* Look at an action of SQLite's authorizer. Returns why it is denied, valid until the call ends, or NULL. */
+const char *sql_safeguards_inspect(sqlite3 *db, int action, const char *first, const char *second);
+
+/* Restore the settings after a migration. Returns the name of one that no statement has followed, or NULL. */
+const char *sql_safeguards_end_script(sqlite3 *db);
+
+/* If a command or a query has only prepared something for later requests, returns why it is rejected. Otherwise NULL. */
+const char *sql_safeguards_end_request(sqlite3 *db);
+
+/* --- dry_run.c --- */
+
+/* In place of `tables` in struct lockstep_managed: declare every table with its size. Reads the whole database. */
+int sql_dry_run_count_tables(struct lockstep_state *state, struct lockstep_page *page);
+
+/* If so many migrations of the restored database are missing in this version, ask the operator to confirm that.
+ * Returns the result for restore(). */
+int sql_dry_run_confirm_schema(struct lockstep_reader *reader, size_t later_count);
+
 /* --- connection.c and migrations.c. An int is the result for the current call: 0, a rejection, or a fault. --- */
 
 /* Replace the heap by one with a new connection, which has loaded the schema and begun a transaction. */
@@ -136,11 +158,17 @@ int sql_connection_begin(void);
 /* Write the call's changes to the map. To roll back, reject the call instead. */
 int sql_connection_commit(void);
 
+/* The message of the connection's last error, with the reason of a denial. */
+const char *sql_connection_message(void);
+
 /* Load the schema again for the next call, because the map is about to be replaced. */
 void sql_connection_forget(void);
 
 /* Run the scripts that this database has not seen yet. `scripts` may be NULL. */
 int sql_migrate(const char *const *scripts);
+
+/* sql_migrate() sets this if the database has had further scripts after all of this version's. */
+extern size_t sql_later_migration_count;
 
 /* Outside a call: check the list, and try its scripts on an empty database. Returns false after writing `why`. */
 bool sql_migrations_check(const struct lockstep_sql_machine *machine, char *why, size_t why_capacity);

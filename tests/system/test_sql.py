@@ -111,13 +111,23 @@ class Runtime(SqlCase):
     def random_commands(self, count):
         for _ in range(count):
             statements = [random_statement(self.random) for _ in range(self.random.randint(1, 8))]
+            if "SAVEPOINT s" in statements:
+                statements.append("SELECT 1")  # the others may all fail, and a savepoint alone is rejected
             yield statements, self.random.random() < 0.25
 
     def test_random_statements_and_rollbacks_have_the_results_of_plain_sqlite(self):
         plain, script = self.plain(), []
         plain.execute("PRAGMA foreign_keys = ON")
 
+        def has_children(table):
+            keys = "SELECT name FROM sqlite_schema, pragma_foreign_key_list(name) WHERE `table` = ?1 AND name <> ?1"
+            exists = plain.execute("SELECT 1 FROM sqlite_schema WHERE name = ?", [table]).fetchall()
+            children = plain.execute(keys, [table]).fetchall() if exists else []
+            return any(plain.execute(f"SELECT 1 FROM {child} WHERE b NOT NULL").fetchall() for (child,) in children)
+
         def reply_of(statement):
+            if statement.startswith("DROP TABLE") and has_children(statement.split()[-1]):  # SQ6
+                return f"error {AUTH}|"
             try:
                 return "".join(
                     f"{'' if value is None else value}|" for row in plain.execute(statement) for value in row
@@ -490,8 +500,9 @@ class InACluster(SqlCase):
         self.assertIn("migration 2 failed: UNIQUE", self.lockstep("machine", "upgrade", second, code=5))
         self.assertIn("Change the text", self.lockstep("machine", "upgrade", version(1, unique), code=5))
 
-        self.lockstep("machine", "upgrade", version(2, "DELETE FROM holds WHERE seat = 2", unique))
-        self.assertIn("migration 2 has run", self.lockstep("machine", "upgrade", first, code=5))
+        repaired = version(2, "DELETE FROM holds WHERE seat = 2", unique)
+        self.lockstep("machine", "upgrade", repaired, "--confirm", self.nodes.name)
+        self.assertIn("migration 2 has run", self.lockstep("machine", "upgrade", version(3, unique), code=5))
         self.assertRegex(self.lockstep("query", "list"), r"\Aheld seats:\n1 ada since .*\n\Z")
 
 

@@ -33,7 +33,10 @@ struct lockstep_sql_machine {
  *
  * `its_migrations` is NULL, or an array of SQL scripts that ends with NULL. Each script runs once: before init() in a
  * new cluster, or before convert() at an upgrade. To change the schema, append a script and change the version. An
- * upgrade is rejected if a script fails, or if one that has already run was edited or removed. */
+ * upgrade is rejected if a script fails, or if one that has already run was edited. A version that only lacks the last
+ * scripts needs the operator's confirmation, and leaves the schema as it is.
+ *
+ * The scripts run with foreign keys off, and must leave no violation. Every other call enforces foreign keys. */
 #define LOCKSTEP_SQL(its_name, its_version, its_migrations, ...)                                                       \
     static const struct lockstep_managed lockstep_definition = {                                                       \
         .size = sizeof(struct lockstep_managed), .name = (its_name), .version = (its_version), __VA_ARGS__};           \

@@ -1,0 +1,124 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Schema changes in SQL state machines: they keep their rows, and there is a way back."""
+
+import json
+import shutil
+
+import sql_histories
+from harness import settings
+from harness.case import main
+from test_sql import AUTH, MISUSE, SqlCase
+
+SHOP = """CREATE TABLE customer(id INTEGER PRIMARY KEY, name);
+    CREATE TABLE purchase(id PRIMARY KEY, customer REFERENCES customer ON DELETE CASCADE) WITHOUT ROWID"""
+ROWS = "INSERT INTO customer VALUES(1, 'ada'), (2, 'bob'); INSERT INTO purchase VALUES(7, 1), (8, 2)"
+REBUILD = """CREATE TABLE new(id INTEGER PRIMARY KEY, name NOT NULL); INSERT INTO new SELECT * FROM customer;
+    DROP TABLE customer; ALTER TABLE new RENAME TO customer"""
+
+
+def one_line(sql):
+    return " ".join(sql.split())
+
+
+class Requests(SqlCase):
+    def test_drop_table_changes_no_other_table(self):  # SQ6
+        odd = '"a ""child"'
+        self.check(
+            [
+                (one_line(f"{SHOP}; {ROWS}"), 0, ""),
+                (one_line(REBUILD), AUTH, "would delete or change rows of purchase; to keep them"),
+                (one_line(f"PRAGMA foreign_keys = OFF; BEGIN; {REBUILD}; COMMIT; PRAGMA foreign_keys = ON"), 0, ""),
+                ("? SELECT count(*) FROM purchase", 0, "2"),
+                ("DELETE FROM purchase; DROP TABLE customer", 0, ""),
+                ("CREATE TABLE p(a, b, up REFERENCES p(a) ON DELETE CASCADE, UNIQUE(a), UNIQUE(a, b))", 0, ""),
+                (f"CREATE TABLE {odd}(x, y, FOREIGN KEY(x, y) REFERENCES P(a, b) ON DELETE SET NULL)", 0, ""),
+                (f"INSERT INTO p VALUES(1, 2, 1); INSERT INTO {odd} VALUES(1, 2); DROP TABLE p", AUTH, 'of a "child'),
+                (f"INSERT INTO p VALUES(1, 2, 1); INSERT INTO {odd} VALUES(1, NULL); DROP TABLE p", 0, ""),
+                ("CREATE VIRTUAL TABLE f USING fts5(a); INSERT INTO f VALUES('a'); DROP TABLE f", 0, ""),
+            ]
+        )
+
+    def test_what_would_end_with_its_request_is_rejected(self):  # SQ6
+        without_effect = [
+            "PRAGMA foreign_keys = OFF",
+            "? PRAGMA foreign_keys = 0",
+            "BEGIN; PRAGMA defer_foreign_keys = ON; COMMIT",
+            "SELECT 1; PRAGMA legacy_alter_table = ON",
+            "PRAGMA recursive_triggers = true; PRAGMA foreign_keys = ON",
+            "PRAGMA analysis_limit = 400",
+            "SAVEPOINT s",
+            "CREATE TEMP TABLE copy AS SELECT * FROM t",
+            "CREATE TEMP TRIGGER audit AFTER DELETE ON t BEGIN SELECT 1; END",
+        ]
+        self.check(
+            [
+                ("CREATE TABLE t(a)", 0, ""),
+                *((sql, MISUSE, "would have no effect") for sql in without_effect),
+                ("PRAGMA foreign_keys = ON; PRAGMA recursive_triggers = OFF", 0, ""),
+                ("PRAGMA analysis_limit = 400; ANALYZE", 0, "400"),
+                ("SAVEPOINT s; RELEASE s", 0, ""),
+                ("CREATE TEMP TABLE copy AS SELECT 1; SELECT count(*) FROM copy", 0, "1"),
+            ]
+        )
+
+
+class Upgrades(SqlCase):
+    def version(self, text, *scripts):
+        shutil.copy(settings.SOURCE / "tests/system/sql_app.c", self.directory)
+        literals = "".join(f"{json.dumps(script)}, " for script in scripts)
+        self.file("app.h").write_text(f'#define VERSION "{text}"\n#define SCRIPTS {literals}\n')
+        self.kit("machine", "build", "sql_app.c", "--out", f"{text}.so", "--flags", "-O0 -include app.h")
+        return self.file(f"{text}.so")
+
+    def start(self, plugin):
+        self.nodes = self.cluster(nodes=1, machine=plugin)
+        self.nodes.start().settled()
+
+    def upgrade(self, *words, code=0):
+        return self.lockstep("machine", "upgrade", *words, code=code)
+
+    def test_the_histories_of_django_and_alembic_give_the_database_of_plain_sqlite(self):  # SQ6
+        django = sql_histories.django_history(self.file("plain.db"))
+        alembic = sql_histories.alembic_history(self.file("plain.db"))
+        self.assertGreaterEqual(len(django), 2 * 23)
+
+        # A new cluster runs the first scripts, and an upgrade runs the others.
+        self.start(self.version(1, *django[:10]))
+        self.assertNotIn("warning", self.upgrade(self.version(2, *django, *alembic), "--confirm", self.nodes.name))
+        self.kit("export", "sql", "--from", self.nodes.endpoints()[0], "--to", "replicated.db")
+
+        plain, replicated = self.plain("plain.db"), self.plain("replicated.db")
+        self.assertEqual(list(replicated.iterdump()), list(plain.iterdump()))
+        for (table,) in plain.execute("SELECT name FROM sqlite_schema WHERE type = 'table'").fetchall():
+            self.assertNotEqual(plain.execute(f'SELECT count(*) FROM "{table}"').fetchone(), (0,), table)
+
+    def test_lost_rows_and_a_rollback_need_confirmation(self):  # SQ6, U16
+        first = self.version(1, SHOP)
+        self.start(first)
+        self.lockstep("propose", ROWS)
+        confirm = ("--confirm", self.nodes.name)
+
+        orphans = self.version(2, SHOP, "DELETE FROM customer WHERE id = 2")
+        self.assertIn("a row of purchase refers to a missing row of customer", self.upgrade(orphans, *confirm, code=5))
+        idle = self.version(2, SHOP, "PRAGMA legacy_alter_table = ON", REBUILD)
+        self.assertIn("migration 2 failed: PRAGMA legacy_alter_table ends with", self.upgrade(idle, *confirm, code=5))
+
+        second = self.version(2, SHOP, "DELETE FROM purchase WHERE id = 8; CREATE INDEX by_name ON customer(name)")
+        for flags in (), ("--force",):
+            self.assertRegex(
+                self.upgrade(second, *flags, code=5),
+                r"(?s)deletes data: purchase from 2 to 1 rows\n.*confirmation is required",
+            )
+        self.assertNotIn("no way back", self.upgrade(second, *confirm))
+
+        self.assertIn("has had 1 later migration", self.upgrade(first, code=5))
+        self.upgrade(first, *confirm)
+        self.lockstep("propose", "INSERT INTO purchase VALUES(8, 2)")
+
+        # The script does not run again.
+        self.assertNotIn("warning", self.upgrade(second))
+        self.assertEqual(self.lockstep("query", "SELECT count(*) FROM purchase"), "2|\n")
+
+
+if __name__ == "__main__":
+    main()
