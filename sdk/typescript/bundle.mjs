@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // bundle.mjs DIRECTORY SOURCE - bundles a state machine with its project's esbuild, and writes DIRECTORY/script.c,
 // which defines a struct script. Like build.sh, it reports a usage error in DIRECTORY/why, and exits with 2.
+import { createHash } from 'node:crypto';
 import { appendFileSync, readFileSync, writeFileSync } from 'node:fs';
 import { SourceMap, createRequire, isBuiltin } from 'node:module';
 import { basename, dirname, extname, join, resolve } from 'node:path';
@@ -31,6 +32,7 @@ function locate(dependency) {
   }
 }
 
+const FINGERPRINTS = '"lockstep:fingerprints"'; // a placeholder, which is replaced in the finished bundle
 const OWN = 'lockstep'; // the namespace of globals.js, so that the bundle does not contain a temporary path
 const plugin = {
   name: OWN,
@@ -65,7 +67,7 @@ async function bundle() {
   const contents = `import { host } from 'lockstep:globals';
     import { serve } from ${JSON.stringify(join(dirname(locate('lockstep-machine')), 'serve.ts'))};
     import * as exports from ${JSON.stringify(source)};
-    globalThis.lockstep = { ...serve(exports, host), work: (${workOf})(exports) };`;
+    globalThis.lockstep = { ...serve(exports, host, ${FINGERPRINTS}), work: (${workOf})(exports) };`;
 
   try {
     return await esbuild.build({
@@ -98,6 +100,73 @@ async function bundle() {
     );
     return process.exit(1);
   }
+}
+
+/**
+ * Splits the bundle into its top-level statements, which esbuild indents by two spaces. A comment precedes each file.
+ * No two top-level names are equal.
+ */
+function statementsOf(text) {
+  const statements = [];
+  let isLibrary = true;
+
+  for (const source of text.split(/^(?= {2}[^\s)\]}])/m)) {
+    const [, file] = /^ {2}\/\/ (.*)\n$/.exec(source) ?? [];
+    if (file) isLibrary = /(^|\/)(lockstep:|lockstep-machine\/|node_modules\/)/.test(file);
+    if (file) continue;
+
+    // __export() fills the namespace object of a module, so it is a part of that object's declaration.
+    const [, name] = /^ {2}(?:var |(?:async )?function\*? |__export\()([\w$]+)/.exec(source) ?? [];
+    statements.push({ source: source.trimEnd(), name, isLibrary });
+  }
+  return statements;
+}
+
+/** The variables that a statement may use: all of its words, except for obvious properties and strings. */
+function wordsOf(source) {
+  const isOther = /^(\.[\w$]+|"[\w$]+"|[{,]\s+[\w$]+:)$/;
+  const tokens = source.match(/\.\.\.|\.[\w$]+|"[\w$]+"|[{,]\s+[\w$]+:|[\w$]+/g) ?? [];
+  return new Set(tokens.filter((token) => !isOther.test(token)));
+}
+
+/**
+ * For each export, a hash of all the code that it depends on. An upgrade checks a table's rows only if that has
+ * changed. A schema is opaque at run time, because it can contain closures.
+ *
+ * A statement that declares no name is there for its side effects, so every export depends on it.
+ */
+function fingerprintsOf(text) {
+  const all = statementsOf(text);
+  const main = all.findLast(({ source }) => source.includes(FINGERPRINTS));
+  const statements = all.slice(0, all.indexOf(main));
+
+  const declarations = new Map();
+  for (const statement of statements)
+    declarations.set(statement.name, [...(declarations.get(statement.name) ?? []), statement]);
+
+  // A word in a library only happens to equal a name of the application.
+  for (const statement of statements)
+    statement.uses = [...wordsOf(statement.source)]
+      .flatMap((word) => declarations.get(word) ?? [])
+      .filter((used) => used.isLibrary || !statement.isLibrary);
+
+  function hash(name) {
+    const reached = new Set([...(declarations.get(undefined) ?? []), ...declarations.get(name)]);
+    for (const { uses } of reached) for (const used of uses) reached.add(used);
+
+    const sources = statements.filter((statement) => reached.has(statement)).map(({ source }) => source);
+    return createHash('sha256').update(sources.join('\n')).digest('hex').slice(0, 16);
+  }
+
+  // If the bundle has another form than expected, there are no fingerprints, and all tables are checked.
+  const [, namespace = ''] = /serve\w*\(([\w$]+),/.exec(main.source) ?? [];
+  const exported =
+    declarations
+      .get(namespace)
+      ?.at(-1)
+      .source.matchAll(/^ {4}(\w+): \(\) => ([\w$]+),?$/gm) ?? [];
+  const declared = [...exported].filter(([, , local]) => declarations.has(local));
+  return Object.fromEntries(declared.map(([, name, local]) => [name, hash(local)]));
 }
 
 /**
@@ -135,7 +204,7 @@ for (const root of [dirname(source), process.cwd()])
 
 const { outputFiles } = await bundle();
 const map = JSON.parse(outputFiles[0].text);
-const { text } = outputFiles[1];
+const text = outputFiles[1].text.replace(FINGERPRINTS, JSON.stringify(fingerprintsOf(outputFiles[1].text)));
 
 // lockstep's own files get no name, which hides them from stack traces.
 const sources = map.sources.map((file) => (/(^|\/)(lockstep:|lockstep-machine\/)/.test(file) ? 'NULL' : literal(file)));

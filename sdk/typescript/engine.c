@@ -41,11 +41,14 @@ static struct {
     const char *work; /* the result of workOf() in bundle.mjs, in the saved heap */
     JSContext *js;
     JSValue call; /* Served.call of lockstep-machine/serve.ts */
+
+    /* The reply of convert(), which tells the dry run's check what has changed; "" = nothing was converted. */
+    char changes[1024];
 } engine;
 
 /* The state of the current call. */
 static struct {
-    bool visits_map, has_rejected_promise;
+    bool visits_map, has_rejected_promise, is_conversion;
     struct lockstep_check *check; /* NULL, except in a check of the rows */
     int frame_count;              /* in the fault */
     jmp_buf stop;                 /* engine_stop() jumps here */
@@ -197,6 +200,9 @@ static int engine_run(const struct call *call)
     const int code = JS_VALUE_GET_INT(JS_GetPropertyUint32(js, result, 0));
     struct lockstep_bytes reply = {0};
     reply.at = JS_ToCStringLen(js, &reply.count, JS_GetPropertyUint32(js, result, 1));
+    if (run.is_conversion && code == 0)
+        snprintf(engine.changes, sizeof engine.changes, "%.*s", (int)reply.count, (const char *)reply.at);
+
     (void)lockstep_reply(engine_state, reply);
     return code;
 }
@@ -282,7 +288,12 @@ static int engine_init(struct lockstep_state *state)
 
 static int engine_convert(struct lockstep_state *state, const char *from_version)
 {
-    return engine_call(state, &(struct call){"convert", .visits_map = true, .texts = {lockstep_text(from_version)}});
+    const struct call call = {"convert", .visits_map = true, .texts = {lockstep_text(from_version)}};
+
+    run.is_conversion = true;
+    const int code = engine_call(state, &call);
+    run.is_conversion = false;
+    return code;
 }
 
 void engine_continue_check(struct lockstep_bytes cursor, uint64_t done, uint64_t total)
@@ -297,7 +308,7 @@ void engine_continue_check(struct lockstep_bytes cursor, uint64_t done, uint64_t
 
 static int engine_check(struct lockstep_state *state, struct lockstep_check *check)
 {
-    const struct call call = {"check", .texts = {check->cursor}};
+    const struct call call = {"check", .texts = {check->cursor, lockstep_text(engine.changes)}};
     check->cursor = lockstep_text("");
 
     run.check = check;

@@ -25,10 +25,11 @@ function warningOf(host: Host, growthBytes: number): string {
 /**
  * Check the next rows. The last call returns a warning for the operator, if there is one.
  * @param tables in the order of their names, which is also that of their keys
+ * @param changed those of them whose rows may not match their schema
  * @param cursor empty, or the growth so far in bytes, a space, and the last key that was checked
  */
-export function checkRows(host: Host, tables: Table<any>[], cursor: string): string {
-  const chosen = tables.filter(({ name, schema }) => schema || Backfill.load(host, name)?.visitsRows);
+export function checkRows(host: Host, tables: Table<any>[], changed: Table<any>[], cursor: string): string {
+  const chosen = tables.filter((table) => changed.includes(table) || Backfill.load(host, table.name)?.visitsRows);
   const countAfter = (key: string) => chosen.reduce((sum, { name }) => sum + countOf(host, name, key), 0);
   const budget = new Budget();
 

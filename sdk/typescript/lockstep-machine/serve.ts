@@ -104,7 +104,8 @@ function nameParts(exports: Record<string, unknown>): void {
   }
 }
 
-export function serve(exports: Record<string, any>, host: Host): Served {
+/** @param fingerprints by export: a hash of the code that it depends on. Only a bundle has them. */
+export function serve(exports: Record<string, any>, host: Host, fingerprints: Record<string, string> = {}): Served {
   const all = <Export>(kind: string) =>
     new Map<string, Export>(
       Object.entries(exports)
@@ -126,7 +127,7 @@ export function serve(exports: Record<string, any>, host: Host): Served {
 
   const tables = [...all<Table<any>>('table').values()];
   for (const { schema } of tables) prepare(schema);
-  const upgrade = new Upgrade(tables, migrations);
+  const upgrade = new Upgrade(tables, migrations, fingerprints);
 
   function unknownMethod(kind: string, name: string): never {
     const commands = [...methods.command.keys()].join(', ');
@@ -191,7 +192,7 @@ export function serve(exports: Record<string, any>, host: Host): Served {
       case 'tables':
         return browse(tables, first, second, third, fourth === 'reverse');
       case 'check':
-        return checkRows(host, tables, first);
+        return checkRows(host, tables, upgrade.tablesToValidate(second), first);
       case 'report':
         return upgrade.report(host);
       case 'invariant':

@@ -17,12 +17,17 @@ const UNFINISHED = 'wait_until_the_backfill_is_complete_or_rebuild_this_plugin_w
 const IMMEDIATE_ROWS_MAX = 10_000;
 const IMMEDIATE_STEPS_MAX = 3;
 
+const UNCHANGED = '=';
+const CHANGED = '!';
+
 type Migration = RowMigration | (() => void);
 
 interface Catalog {
   version: number;
   /** By table, and by the name of the index: whether the index is unique. */
   tables: [name: string, indexes: Record<string, boolean>][];
+  /** By table: the fingerprint of its schema. Absent if no table has one. */
+  schemas?: [table: string, fingerprint: string][];
 }
 
 export class Upgrade {
@@ -31,7 +36,7 @@ export class Upgrade {
   #catalog: Catalog;
   #text: string;
 
-  constructor(tables: Table<any>[], migrations: Record<string, Migration>) {
+  constructor(tables: Table<any>[], migrations: Record<string, Migration>, fingerprints: Record<string, string>) {
     const numbers = Object.keys(migrations);
     const version = numbers.length > 0 ? Number(numbers.at(-1)) : 1;
 
@@ -47,6 +52,10 @@ export class Upgrade {
     this.#tables = tables;
     this.#migrations = migrations;
     this.#catalog = { version, tables: tables.map((table) => [table.name, indexesOf(table)]) };
+
+    const known = tables.filter(({ name, schema }) => schema && Object.hasOwn(fingerprints, name));
+    if (known.length > 0) this.#catalog.schemas = known.map(({ name }) => [name, fingerprints[name]!]);
+
     this.#text = JSON.stringify(this.#catalog);
     this.#numberMigrations();
   }
@@ -68,8 +77,11 @@ export class Upgrade {
     host.put(KEY, countOf(host, BACKFILL) > 0 ? UNFINISHED + this.#text : this.#text);
   }
 
-  /** Blocking migrations can use the new indexes, and remove the duplicates that a new unique index would reject. */
-  convert(host: Host): void {
+  /**
+   * Blocking migrations can use the new indexes, and remove the duplicates that a new unique index would reject.
+   * @returns the argument for tablesToValidate()
+   */
+  convert(host: Host): string {
     const stored = host.get(KEY) ?? refuse('the state was not written by a machine in TypeScript');
     const text = stored.startsWith(UNFINISHED) ? stored.slice(UNFINISHED.length) : stored;
     const old: Catalog = JSON.parse(text);
@@ -81,7 +93,7 @@ export class Upgrade {
       );
 
     this.#checkUnfinished(host);
-    if (text === this.#text) return;
+    if (text === this.#text) return '';
 
     this.#changeIndexes(host, old);
     for (let number = old.version + 1; number <= version; number++) this.#migrate(host, old, number);
@@ -89,6 +101,17 @@ export class Upgrade {
     this.#startBackfills(host);
     this.#checkNames(host, old);
     this.begin(host);
+    return this.#describeChanges(old);
+  }
+
+  /**
+   * The tables whose rows may not match their schema. Every put() checks the schema, so an unchanged one needs no pass.
+   * @param changes from convert(); empty if the catalog has not changed
+   */
+  tablesToValidate(changes: string): Table<any>[] {
+    const fingerprints = new Map(this.#catalog.schemas);
+    const isUnchanged = (name: string, at: number) => fingerprints.has(name) && (!changes || changes[at] === UNCHANGED);
+    return this.#tables.filter(({ name, schema }, at) => schema && !isUnchanged(name, at));
   }
 
   /** The handler of a backfill's timer. An old dead letter may arrive after the end. */
@@ -101,6 +124,18 @@ export class Upgrade {
   report(host: Host): void {
     for (const { table, done, left, isRunning } of Backfill.all(host))
       native?.reportBackfill(table, done, done + left, isRunning);
+  }
+
+  /** A character for each table. A blocking migration can write any table, and does so without the schema. */
+  #describeChanges(old: Catalog): string {
+    const hasBlocked = Object.entries(this.#migrations).some(
+      ([number, migration]) => Number(number) > old.version && !(migration instanceof RowMigration),
+    );
+    const before = new Map(old.schemas);
+    const after = new Map(this.#catalog.schemas);
+
+    const isUnchanged = (name: string) => !hasBlocked && before.get(name) === after.get(name);
+    return this.#tables.map(({ name }) => (isUnchanged(name) ? UNCHANGED : CHANGED)).join('');
   }
 
   #numberMigrations(): void {
