@@ -116,7 +116,7 @@ system_tests = {
   'members_move': ['members', 'Move'],
   'metrics': ['metrics', 'Values', 'Scraped'],
   'metrics_rules': ['metrics', 'Rules'],
-  'migrations': ['migrations', 'TypeScript', 'Native'],
+  'migrations': ['migrations', 'TypeScript', 'Native', 'Findings'],
   'node_package': ['node_package'],
   'offline': ['offline'],
   'page': ['page', 'Outages', 'Calls'],
@@ -176,6 +176,7 @@ if has_sql
   system_tests += {
     'sql_cluster': ['sql', 'InACluster'],
     'sql_guide': ['sql', 'Guide', 'Projects'],
+    'sql_migrations': ['sql_migrations'],
     'sql_runtime': ['sql'] + sql_runtime_tests,
   }
 endif

@@ -139,6 +139,32 @@ class TypeScript(Project, MachineCase):
         impure = self.version("table()", "3: rows.migrate((row) => ({ ...row, since: new Date() }))")
         self.assertIn("cannot use the current time", self.upgrade(impure, code=5))
 
+    def test_only_a_table_with_a_changed_schema_is_checked_again(self):  # TS8
+        def version(out, limit, other_limit=100, reply=1, migrations=""):
+            text = f"""import {{ command, table }} from 'lockstep-machine';
+                import * as v from 'valibot';
+                const LIMIT = {limit};
+                const isSmall = (id: number) => id < LIMIT;
+                export const rows = table(v.object({{ id: v.pipe(v.number(), v.check(isSmall)) }}));
+                export const other = table(v.object({{ id: v.pipe(v.number(), v.maxValue({other_limit})) }}));
+                export const migrations = {{ {migrations} }};
+                export const get = command(() => {{ rows.put({{ id: 50 }}); return {reply}; }});"""
+            return self.build("shop", text, out)
+
+        self.nodes = self.cluster(nodes=1, machine=version("first.so", limit=100))
+        self.nodes.start_steady()
+        self.lockstep("propose", "get")
+
+        # The forced upgrade leaves a row behind that makes every further check of its table fail.
+        strict = version("strict.so", limit=10)
+        self.assertIn("a row of rows does not match", self.upgrade(strict, code=5))
+        self.upgrade(strict, "--force")
+
+        self.upgrade(version("handler.so", limit=10, reply=2))
+        self.upgrade(version("other.so", limit=10, other_limit=5))
+        blocking = version("blocking.so", limit=10, other_limit=5, migrations="2() {}")
+        self.assertIn("a row of rows does not match", self.upgrade(blocking, code=5))
+
 
 # Version 1 of the guide's state machine. With SLOW, it has a blocking conversion that emits a large event.
 PRICES = """#include <lockstep/state.h>
@@ -210,6 +236,75 @@ class Native(test_languages.LanguageCase):
 
         self.assertIn("active from", self.lockstep(*upgrade, "--confirm", self.nodes.name))
         self.assertIn(f"{7:0100000}", self.lockstep("watch", "converted", "--from", "1", "--count", "1"))
+
+
+# Each version deletes some of the 2,500 rows of the previous one, and stores the time. Its table has no count.
+LOSSY = """#include <lockstep/state.h>
+#include <stdlib.h>
+
+static int fill(struct lockstep_state *state, struct lockstep_bytes unused)
+{
+    for (int i = 1000; i < 3500; i++) lockstep_put(state, lockstep_format(state, "%d", i), lockstep_text("{}"));
+    return 0;
+}
+
+static int convert(struct lockstep_state *state, const char *from_version)
+{
+    if (atoi(from_version) > VERSION) return lockstep_reject(state, 1, "that version is unknown");
+
+    lockstep_delete(state, lockstep_format(state, "%d", 1000 + VERSION));
+    lockstep_emit(state, lockstep_text("time"), lockstep_format(state, "at %llu", state->command->time_ns + 0ull));
+    return 0;
+}
+
+static int tables(struct lockstep_state *state, struct lockstep_page *page)
+{
+    if (VERSION == 1 || !lockstep_table(page, "prices", LOCKSTEP_UNCOUNTED)) return 0;
+    if (VERSION == 4) return lockstep_reject(state, 1, "out of order");
+
+    struct lockstep_range rest = {.key = page->after};
+    while (lockstep_next(state, &rest) && lockstep_row(page, rest.key, rest.value)) continue;
+    return 0;
+}
+
+LOCKSTEP_MANAGED("lossy", TEXT, .apply = fill, .convert = VERSION > 1 ? convert : NULL, .tables = tables);
+"""
+
+
+class Findings(MachineCase):
+    def version(self, number):
+        source = pathlib.Path(self.directory, "lossy.c")
+        source.write_text(LOSSY)
+        return build(source, f"{self.directory}/{number}.so", f"-DVERSION={number}", f'-DTEXT="{number}"')
+
+    def test_an_upgrade_tells_beforehand_of_lost_rows_and_of_the_way_back(self):  # U16, U17
+        self.nodes = self.cluster(nodes=1, machine=self.version(1))
+        self.nodes.start_steady()
+        second, third = self.version(2), self.version(3)
+        confirm = ("--confirm", self.nodes.name)
+
+        # No command has run yet, so the state's time is 1970.
+        self.lockstep("machine", "upgrade", second)
+        self.lockstep("propose", "fill")
+        self.assertRegex(self.lockstep("watch", "time", "--from", "1", "--count", "1"), r"at [1-9]\d{18}")
+        self.assertIn("has no convert()", self.lockstep("machine", "upgrade", self.version(1)))
+
+        self.assertRegex(
+            self.lockstep("machine", "upgrade", second, code=5),
+            r"the map from 2,500 to 2,499 keys\n.*may be no way back, because version 1 has no convert",
+        )
+        self.assertIn("2,499 keys", self.lockstep("machine", "upgrade", second, *confirm))
+
+        self.assertRegex(
+            self.lockstep("machine", "upgrade", third, code=5),
+            r"prices from 2,499 to 2,498 rows\n.*no way back.*that version is unknown",
+        )
+        self.assertIn("neither compared", self.lockstep("machine", "upgrade", third, "--force", *confirm))
+
+        # Neither of these warnings stops a script, and each appears once.
+        out = self.lockstep("machine", "upgrade", self.version(4))
+        self.assertEqual(out.count("the new version cannot count them: out of order"), 1, out)
+        self.assertRegex(out, r"(?s)\Alossy 4 [^\n]* active from [^\n]*\nnote: .*no way back")
 
 
 if __name__ == "__main__":
