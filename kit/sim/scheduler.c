@@ -180,7 +180,7 @@ static uint64_t thread_due(const struct member *m, enum node_thread thread)
     uint64_t local_ns = thread == NODE_LOOP ? sim_link_first_ns(m->world->links, m->i) : SIM_NEVER;
     if (local_ns < m->host.blocked_ns[thread]) local_ns = m->host.blocked_ns[thread];
     if (local_ns < m->host.busy_ns[thread]) local_ns = m->host.busy_ns[thread];
-    return local_ns < due_ns ? local_ns : due_ns;
+    return local_ns < due_ns ? sim_host_thawed_ns(&m->host, local_ns) : due_ns;
 }
 
 enum {

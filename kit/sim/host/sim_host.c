@@ -222,6 +222,18 @@ void sim_host_crash(struct sim_host *host, bool power_cut)
 
 /* --- threads -------------------------------------------------------------------------------------------------- */
 
+uint64_t sim_host_thawed_ns(const struct sim_host *host, uint64_t due_ns)
+{
+    if (host->slow.freeze_ns == 0 || due_ns == SIM_NEVER) return due_ns;
+
+    /* The hosts are out of phase with each other. */
+    const uint64_t period_ns = host->slow.freeze_ns + host->slow.thaw_ns;
+    const uint64_t at_ns = MAX(due_ns, *host->site->now_ns);
+    const uint64_t phase_ns = (at_ns + host->end * period_ns * 2 / 7) % period_ns;
+
+    return phase_ns < host->slow.freeze_ns ? at_ns + host->slow.freeze_ns - phase_ns : due_ns;
+}
+
 uint64_t sim_host_due_ns(const struct sim_host *host, enum node_thread thread)
 {
     uint64_t due_ns = host->due_ns[thread];
@@ -230,7 +242,9 @@ uint64_t sim_host_due_ns(const struct sim_host *host, enum node_thread thread)
         if (host->deadline_ns < due_ns) due_ns = host->deadline_ns;
         if (message_ns < due_ns) due_ns = message_ns;
     }
-    return MAX(due_ns, MAX(host->blocked_ns[thread], host->busy_ns[thread]));
+
+    due_ns = MAX(due_ns, MAX(host->blocked_ns[thread], host->busy_ns[thread]));
+    return host->slow.freeze_ns == 0 ? due_ns : sim_host_thawed_ns(host, due_ns);
 }
 
 /* Run one piece of a thread's work, and schedule the next piece. */

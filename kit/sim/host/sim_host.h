@@ -33,6 +33,8 @@ struct sim_slowness {
     uint64_t read_ns;               /* of each piece of work that reads from the disk */
     uint64_t disk_bytes_per_second; /* of each thread's reads and writes */
     uint64_t cpu_ns;                /* of each piece of work of any thread, including a loop iteration */
+    /* All threads and processes are frozen for freeze_ns, run for thaw_ns, and so on, as under a CPU limit. */
+    uint64_t freeze_ns, thaw_ns;
 };
 
 struct sim_host {
@@ -91,6 +93,8 @@ void sim_host_crash(struct sim_host *host, bool power_cut);
 
 /* When this thread of the running node works next; SIM_NEVER = after a wake-up. */
 uint64_t sim_host_due_ns(const struct sim_host *host, enum node_thread thread);
+/* The first time from due_ns on at which the host is not frozen. */
+uint64_t sim_host_thawed_ns(const struct sim_host *host, uint64_t due_ns);
 /* Let the thread work once. */
 void sim_host_work(struct sim_host *host, enum node_thread thread);
 void sim_host_wake(struct sim_host *host, enum node_thread thread);
