@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Backups of a running cluster, with real processes. tests/unit/server/node/requests/test_backups.c has the rules;
+"""Backups of a running cluster, with real processes. tests/unit/server/node/requests/test_backups*.c has the rules;
 these tests add the command line, the client port, and kill -9. How much a continuous backup lacks at its end is
 measured and printed, not asserted."""
 

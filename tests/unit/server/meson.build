@@ -64,7 +64,17 @@ foreach layer, names : {
     'verification',
     'versions',
   ],
-  'requests': ['backups', 'clocks', 'doubts', 'forwards', 'observers', 'sessions', 'ticks'],
+  'requests': [
+    'backups',
+    'backups_continuous',
+    'backups_hosts',
+    'clocks',
+    'doubts',
+    'forwards',
+    'observers',
+    'sessions',
+    'ticks',
+  ],
   'membership': ['bootstrap', 'copies', 'members', 'moves', 'repair'],
   'health': ['cluster', 'log_lines', 'measures', 'problems'],
 }
@@ -89,6 +99,8 @@ slow_node_tests = [
   'replication_leases',
   'replication_transfer',
   'requests_backups',
+  'requests_backups_continuous',
+  'requests_backups_hosts',
   'requests_sessions',
 ]
 foreach name, source : node_tests
