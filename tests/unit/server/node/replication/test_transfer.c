@@ -178,6 +178,40 @@ TEST_LOOP(a_transfer_keeps_its_donor_across_a_change_of_leader, 0, 2) /* DK10, D
     expect_one_transfer(leader, pinned);
 }
 
+TEST(a_donor_that_reports_but_sends_nothing_is_given_up_after_ten_seconds) /* DK10 */
+{
+    miss_commands(LONG_ABSENCE);
+    return_over_a_link(20000);
+    run_until_midway();
+
+    const unsigned next = hand_over(leader);
+    const struct fetch_progress *from_next = node_fetch_progress(&cluster_node(cluster, next)->replication, far);
+    sim_host_block(&cluster->members[leader].host, NODE_CONTROL, 3600 * SECOND);
+
+    cluster_run(cluster, 9 * SECOND);
+    ck_assert_uint_eq(from_next->index, 0);
+
+    cluster_run(cluster, 4 * SECOND);
+    ck_assert_uint_ne(from_next->index, 0);
+    ck_assert(cluster_run_until_level(cluster, 60 * SECOND));
+}
+
+TEST(a_member_whose_own_disk_is_busy_keeps_its_donor) /* DK10 */
+{
+    miss_commands(LONG_ABSENCE);
+    return_over_a_link(20000);
+    run_until_midway();
+    const raft_index pinned = node_fetch_progress(&cluster_node(cluster, leader)->replication, far)->index;
+
+    (void)hand_over(leader);
+    sim_host_block(&cluster->members[far].host, NODE_LOG, 15 * SECOND);
+    sim_host_block(&cluster->members[far].host, NODE_SNAPSHOTS, 15 * SECOND);
+    cluster_run(cluster, 14 * SECOND);
+    ck_assert_uint_eq(status_of(cluster, far).storage.installs, 0);
+
+    expect_one_transfer(leader, pinned);
+}
+
 TEST(members_keep_the_log_after_each_others_snapshots_for_a_later_transfer) /* DK11 */
 {
     const unsigned other = 3 - leader - far;
