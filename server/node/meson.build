@@ -23,6 +23,7 @@ lib_node = static_library(
   'replication/retention.c',
   'apply/answers.c',
   'apply/children.c',
+  'apply/delay.c',
   'apply/divergence.c',
   'apply/dry_run.c',
   'apply/evidence.c',

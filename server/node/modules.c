@@ -22,7 +22,7 @@
     X(requests, backups) X(requests, forwards) X(replication, promise) X(replication, holds) X(requests, ticks) \
     X(apply, lag) X(health, member_health) X(health, overview) X(health, quota) X(health, cluster_health) \
     X(apply, reports) X(replication, peers) X(requests, doubts) X(apply, progress) X(apply, handover) \
-    X(apply, flushes) X(apply, profile)
+    X(apply, flushes) X(apply, profile) X(apply, delay)
 /* clang-format on */
 
 int node_modules_open(struct node *node)
@@ -55,7 +55,7 @@ void node_modules_control_work(struct node *node)
 }
 
 /* The earliest deadline of the Raft core, the postponed slow steps and all modules. */
-uint64_t node_deadline_ns(const struct node *node)
+uint64_t node_deadline_ns(struct node *node)
 {
     uint64_t first_ns = node_is_operational(node) ? node->effects.deadline_ns : UINT64_MAX;
     if (node->skips_slow_steps) first_ns = MIN(first_ns, node->slow_steps_ns + NODE_SLOW_STEPS_NS);
@@ -65,6 +65,8 @@ uint64_t node_deadline_ns(const struct node *node)
     due_ns = node_##name##_module.deadline_ns != NULL ? node_##name##_module.deadline_ns(&node->layer) : UINT64_MAX;   \
     first_ns = MIN(first_ns, due_ns);
     MODULES(DEADLINE)
+
+    node->iteration_due_ns = first_ns;
     return first_ns;
 }
 

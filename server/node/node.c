@@ -343,6 +343,7 @@ static void step_finish(struct node *node)
     /* Update the measurements before the report that carries them. */
     node_commit_history_step(&node->apply);
     node_lag_step(&node->apply);
+    node_delay_step(&node->apply);
     node_health_step(&node->health);
     node_application_step(&node->health);
     node_update_overview(node);
@@ -430,6 +431,19 @@ bool node_journal_is_quick(const struct node *node)
     return storage_frame_mean_ns(node->storage) < (is_busy ? BUSY_NS_MAX : IDLE_NS_MAX);
 }
 
+/* The work of a thread that runs only after a wake-up. Records which wake-ups it has served, for delay.c. */
+static void node_serve_wakes(struct node *node, enum node_thread thread)
+{
+    const uint64_t wakes = atomic_load_explicit(&node->wakes[thread], memory_order_relaxed);
+
+    if (thread == NODE_MACHINE)
+        node_children_work(&node->apply);
+    else
+        node_modules_control_work(node);
+
+    atomic_store_explicit(&node->wakes_served[thread], wakes, memory_order_relaxed);
+}
+
 uint64_t node_work(struct node *node, enum node_thread thread)
 {
     /* acquire: pairs with the release store in node_become_operational() */
@@ -438,8 +452,8 @@ uint64_t node_work(struct node *node, enum node_thread thread)
     switch (thread) {
     case NODE_JOURNAL: return storage_journal_work(node->storage, node_clock_ns(node));
     case NODE_LOG: return storage_log_work(node->storage, node_clock_ns(node));
-    case NODE_MACHINE: node_children_work(&node->apply); return UINT64_MAX;
-    case NODE_CONTROL: node_modules_control_work(node); return UINT64_MAX;
+    case NODE_MACHINE:
+    case NODE_CONTROL: node_serve_wakes(node, thread); return UINT64_MAX;
     case NODE_SNAPSHOTS: return node_snapshots_work(&node->apply);
     case NODE_LOOP:
     case NODE_THREADS: break;

@@ -267,8 +267,8 @@ void node_close(struct node *node);
 /* Run one iteration. */
 void node_drain(struct node *node);
 
-/* The time by which node_drain() must be called again. */
-uint64_t node_deadline_ns(const struct node *node);
+/* The time by which node_drain() must be called again. A later call counts towards the node's delay (X10). */
+uint64_t node_deadline_ns(struct node *node);
 
 /* The work of one thread: handle everything that is queued and return without waiting. Not for NODE_LOOP.
  * Returns the time in ns until the next call is due even without a wake-up; 0 = call again immediately, UINT64_MAX =

@@ -71,7 +71,8 @@ static void node_metrics(struct api *api, struct buffer *to)
 
     gauge(to, "machine_stopped", "1 if the state machine is not running, otherwise 0.", !s->runner.started);
     gauge(to, "machine_stalled",
-          "1 if a call into the state machine has been running for 5 seconds or more, otherwise 0.",
+          "1 if a call into the state machine, other than a snapshot, has been running for 5 seconds or more, "
+          "otherwise 0.",
           s->machine_is_slow);
     counter(to, "state_diverged_total",
             "Divergence alarms: this node's hashes differed from another member's, or differed in a replay.",

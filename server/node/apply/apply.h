@@ -22,15 +22,25 @@ struct skip_promise {
     struct log_point at; /* index 0 = nothing is promised */
 };
 
+/* What the node has given to its state machine in place of commands (O7). */
+enum machine_pause {
+    PAUSE_NONE,
+    PAUSE_SNAPSHOT,    /* a snapshot that commands wait for, also that of a dry run (N5, N6) */
+    PAUSE_SUCCESSOR,   /* a new process restores the state, and migrates it after an upgrade (U3, X14) */
+    PAUSE_WRITE_STALL, /* DK9 */
+    PAUSE_QUERIES,
+};
+
 struct apply {
     NODE_LAYER_BELOW(replication);
-    uint64_t lag_ns;        /* lag.c: the apply lag as of the last iteration (O7) */
-    raft_index diverged_at; /* divergence.c: the entry at which this replica has diverged; 0 = none */
-    uint64_t disputed_ns;   /* reports.c, D7: since when states differ without a majority; 0 = they do not */
-    bool has_member_news;   /* a report or a configuration has come since handover.c last compared the members */
-    bool holds_commands;    /* handover.c: this leader takes no commands, because it is about to hand over */
-    bool delays_flushes;    /* flushes.c: no snapshot may begin until compaction has caught up (DK9) */
-    bool awaits_tables;     /* flushes.c: an SSTable is corrupt, and a member can replace the state (DK30) */
+    uint64_t lag_ns;          /* lag.c: the apply lag as of the last iteration (O7) */
+    enum machine_pause pause; /* lag.c: the pause that explains most of that lag */
+    raft_index diverged_at;   /* divergence.c: the entry at which this replica has diverged; 0 = none */
+    uint64_t disputed_ns;     /* reports.c, D7: since when states differ without a majority; 0 = they do not */
+    bool has_member_news;     /* a report or a configuration has come since handover.c last compared the members */
+    bool holds_commands;      /* handover.c: this leader takes no commands, because it is about to hand over */
+    bool delays_flushes;      /* flushes.c: no snapshot may begin until compaction has caught up (DK9) */
+    bool awaits_tables;       /* flushes.c: an SSTable is corrupt, and a member can replace the state (DK30) */
 
     /* The layers above set these fields. */
     struct skip_promise skip_promise; /* skip_promises.c: this node's own promise */
@@ -46,6 +56,7 @@ struct apply {
     /* Each of these structs is defined in the file of its name. */
     struct node_answers *answers;
     struct node_children *children;
+    struct node_delay *delay;
     struct node_divergence *divergence;
     struct node_dry_run *dry_run;
     struct node_flushes *flushes;
@@ -65,15 +76,15 @@ struct apply {
 };
 
 NODE_MODULE_TYPE(apply);
-extern const struct apply_module node_answers_module, node_children_module, node_divergence_module, node_dry_run_module,
-    node_flushes_module, node_handover_module, node_install_module, node_lag_module, node_machine_module,
-    node_machine_changes_module, node_profile_module, node_progress_module, node_replays_module, node_reports_module,
-    node_snapshots_module, node_verification_module, node_versions_module, node_watchdog_module;
+extern const struct apply_module node_answers_module, node_children_module, node_delay_module, node_divergence_module,
+    node_dry_run_module, node_flushes_module, node_handover_module, node_install_module, node_lag_module,
+    node_machine_module, node_machine_changes_module, node_profile_module, node_progress_module, node_replays_module,
+    node_reports_module, node_snapshots_module, node_verification_module, node_versions_module, node_watchdog_module;
 
 /* The work of these modules in each loop iteration; node.c has the order. */
 typedef void apply_step(struct apply *apply);
 apply_step node_install_step, node_snapshots_step, node_children_step, node_answers_step, node_replays_step,
-    node_machine_step, node_divergence_step, node_verification_step, node_dry_run_step, node_lag_step,
+    node_machine_step, node_divergence_step, node_verification_step, node_dry_run_step, node_lag_step, node_delay_step,
     node_commit_history_step, node_flushes_step, node_watchdog_step;
 void node_handover_step(struct apply *apply, bool commands_wait);
 void node_versions_step(struct apply *apply, bool upgrade_runs);
@@ -208,6 +219,7 @@ struct child {
     uint64_t start_ns;            /* how long the child needed to start */
     uint64_t saved_ns, marked_ns; /* status.apply_ns at the last snapshot for the disk, and at the last marker (N1) */
     uint64_t writer_stuck_ns;     /* for how long snapshot_write() has written nothing */
+    uint64_t paused_ns;           /* for how long the runner has been paused for a snapshot, and has written nothing */
     bool has_shown_service;       /* machine.c has read this machine's table (SV1) */
     bool writes_history;          /* events.c has begun to take this machine's records (W4) */
 
@@ -240,6 +252,12 @@ static inline bool child_has_broken_channel(const struct child *child)
 static inline bool child_is_stalled(const struct child *child)
 {
     return child_runs(child) && child->tables.stall_bytes != 0 && child->channel.board->stalled;
+}
+
+/* Whether the child's commands and queries wait for a snapshot. The child must be running. */
+static inline bool child_takes_snapshot(const struct child *child)
+{
+    return child->status.call.kind == CALL_SNAPSHOT || child->channel.board->paused_index != 0;
 }
 
 /* Whether the child has failed through the state machine's fault, rather than, for example, the OOM killer's. */
@@ -379,11 +397,24 @@ bool node_install_replaces_log(const struct apply *apply);
 bool node_install_restores(const struct apply *apply);
 struct install_progress node_install_progress(const struct apply *apply);
 
-/* --- lag.c: measures how long entries wait at this node. */
+/* --- delay.c: measures how slow this node is, and why. */
+enum node_worker {
+    NODE_WORKER_LOOP,
+    NODE_WORKER_JOURNAL,
+    NODE_WORKER_LOG,
+    NODE_WORKER_READS, /* the threads NODE_CONTROL and NODE_MACHINE */
+    NODE_WORKER_MACHINE,
+    NODE_WORKERS,
+};
+
 #define DELAY_CANNOT_SERVE UINT64_MAX
-/* About how long a command would take if this node led (X10). That is the longest recent wait for its disk or its state
- * machine, plus its round trip to a majority. */
+/* About how long a command would take if this node led (X10). That is the recent average of the longest wait for any
+ * worker, plus the round trip to a majority. */
 uint64_t node_delay_ns(const struct apply *apply);
+/* The largest part of that delay, as a constant text for people, such as "disk reads". */
+const char *node_delay_cause(const struct apply *apply);
+/* How long due work has waited for this worker, on average over two seconds. A wait that harms nobody counts as 0. */
+uint64_t node_worker_wait_ns(const struct apply *apply, enum node_worker worker);
 /* For this long, this node reports at least its present delay (X15). node_delay_remembered_ns() is 0 afterwards. */
 void node_delay_remember(struct apply *apply, uint64_t for_ns);
 uint64_t node_delay_remembered_ns(const struct apply *apply);

@@ -67,7 +67,6 @@ struct child_private {
     enum state_purpose wanted, streaming; /* of the requested snapshot, and of the one in progress */
     raft_index streaming_index;
     bool had_queries;                /* at the previous look, queries could have run */
-    uint64_t paused_ns;              /* for how long the paused runner has written nothing */
     uint64_t hung_ns;                /* the part of stuck_ns since the call last reported progress */
     struct mailbox *sink;            /* NULL: the bytes are dropped */
     struct child_private *successor; /* the child to which `sink` belongs; NULL = the sink belongs to snapshots.c */
@@ -391,8 +390,8 @@ static void child_poll_status(const struct apply *apply, struct child_private *c
     /* Commands must not wait forever for a snapshot that makes no progress. */
     raft_index paused_index = board->paused_index;
     bool pause_stalls = paused_index != 0 && now->writer_steps == before.writer_steps;
-    c->paused_ns = pause_stalls ? c->paused_ns + apply->passed_ns : 0;
-    if (c->paused_ns >= apply->options.call_timeout_ns) (void)child_resume(child, paused_index);
+    child->paused_ns = pause_stalls ? child->paused_ns + apply->passed_ns : 0;
+    if (child->paused_ns >= apply->options.call_timeout_ns) (void)child_resume(child, paused_index);
 
     /* A query may wait for committed entries, so it counts as input only once those are applied. */
     bool has_queries =

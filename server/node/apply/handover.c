@@ -7,7 +7,7 @@
  * when to transfer leadership. Labels such as X10 refer to the rules in server/node/apply/README.md.
  *
  * A slow leader (X10). Each member continuously estimates its own "delay", the time that a command would take if the
- * member led (lag.c), and reports it to the others. The leader collects "evidence" for each voter: the weighted time
+ * member led (delay.c), and reports it to the others. The leader collects "evidence" for each voter: the weighted time
  * for which that voter has been much faster. With enough evidence, the leader stops accepting commands, waits until the
  * voter has the whole log, and starts a transfer. Delays are only compared with each other, so nothing happens if all
  * members are slow.
@@ -167,10 +167,6 @@ static void handover_collect_evidence(struct apply *apply, uint64_t passed_ns, b
     const struct configuration *c = &node_configuration(&apply->replication)->configuration;
     struct handover_leadership *leading = &apply->handover->leading;
     const uint64_t load_delay_ns = handover_load_delay_ns(apply);
-
-    /* A slow query is no evidence, because its client would take it to the next leader. */
-    bool runs_slow_query = node_machine_status(apply)->call.kind == CALL_QUERY &&
-                           apply->machine->child->stuck_ns > apply->options.election_timeout_ns;
     leading->unrivalled_ns += passed_ns;
 
     for (const struct configuration_member *m = c->members; m < c->members + c->member_count; m++) {
@@ -178,7 +174,7 @@ static void handover_collect_evidence(struct apply *apply, uint64_t passed_ns, b
         if (peer == RAFT_MEMBERS_MAX) continue;
 
         uint64_t weight = 0;
-        if (!runs_slow_query && node_can_serve(apply) && handover_is_candidate(apply, m)) {
+        if (node_can_serve(apply) && handover_is_candidate(apply, m)) {
             uint64_t delay_ns = node_report_of(apply, m->id)->delay_ns;
 
             /* The voter's reported delay decides whether this node is leading well. */
@@ -269,12 +265,14 @@ static void handover_begin(struct apply *apply, raft_member target)
 
     const char *name = apply->options.members[node_peer_of(&apply->replication, target)].name;
     const uint64_t target_ms = node_report_of(apply, target)->delay_ns / NODE_MS;
+    const char *cause = node_delay_cause(apply);
     node_log(apply, NODE_LOG_WARN,
-             "handing leadership to a faster voter: target=%s delay_ms=%" PRIu64 " target_delay_ms=%" PRIu64, name,
-             delay_ns / NODE_MS, target_ms);
+             "handing leadership to a faster voter: target=%s delay_ms=%" PRIu64 " target_delay_ms=%" PRIu64
+             " cause=\"%s\"",
+             name, delay_ns / NODE_MS, target_ms, cause);
     node_event_log_add(&apply->common, LEVEL_WARN, apply->identity.name,
-                       "%s hands leadership to %s: its delay is %" PRIu64 " ms, against %" PRIu64 " ms.",
-                       apply->identity.name, name, delay_ns / NODE_MS, target_ms);
+                       "%s hands leadership to %s: its delay is %" PRIu64 " ms (%s), against %" PRIu64 " ms.",
+                       apply->identity.name, name, delay_ns / NODE_MS, cause, target_ms);
 }
 
 /* Starts the transfer once the target has acknowledged the whole log, or further waiting is pointless. */

@@ -24,6 +24,9 @@ static enum watchdog_state watchdog_state_of(const struct child *child)
 {
     if (child == NULL) return WATCHDOG_QUIET;
     if (child->outlasts_timeout) return WATCHDOG_OVERDUE;
+
+    /* O7: a large snapshot may take long to write its first byte, and does so on all members together. */
+    if (child->status.call.kind == CALL_SNAPSHOT) return WATCHDOG_QUIET;
     return child->stuck_ns >= WATCHDOG_SLOW_NS ? WATCHDOG_SLOW : WATCHDOG_QUIET;
 }
 

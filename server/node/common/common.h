@@ -57,7 +57,8 @@ struct common {
     /* When this iteration began, and the time since the iteration before. peers.c asks for an iteration every 250 ms.
      * passed_ns is at most twice that, so that a host that was paused does not blame its state machine. */
     uint64_t iteration_ns, passed_ns;
-    bool in_iteration; /* node_drain() runs: its callbacks may not propose or query */
+    uint64_t iteration_due_ns; /* modules.c: the deadline that the loop was given for this iteration */
+    bool in_iteration;         /* node_drain() runs: its callbacks may not propose or query */
 
     _Atomic bool operational; /* start.c; storage and core are open */
     bool stopping;            /* stop.c */
@@ -68,6 +69,9 @@ struct common {
     char failed_why[NODE_WHY_BYTES_MAX];
     void *allocations[NODE_ALLOCATIONS_MAX];
     unsigned allocation_count;
+
+    /* For NODE_MACHINE and NODE_CONTROL: how often the thread was woken, and that count as of its last finished work. */
+    _Atomic uint64_t wakes[NODE_THREADS], wakes_served[NODE_THREADS];
 
     /* Any module */
     bool changed; /* call the owner's `changed` at the end of this iteration */
@@ -85,7 +89,16 @@ extern const struct common_module node_telemetry_module;
 /* The monotonic clock, for callers to which now_ns is too old. Thread: any. */
 #define node_clock_ns(layer) (layer)->env.now_ns((layer)->env.context)
 /* Tell an enum node_thread that it has work. Thread: any. */
-#define node_wake(layer, thread) (layer)->env.wake((layer)->env.context, thread)
+#define node_wake(layer, thread) common_wake(&(layer)->common, thread)
+static inline void common_wake(struct common *common, enum node_thread thread)
+{
+    /* The thread sees the new count, because the wake-up synchronizes with it. It does no work before the node is
+     * operational. */
+    if ((thread == NODE_MACHINE || thread == NODE_CONTROL) && node_is_operational(common))
+        atomic_fetch_add_explicit(&common->wakes[thread], 1, memory_order_relaxed);
+    common->env.wake(common->env.context, thread);
+}
+
 /* Write a log line. Thread: any. */
 #define node_log(layer, ...) common_log(&(layer)->common, __VA_ARGS__)
 void common_log(struct common *common, enum node_log_level level, const char *format, ...)

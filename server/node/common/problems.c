@@ -146,7 +146,8 @@ const struct problem_kind problem_kinds[] = {
             .sentence = "The disk of NODE is slow, or hangs.",
             .advice = "See what else uses that disk.",
             .meaning = "warn: for a minute, the slowest flushes (p99 of fsync) of every second have taken more than "
-                       "100 ms; or the state machine has mostly waited for keys that are not in the page cache. bad: "
+                       "100 ms; or a read has taken several seconds; or the state machine has mostly waited for keys "
+                       "that are not in the page cache. bad: "
                        "the journal or the log has completed no write for ten election timeouts.",
             .by_itself =
                 "A command waits only for the fastest majority, so clients may notice nothing until another voter "
@@ -179,11 +180,14 @@ const struct problem_kind problem_kinds[] = {
             .meaning =
                 "A log entry has waited 2 s for the node's state machine. On the leader, commands wait that long. On a "
                 "follower, local queries see a stale state. The state machine may be replaying the log after a start, "
-                "changing its version, or too slow for the load. Or entries are slow to arrive or to commit. A voter "
+                "changing its version, paused for a snapshot or a write stall, or too slow for the load. Or entries "
+                "are slow to arrive or to commit. "
+                "Or the node's process has kept waiting for the CPU for 20 s. A voter "
                 "that has not stored an entry 1 s after its commit does not count for may_fail.",
-            .by_itself = "At a lag of 5 s or more, the node is not ready. Leadership goes to a voter with a much "
-                         "smaller lag, if there is such a voter.",
-            .to_do = "Wait if the node or its state machine has just started. Otherwise lower the load, or give the "
+            .by_itself = "At a lag of 5 s or more, the node is not ready, unless all voters lag alike. Leadership goes "
+                         "to a much faster voter, if there is one.",
+            .to_do = "Wait if the node or its state machine has just started, or is being upgraded. For snapshots, "
+                     "implement snapshot_begin(). Otherwise lower the load, or give the "
                      "node a faster host.",
         },
     [PROBLEM_SNAPSHOT_INSTALL_FAILED] =

@@ -11,11 +11,14 @@
 
 #define HEALTH_SECOND_NS     (1000 * NODE_MS)
 #define HEALTH_SLOW_FLUSH_NS (100 * NODE_MS)
+#define HEALTH_LATE_LOOP_NS  (50 * NODE_MS)
+#define HEALTH_HUNG_READ_NS  (1000 * NODE_MS) /* beyond the wait that delay.c allows */
 #define HEALTH_BEHIND_NS     (2000 * NODE_MS) /* such an apply lag is a problem */
 #define HEALTH_NOT_READY_NS  (5000 * NODE_MS)
 
 enum {
     HEALTH_SLOW_S = 60, /* flushes that are slow for this long are a problem */
+    HEALTH_LATE_S = 20, /* the same for a late loop; a leader has handed over by then, if that helps */
     HEALTH_IDLE_S = 10, /* a disk without a flush for this long no longer counts as slow */
 };
 
@@ -32,7 +35,7 @@ struct node_member_health {
     struct histogram_seen commits_seen, flushes_seen;
     struct histogram_summary commits, flushes; /* of the last second; only a leader has commits */
     uint64_t flush_ns;                         /* p99 of the last second that had a flush */
-    uint64_t slow_s, idle_s;                   /* for how long each has been true */
+    uint64_t slow_s, idle_s, late_s;           /* for how long each has been true */
     char not_ready[NODE_WARNING_BYTES];
 };
 
@@ -188,6 +191,9 @@ void node_health_step(struct health *health)
     if (h->idle_s == 0) h->flush_ns = h->flushes.p99_ns;
     bool is_slow = h->flush_ns > HEALTH_SLOW_FLUSH_NS && h->idle_s < HEALTH_IDLE_S;
     h->slow_s = is_slow ? h->slow_s + 1 : 0;
+
+    const bool is_late = node_worker_wait_ns(&health->apply, NODE_WORKER_LOOP) >= HEALTH_LATE_LOOP_NS;
+    h->late_s = is_late ? h->late_s + 1 : 0;
 }
 
 /* Rounds up, because 0 means that nothing was measured. */
@@ -235,8 +241,14 @@ bool health_machine_has_caught_up(const struct health *health)
 static bool health_catches_up(const struct health *health, const struct node_status *status)
 {
     const struct node_member_health *h = health->member_health;
-    return h->goal == 0 || status->runner.applied_index < h->goal || status->raft.durable_index < h->goal ||
-           health->lag_ns >= HEALTH_NOT_READY_NS;
+    if (h->goal == 0 || status->runner.applied_index < h->goal || status->raft.durable_index < h->goal) return true;
+    if (health->lag_ns < HEALTH_NOT_READY_NS) return false;
+
+    /* A replica that replays the log has lost a state that clients have seen. */
+    if (status->runner.applied_index < health->machine->reached.index) return true;
+
+    /* O7: if all voters lag alike, as in a pause, clients would find no better node. */
+    return !node_member_progress(&health->apply, health->identity.member_id).is_caught_up;
 }
 
 /* The last warning of a problem that stops this node's log or machine; NULL = there is none. */
@@ -322,20 +334,76 @@ static void health_check_space(struct node_status *ret, struct disk_space space,
               directory, space.free_bytes < needed_bytes ? ", less than a snapshot needs" : "");
 }
 
-static const char *health_lag_cause(const struct health *health, const struct node_status *status)
+/* Why entries wait, and the remedy. advice: NULL = that of the table of problems. */
+struct lag_cause {
+    const char *fact, *advice;
+};
+
+static struct lag_cause health_snapshot_cause(const struct health *health, const struct node_status *status)
 {
-    if (status->runner.at_end) return "its state machine is being upgraded";
-    if (node_machine_is_starting(&health->apply)) return "its state machine has restarted and is replaying the log";
+    const char *fact = "its state machine has paused for a snapshot";
+    if (status->runner.spools)
+        return (struct lag_cause){fact, "implement snapshot_begin(), so that commands continue during a snapshot"};
+    if (node_verification_needs_pause(&health->apply))
+        return (struct lag_cause){fact, "implement hash(), and make snapshot_begin() freeze the whole state"};
+    return (struct lag_cause){fact, "if that recurs, make snapshot_begin() faster"};
+}
+
+static struct lag_cause health_lag_cause(const struct health *health, const struct node_status *status)
+{
+    if (health->pause == PAUSE_SNAPSHOT) return health_snapshot_cause(health, status);
+
+    if (health->pause == PAUSE_SUCCESSOR && health->machine->leaky_index > status->runner.applied_index)
+        return (struct lag_cause){"its state machine has run out of memory, and is moving its state to a new process",
+                                  "fix the memory leak, or raise runner.memory"};
+    if (health->pause == PAUSE_SUCCESSOR)
+        return (struct lag_cause){"its state machine is being upgraded",
+                                  "wait until the new version has restored and migrated the state"};
+
+    if (health->pause == PAUSE_WRITE_STALL)
+        return (struct lag_cause){"commands wait in a write stall, until flushes and compactions have caught up",
+                                  "if that persists, write less, or use a faster disk or a larger memtable"};
+
+    if (!status->runner.started)
+        return (struct lag_cause){"its state machine is starting from a snapshot", "wait until it has caught up"};
+    if (node_machine_is_starting(&health->apply))
+        return (struct lag_cause){"its state machine has restarted and is replaying the log",
+                                  "wait until it has caught up"};
+
     if (status->runner.applied_index < status->raft.commit || status->runner.call.kind != CALL_NONE)
-        return "its state machine has not finished the committed commands";
-    if (status->raft.role != RAFT_LEADER) return "it lacks log entries that the leader has applied";
-    return "no majority has stored the commands";
+        return (struct lag_cause){"its state machine has not finished the committed commands", NULL};
+    if (status->raft.role != RAFT_LEADER)
+        return (struct lag_cause){"it lacks log entries that the leader has applied", NULL};
+    return (struct lag_cause){"no majority has stored the commands", NULL};
+}
+
+/* Warns if this node is slow, and says why. */
+static void health_check_speed(const struct health *health, struct node_status *ret)
+{
+    const struct node_member_health *h = health->member_health;
+
+    if (node_worker_wait_ns(&health->apply, NODE_WORKER_READS) >= HEALTH_HUNG_READ_NS)
+        node_warn_advising(ret, PROBLEM_DISK_SLOW, "check the kernel log, and the I/O limits of this node",
+                           "this node's disk reads hang or take seconds, which holds up replays, backups and members "
+                           "that catch up");
+    else if (h->slow_s >= HEALTH_SLOW_S)
+        node_warn(ret, PROBLEM_DISK_SLOW, "this node needs %" PRIu64 " ms to flush", h->flush_ns / NODE_MS);
+
+    if (health->lag_ns >= HEALTH_BEHIND_NS) {
+        const struct lag_cause cause = health_lag_cause(health, ret);
+        node_warn_advising(ret, PROBLEM_APPLY_LAG_HIGH, cause.advice, "this node is %s behind: %s",
+                           text_about_duration(health->lag_ns / NODE_MS).text, cause.fact);
+    } else if (h->late_s >= HEALTH_LATE_S) {
+        node_warn_advising(ret, PROBLEM_APPLY_LAG_HIGH,
+                           "raise this node's CPU limit, and check that its host is neither overloaded nor swapping",
+                           "this node's process keeps waiting %" PRIu64 " ms for the CPU or for memory",
+                           node_worker_wait_ns(&health->apply, NODE_WORKER_LOOP) / NODE_MS);
+    }
 }
 
 static void health_status(const struct health *health, struct node_status *ret)
 {
     static const enum node_queue limits[] = {NODE_QUEUE_CONNECTIONS, NODE_QUEUE_DESCRIPTORS, NODE_QUEUE_SESSIONS};
-    const struct node_member_health *h = health->member_health;
     const struct node_gauges gauges = health_gauges_read(health);
 
     struct node_owner_warning owners[NODE_OWNER_WARNINGS_MAX];
@@ -357,11 +425,7 @@ static void health_status(const struct health *health, struct node_status *ret)
 
     health_check_space(ret, health->host.data, ret->storage.snapshot_bytes, health->options.data_directory);
     health_check_space(ret, health->host.journal, 0, health->options.journal_directory);
-    if (h->slow_s >= HEALTH_SLOW_S)
-        node_warn(ret, PROBLEM_DISK_SLOW, "this node needs %" PRIu64 " ms to flush", h->flush_ns / NODE_MS);
-    if (health->lag_ns >= HEALTH_BEHIND_NS)
-        node_warn(ret, PROBLEM_APPLY_LAG_HIGH, "this node is %s behind: %s",
-                  text_about_duration(health->lag_ns / NODE_MS).text, health_lag_cause(health, ret));
+    health_check_speed(health, ret);
 }
 
 /* --- this node's report --- */
@@ -383,6 +447,11 @@ static void health_list_problems(struct health *health, const struct node_status
         const enum problem_code code = status->warned[i].code;
         const struct problem_kind *kind = &problem_kinds[code];
         if (status->warned[i].peer != NODE_WARNING_OWN) continue;
+
+        /* A pause is often over before anybody looks at the status, so the log keeps it. */
+        const bool is_pause = health->pause == PAUSE_SNAPSHOT || health->pause == PAUSE_WRITE_STALL;
+        if (!h->has[code] && code == PROBLEM_APPLY_LAG_HIGH && is_pause)
+            node_log(health, NODE_LOG_WARN, "%s", status->warnings[i]);
 
         if (!h->has[code]) h->since_ns[code] = health->now_ns;
         has[code] = true;

@@ -18,7 +18,7 @@ static void storage_wake(void *context, enum storage_thread thread)
                                                [STORAGE_LOG] = NODE_LOG,
                                                [STORAGE_SNAPSHOTS] = NODE_SNAPSHOTS};
     const struct common *common = context;
-    node_wake(common, threads[thread]);
+    common->env.wake(common->env.context, threads[thread]);
 }
 
 static uint64_t storage_clock_ns(void *context)

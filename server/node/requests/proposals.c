@@ -110,7 +110,7 @@ static bool log_time_is_stopped(struct requests *requests)
     if (node_machine_is_starting(&requests->apply)) return true;
 
     const struct child *child = requests->machine->child;
-    return child->stuck_ns > requests->options.election_timeout_ns || child->channel.board->paused_index != 0;
+    return child->stuck_ns > requests->options.election_timeout_ns || child_takes_snapshot(child);
 }
 
 /* Returns how far log time advances in passed_ns, adjusted by up to 10 % towards the majority's time (M11). */

@@ -19,6 +19,29 @@ static void slow_down(unsigned i)
     cluster_machine_slow(cluster, i, 3 * SECOND);
 }
 
+static void expect_all_ready(void)
+{
+    for (unsigned i = 0; i < node_count; i++) ck_assert(status_of(cluster, i).ready);
+}
+
+/* The state machine of node i enters a snapshot call, and stays in it. */
+static void snapshot_block(unsigned i)
+{
+    cluster_machine_fault(cluster, i, (struct cluster_fault){.call = CALL_SNAPSHOT, .how = CLUSTER_LOOPS});
+    ck_assert(node_snapshot_want(&cluster_node(cluster, i)->apply));
+    cluster_run(cluster, 10 * CLUSTER_MS);
+}
+
+/* For so many seconds, the snapshot of node i makes the progress that the runner shows for each 64 KiB. */
+static void snapshot_write_slowly(unsigned i, unsigned seconds, bool has_commands)
+{
+    for (unsigned round = 0; round < 10 * seconds; round++) {
+        if (has_commands) propose_to(0);
+        cluster_node(cluster, i)->machine->child->channel.board->call_number++;
+        cluster_run(cluster, SECOND / 10);
+    }
+}
+
 static void expect_commands_wait(const char *cause)
 {
     for (unsigned i = 0; i < node_count; i++) ck_assert_str_eq(view(i)->headline, "Commands are delayed");
@@ -116,6 +139,7 @@ TEST(leader_stays_while_all_machines_are_overloaded)
     trickle(60);
     ck_assert_uint_eq(term(), before);
     expect_commands_wait("its state machine has not finished the committed commands");
+    expect_all_ready();
 }
 
 TEST(status_says_that_commands_wait_for_a_replay)
@@ -151,9 +175,103 @@ TEST(status_says_that_commands_wait_for_another_version)
     begin();
     fault_everywhere((struct cluster_fault){.call = CALL_RESTORE, .how = CLUSTER_LOOPS, .spares_dry_runs = true});
     struct node_machine_request request = upgrade_ask(CLUSTER_V2);
-    for (unsigned k = 0; k < 40; k++) {
+    for (unsigned k = 0; k < 100; k++) {
         node_machine_request(cluster_node(cluster, leader), &request, &result);
         cluster_run(cluster, 100 * CLUSTER_MS);
     }
-    expect_commands_wait("is being upgraded");
+    expect_commands_wait("is being upgraded; wait until the new version has restored and migrated");
+    expect_all_ready();
+}
+
+TEST(long_snapshot_on_all_nodes_is_named_and_leaves_them_ready)
+{
+    begin_with((struct cluster_options){.spools_from = CLUSTER_V1});
+    raft_term before = term();
+    const uint64_t warnings_before = cluster_warning_count(cluster, leader);
+
+    for (unsigned i = 0; i < node_count; i++) snapshot_block(i);
+    trickle(12);
+
+    ck_assert_uint_eq(cluster_warning_count(cluster, leader), warnings_before + 1);
+    expect_commands_wait("has paused for a snapshot; implement snapshot_begin()");
+    expect_all_ready();
+    ck_assert_uint_eq(term(), before);
+}
+
+TEST_LOOP(leader_stays_while_its_snapshot_makes_progress, 0, 2) /* _i: commands wait */
+{
+    begin_with((struct cluster_options){.spools_from = CLUSTER_V1});
+    raft_term before = term();
+
+    snapshot_block(leader);
+    snapshot_write_slowly(leader, 12, _i);
+
+    ck_assert_uint_eq(term(), before);
+    expect_commands_wait("has paused for a snapshot");
+}
+
+TEST(snapshot_pause_renews_sessions_and_leases) /* M8 */
+{
+    begin_with((struct cluster_options){.spools_from = CLUSTER_V1});
+    const struct node *node = cluster_node(cluster, leader);
+
+    snapshot_block(leader);
+    snapshot_write_slowly(leader, 2, true);
+
+    struct ring_slot slot;
+    struct entry_header header;
+    ck_assert_int_eq(ring_find(node->ring, raft_last_index(node->raft), &slot), 0);
+    memcpy(&header, ring_at(node->ring, slot.pos), sizeof header);
+    ck_assert_uint_ne(header.flags & ENTRY_RESUMES, 0);
+}
+
+TEST(leader_whose_snapshot_hangs_hands_over)
+{
+    begin_with((struct cluster_options){.spools_from = CLUSTER_V1});
+    snapshot_block(leader);
+
+    for (unsigned second = 0; leader_of(cluster) == leader; second++) {
+        ck_assert_uint_lt(second, 10);
+        trickle(1);
+    }
+}
+
+TEST(follower_that_pauses_alone_is_not_ready)
+{
+    begin_with((struct cluster_options){.spools_from = CLUSTER_V1});
+    snapshot_block(follower);
+    snapshot_write_slowly(follower, 7, true);
+
+    ck_assert(!status_of(cluster, follower).ready);
+    ck_assert(status_of(cluster, leader).ready);
+}
+
+TEST(write_stall_on_all_nodes_is_named_and_leaves_them_ready)
+{
+    begin_with((struct cluster_options){.memtable_bytes = 4096});
+    raft_term before = term();
+
+    cluster_thread_late(cluster, NODE_SNAPSHOTS, MINUTE);
+    for (unsigned round = 0; round < 200; round++) {
+        propose_to(0);
+        cluster_run(cluster, 20 * CLUSTER_MS);
+    }
+    trickle(8);
+
+    expect_commands_wait("commands wait in a write stall");
+    expect_all_ready();
+    ck_assert_uint_eq(term(), before);
+}
+
+TEST(leader_stays_while_commands_wait_for_a_query)
+{
+    begin();
+    raft_term before = term();
+
+    cluster_machine_fault(cluster, leader, (struct cluster_fault){.call = CALL_QUERY, .how = CLUSTER_LOOPS});
+    cluster_query_with(cluster, leader, &(struct node_query){CLUSTER_FAULTY_QUERY, .timeout_ns = MINUTE}, false);
+    cluster_run(cluster, 100 * CLUSTER_MS);
+    trickle(12);
+
+    ck_assert_uint_eq(term(), before);
 }

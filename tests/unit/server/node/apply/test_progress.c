@@ -189,7 +189,7 @@ TEST(new_node_becomes_a_voter_only_when_it_has_the_plugin)
 
 /* --- the handover --- */
 
-enum { SLOW_FLUSH, THROTTLED_DISK, SLOW_CPU, SLOW_MACHINE, FAR_AWAY, NARROW_LINKS, CAUSES };
+enum { SLOW_FLUSH, THROTTLED_DISK, SLOW_CPU, CPU_LIMIT, SLOW_MACHINE, FAR_AWAY, NARROW_LINKS, CAUSES };
 
 static void make_slow(unsigned i, int cause)
 {
@@ -197,6 +197,7 @@ static void make_slow(unsigned i, int cause)
     if (cause == SLOW_FLUSH) slow->flush_ns = 100 * CLUSTER_MS;
     if (cause == THROTTLED_DISK) slow->disk_bytes_per_second = 20000;
     if (cause == SLOW_CPU) slow->cpu_ns = 40 * CLUSTER_MS;
+    if (cause == CPU_LIMIT) *slow = (struct sim_slowness){.freeze_ns = 137 * CLUSTER_MS, .thaw_ns = 3 * CLUSTER_MS};
     if (cause == SLOW_MACHINE) cluster_machine_slow(cluster, i, 300 * CLUSTER_MS);
     if (cause == FAR_AWAY) shape_links(i, (struct sim_net_shape){.delay_ns = 30 * CLUSTER_MS});
     if (cause == NARROW_LINKS) shape_links(i, (struct sim_net_shape){.bytes_per_second = 20000});
@@ -213,6 +214,62 @@ TEST_LOOP(slow_leader_hands_over_once, 0, CAUSES)
 
     load(30);
     ck_assert_uint_eq(term(), before + 1);
+}
+
+TEST(leader_with_a_slow_disk_hands_over_under_a_light_load)
+{
+    begin();
+    cluster->members[leader].host.slow.flush_ns = 150 * CLUSTER_MS;
+
+    for (unsigned second = 0; leader_of(cluster) == leader; second++) {
+        ck_assert_uint_lt(second, 30);
+        trickle(1);
+    }
+}
+
+TEST(process_that_keeps_waiting_for_the_cpu_is_named)
+{
+    begin_with((struct cluster_options){.snapshot_after_bytes = KEEPS_LOG});
+    for (unsigned i = 0; i < node_count; i++) make_slow(i, CPU_LIMIT);
+
+    load(15);
+    ck_assert_str_eq(view(follower)->headline, "Working normally");
+    load(10);
+    ck_assert_str_eq(view(follower)->headline, "Commands are delayed");
+    expect_words(warnings_of(leader), "ms for the CPU or for memory; raise this node's CPU limit");
+    ck_assert(status_of(cluster, leader).ready);
+
+    for (unsigned i = 0; i < node_count; i++) cluster->members[i].host.slow.freeze_ns = 0;
+    run_until(view(follower)->level == LEVEL_OK, 10 * SECOND);
+}
+
+TEST(leader_whose_reads_hang_is_named_and_hands_over)
+{
+    begin_with((struct cluster_options){.snapshot_after_bytes = KEEPS_LOG});
+    cluster_kill(cluster, follower);
+    propose_many(cluster, leader, 1200, 8); /* more than the ring holds */
+
+    sim_host_block(&cluster->members[leader].host, NODE_CONTROL, HOUR);
+    ck_assert(cluster_start(cluster, follower));
+    run_until(status_of(cluster, follower).ready, 20 * SECOND);
+
+    ck_assert_uint_eq(leader_of(cluster), other);
+    ck_assert_uint_eq(shown(other, PROBLEM_DISK_SLOW)->node, leader);
+    expect_words(shown(other, PROBLEM_DISK_SLOW)->text, "disk reads hang");
+}
+
+TEST(leader_stays_while_its_reads_are_busy_but_finish)
+{
+    begin();
+    raft_term before = term();
+
+    for (unsigned round = 0; round < 30; round++) {
+        sim_host_block(&cluster->members[leader].host, NODE_CONTROL, SECOND - CLUSTER_MS);
+        node_wake(cluster_node(cluster, leader), NODE_CONTROL);
+        trickle(1);
+    }
+    ck_assert_uint_eq(term(), before);
+    ck_assert_str_eq(view(leader)->headline, "Working normally");
 }
 
 TEST(commands_are_not_held_for_a_target_that_has_crashed)
@@ -266,6 +323,24 @@ TEST(leadership_settles_under_a_light_load_where_all_flushes_take_seconds)
         cluster_run(cluster, round % 2 == 0 ? 2 * SECOND + SECOND / 5 : 10 * SECOND);
     }
     ck_assert_uint_eq(term(), before + 1);
+}
+
+TEST(one_long_freeze_of_all_nodes_is_no_slowness)
+{
+    begin();
+    raft_term before = term();
+    trickle(1);
+
+    for (unsigned i = 0; i < node_count; i++) cluster_pause(cluster, i, true);
+    cluster_run(cluster, 10 * MINUTE);
+    for (unsigned i = 0; i < node_count; i++) cluster_pause(cluster, i, false);
+
+    cluster_run(cluster, 10 * SECOND);
+    ck_assert_uint_le(term(), before + 1); /* the election timeouts have expired */
+    for (unsigned i = 0; i < node_count; i++) {
+        ck_assert_uint_lt(node_delay_ns(&cluster_node(cluster, i)->apply), 30 * CLUSTER_MS);
+        ck_assert_uint_eq(node_delay_remembered_ns(&cluster_node(cluster, i)->apply), 0);
+    }
 }
 
 TEST(short_stalls_of_the_leader_do_not_add_up)
