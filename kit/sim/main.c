@@ -379,6 +379,7 @@ static void summary_print(uint64_t real_us)
         [COUNT_LAGS] = "transfers past a slow replica",
         [COUNT_SLOW_ELECTIONS] = "elections on slow hardware",
         [COUNT_SLOW_RETURNS] = "slow followers caught up",
+        [COUNT_SLOW_HANDOVERS] = "handovers by a slow leader",
         [COUNT_SLOW_BACKLOGS] = "tests of may_fail with a backlog",
         [COUNT_WATCHED] = "items watched",
         [COUNT_CALLS] = "calls",

@@ -312,6 +312,11 @@ static void plan_slowness(struct sim_plan *plan, struct random *r)
     if (is_slow[LINK_BANDWIDTH])
         slow->link.bytes_per_second = plan_log_uniform(r, plan->ring_bytes / 4, plan->ring_bytes);
 
+    if (random_chance(r, 1, 5)) {
+        slow->host.freeze_ns = plan_log_uniform(r, timeout_ns / 16, timeout_ns / 3);
+        slow->host.thaw_ns = plan_log_uniform(r, slow->host.freeze_ns / 32, slow->host.freeze_ns);
+    }
+
     if (happens) slow->happens = true;
 }
 
@@ -403,11 +408,11 @@ void plan_of_seed(struct sim_plan *plan, uint64_t seed)
 static void plan_print_slowness(const struct plan_slowness *slow, FILE *to)
 {
     fprintf(to,
-            " slow(%s: flush=%" PRIu64 "ms read=%" PRIu64 "ms disk=%" PRIu64 "KiB/s cpu=%" PRIu64 "ms delay=%" PRIu64
-            "ms link=%" PRIu64 "KiB/s)",
+            " slow(%s: flush=%" PRIu64 "ms read=%" PRIu64 "ms disk=%" PRIu64 "KiB/s cpu=%" PRIu64 "ms freeze=%" PRIu64
+            "ms delay=%" PRIu64 "ms link=%" PRIu64 "KiB/s)",
             slow->is_everywhere ? "all" : "one", slow->host.flush_ns / SIM_MS, slow->host.read_ns / SIM_MS,
-            slow->host.disk_bytes_per_second / 1024, slow->host.cpu_ns / SIM_MS, slow->link.delay_ns / SIM_MS,
-            slow->link.bytes_per_second / 1024);
+            slow->host.disk_bytes_per_second / 1024, slow->host.cpu_ns / SIM_MS, slow->host.freeze_ns / SIM_MS,
+            slow->link.delay_ns / SIM_MS, slow->link.bytes_per_second / 1024);
 }
 
 void plan_print(const struct sim_plan *plan, FILE *to)

@@ -5,11 +5,13 @@
  *   L12  a connected majority elects a leader and commits
  *   L13  a follower whose link and disk can carry the load catches up
  *   L14  leadership does not flap
+ *   L15  a leader hands over if it is frozen most of the time, or if its disk reads hang
  *   A34  the reported fault tolerance counts no voter that is far behind
  *
  * All time limits are multiples of a *round*, the estimated time to replicate one window of entries on the slow
  * hardware. The load is likewise a fraction of the estimated capacity. The checks thus demand only progress that the
  * hardware permits. */
+#include <string.h>
 #include <sys/param.h>
 
 #include "server/node/health/overview.h"
@@ -19,6 +21,7 @@
 #define SLOW_CHECK_INTERVAL_NS (100 * SIM_MS)
 #define SLOW_ABSENCE_NS        (15 * SIM_S) /* of the follower that must catch up */
 #define SLOW_STABLE_NS         (60 * SIM_S) /* how long leadership is watched (L14) */
+#define SLOW_HANDOVER_NS       (30 * SIM_S) /* the bound for a handover (L15) */
 #define SLOW_BACKLOG_NS        (10 * SIM_S) /* a voter is far behind if it lacks an entry of this age (A34) */
 
 enum {
@@ -84,7 +87,7 @@ static void slow_memtables_grow(struct world *world)
 {
     struct sim_plan *plan = &world->plan;
     const bool has_slow_disk = plan->slow.host.flush_ns != 0 || plan->slow.host.disk_bytes_per_second != 0;
-    if (!has_slow_disk && plan->slow.host.cpu_ns == 0) return;
+    if (!has_slow_disk && plan->slow.host.cpu_ns == 0 && plan->slow.host.freeze_ns == 0) return;
 
     for (unsigned i = 0; i < plan->nodes; i++) {
         struct node *node = world->members[i].host.node;
@@ -106,7 +109,7 @@ static uint64_t slow_round_ns(const struct sim_plan *plan)
     uint64_t link_ns = 2 * MAX(slow->link.delay_ns, plan->delay_ns_max);
     if (slow->link.bytes_per_second != 0) link_ns += window_bytes * SIM_S / slow->link.bytes_per_second;
 
-    uint64_t cpu_ns = NODE_THREADS * slow->host.cpu_ns + plan->work_ns_max[NODE_MACHINE];
+    uint64_t cpu_ns = NODE_THREADS * (slow->host.cpu_ns + slow->host.freeze_ns) + plan->work_ns_max[NODE_MACHINE];
     return disk_ns + link_ns + cpu_ns;
 }
 
@@ -257,6 +260,97 @@ static void slow_check_stability(struct world *world)
     }
 }
 
+/* Make all hosts and links fast, and let the nodes forget their earlier slowness (X15). Any delay is then due to the
+ * fault that follows. */
+static void slow_hardware_make_fast(struct world *world)
+{
+    struct sim_plan *plan = &world->plan;
+    const struct plan_slowness fast = {.is_everywhere = true, .link.delay_ns = SIM_MS};
+    slow_hardware_set(world, &fast, world->members);
+
+    for (enum node_thread thread = NODE_LOOP; thread < NODE_THREADS; thread++) {
+        plan->work_ns_min[thread] = MIN(plan->work_ns_min[thread], 10 * SIM_US);
+        plan->work_ns_max[thread] = MIN(plan->work_ns_max[thread], 100 * SIM_US);
+    }
+    slow_load_set(plan, plan->ring_bytes / 8);
+
+    for (struct member *m = world->members; m < world->members + plan->nodes; m++)
+        if (slow_is_voter(m)) slow_await_catch_up(world, m);
+    for (struct member *m = world->members; m < world->members + plan->nodes; m++)
+        if (slow_is_running(m)) node_delay_remember(&m->host.node->apply, 0);
+}
+
+/* Whether the operator prefers some voters. A moderate delay does not overrule that. */
+static bool slow_has_priorities(const struct member *leader)
+{
+    const struct configuration *c = &node_configuration(&leader->host.node->replication)->configuration;
+    for (uint32_t i = 1; i < c->member_count; i++)
+        if (c->members[i].priority != c->members[0].priority) return true;
+    return false;
+}
+
+/* The leader must give up its role, and must know the reason (L15). */
+static void slow_await_handover(struct world *world, const struct member *leader, const char *cause)
+{
+    bool knows_cause = false;
+
+    for (uint64_t end_ns = world->now_ns + SLOW_HANDOVER_NS; world->now_ns < end_ns;) {
+        slow_run_for(world, SLOW_CHECK_INTERVAL_NS);
+        if (!slow_is_running(leader)) return;
+
+        knows_cause = strcmp(node_delay_cause(&leader->host.node->apply), cause) == 0;
+        if (slow_leader(world) != NULL && slow_leader(world) != leader && knows_cause) {
+            world->counts[COUNT_SLOW_HANDOVERS]++;
+            return;
+        }
+    }
+    world_violated(world, "L15: n%u is slow because of its %s, and %s", leader->i + 1, cause,
+                   knows_cause ? "still leads" : "does not know that");
+}
+
+/* The leader's whole process is frozen most of the time, but never for long enough to lose its followers. */
+static void slow_check_frozen_leader(struct world *world)
+{
+    struct member *leader = slow_await_service(world, 0);
+    if (slow_has_priorities(leader)) return;
+
+    const uint64_t timeout_ns = world->plan.election_timeout_ns;
+    leader->host.slow = (struct sim_slowness){.freeze_ns = timeout_ns * 2 / 3, .thaw_ns = timeout_ns / 10};
+    world->slow_way_ns = MAX(world->slow_way_ns, timeout_ns);
+    slow_await_handover(world, leader, "CPU time");
+}
+
+/* The leader's thread for disk reads hangs, while its writes work. No command needs that thread, but a follower that
+ * returns does. */
+static void slow_check_hung_reads(struct world *world)
+{
+    struct member *leader = slow_await_service(world, 0), *follower = leader;
+    while (follower == leader) follower = slow_random_voter(world);
+
+    if (follower->host.node != NULL) world_crash(world, follower->i, false, world->now_ns + SLOW_ABSENCE_NS);
+    slow_run_for(world, SLOW_ABSENCE_NS - SIM_S);
+    if (slow_leader(world) != leader) return;
+
+    const struct node *node = leader->host.node;
+    sim_host_block(&leader->host, NODE_CONTROL, 3600 * SIM_S);
+    slow_run_for(world, 3 * SIM_S);
+
+    /* The ring may still hold all that the follower lacks. */
+    const bool needs_reads = leader->host.node == node && node->wakes_served[NODE_CONTROL] < node->wakes[NODE_CONTROL];
+    if (needs_reads) slow_await_handover(world, leader, "disk reads");
+    slow_await_catch_up(world, follower);
+    leader->host.blocked_ns[NODE_CONTROL] = world->now_ns;
+}
+
+static void slow_check_handover(struct world *world)
+{
+    slow_hardware_make_fast(world);
+    if (random_chance(&world->random, 1, 2))
+        slow_check_frozen_leader(world);
+    else
+        slow_check_hung_reads(world);
+}
+
 /* A voter whose directory was lost stays in the configuration until an operator replaces it. */
 static bool slow_has_all_voters(const struct world *world)
 {
@@ -292,6 +386,7 @@ void slow_run(struct world *world)
     if (checks_voters(world) >= 3) {
         slow_check_return(world, victim);
         if (!plan->slow.is_everywhere && slow_round_ns(plan) >= SIM_S / 2) slow_check_burst(world, victim);
+        if (random_chance(&world->random, 1, 2)) slow_check_handover(world);
     }
 
     slow_hardware_set(world, &(struct plan_slowness){.is_everywhere = true}, victim);

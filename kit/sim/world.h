@@ -302,6 +302,7 @@ enum count {
     COUNT_LAGS,
     COUNT_SLOW_ELECTIONS,
     COUNT_SLOW_RETURNS,
+    COUNT_SLOW_HANDOVERS,
     COUNT_SLOW_BACKLOGS,
     COUNT_OVER_QUOTA,
     /* Only for tests/model/sim/machines/accounts.c. */
@@ -751,7 +752,7 @@ void health_take_voters(struct world *world, unsigned count);
 void health_expect_refusal(struct world *world, uint64_t bound_ns);
 
 /* slow.c */
-/* Run the slow phase (L12, L13, A34). The clients must be working, and nothing else may be broken. */
+/* Run the slow phase (L12 to L15, A34). The clients must be working, and nothing else may be broken. */
 void slow_run(struct world *world);
 
 /* run.c */
