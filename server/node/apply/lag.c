@@ -10,6 +10,7 @@
 #include "server/node/apply/apply.h"
 
 #define LAG_MARK_NS (100 * NODE_MS) /* between two marks; the apply lag is too low by this much at most */
+#define LAG_STEP_NS (5 * NODE_MS)   /* between two measurements of a short lag */
 enum { LAG_MARKS = 1024 };
 
 struct node_lag {
@@ -19,6 +20,7 @@ struct node_lag {
         uint64_t ns;
     } marks[LAG_MARKS]; /* a ring buffer, from marks_first to before marks_next */
     uint64_t marks_first, marks_next, clock_ns;
+    uint64_t measured_ns; /* when the lag was last measured, by that clock */
 
     uint64_t pause_ns; /* by how much apply->pause has outlasted everything else during the lag */
 };
@@ -46,16 +48,16 @@ static enum machine_pause lag_present_pause(const struct child *child)
 
 /* Finds the pause that has taken most of the lag. So a pause also explains the backlog that it leaves behind, but a
  * short snapshot does not explain an overload. Source: Boyer and Moore, "MJRTY", 1981. */
-static void lag_explain(struct apply *apply)
+static void lag_explain(struct apply *apply, uint64_t passed_ns)
 {
     struct node_lag *lag = apply->lag;
     const enum machine_pause present = lag_present_pause(apply->machine->child);
     if (present == PAUSE_NONE && apply->pause == PAUSE_NONE) return;
 
     if (present == apply->pause) {
-        lag->pause_ns += apply->passed_ns;
-    } else if (MIN(lag->pause_ns, apply->lag_ns) > apply->passed_ns) {
-        lag->pause_ns = MIN(lag->pause_ns, apply->lag_ns) - apply->passed_ns;
+        lag->pause_ns += passed_ns;
+    } else if (MIN(lag->pause_ns, apply->lag_ns) > passed_ns) {
+        lag->pause_ns = MIN(lag->pause_ns, apply->lag_ns) - passed_ns;
     } else {
         apply->pause = present;
         lag->pause_ns = 0;
@@ -68,11 +70,17 @@ static void lag_explain(struct apply *apply)
 void node_lag_step(struct apply *apply)
 {
     struct node_lag *lag = apply->lag;
+    lag->clock_ns += apply->passed_ns;
+
+    /* Nothing depends on a short lag, so commands need not pay for it in every iteration. */
+    const uint64_t passed_ns = lag->clock_ns - lag->measured_ns;
+    if (passed_ns < LAG_STEP_NS && apply->lag_ns < LAG_MARK_NS) return;
+    lag->measured_ns = lag->clock_ns;
+
     const struct child *child = apply->machine->child;
     raft_index applied = node_machine_status(apply)->applied_index;
     raft_index last = lag_last_waiting(apply);
     bool was_late = node_machine_is_late(apply);
-    lag->clock_ns += apply->passed_ns;
 
     /* Drop the marks that have been applied. The age of the oldest remaining mark is the lag. */
     while (lag->marks_first < lag->marks_next &&
@@ -87,7 +95,7 @@ void node_lag_step(struct apply *apply)
 
     apply->lag_ns = applied < last ? lag->clock_ns - lag->marks[lag->marks_first % LAG_MARKS].ns : 0;
     if (child != NULL && child->stuck_ns > apply->lag_ns) apply->lag_ns = child->stuck_ns;
-    lag_explain(apply);
+    lag_explain(apply, passed_ns);
     if (node_machine_is_late(apply) != was_late) node_reports_soon(apply);
 }
 
