@@ -92,6 +92,7 @@ lib_cli = static_library(
   'data/inspect.c',
   'data/offline.c',
   'data/recover.c',
+  'data/sql_source.c',
   'replay/export_sql.c',
   'replay/past.c',
   'replay/replay.c',
@@ -101,7 +102,7 @@ lib_cli = static_library(
   'help/help.c',
   'help/manual.c',
   c_args: '-DLOCKSTEP_VERSION="' + meson.project_version() + '"',
-  dependencies: [dep_server, dep_client, dep_shards, dep_kit],
+  dependencies: [dep_server, dep_client, dep_shards, dep_kit, dep_plain_sqlite],
   include_directories: inc,
   c_pch: get_option('unity') == 'on' ? 'pch/commands.h' : [],
   override_options: tool_code + separate_objects, # each command's file has its own `flags` and enumerators

@@ -162,8 +162,12 @@ FOLDERS = {
     "cli/local": BELOW_CLI + ["cli/common/", "cli/shards/group_client.h"],
     "cli/kit": BELOW_CLI + ["cli/common/", "cli/local/local_cluster.h"],
     **{
-        f"cli/{subject}": BELOW_CLI + ["cli/common/", "cli/kit/", "cli/shards/group_client.h"]
-        for subject in ("entities", "cluster", "data")
+        f"cli/{subject}": BELOW_CLI + ["cli/common/", "cli/kit/", "cli/shards/group_client.h"] + sql_headers
+        for subject, sql_headers in {
+            "entities": [],
+            "cluster": ["sdk/sql/format.h"],
+            "data": ["sdk/sql/import_file.h"],
+        }.items()
     },
     "cli/etcd": BELOW_CLI + ["cli/common/", "cli/data/"],
     "cli/replay": BELOW_CLI + ["cli/common/", "cli/kit/", "cli/data/", "cli/shards/group_client.h", "sdk/sql/format.h"],
@@ -187,7 +191,7 @@ HOMES = {
     "xxhash.h": ["statemachine/", "storage/lsm/record.c"],
     "zstd": ["storage/snapshot/compress.c"],
     "quickjs.h": ["sdk/typescript/"],
-    "sqlite3.h": ["sdk/include/lockstep/sql.h", "tests/bench/statements.c"],
+    "sqlite3.h": ["sdk/include/lockstep/sql.h", "cli/data/sql_source.c", "tests/bench/statements.c"],
     "seccomp.h": ["statemachine/runner/confinement.c"],
     "dlfcn.h": [
         "statemachine/runner/plugin.c",

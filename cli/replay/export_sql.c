@@ -40,6 +40,9 @@ static int export_sql_copy(struct past *past, struct backup_writer *file)
     const uint32_t page_count = sql_number_at(page, SQL_HEADER_PAGE_COUNT);
     if (code == EXIT_OK && page_count == 0)
         return cli_fail(past->prompt.cli, EXIT_REFUSED, "export sql", "", "this state has no SQL database");
+    if (code == EXIT_OK && memcmp(page, SQL_IMPORT_MAGIC, sizeof SQL_IMPORT_MAGIC) == 0)
+        return cli_fail(past->prompt.cli, EXIT_REFUSED, "export sql", "export a state before or after the import",
+                        "a database import is in progress in this state");
 
     for (uint32_t number = 1; code == EXIT_OK; number++) {
         if (backup_write_bytes(file, page, sizeof page, "", 0) != 0 || number == page_count) break;

@@ -155,6 +155,7 @@ pub struct lockstep_managed {
     pub queries_ignore_time: bool,
     pub tables: Option<unsafe extern "C" fn(*mut lockstep_state, *mut lockstep_page) -> c_int>,
     pub check: Option<unsafe extern "C" fn(*mut lockstep_state, &mut lockstep_check) -> c_int>,
+    pub import_database: Option<unsafe extern "C" fn(*mut lockstep_state, lockstep_bytes) -> c_int>,
 }
 
 #[repr(C)]

@@ -92,6 +92,7 @@ unsafe extern "C" fn load<D: Definition>(
         queries_ignore_time: machine.queries_ignore_time.unwrap_or(false),
         tables: machine.tables.and(Some(tables::<D>)),
         check: machine.check.and(Some(check::<D>)),
+        import_database: None,
     };
 
     lockstep_managed_load(Box::leak(Box::new(managed)), ret, why, why_capacity)

@@ -99,8 +99,19 @@ static int sql_run_transaction(struct lockstep_state *state, const struct sql_re
     return result;
 }
 
+/* Timers and jobs wait for the end of an import. Everything else is rejected, including an upgrade's migrations. */
+static int sql_run_during_import(struct lockstep_state *state, enum sql_kind kind)
+{
+    if (kind == SQL_INVARIANT) return 0;
+
+    const int result = sql_import_reject_call(state);
+    return kind == SQL_TIMER || kind == SQL_ANSWER || kind == SQL_FAILURE ? LOCKSTEP_PENDING : result;
+}
+
 static int sql_run(struct lockstep_state *state, struct sql_request request)
 {
+    if (sql_import_is_running(state)) return sql_run_during_import(state, request.kind);
+
     sql_call = (struct sql_call){
         .state = state,
         .may_write = request.kind <= SQL_CONVERT,
@@ -178,10 +189,18 @@ static int sql_on_check(struct lockstep_state *state, struct lockstep_check *che
 
 static void sql_on_report(struct lockstep_state *state)
 {
-    (void)sql_run(state, (struct sql_request){.kind = SQL_REPORT});
+    if (sql_import_is_running(state))
+        sql_import_report(state);
+    else if (plugin.author->report != NULL)
+        (void)sql_run(state, (struct sql_request){.kind = SQL_REPORT});
 }
 
-/* --- the two ways in which pages change without SQLite (SQ2) --- */
+static int sql_on_import(struct lockstep_state *state, struct lockstep_bytes request)
+{
+    return sql_import_serve(state, request, plugin.author->init != NULL);
+}
+
+/* --- besides an import, the two ways in which pages change without SQLite (SQ2) --- */
 
 static int sql_on_open(const struct lockstep_host *host, void **ret_machine)
 {
@@ -222,6 +241,8 @@ static struct lockstep_managed sql_wrap_definition(struct lockstep_managed defin
     definition.init = sql_on_init;
     definition.convert = sql_on_convert;
     definition.tables = sql_on_tables;
+    definition.report = sql_on_report;
+    definition.import_database = sql_on_import;
     definition.service = sql_wrap_service(definition.service);
 
     if (definition.apply != NULL) definition.apply = sql_on_command;
@@ -231,7 +252,6 @@ static struct lockstep_managed sql_wrap_definition(struct lockstep_managed defin
     if (definition.on_failure != NULL) definition.on_failure = sql_on_failure;
     if (definition.invariant != NULL) definition.invariant = sql_on_invariant;
     if (definition.check != NULL) definition.check = sql_on_check;
-    if (definition.report != NULL) definition.report = sql_on_report;
     return definition;
 }
 

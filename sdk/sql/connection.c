@@ -48,6 +48,7 @@ static enum lockstep_grpc_status sql_grpc_status(int code)
 
     switch (code & 0xff) {
     case SQLITE_ABORT:
+    case SQLITE_BUSY:
     case SQLITE_CONSTRAINT: return LOCKSTEP_GRPC_FAILED_PRECONDITION;
     case SQLITE_FULL:
     case SQLITE_INTERRUPT:
@@ -250,6 +251,11 @@ void sql_connection_forget(void)
     connection.owner = NULL;
 }
 
+bool sql_connection_is_saved(const struct lockstep_state *state)
+{
+    return connection.owner == state;
+}
+
 /* --- a call --- */
 
 int sql_connection_begin(void)
@@ -281,7 +287,7 @@ static sqlite3_stmt *sql_find_unfinished_write(void)
 
 /* SQ5: if a schema could not be loaded, no later command could repair it. The new connection is not saved, because the
  * quota may still reject this call. */
-static int sql_connection_check_schema(void)
+int sql_connection_check_schema(void)
 {
     const int result = sql_connection_open(SQL_FILE_NAME);
     if (result != 0 || heap_used_bytes() <= SCHEMA_BYTES_MAX) return result;

@@ -1,11 +1,23 @@
 # SPDX-License-Identifier: Apache-2.0
 # sql_files are embedded in the binary, for `machine build`.
 sql_files = []
+dep_plain_sqlite = []
 if not has_sql
   subdir_done()
 endif
 
 dep_sqlite_header = dep_sqlite.partial_dependency(compile_args: true)
+
+# `import sql` verifies a file with the same SQLite as the runtime's, but on the host's file system.
+dep_plain_sqlite = declare_dependency(
+  compile_args: '-DLOCKSTEP_HAS_SQL',
+  dependencies: [
+    dep_sqlite_header,
+    cc.find_library('sqlite3', dirs: dep_sqlite.get_variable('libdir'), static: true),
+    cc.find_library('m'),
+  ],
+)
+
 lib_sql_runtime = static_library(
   'sql-runtime',
   'call.c',
@@ -13,7 +25,9 @@ lib_sql_runtime = static_library(
   'connection.c',
   'dry_run.c',
   'fulltext.c',
+  'import.c',
   'json.c',
+  'keys.c',
   'limits.c',
   'migrations.c',
   'pages.c',

@@ -161,6 +161,12 @@ int sql_connection_commit(void);
 /* The message of the connection's last error, with the reason of a denial. */
 const char *sql_connection_message(void);
 
+/* Open a new connection, and reject the call if its schema needs too much memory (SQ5). */
+int sql_connection_check_schema(void);
+
+/* Whether the saved heap has a connection of this instance. */
+bool sql_connection_is_saved(const struct lockstep_state *state);
+
 /* Load the schema again for the next call, because the map is about to be replaced. */
 void sql_connection_forget(void);
 
@@ -172,6 +178,58 @@ extern size_t sql_later_migration_count;
 
 /* Outside a call: check the list, and try its scripts on an empty database. Returns false after writing `why`. */
 bool sql_migrations_check(const struct lockstep_sql_machine *machine, char *why, size_t why_capacity);
+
+/* --- import.c --- */
+
+/* Serve an ImportSqlRequest, as `import_database` of struct lockstep_managed.
+ * has_init  the author's init() may have created a schema */
+int sql_import_serve(struct lockstep_state *state, struct lockstep_bytes request, bool has_init);
+
+/* While an import is running, no other call may open the database. Reject it, or report the progress instead. */
+bool sql_import_is_running(struct lockstep_state *state);
+int sql_import_reject_call(struct lockstep_state *state);
+void sql_import_report(struct lockstep_state *state);
+
+/* --- keys.c. All memory is the call's. --- */
+
+enum { SQL_NUMBER_BYTES = 32, SQL_LONG_ID_MARK = '#' /* no key's text begins with this */ };
+
+/* The primary key, or else the rowid. */
+struct sql_key {
+    int count;
+    struct sql_key_column {
+        const char *name, *collation;
+        bool is_descending, has_text_affinity;
+        bool is_tiebreaker; /* the rowid after a primary key, which is not unique if it has a NULL */
+    } * columns;
+};
+
+struct sql_key_value {
+    int type; /* such as SQLITE_INTEGER */
+    int64_t integer;
+    double real;
+    struct lockstep_bytes bytes;
+};
+
+/* The content of a text or a blob, valid until the next step. */
+static inline struct lockstep_bytes sql_column_bytes(sqlite3_stmt *row, int column)
+{
+    const void *bytes = sqlite3_column_blob(row, column);
+    return (struct lockstep_bytes){bytes, bytes != NULL ? (size_t)sqlite3_column_bytes(row, column) : 0};
+}
+
+/* Write a number that JSON and SQL both read as exactly this real. */
+void sql_real_format(double real, char to[SQL_NUMBER_BYTES]);
+
+/* Find a table's key. Returns the result for the current call. */
+int sql_key_read(const char *table, struct sql_key *ret);
+
+/* Append the id of a row whose columns are those of the key. */
+void sql_key_append(sqlite3_str *id, const struct sql_key *key, sqlite3_stmt *row);
+
+/* Read an id that is not empty into up to key->count values. Returns their number, or 0 if the id is invalid. */
+int sql_key_parse(const struct sql_key *key, struct lockstep_bytes id, struct sql_key_value *ret);
+void sql_key_bind(sqlite3_stmt *statement, int index, const struct sql_key_value *value);
 
 /* --- tables.c --- */
 

@@ -1,87 +1,288 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* tables.c - shows SQL tables to `lockstep list`, `show` and the dashboard. A row's id is its rowid. */
-#include <math.h>
+/* tables.c - shows SQL tables to `lockstep list`, `show` and the dashboard. A row's id is its primary key (keys.c).
+ *
+ * Rows come in the order of the key's index, so every page begins with a seek. One statement finds the keys, and
+ * another reads each row, so that a row which cannot be read does not hide the others. */
+#include <sys/param.h>
 
 #include "sdk/sql/runtime.h"
 
-/* JSON has neither blobs nor infinity, so those become strings. */
-static void sql_json_append_value(sqlite3_str *json, sqlite3_stmt *row, int column)
+/* The limits of lockstep_table() and lockstep_row(). */
+enum { NAME_BYTES_MAX = 255, ID_BYTES_MAX = 8192 };
+
+enum { HASH_TEXT_BYTES = sizeof "#0123456789abcdef" };
+
+struct sql_listing {
+    struct lockstep_page *page;
+    const char *table;
+    struct sql_key key;
+    struct sql_key_value *start; /* the values of page->id or page->after */
+    sqlite3_stmt *lookup;        /* of a whole row, by its key */
+    bool is_full;
+};
+
+static struct lockstep_bytes sql_string_bytes(sqlite3_str *string)
 {
-    const int type = sqlite3_column_type(row, column);
-    if (type == SQLITE_NULL) {
-        sqlite3_str_appendall(json, "null");
-        return;
-    }
+    return (struct lockstep_bytes){sqlite3_str_value(string), (size_t)sqlite3_str_length(string)};
+}
 
-    const bool is_number =
-        type == SQLITE_INTEGER || (type == SQLITE_FLOAT && isfinite(sqlite3_column_double(row, column)));
-    const unsigned char *bytes = sqlite3_column_text(row, column);
-    const size_t count = bytes != NULL ? (size_t)sqlite3_column_bytes(row, column) : 0;
+/* --- a row as JSON --- */
 
-    if (is_number) {
-        sqlite3_str_appendf(json, "%s", bytes);
-    } else if (type == SQLITE_BLOB) {
-        sqlite3_str_appendall(json, "\"x'");
-        for (size_t i = 0; i < count; i++) sqlite3_str_appendf(json, "%02x", bytes[i]);
-        sqlite3_str_appendall(json, "'\"");
-    } else {
-        sqlite3_str_appendall(json, lockstep_json_string(sql_call.state, (struct lockstep_bytes){bytes, count}));
+/* Source: RFC 4648, section 4. */
+static void sql_json_append_base64(sqlite3_str *json, struct lockstep_bytes blob)
+{
+    static const char digits[] = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+
+    for (size_t at = 0; at < blob.count; at += 3) {
+        const size_t count = MIN(blob.count - at, 3);
+        uint8_t group[sizeof(uint32_t)] = {0};
+        memcpy(group, (const uint8_t *)blob.at + at, count);
+
+        const uint32_t bits = sql_number_at(group, 0);
+        char text[] = "====";
+        for (size_t i = 0; i <= count; i++) text[i] = digits[bits >> (26 - 6 * i) & 63];
+        sqlite3_str_append(json, text, sizeof text - 1);
     }
 }
 
-/* The first column is the rowid. Returns false if the page is full, or the call has failed. */
-static bool sql_table_offer_row(struct lockstep_page *page, sqlite3_stmt *row)
+/* No two values look alike: a real has a point or an exponent, and a blob has the tag of TypeScript's bytes. */
+static void sql_json_append_value(sqlite3_str *json, sqlite3_stmt *row, int column)
 {
-    sqlite3_str *json = sqlite3_str_new(NULL);
+    const int type = sqlite3_column_type(row, column);
 
-    for (int i = 1; i < sqlite3_column_count(row); i++) {
+    if (type == SQLITE_NULL) {
+        sqlite3_str_appendall(json, "null");
+    } else if (type == SQLITE_INTEGER) {
+        sqlite3_str_appendf(json, "%lld", sqlite3_column_int64(row, column));
+    } else if (type == SQLITE_FLOAT) {
+        char text[SQL_NUMBER_BYTES];
+        sql_real_format(sqlite3_column_double(row, column), text);
+        sqlite3_str_appendall(json, text);
+    } else if (type == SQLITE_TEXT) {
+        sqlite3_str_appendall(json, lockstep_json_string(sql_call.state, sql_column_bytes(row, column)));
+    } else {
+        sqlite3_str_appendall(json, "{\"$bytes\":\"");
+        sql_json_append_base64(json, sql_column_bytes(row, column));
+        sqlite3_str_appendall(json, "\"}");
+    }
+}
+
+static void sql_json_append_row(sqlite3_str *json, sqlite3_stmt *row)
+{
+    for (int i = 0; i < sqlite3_column_count(row); i++) {
         const char *name = sqlite3_column_name(row, i);
-        if (name == NULL) return false;
+        if (name == NULL) return;
 
-        sqlite3_str_appendf(json, "%c%s:", i == 1 ? '{' : ',',
+        sqlite3_str_appendf(json, "%c%s:", i == 0 ? '{' : ',',
                             lockstep_json_string(sql_call.state, lockstep_text(name)));
         sql_json_append_value(json, row, i);
     }
     sqlite3_str_appendall(json, "}");
-
-    const struct lockstep_bytes id = lockstep_format(sql_call.state, "%lld", sqlite3_column_int64(row, 0));
-    const char *text = sqlite3_str_finish(json);
-    return text != NULL && lockstep_row(page, id, lockstep_text(text));
 }
 
-static int sql_table_list_rows(struct lockstep_state *state, struct lockstep_page *page, const char *rowid)
+/* --- rows --- */
+
+/* The id that is shown: the key's text, or its hash if that is too long. */
+static struct lockstep_bytes sql_table_shorten_id(struct lockstep_bytes id, char buffer[HASH_TEXT_BYTES])
 {
-    const struct lockstep_bytes start = page->id.count > 0 ? page->id : page->after;
-    const char *condition = "NOT NULL";
-    if (page->after.count > 0) condition = page->reverse ? "< ?" : "> ?";
-    if (page->id.count > 0) condition = "= ?";
+    if (id.count <= ID_BYTES_MAX) return id;
 
-    const char *sql = sqlite3_mprintf("SELECT %s, * FROM \"%w\" WHERE %s %s ORDER BY 1 %s", rowid, page->table, rowid,
-                                      condition, page->reverse ? "DESC" : "");
-    sqlite3_stmt *rows;
-    if (sqlite3_prepare_v2(lockstep_sql(state), sql, -1, &rows, NULL) != SQLITE_OK) return lockstep_sql_error(state);
-    if (start.count > 0) sqlite3_bind_text(rows, 1, start.at, (int)start.count, SQLITE_TRANSIENT);
+    sqlite3_snprintf(HASH_TEXT_BYTES, buffer, "%c%016llx", SQL_LONG_ID_MARK, (sqlite3_uint64)sql_hash(id));
+    return lockstep_text(buffer);
+}
 
-    while (sqlite3_step(rows) == SQLITE_ROW && sql_table_offer_row(page, rows)) continue;
-    return sqlite3_finalize(rows) == SQLITE_OK ? 0 : lockstep_sql_error(state);
+/* `keys` is at a row, and has the columns of its key. */
+static void sql_table_offer_row(struct sql_listing *listing, sqlite3_stmt *keys)
+{
+    sqlite3_stmt *lookup = listing->lookup;
+    for (int i = 0; i < listing->key.count; i++) sqlite3_bind_value(lookup, i + 1, sqlite3_column_value(keys, i));
+
+    /* A text that is not JSON is shown as the row's error. */
+    sqlite3_str *json = sqlite3_str_new(NULL);
+    if (sqlite3_step(lookup) == SQLITE_ROW)
+        sql_json_append_row(json, lookup);
+    else
+        sqlite3_str_appendf(json, "SQLite cannot read it: %s", sqlite3_errmsg(sqlite3_db_handle(lookup)));
+    sqlite3_reset(lookup);
+
+    char buffer[HASH_TEXT_BYTES];
+    sqlite3_str *id = sqlite3_str_new(NULL);
+    sql_key_append(id, &listing->key, keys);
+    const struct lockstep_bytes shown_id = sql_table_shorten_id(sql_string_bytes(id), buffer);
+
+    listing->is_full =
+        sql_spend_steps(0) != SQLITE_OK || !lockstep_row(listing->page, shown_id, sql_string_bytes(json));
+    sqlite3_free(sqlite3_str_finish(id));
+    sqlite3_free(sqlite3_str_finish(json));
+}
+
+/* Only the collation of the index lets SQLite use it. */
+static void sql_table_append_column(sqlite3_str *sql, const char *before, const struct sql_key_column *column,
+                                    const char *after)
+{
+    sqlite3_str_appendf(sql, "%s \"%w\" COLLATE \"%w\" %s", before, column->name, column->collation, after);
+}
+
+static void sql_table_append_source(sqlite3_str *sql, const struct sql_listing *listing, int equal_count)
+{
+    sqlite3_str_appendf(sql, " FROM \"%w\" WHERE 1", listing->table);
+    for (int i = 0; i < equal_count; i++) sql_table_append_column(sql, " AND", &listing->key.columns[i], "IS ?");
+}
+
+/* Select the keys whose first columns equal those of `start`, and whose next column meets the condition, if any.
+ * Returns a code of SQLite. */
+static int sql_table_select_keys(const struct sql_listing *listing, int equal_count, const char *condition,
+                                 sqlite3_stmt **ret)
+{
+    const struct sql_key *key = &listing->key;
+    sqlite3_str *sql = sqlite3_str_new(NULL);
+
+    for (int i = 0; i < key->count; i++) sql_table_append_column(sql, i == 0 ? "SELECT" : ",", &key->columns[i], "");
+    sql_table_append_source(sql, listing, equal_count);
+    if (condition != NULL) sql_table_append_column(sql, " AND", &key->columns[equal_count], condition);
+
+    for (int i = equal_count; i < key->count; i++) {
+        const char *direction = key->columns[i].is_descending != listing->page->reverse ? "DESC" : "";
+        sql_table_append_column(sql, i == equal_count ? " ORDER BY" : ",", &key->columns[i], direction);
+    }
+
+    const int rc = sqlite3_prepare_v2(lockstep_sql(sql_call.state), sqlite3_str_finish(sql), -1, ret, NULL);
+    for (int i = 0; i < sqlite3_bind_parameter_count(*ret); i++) sql_key_bind(*ret, i + 1, &listing->start[i]);
+    return rc;
+}
+
+static int sql_table_offer_rows(struct sql_listing *listing, int equal_count, const char *condition)
+{
+    sqlite3_stmt *keys;
+    if (listing->is_full) return 0;
+    if (sql_table_select_keys(listing, equal_count, condition, &keys) != SQLITE_OK)
+        return lockstep_sql_error(sql_call.state);
+
+    while (!listing->is_full && sqlite3_step(keys) == SQLITE_ROW) sql_table_offer_row(listing, keys);
+    return sqlite3_finalize(keys) == SQLITE_OK ? 0 : lockstep_sql_error(sql_call.state);
+}
+
+/* Offer the rows that first differ from `start` in this column, and come after it. NULL is the lowest value, but no
+ * comparison finds it. */
+static int sql_table_offer_later_rows(struct sql_listing *listing, int column)
+{
+    const bool is_null = listing->start[column].type == SQLITE_NULL;
+    const bool ascends = listing->key.columns[column].is_descending == listing->page->reverse;
+    if (ascends) return sql_table_offer_rows(listing, column, is_null ? "IS NOT NULL" : "> ?");
+    if (is_null) return 0;
+
+    const int result = sql_table_offer_rows(listing, column, "< ?");
+    return result != 0 ? result : sql_table_offer_rows(listing, column, "IS NULL");
+}
+
+/* Replace the hash of a long id by the key's text, if a row still has that key. This takes a scan. */
+static int sql_table_expand_id(const struct sql_listing *listing, struct lockstep_bytes *id)
+{
+    sqlite3_stmt *keys;
+    if (sql_table_select_keys(listing, 0, NULL, &keys) != SQLITE_OK) return lockstep_sql_error(sql_call.state);
+
+    for (sqlite3_str *text = sqlite3_str_new(NULL); sqlite3_step(keys) == SQLITE_ROW; sqlite3_str_reset(text)) {
+        char buffer[HASH_TEXT_BYTES];
+        sql_key_append(text, &listing->key, keys);
+        const struct lockstep_bytes shown = sql_table_shorten_id(sql_string_bytes(text), buffer);
+        if (shown.count != id->count || memcmp(shown.at, id->at, id->count) != 0) continue;
+
+        *id = sql_string_bytes(text);
+        break;
+    }
+    return sqlite3_finalize(keys) == SQLITE_OK ? 0 : lockstep_sql_error(sql_call.state);
+}
+
+static int sql_table_list_from(struct sql_listing *listing, struct lockstep_bytes id)
+{
+    const bool is_lookup = listing->page->id.count > 0;
+    int result = *(const char *)id.at == SQL_LONG_ID_MARK ? sql_table_expand_id(listing, &id) : 0;
+    if (result != 0) return result;
+
+    const int count = *(const char *)id.at != SQL_LONG_ID_MARK ? sql_key_parse(&listing->key, id, listing->start) : 0;
+    if (is_lookup) return count > 0 ? sql_table_offer_rows(listing, count, NULL) : 0;
+    if (count == 0)
+        return lockstep_sql_reject(sql_call.state, SQLITE_ERROR,
+                                   "cannot continue after this id, which is invalid or stands for a deleted long key");
+
+    for (int column = count - 1; column >= 0 && result == 0; column--)
+        result = sql_table_offer_later_rows(listing, column);
+    return result;
+}
+
+static int sql_table_list_rows(struct lockstep_state *state, struct lockstep_page *page, const char *table)
+{
+    struct sql_listing listing = {.page = page, .table = table};
+    const int result = sql_key_read(table, &listing.key);
+    if (result != 0) return result;
+
+    listing.start = lockstep_scratch(state, (size_t)listing.key.count * sizeof *listing.start);
+    if (listing.start == NULL) return LOCKSTEP_ENOMEM;
+
+    sqlite3_str *sql = sqlite3_str_new(NULL);
+    sqlite3_str_appendall(sql, "SELECT *");
+    sql_table_append_source(sql, &listing, listing.key.count);
+    if (sqlite3_prepare_v2(lockstep_sql(state), sqlite3_str_finish(sql), -1, &listing.lookup, NULL) != SQLITE_OK)
+        return lockstep_sql_error(state);
+
+    const struct lockstep_bytes id = page->id.count > 0 ? page->id : page->after;
+    return id.count > 0 ? sql_table_list_from(&listing, id) : sql_table_offer_rows(&listing, 0, NULL);
+}
+
+/* --- tables --- */
+
+/* The size of the first character, or 0 if it is not UTF-8 or cannot be a part of TABLE/ID.
+ * Source: RFC 3629, section 3. */
+static size_t sql_name_plain_bytes(const uint8_t *text)
+{
+    static const uint32_t least[] = {0, 0, 0xa0, 0x800, 0x10000};
+    if (text[0] < 0x7f) return text[0] >= ' ' && strchr("/\\%", text[0]) == NULL;
+    if (text[0] < 0xc0 || text[0] > 0xf4) return 0;
+
+    const size_t bytes = 2 + (size_t)(text[0] >= 0xe0) + (size_t)(text[0] >= 0xf0);
+    uint32_t code = text[0] & (0x7fu >> bytes);
+    for (size_t i = 1; i < bytes; i++) {
+        if ((text[i] & 0xc0) != 0x80) return 0;
+        code = code << 6 | (text[i] & 0x3fu);
+    }
+    return code >= least[bytes] && code <= 0x10ffff && (code < 0xd800 || code > 0xdfff) ? bytes : 0;
+}
+
+/* SQLite allows any name. Odd bytes are escaped as in a URL, and an empty or very long name ends with its hash. */
+static const char *sql_name_show(const char *name)
+{
+    sqlite3_str *shown = sqlite3_str_new(NULL);
+    int kept_bytes = 0; /* the whole characters that leave space for a hash */
+
+    for (const char *at = name; *at != 0;) {
+        const size_t bytes = sql_name_plain_bytes((const uint8_t *)at);
+        if (bytes > 0)
+            sqlite3_str_append(shown, at, (int)bytes);
+        else
+            sqlite3_str_appendf(shown, "%%%02X", (uint8_t)*at);
+
+        at += MAX(bytes, 1);
+        if (sqlite3_str_length(shown) <= NAME_BYTES_MAX - HASH_TEXT_BYTES) kept_bytes = sqlite3_str_length(shown);
+    }
+
+    const struct lockstep_bytes text = sql_string_bytes(shown);
+    if (text.count > 0 && text.count <= NAME_BYTES_MAX) return text.at;
+    return sqlite3_mprintf("%.*s%%%016llx", kept_bytes, text.at, (sqlite3_uint64)sql_hash(lockstep_text(name)));
 }
 
 int sql_tables_describe(struct lockstep_state *state, struct lockstep_page *page)
 {
-    /* The rowid has three names, each of which a column can hide. */
+    /* A user's table can hide a pragma's function, but not in the schema `temp`. */
     static const char sql[] =
-        "SELECT name, (VALUES('_rowid_'), ('oid'), ('rowid') EXCEPT SELECT lower(name) FROM "
-        "pragma_table_xinfo(t.name)) "
-        "FROM pragma_table_list AS t WHERE type = 'table' AND NOT wr "
-        "AND name NOT GLOB 'sqlite_*' AND length(CAST(name AS BLOB)) BETWEEN 1 AND 255 ORDER BY 1";
+        "SELECT name FROM temp.pragma_table_list WHERE type = 'table' AND name NOT GLOB 'sqlite_*' ORDER BY 1";
     sqlite3_stmt *tables;
     if (sqlite3_prepare_v2(lockstep_sql(state), sql, -1, &tables, NULL) != SQLITE_OK) return lockstep_sql_error(state);
 
     while (sqlite3_step(tables) == SQLITE_ROW) {
         const char *name = (const char *)sqlite3_column_text(tables, 0);
-        const char *rowid = (const char *)sqlite3_column_text(tables, 1);
-        if (name != NULL && rowid != NULL && lockstep_table(page, name, LOCKSTEP_UNCOUNTED))
-            return sql_table_list_rows(state, page, rowid);
+        const char *shown = name != NULL ? sql_name_show(name) : NULL;
+        if (shown != NULL && lockstep_table(page, shown, LOCKSTEP_UNCOUNTED))
+            return sql_table_list_rows(state, page, name);
     }
     return sqlite3_finalize(tables) == SQLITE_OK ? 0 : lockstep_sql_error(state);
 }

@@ -420,59 +420,6 @@ class InACluster(SqlCase):
         self.assertEqual(caught.exception.code(), grpc.StatusCode.INVALID_ARGUMENT)
         self.assertIn(("lockstep-code", str(MISUSE)), caught.exception.trailing_metadata())
 
-    def dump(self, name):
-        return subprocess.check_output(["sqlite3", self.file(name), ".dump"], text=True)
-
-    def test_a_dump_is_loaded_resumed_and_exported_unchanged(self):
-        self.plain("in.db").executescript(f"""
-            CREATE TABLE child(id INTEGER PRIMARY KEY AUTOINCREMENT, parent REFERENCES parent, note);
-            CREATE VIRTUAL TABLE search USING fts5(body);
-            CREATE TABLE parent(id INTEGER PRIMARY KEY, data);
-            CREATE INDEX by_parent ON child(parent);
-            CREATE TRIGGER indexes AFTER INSERT ON child BEGIN
-                INSERT INTO search VALUES(new.note);
-            END;
-            {series(50)} INSERT INTO parent SELECT i, randomblob(20000) FROM n;
-            INSERT INTO child VALUES(NULL, 50, 'it''s;\n-- a needle');""")
-        dump = self.dump("in.db")
-        self.nodes = self.cluster(nodes=1, machine="sql")
-        self.nodes.start().settled()
-
-        def load(text, code):
-            return self.lockstep("import", "sql", "-", stdin=text.encode(), code=code)
-
-        self.assertIn("not a dump", self.lockstep("import", "sql", self.file("in.db"), code=2))
-        self.lockstep("propose", "CREATE TABLE other(_ROWID_); INSERT INTO other VALUES(7)")
-        self.assertRegex(self.lockstep("list", "other"), "^other/1 ")
-        self.assertIn("not empty", load(dump, 5))
-        self.lockstep("propose", "DROP TABLE other")
-
-        self.plain("old.db").execute("CREATE VIRTUAL TABLE search USING fts4(body)")
-        self.assertIn("no such module: fts4", load(self.dump("old.db"), 5))
-
-        from_new_shell = r"CREATE TABLE t(a); INSERT INTO t VALUES(unistr('é\u000ab\\u0009'));"
-        load(from_new_shell, 0)
-        self.assertEqual(self.lockstep("propose", r"DELETE FROM t RETURNING a = 'é' || char(10) || 'b\u0009'"), "1\n")
-        self.assertIn("not empty", load(from_new_shell, 5))
-        self.lockstep("propose", "DROP TABLE t")
-
-        line = dump[: dump.index("parent VALUES(50,")].count("\n") + 1
-        self.assertIn(f"line {line}: UNIQUE", load(dump.replace("parent VALUES(50,", "parent VALUES(1,"), 5))
-        self.assertIn("before its COMMIT", load(dump.removesuffix("COMMIT;\n"), 5))
-        self.assertIn("different dump", load(dump.replace("needle", "noodle"), 5))
-        for _ in range(2):
-            self.assertIn("ok: all", load(dump, 0))
-        self.assertEqual(self.lockstep("query", "SELECT rowid FROM search('needle')"), "1\n")
-
-        listed = [json.loads(row) for row in self.lockstep("list", "parent", "--export").splitlines()[:50]]
-        stored = self.plain("in.db").execute("SELECT * FROM parent")
-        self.assertTrue(listed == [{"id": number, "data": f"x'{data.hex()}'"} for number, data in stored])
-
-        self.kit("backup", "create", "--from", self.nodes.endpoints()[0], "--to", "backup")
-        self.kit("export", "sql", "backup", "--to", "out.db")
-        self.assertEqual(self.plain("out.db").execute("PRAGMA integrity_check").fetchall(), [("ok",)])
-        self.assertTrue(self.dump("out.db") == dump)
-
     def test_an_upgrade_runs_only_new_migrations_and_rejects_wrong_ones(self):
         self.kit("machine", "new", "--sql", "seats")
         template = self.file("seats.c").read_text().replace("+ HOLD_NS", "+ 1000 * HOLD_NS")

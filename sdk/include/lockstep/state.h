@@ -218,6 +218,10 @@ struct lockstep_managed {
      * repeats this read-only call after convert(), while the old version keeps serving. lockstep_reject() rejects the
      * upgrade, and a reply becomes a warning for the operator. */
     int (*check)(struct lockstep_state *state, struct lockstep_check *check) LOCKSTEP_OPTIONAL;
+
+    /* Set by LOCKSTEP_SQL; leave it NULL. Serves a step of `lockstep import sql`, like a command whose request and
+     * reply are the messages of lockstep.v1.State/ImportSql. */
+    int (*import_database)(struct lockstep_state *state, struct lockstep_bytes request) LOCKSTEP_OPTIONAL;
 };
 
 /* Export the state machine, outside any namespace: LOCKSTEP_MANAGED("bank", "1", .apply = bank_apply, .query =

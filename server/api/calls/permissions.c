@@ -92,6 +92,13 @@ static int admission_grant_method(struct call *call, const struct pb_method *met
         return admission_require_permission(call, PERMISSION_SHARD);
 
     if (!pb_read_as(method->request, request, &message)) return LOCKSTEP_EINVAL;
+
+    /* An imported database does not belong in the audit log. */
+    if (pb_method_kind(method) == KIND_IMPORT_SQL) {
+        message.import_sql_request.schema = word_of("");
+        message.import_sql_request.pages = word_of("");
+    }
+
     buffer_clear(text);
     buffer_print(text, "%s ", method->path);
     if (call->connection->api->options.audit_folder != NULL) pb_json_write(&json, NULL, method->request, &message);

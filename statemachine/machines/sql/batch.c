@@ -215,8 +215,6 @@ int sql_batch_run(struct lockstep_state *state, struct lockstep_bytes batch)
         if (result != 0) return result;
     }
 
-    sql_import_note_writes(state);
-
     const size_t bytes = (size_t)sqlite3_str_length(response.results);
     return lockstep_reply(state, (struct lockstep_bytes){sqlite3_str_value(response.results), bytes});
 }

@@ -20,13 +20,8 @@ int sql_text_prepare(struct lockstep_state *state, const char **sql, sqlite3_stm
 /* Run a script. The reply has a line for each row. */
 int sql_text_run(struct lockstep_state *state, struct lockstep_bytes script);
 
-/* --- batch.c and import.c: the methods of sql.proto --- */
+/* --- batch.c: the methods of sql.proto --- */
 
 int sql_batch_run(struct lockstep_state *state, struct lockstep_bytes batch);
-int sql_import_chunk(struct lockstep_state *state, struct lockstep_bytes chunk);
-
-/* Call this after a client's statements. Once they have changed an imported database, a second import of the same dump
- * must not report success. */
-void sql_import_note_writes(struct lockstep_state *state);
 
 #endif

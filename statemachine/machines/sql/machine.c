@@ -1,13 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* machine.c - the state machine `sql`: a replicated SQLite database, whose clients send the statements. */
 #include "statemachine/machines/sql/handlers.h"
-#include "statemachine/machines/sql/import.h"
 #include "statemachine/machines/sql/sql_descriptors.h"
 
 static const struct lockstep_method methods[] = {
     {.path = "/sql.v1.Sql/Execute", .kind = LOCKSTEP_METHOD_COMMAND, .handler = sql_batch_run},
     {.path = "/sql.v1.Sql/Query", .kind = LOCKSTEP_METHOD_QUERY, .handler = sql_batch_run},
-    {.path = DUMP_METHOD, .kind = LOCKSTEP_METHOD_OPERATOR_COMMAND, .handler = sql_import_chunk},
 };
 
 static const struct lockstep_service service = LOCKSTEP_SERVICE(methods, sql_descriptors);

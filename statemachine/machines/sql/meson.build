@@ -10,4 +10,4 @@ sql_descriptors = custom_target(
   capture: true,
   command: [python, '@INPUT0@', '@INPUT1@', 'sql_descriptors'],
 )
-machine_sources += {'sql': [sql_descriptors, files('batch.c', 'import.c', 'machine.c', 'text.c')]}
+machine_sources += {'sql': [sql_descriptors, files('batch.c', 'machine.c', 'text.c')]}

@@ -67,7 +67,5 @@ int sql_text_run(struct lockstep_state *state, struct lockstep_bytes script)
         result = sql_text_prepare(state, &sql, &statement);
         if (statement != NULL) result = sql_text_run_statement(state, statement, &reply);
     }
-
-    sql_import_note_writes(state);
     return result;
 }

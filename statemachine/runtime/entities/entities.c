@@ -136,6 +136,7 @@ static int32_t entities_dispatch(struct entities *e, const struct request *reque
     case KIND_LEARN: return shards_learn(e, &m->shard_map, false);
     case KIND_FENCE: return shards_fence(e, m->fence_request);
     case KIND_PUBLISH: return shards_publish(e, m->endpoints.endpoints);
+    case KIND_IMPORT_SQL: return REFUSE(e, LOCKSTEP_NO_METHOD, "this state machine has no SQL database");
     case KIND_LIST_TABLES:
     case KIND_LIST_ROWS:
     case KIND_LIST_KEYS:

@@ -90,6 +90,26 @@ static int32_t managed_drop_dead_letter(struct managed *managed, uint64_t id)
     return code;
 }
 
+/* The SQL runtime decodes the request and encodes the response itself. */
+static int32_t managed_import_database(struct managed *managed, struct word request)
+{
+    struct managed_call *call = &managed->call;
+    const uint64_t before_bytes = managed_usage_bytes(managed);
+    if (!LOCKSTEP_HAS(managed->definition, import_database))
+        return REFUSE(managed, LOCKSTEP_NO_METHOD, "this state machine has no SQL database");
+
+    struct lockstep_state *state = managed_call_begin(call, managed->command, true);
+    const int returned = managed->definition->import_database(state, bytes_of_word(request));
+    if (returned == 0) managed_check_quota(managed, before_bytes, GROWTH_OF_COMMAND);
+    const int result = managed_call_end(call, returned, NULL);
+
+    /* A fault stays, and ends the whole command. */
+    call->failure = MIN(result, 0);
+    if (result > 0) return REFUSE(managed, result, "%.*s", (int)MIN(call->reply_bytes, WHY_BYTES), call->reply);
+    if (result == 0) managed->reply_end = mempcpy(managed->reply, call->reply, call->reply_bytes);
+    return 0;
+}
+
 static int32_t managed_dispatch(struct managed *managed, enum pb_kind kind, const union pb_any *request)
 {
     switch (kind) {
@@ -109,7 +129,10 @@ int32_t managed_operate(struct managed *managed, uint32_t kind, bool is_query, s
 {
     union pb_any request;
     int32_t code = background_read_request(&managed->background, kind, is_query, bytes, &request);
-    if (code == 0) code = managed_dispatch(managed, (enum pb_kind)kind, &request);
+    if (code == 0 && kind == KIND_IMPORT_SQL)
+        code = managed_import_database(managed, bytes);
+    else if (code == 0)
+        code = managed_dispatch(managed, (enum pb_kind)kind, &request);
     if (code > 0) (void)REPLY(managed, &(struct pb_error){.code = (uint32_t)code, .message = word_of(managed->why)});
     return code;
 }

@@ -600,6 +600,25 @@ TEST(read_alone_lists_no_raw_state_jobs_or_dead_letters) /* F13 */
     }
 }
 
+TEST(an_import_needs_operate_and_write_and_is_audited_without_its_pages) /* F3, F7 */
+{
+    static char pages[AUDIT_REQUEST_BYTES_MAX + 1];
+    const struct pb_import_sql_request request = {.offset = 77, .pages = {pages, sizeof pages}};
+    const char *path = pb_method_of(KIND_IMPORT_SQL)->path;
+    struct client *client = client_open(&rig, 0);
+
+    ann.permissions = PERMISSION_WRITE;
+    expect_lack(call_and_answer(client, 0, path, word_of("")), "operate");
+
+    ann.permissions = PERMISSION_WRITE | PERMISSION_OPERATE;
+    expect_lack_or_response(call_and_answer(client, 0, path, ENCODED(request)), NULL);
+    ck_assert_uint_eq(lines_with("audit.log", "\\\"offset\\\":77,"), 1);
+
+    limit_ann();
+    ann.permissions = PERMISSION_OPERATE;
+    expect_lack(call_and_answer(client, 0, path, word_of("")), "write");
+}
+
 TEST(a_reader_lists_only_the_jobs_that_it_may_take) /* F13 */
 {
     struct client *client = client_open(&rig, 0);
