@@ -22,12 +22,23 @@ enum {
 
 #define TOO_MANY_STEPS "interrupted: the call takes too many steps"
 #define HEAP_IS_FULL   "out of memory: SQLite may use 64 MiB in one call"
+#define TOO_MANY_BYTES                                                                                                 \
+    "database or disk is full: one call may write 256 MiB of pages and temporary files, or the cluster's initial "     \
+    "quota if that is less"
+#define MEMORY_IS_FULL                                                                                                 \
+    "the schema change does not fit in memory: its pages and temporary files may take almost twice the cluster's "     \
+    "initial quota"
 
 struct sql_call sql_call;
 
 static struct {
     size_t written_bytes, written_bytes_max;
     uintptr_t stack_end;
+
+    /* For schema statements. */
+    bool is_wide, has_been_wide;
+    int64_t further_steps; /* that they have not used yet */
+    int64_t narrow_steps;  /* that the call had before the current one */
 } budget;
 
 static void sql_fail(int code, const char *message)
@@ -65,7 +76,7 @@ int sql_spend_steps(uint64_t steps)
     if (engine_steps < RESERVE_STEPS) sql_fail(SQLITE_INTERRUPT, TOO_MANY_STEPS);
 
     /* A long migration must not be mistaken for a hang. */
-    if (sql_call.visits_all) sql_call.state->host->progress(sql_call.state->host->context);
+    if (sql_call.visits_all || budget.is_wide) sql_call.state->host->progress(sql_call.state->host->context);
     return sql_call.failure_code;
 }
 
@@ -73,8 +84,7 @@ int sql_spend_bytes(size_t bytes)
 {
     budget.written_bytes += bytes;
     if (budget.written_bytes > budget.written_bytes_max && !sql_call.visits_all)
-        sql_fail(SQLITE_FULL, "database or disk is full: one call may write 256 MiB of pages and temporary files, or "
-                              "the cluster's initial quota if that is less");
+        sql_fail(SQLITE_FULL, budget.has_been_wide ? MEMORY_IS_FULL : TOO_MANY_BYTES);
 
     return sql_spend_steps(bytes / BYTES_PER_STEP);
 }
@@ -88,6 +98,34 @@ void sql_limits_begin(void)
     budget.written_bytes_max = MIN(lockstep_write_bytes_max(sql_call.state) / 2, WRITTEN_BYTES_MAX);
     budget.written_bytes = 0;
     budget.stack_end = (uintptr_t)__builtin_frame_address(0) - STACK_BYTES_MAX;
+    budget.is_wide = false;
+    budget.has_been_wide = false;
+}
+
+bool sql_limits_widen(void)
+{
+    if (!sql_call.may_write || sql_call.visits_all) return false;
+    if (budget.is_wide || sql_call.failure_code != SQLITE_OK) return false;
+
+    /* A migration that runs out of memory only fails its dry run, but a command would be a fault. So this keeps the
+     * managed runtime's limit, less what that counts for each page (MS17). The commit needs it, too. */
+    if (!budget.has_been_wide) {
+        budget.further_steps = (int64_t)lockstep_usage(sql_call.state).bytes * STEPS_PER_STATE_BYTE;
+        budget.written_bytes_max = lockstep_write_bytes_max(sql_call.state) / 16 * 15;
+    }
+
+    budget.is_wide = true;
+    budget.has_been_wide = true;
+    budget.narrow_steps = engine_steps;
+    engine_steps += budget.further_steps;
+    return true;
+}
+
+void sql_limits_narrow(void)
+{
+    budget.is_wide = false;
+    budget.further_steps = MAX(engine_steps - budget.narrow_steps, 0);
+    engine_steps -= budget.further_steps;
 }
 
 /* --- SQLite's allocator --- */

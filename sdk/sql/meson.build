@@ -32,6 +32,7 @@ lib_sql_runtime = static_library(
   'migrations.c',
   'pages.c',
   'safeguards.c',
+  'schema_statements.c',
   'tables.c',
   'temporary.c',
   'vfs.c',

@@ -49,6 +49,13 @@ void sql_limits_install(void);
 /* Refill all budgets, and measure the stack from here. */
 void sql_limits_begin(void);
 
+/* Let a schema statement use the steps that a migration has in addition, and let the call write as much as fits in
+ * memory. All such statements of a call share those steps. Returns false, and changes nothing, if the call is read-only, has failed, or has such limits already. */
+bool sql_limits_widen(void);
+
+/* After that statement, take back the further steps that it has not used. */
+void sql_limits_narrow(void);
+
 /* Discard all of SQLite's memory. */
 void sql_memory_reset(void);
 

@@ -175,7 +175,7 @@ if has_sql
   ]
   system_tests += {
     'sql_cluster': ['sql', 'InACluster'],
-    'sql_data': ['sql_data', 'Listing'],
+    'sql_data': ['sql_data', 'LargeIndexes', 'Listing'],
     'sql_guide': ['sql', 'Guide', 'Projects'],
     'sql_import': ['sql_data', 'Import'],
     'sql_migrations': ['sql_migrations'],

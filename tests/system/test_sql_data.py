@@ -12,7 +12,8 @@ import grpc
 from harness import settings
 from harness.api import CALL_SECONDS, again, entities_pb2
 from harness.case import main
-from test_sql import SqlCase, series
+import test_sql
+from test_sql import FULL, INTERRUPT, SqlCase, series
 
 PAGE = 4096
 BEGIN, LOAD, FINISH, ABANDON = 1, 2, 3, 4
@@ -308,6 +309,40 @@ class Import(ImportCase):
     def test_a_state_machine_without_the_method_gets_advice(self):
         self.start("kv")
         self.assertIn("machine upgrade", self.import_file(self.database("in.db", "CREATE TABLE t(a)"), code=5))
+
+
+class LargeIndexes(ImportCase):
+    probe = test_sql.Runtime.probe
+
+    def test_a_schema_statement_has_more_steps_but_no_other_statement_does(self):
+        # Over all rows, the expression costs more steps than `hurry` leaves, but fewer than the table's size adds.
+        costly = "length(hex(zeroblob(a)))"
+        self.check(
+            [
+                (f"CREATE TABLE t(a, b); {series(300)} INSERT INTO t SELECT 30000, zeroblob(300) FROM n", 0, ""),
+                (f"hurry#CREATE TABLE u AS SELECT {costly} FROM t", INTERRUPT, "too many steps"),
+                (f"hurry#/* large */ create index i ON t({costly}); REINDEX", 0, ""),
+                (f"hurry#ANALYZE; SELECT sum({costly}) FROM t NOT INDEXED", INTERRUPT, "too many steps"),
+                ("hurry#" + "REINDEX;" * 20, INTERRUPT, "too many steps"),
+            ],
+            self.probe(),
+        )
+
+    def test_an_index_may_fill_the_memory_and_a_larger_one_is_rejected(self):  # MS17
+        node = self.start(sections={"runner": {"memory": "160MiB"}})  # an ordinary call may write 40 MiB
+        self.lockstep("state", "quota", "1GiB")
+
+        def propose(statement):
+            return ["propose", statement, "--timeout", f"{settings.timeout(120)}s"]
+
+        self.lockstep(*propose(f"CREATE TABLE t(a); {series(28000)} INSERT INTO t SELECT randomblob(900) FROM n"))
+        rejection = self.json(*propose("CREATE INDEX i ON t(a, a, a, a)"), code=5)
+        self.assertEqual(rejection["code"], FULL)
+        self.assertIn("does not fit in memory", json.dumps(rejection))
+
+        self.lockstep(*propose("CREATE INDEX i ON t(a)"))
+        self.assertEqual(self.json("machine", "skip", "--list")["skipped_total"], 0)
+        self.assertEqual(node.read(b"SELECT count(*) FROM t INDEXED BY i").reply, b"28000")
 
 
 class Listing(ImportCase):
