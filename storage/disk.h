@@ -18,6 +18,7 @@ enum disk_open_flags {
     DISK_READ_ONLY = 4,
     DISK_LOCK = 8,         /* exclusive, held until close: ELOCKED if another process holds the lock */
     DISK_OVERWRITTEN = 16, /* with CREATE: the content will be overwritten often, which should need no new space */
+    DISK_UNCACHED = 32,    /* with READ_ONLY: reads neither use nor fill the page cache, if the file system allows */
 };
 
 struct disk_file;

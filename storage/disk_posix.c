@@ -29,7 +29,7 @@ enum { DIRECT_BYTES = 1 << 20, DIRECT_ALIGNMENT = 4096 };
 
 struct disk_file {
     int fd;
-    uint8_t *direct; /* O_DIRECT needs aligned memory: DIRECT_BYTES. NULL = writes go to the page cache */
+    uint8_t *direct; /* O_DIRECT needs aligned memory: DIRECT_BYTES. NULL = the page cache is used */
 };
 
 static int from_errno(int error)
@@ -64,6 +64,20 @@ void disk_posix_overwrite(int descriptor)
     (void)ioctl(descriptor, FS_IOC_SETFLAGS, &flags);
 }
 
+/* Turn O_DIRECT on or off. It stays off without memory, and on a file system that does not offer it. */
+static void direct_set(struct disk_file *file, bool on)
+{
+    int flags = fcntl(file->fd, F_GETFL);
+    free(file->direct);
+    file->direct = on ? aligned_alloc(DIRECT_ALIGNMENT, DIRECT_BYTES) : NULL;
+
+    flags = file->direct != NULL ? flags | O_DIRECT : flags & ~O_DIRECT;
+    if (fcntl(file->fd, F_SETFL, flags) == 0) return;
+
+    free(file->direct);
+    file->direct = NULL;
+}
+
 static int posix_disk_open(void *context, const char *path, int flags, struct disk_file **ret)
 {
     (void)context;
@@ -86,6 +100,7 @@ static int posix_disk_open(void *context, const char *path, int flags, struct di
     }
 
     if ((flags & DISK_OVERWRITTEN) != 0) disk_posix_overwrite(file->fd);
+    if ((flags & DISK_UNCACHED) != 0) direct_set(file, true);
     *ret = file;
     return 0;
 }
@@ -108,8 +123,36 @@ static int posix_disk_size(struct disk_file *file, uint64_t *ret)
     return 0;
 }
 
+/* O_DIRECT reads only whole pages, so read those into the aligned buffer, and copy the wanted part. */
+static int read_direct(struct disk_file *file, uint8_t *to, size_t bytes, uint64_t offset, size_t *ret_bytes)
+{
+    size_t done = 0;
+    while (done < bytes) {
+        const size_t skipped = (offset + done) % DIRECT_ALIGNMENT;
+        const size_t wanted = MIN(roundup(skipped + bytes - done, (size_t)DIRECT_ALIGNMENT), DIRECT_BYTES);
+        ssize_t n = pread(file->fd, file->direct, wanted, (off_t)(offset + done - skipped));
+        if (n < 0 && errno == EINTR) continue;
+        if (n < 0) return from_errno(errno);
+        if ((size_t)n <= skipped) break;
+
+        const size_t count = MIN((size_t)n - skipped, bytes - done);
+        memcpy(to + done, file->direct + skipped, count);
+        done += count;
+    }
+
+    *ret_bytes = done;
+    return 0;
+}
+
 static int posix_disk_pread(struct disk_file *file, void *to, size_t bytes, uint64_t offset, size_t *ret_bytes)
 {
+    if (file->direct != NULL) {
+        int rc = read_direct(file, to, bytes, offset, ret_bytes);
+        if (rc != LOCKSTEP_EINVAL) return rc;
+
+        direct_set(file, false); /* the disk has larger sectors */
+    }
+
     size_t done = 0;
     while (done < bytes) {
         ssize_t n = pread(file->fd, (uint8_t *)to + done, bytes - done, (off_t)(offset + done));
@@ -184,20 +227,6 @@ static int write_direct(struct disk_file *file, const struct iovec *parts, int c
     }
 
     return write_all(file, &gathered, 1, offset);
-}
-
-/* Turn O_DIRECT on or off. It stays off without memory, and on a file system that does not offer it. */
-static void direct_set(struct disk_file *file, bool on)
-{
-    int flags = fcntl(file->fd, F_GETFL);
-    free(file->direct);
-    file->direct = on ? aligned_alloc(DIRECT_ALIGNMENT, DIRECT_BYTES) : NULL;
-
-    flags = file->direct != NULL ? flags | O_DIRECT : flags & ~O_DIRECT;
-    if (fcntl(file->fd, F_SETFL, flags) == 0) return;
-
-    free(file->direct);
-    file->direct = NULL;
 }
 
 static int posix_disk_pwritev(struct disk_file *file, const struct iovec *parts, int count, uint64_t offset)

@@ -688,7 +688,7 @@ static int replacement_adopt(struct opening *o)
     o->restarts_log = snapshot->base.index > last.index;
     table->snapshot = *snapshot;
     table->manifest = o->options->replacement->manifest;
-    table->manifest.oldest_ns = snapshot->base.time_ns;
+    table->manifest.garbage_ns = snapshot->base.time_ns;
     table->base = o->restarts_log ? last : snapshot->base;
     return 0;
 }
@@ -1134,6 +1134,7 @@ static struct storage *storage_allocate(const struct storage_options *options)
     snprintf(s->directory, sizeof s->directory, "%s", options->directory);
     snprintf(s->tables.directory, sizeof s->tables.directory, "%s/" MANIFEST_DIRECTORY, options->directory);
     s->tables.seed = options->random_id;
+    s->tables.member_id = options->member_id;
     s->ring_bytes = options->ring_bytes;
     s->group = options->group;
     s->wake = options->wake;
@@ -1141,6 +1142,7 @@ static struct storage *storage_allocate(const struct storage_options *options)
     s->flush_times = options->flush_times;
     s->frame_mean_ns = STORAGE_SLOW_FRAME_NS;
     s->clock_ns = options->clock_ns;
+    s->wall_ns = options->wall_ns;
     s->chunk_bytes = options->chunk_bytes != 0 ? options->chunk_bytes : SNAPSHOT_CHUNK_BYTES;
     s->keep_bytes = options->keep_bytes;
     s->keep_ns = options->keep_ns;

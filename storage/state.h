@@ -134,6 +134,7 @@ struct storage {
     void *wake_context;
     struct histogram *flush_times;
     uint64_t (*clock_ns)(void *wake_context);
+    uint64_t (*wall_ns)(void *wake_context);
     struct storage_term_run *runs; /* from recovery, for the caller; until close */
     struct storage_configuration *configurations;
     uint32_t configuration_count;

@@ -90,6 +90,10 @@ struct storage_options {
     struct histogram *flush_times;
     uint64_t (*clock_ns)(void *wake_context);
 
+    /* By this clock, deleted data is erased from the SSTables once in each `keep_ns`, and they are checked once a week.
+     * NULL = neither happens. */
+    uint64_t (*wall_ns)(void *wake_context);
+
     const struct storage_patch *patches; /* entries from other nodes that replace corrupt entries */
     uint32_t patch_count;
     /* Begin the cluster's next incarnation, with this member alone; all entries here then count as committed. NULL = no

@@ -177,7 +177,9 @@ static int replay_flush_finish(struct replay_tables *tables, struct replay_flush
 static int replay_tables_compact(struct replay_tables *tables)
 {
     struct manifest next = tables->current;
-    const size_t first = lsm_compaction_choose(next.tables, next.count, 0, lsm_totals_sum(&next.state), UINT64_MAX);
+    size_t first = 0;
+    if (!lsm_is_half_garbage(next.tables, next.count, lsm_totals_sum(&next.state)))
+        first = lsm_compaction_choose(next.tables, 0, next.count, MANIFEST_TABLES_MAX, UINT64_MAX);
     if (first == next.count) return 0;
 
     const struct lsm_tables inputs = {disk_posix(), tables->directory, next.tables + first, next.count - first};

@@ -610,7 +610,7 @@ static int backup_take_pairs(struct reading *r, uint32_t count)
     if (rc != 0 || !progress->is_done || r->sink.table == NULL) return rc;
 
     const struct manifest manifest = {
-        .count = 1, .oldest_ns = head->snapshot.base.time_ns, .state = head->pairs, .tables = {progress->output}};
+        .count = 1, .garbage_ns = head->snapshot.base.time_ns, .state = head->pairs, .tables = {progress->output}};
     r->sink.table_end(r->sink.context, &manifest);
     return 0;
 }

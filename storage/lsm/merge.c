@@ -149,32 +149,44 @@ uint64_t lsm_merge_read_bytes(const struct lsm_merge *merge)
 
 enum {
     FAN_IN = 4,
-    CROWDED_TABLES = 24, /* from here on, sizes need not be similar: flushes would soon have to wait */
+    SCARCE_SLOTS = 12, /* with fewer slots than this after a table, that table is compacted sooner */
 };
 
-size_t lsm_compaction_choose(const struct sstable_info *infos, size_t count, size_t first, struct tree_totals state,
-                             uint64_t free_bytes)
+bool lsm_is_half_garbage(const struct sstable_info *infos, size_t count, struct tree_totals state)
 {
     struct tree_totals stored = {0};
     for (size_t i = 0; i < count; i++) lsm_totals_add(&stored, infos[i].records);
 
     /* Estimate both sides alike. Otherwise a file with much overhead would be due again right after its compaction. */
-    const uint64_t state_bytes = sstable_estimate_bytes(state);
-    const bool is_half_garbage = sstable_estimate_bytes(stored) >= 2 * state_bytes;
-    if (first == 0 && count > 1 && is_half_garbage && state_bytes <= free_bytes) return 0;
+    return count > 1 && sstable_estimate_bytes(stored) >= 2 * sstable_estimate_bytes(state);
+}
 
-    /* Take the oldest table that its successors outweigh. Three of equal size would weigh three times as much; two and
-     * a half leaves a margin. So each rewrite puts a record into a table several times as large. */
-    size_t chosen = count;
+/* Whether a table is worth rewriting together with its successors.
+ * later_slots  how many tables may follow its immediate successor */
+static bool table_is_outweighed(uint64_t bytes, size_t newer_count, uint64_t newer_bytes, size_t later_slots)
+{
+    /* Three successors of equal size would weigh three times as much; two and a half leaves a margin. So each rewrite
+     * puts a record into a table several times as large. */
+    if (later_slots >= SCARCE_SLOTS) return newer_count >= FAN_IN - 1 && 2 * newer_bytes >= 5 * bytes;
+
+    /* The required weight falls to zero at the last slot. A fixed threshold would instead rewrite the same table after
+     * every flush, however large that table has become. */
+    return newer_count > 0 && 2 * newer_bytes * SCARCE_SLOTS >= 5 * bytes * later_slots;
+}
+
+size_t lsm_compaction_choose(const struct sstable_info *infos, size_t first, size_t end, size_t slots,
+                             uint64_t free_bytes)
+{
+    size_t chosen = end;
     uint64_t newer_bytes = 0;
-    for (size_t taken = 1; first + taken <= count; taken++) {
-        const size_t oldest = count - taken;
-        const uint64_t bytes = infos[oldest].file_bytes;
-        const uint64_t output_bytes = oldest == 0 ? MIN(state_bytes, newer_bytes + bytes) : newer_bytes + bytes;
 
-        const bool is_outweighed = taken >= FAN_IN && 2 * newer_bytes >= 5 * bytes;
-        const bool is_forced = count >= CROWDED_TABLES && taken > 1 && taken <= FAN_IN;
-        if ((is_outweighed || is_forced) && output_bytes <= free_bytes) chosen = oldest;
+    for (size_t newer_count = 0; first + newer_count < end; newer_count++) {
+        const size_t oldest = end - 1 - newer_count;
+        const uint64_t bytes = infos[oldest].file_bytes;
+        const size_t later_slots = slots - MIN(oldest + 2, slots);
+        if (newer_bytes + bytes > free_bytes) break;
+
+        if (table_is_outweighed(bytes, newer_count, newer_bytes, later_slots)) chosen = oldest;
         newer_bytes += bytes;
     }
     return chosen;

@@ -41,12 +41,17 @@ uint64_t lsm_merge_read_bytes(const struct lsm_merge *merge);
 
 /* --- compaction --- */
 
-/* Choose the SSTables to compact: those from the returned index up to the newest. Returns `count` if none are due. An
- * index of 0 means a full compaction.
- * first       the oldest table that may be chosen; earlier tables belong to a running compaction
- * state       the totals of the live pairs of all tables
+/* Whether a full compaction of these tables is due, because it would halve their size.
+ * state  the totals of their live pairs */
+bool lsm_is_half_garbage(const struct sstable_info *infos, size_t count, struct tree_totals state);
+
+/* Choose the oldest table that its successors outweigh. The tables from the returned index to before `end` are then
+ * due for a compaction. Returns `end` if none are.
+ * infos       all tables, the oldest first
+ * first, end  the range to choose from; the other tables may belong to running compactions
+ * slots       the number of tables to stay below. The closer a table is to that limit, the sooner it is due
  * free_bytes  the space that the output may take */
-size_t lsm_compaction_choose(const struct sstable_info *infos, size_t count, size_t first, struct tree_totals state,
+size_t lsm_compaction_choose(const struct sstable_info *infos, size_t first, size_t end, size_t slots,
                              uint64_t free_bytes);
 
 struct lsm_compaction;

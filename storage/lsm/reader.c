@@ -589,7 +589,8 @@ int sstable_open(const struct disk *disk, const char *directory, const struct ss
     /* Map the file last, so that opening it never raises SIGBUS. */
     char path[PATH_MAX];
     int rc = sstable_path(path, directory, info->id);
-    if (rc == 0) rc = disk->open(disk->context, path, DISK_READ_ONLY, &table->file);
+    const int flags = DISK_READ_ONLY | (access == SSTABLE_UNCACHED ? DISK_UNCACHED : 0);
+    if (rc == 0) rc = disk->open(disk->context, path, flags, &table->file);
     if (rc == 0) rc = reader_load_footer(table, info);
     if (rc == 0) rc = reader_load_list(table);
     if (rc == 0 && access == SSTABLE_MAPPED) rc = reader_map_file(table);

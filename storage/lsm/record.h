@@ -47,6 +47,12 @@ static inline size_t lsm_record_bytes(const struct pair *pair)
     return sizeof(struct lsm_record) + lsm_padded(pair_bytes(pair));
 }
 
+/* An upper bound on the size of a stream of records with these totals. */
+static inline uint64_t lsm_stream_bytes_max(struct tree_totals records)
+{
+    return records.bytes + records.count * (LSM_RECORD_HEAD_BYTES + lsm_padded(1) - 1);
+}
+
 /* Whether keyspace, weight and sizes are within their limits. Reads neither key nor value. */
 static inline bool lsm_record_is_valid(struct lsm_record record, const struct pair *pair)
 {

@@ -68,6 +68,7 @@ void sstable_writer_close(struct sstable_writer *writer);
 enum sstable_access {
     SSTABLE_MAPPED,   /* for random reads. Keeps no file open. A media error raises SIGBUS: see sstable_contains() */
     SSTABLE_BUFFERED, /* for scans, with pread(). A media error is ECORRUPT */
+    SSTABLE_UNCACHED, /* a buffered table whose reads bypass the page cache */
 };
 
 struct sstable;

@@ -146,7 +146,7 @@ static void writer_drain(struct sstable_writer *writer, const void *bytes, size_
 
 static void writer_output(struct sstable_writer *writer, const void *bytes, size_t count)
 {
-    if (buffer_count(&writer->output) + count >= SSTABLE_GROUP_BYTES)
+    if (buffer_count(&writer->output) + count >= writer->limits.group_bytes)
         writer_drain(writer, bytes, count);
     else if (buffer_append(&writer->output, bytes, count))
         writer->end += count;

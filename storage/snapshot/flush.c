@@ -94,7 +94,9 @@ int storage_flush_finish(struct storage *s, const struct lsm_sums *sums, const s
     const bool is_first = next.count == 0;
     next.generation = t->flush.generation;
     next.state = *state;
-    if (is_first) next.oldest_ns = s->taking.is.base.time_ns;
+
+    t->flush.finished_ns = storage_wall_ns(s);
+    if (!storage_manifest_has_garbage(&t->taken)) next.garbage_ns = t->flush.finished_ns;
 
     /* The first flush needs a file even without records, because an empty manifest means that there was no flush. */
     int rc = s->taking.error;
@@ -112,6 +114,8 @@ int storage_flush_finish(struct storage *s, const struct lsm_sums *sums, const s
         t->counts.flushed_bytes += next.tables[next.count - 1].file_bytes;
     }
     pthread_mutex_unlock(&s->newest_lock);
+
+    if (t->flush.writer != NULL) storage_compactions_charge(s, &next);
     return 0;
 }
 
@@ -123,6 +127,7 @@ struct manifest storage_flush_manifest(const struct storage *s)
     if (flush->base_generation == 0 || next.generation != flush->base_generation) return *taken;
 
     /* The manifest in force has the pairs of the base, perhaps in fewer files. Keep the work of those compactions. */
+    if (!storage_manifest_has_garbage(&next)) next.garbage_ns = flush->finished_ns;
     if (flush->id != 0) next.tables[next.count++] = taken->tables[taken->count - 1];
     next.generation = taken->generation;
     next.state = taken->state;

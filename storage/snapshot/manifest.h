@@ -14,7 +14,7 @@ enum { MANIFEST_TABLES_MAX = 32 };
 struct manifest {
     uint64_t count;
     uint64_t generation;     /* manifests of one generation hold the same pairs, so only compaction keeps it */
-    uint64_t oldest_ns;      /* the log time up to which the oldest table has the state */
+    uint64_t garbage_ns;     /* overwritten or deleted data, if there is any, was flushed no earlier than this */
     struct lsm_totals state; /* of the live pairs */
     struct sstable_info tables[MANIFEST_TABLES_MAX]; /* the oldest first; no id is 0 */
 };

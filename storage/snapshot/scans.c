@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* scans.c - reads whole SSTables in the background: to check a suspect file, and to fill the page cache after a start.
+/* scans.c - reads whole SSTables in the background: to check them, and to fill the page cache after a start.
  * Thread: the one that takes snapshots. Neither scan pins its files, because a deleted file needs no scan. */
 #include "lockstep/errors.h"
 #include "storage/state.h"
@@ -8,22 +8,19 @@
 
 /* --- checking --- */
 
-/* A cluster without writes or without spare disk space never compacts fully. Corruption in unread values would then
- * accumulate, until no member has an intact copy to transfer. */
-void storage_tables_scrub_if_due(struct storage *s, uint64_t now_ns)
+/* A state without garbage, or without spare disk space, is never compacted fully. Corruption in unread values would
+ * then accumulate, until no member has an intact copy to transfer. The wall clock decides, so that a node that restarts
+ * every day is checked, too. */
+void storage_tables_scrub_if_due(struct storage *s, uint64_t wall_ns)
 {
     struct storage_tables *t = &s->tables;
+    if (t->scrub_ns == 0) t->scrub_ns = wall_ns;
+    if (!storage_period_has_changed(s, SCRUB_INTERVAL_NS, t->scrub_ns, wall_ns)) return;
+    t->scrub_ns = wall_ns;
 
     pthread_mutex_lock(&s->newest_lock);
-    const uint64_t oldest_id = t->newest.tables[0].id;
+    for (size_t i = 0; i < t->newest.count; i++) storage_table_find(s, t->newest.tables[i].id)->awaits_scrub = true;
     pthread_mutex_unlock(&s->newest_lock);
-
-    const bool is_rewritten = oldest_id != t->oldest_id;
-    if (oldest_id == 0 || (!is_rewritten && now_ns < t->scrub_ns)) return;
-
-    if (!is_rewritten) storage_tables_suspect(s, 0);
-    t->oldest_id = oldest_id;
-    t->scrub_ns = now_ns + SCRUB_INTERVAL_NS;
 }
 
 /* The id is 0 if no file is suspect. */
@@ -37,6 +34,28 @@ static struct sstable_info scan_find_suspect(struct storage *s)
     pthread_mutex_unlock(&s->newest_lock);
 
     return suspect;
+}
+
+/* The oldest file in force that awaits the periodic check. The id is 0 if there is none. */
+static struct sstable_info scan_find_unscrubbed(struct storage *s)
+{
+    const struct manifest *m = &s->tables.newest;
+    struct sstable_info oldest = {0};
+
+    pthread_mutex_lock(&s->newest_lock);
+    for (size_t i = 0; i < m->count && oldest.id == 0; i++)
+        if (storage_table_find(s, m->tables[i].id)->awaits_scrub) oldest = m->tables[i];
+    pthread_mutex_unlock(&s->newest_lock);
+
+    return oldest;
+}
+
+static void scan_note_scrubbed(struct storage *s, uint64_t id)
+{
+    pthread_mutex_lock(&s->newest_lock);
+    struct table_file *file = storage_table_find(s, id);
+    if (file != NULL) file->awaits_scrub = false;
+    pthread_mutex_unlock(&s->newest_lock);
 }
 
 /* Every second, the inaccessible files are tried again in the order of their ids. The id is 0 if none is due. */
@@ -59,21 +78,51 @@ static struct sstable_info scan_next_inaccessible(struct storage *s, uint64_t no
     return next;
 }
 
+static void scan_end_check(struct table_check *check)
+{
+    sstable_close(check->table);
+    *check = (struct table_check){0};
+}
+
+/* The file to check in this step. The id is 0 if there is none. */
+static struct sstable_info scan_choose_check(struct storage *s, uint64_t now_ns)
+{
+    struct table_check *check = &s->tables.check;
+    if (check->table != NULL && !check->is_scrub) return *sstable_about(check->table);
+
+    struct sstable_info info = scan_find_suspect(s);
+    if (info.id == 0 && check->table == NULL) info = scan_next_inaccessible(s, now_ns);
+
+    const bool is_scrub = info.id == 0;
+    if (is_scrub) info = scan_find_unscrubbed(s);
+
+    /* A periodic check gives way to a suspect. It also ends when its file is replaced, to release the disk space. */
+    if (check->table != NULL && (!is_scrub || info.id != sstable_about(check->table)->id)) scan_end_check(check);
+    check->is_scrub = is_scrub;
+    return info;
+}
+
 bool storage_tables_check_step(struct storage *s, uint64_t now_ns)
 {
     struct table_check *check = &s->tables.check;
-    struct sstable_info info = check->table != NULL ? *sstable_about(check->table) : scan_find_suspect(s);
-    if (info.id == 0) info = scan_next_inaccessible(s, now_ns);
+    const struct sstable_info info = scan_choose_check(s, now_ns);
     if (info.id == 0) return false;
 
+    /* A periodic check must read the disk, and must not evict the keys that are in use. A suspect is read as its
+     * readers see it. */
+    const bool is_scrub = check->is_scrub;
+    const enum sstable_access access = is_scrub ? SSTABLE_UNCACHED : SSTABLE_BUFFERED;
+
     int rc = 0;
-    if (check->table == NULL) rc = sstable_open(s->disk, s->tables.directory, &info, SSTABLE_BUFFERED, &check->table);
+    if (check->table == NULL) rc = sstable_open(s->disk, s->tables.directory, &info, access, &check->table);
     if (rc == 0) rc = sstable_check(check->table, &check->position, SNAPSHOT_CHUNK_BYTES);
     if (rc == 0 && check->position != SSTABLE_CHECKED) return true;
 
-    sstable_close(check->table);
-    *check = (struct table_check){0};
-    if (rc == LOCKSTEP_ENOMEM) return false; /* the file stays suspect */
+    scan_end_check(check);
+    if (rc == LOCKSTEP_ENOMEM) return false; /* the file is tried again */
+
+    scan_note_scrubbed(s, info.id);
+    if (rc == 0 && is_scrub) return true; /* a reader may just have found the file suspect */
 
     const bool is_inaccessible = rc == LOCKSTEP_ENOTFOUND || rc == LOCKSTEP_EINVAL;
     const enum table_health failure = is_inaccessible ? TABLE_INACCESSIBLE : TABLE_CORRUPT;
@@ -124,9 +173,8 @@ static void scan_begin_again(struct storage *s, uint64_t cache_bytes)
     const struct manifest manifest = s->tables.newest;
     pthread_mutex_unlock(&s->newest_lock);
 
-    uint64_t bytes = 0;
-    for (size_t i = 0; i < manifest.count; i++) bytes += manifest.tables[i].file_bytes;
-    if (bytes <= cache_bytes) s->tables.ahead = (struct table_read_ahead){.manifest = manifest};
+    if (storage_manifest_bytes(&manifest) <= cache_bytes)
+        s->tables.ahead = (struct table_read_ahead){.manifest = manifest};
 }
 
 bool storage_tables_read_ahead_step(struct storage *s, uint64_t cache_bytes)

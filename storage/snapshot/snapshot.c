@@ -529,7 +529,7 @@ static bool compacted_activate(struct storage *s)
 static struct manifest incoming_manifest(struct storage *s)
 {
     struct manifest manifest;
-    if (storage_incoming_manifest(s, &manifest)) manifest.oldest_ns = s->incoming.header.is.base.time_ns;
+    if (storage_incoming_manifest(s, &manifest)) manifest.garbage_ns = s->incoming.header.is.base.time_ns;
     return manifest;
 }
 

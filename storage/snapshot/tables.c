@@ -33,6 +33,23 @@ uint64_t storage_free_bytes(const struct storage *s)
     return s->disk->space(s->disk->context, s->directory, &free_bytes, &size_bytes) == 0 ? free_bytes : UINT64_MAX;
 }
 
+uint64_t storage_wall_ns(const struct storage *s)
+{
+    return s->wall_ns != NULL ? s->wall_ns(s->wake_context) : 0;
+}
+
+bool storage_period_has_changed(const struct storage *s, uint64_t length_ns, uint64_t then_ns, uint64_t now_ns)
+{
+    if (length_ns == 0) return false;
+
+    /* The offset is a fraction of the period, and spreads similar ids as well as random ones. */
+    const uint64_t golden_ratio = 0x9e3779b97f4a7c15;
+    const uint64_t fraction = s->tables.member_id * golden_ratio >> 48;
+    const uint64_t offset_ns = (length_ns >> 16) * fraction;
+
+    return (then_ns + offset_ns) / length_ns != (now_ns + offset_ns) / length_ns;
+}
+
 /* --- files --- */
 
 struct table_file *storage_table_find(const struct storage *s, uint64_t id)
@@ -179,6 +196,13 @@ void storage_manifest_replace(struct storage *s, struct manifest *pin, const str
     pthread_mutex_unlock(&s->newest_lock);
 }
 
+uint64_t storage_manifest_bytes(const struct manifest *manifest)
+{
+    uint64_t bytes = 0;
+    for (size_t i = 0; i < manifest->count; i++) bytes += manifest->tables[i].file_bytes;
+    return bytes;
+}
+
 void storage_manifest_newest(struct storage *s, struct manifest *ret)
 {
     ret->count = 0;
@@ -246,10 +270,8 @@ void storage_tables_status_read(const struct storage *s, struct storage_tables_s
         }
     }
 
-    const bool compacts_fully = t->flushed_bytes_max != 0;
-    const bool outruns_compaction =
-        compacts_fully && (t->flush_lacks_space || ret->flushed_bytes > t->flushed_bytes_max);
-    ret->delays_flushes = ret->count == MANIFEST_TABLES_MAX || outruns_compaction;
+    const bool awaits_space = t->flush_lacks_space && t->compacts_fully;
+    ret->delays_flushes = ret->backlog_steps > 0 || ret->count == MANIFEST_TABLES_MAX || awaits_space;
     pthread_mutex_unlock(lock);
 }
 

@@ -13,6 +13,8 @@
 #include "storage/lsm/merge.h"
 #include "storage/snapshot/snapshot.h"
 
+enum { TABLES_BACKLOG_STEPS = 256 };
+
 struct storage_tables_status {
     uint64_t count, bytes; /* of the files in force */
     uint64_t disk_bytes;   /* also of pinned files, and of the output of running compactions */
@@ -23,6 +25,8 @@ struct storage_tables_status {
     bool is_inaccessible;                                          /* that file cannot even be opened */
     bool compaction_full;                                          /* a compaction is due, but lacks disk space */
     bool delays_flushes;                                           /* compaction must catch up first (DK9) */
+    bool is_compacting;                                            /* so the next flush may cause a backlog */
+    uint32_t backlog_steps; /* what is left of the last flush's backlog, from TABLES_BACKLOG_STEPS down to 0 (DK9) */
 };
 
 /* --- pins --- */

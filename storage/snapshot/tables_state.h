@@ -17,6 +17,7 @@ struct table_file {
     struct sstable_info info; /* only the id until the file is part of a manifest */
     uint32_t references;      /* 0 = the file is about to be deleted */
     enum table_health health;
+    bool awaits_scrub;            /* the periodic check has not read it yet */
     struct lsm_import *abandoned; /* an unfinished import, which deletes the file when it is closed; or NULL */
 };
 
@@ -25,18 +26,19 @@ struct table_compaction {
     struct lsm_compaction *work;
     struct manifest inputs;
     bool is_full;
-    uint64_t time_ns; /* the log time of the newest snapshot at the beginning */
+    uint64_t began_ns; /* by the wall clock */
     uint64_t output_id;
-    uint64_t spare_bytes; /* of a full compaction: the free space that its output does not need */
+    uint64_t total_bytes, due_bytes; /* to read: at most in all, and before the next flush (DK9) */
     struct lsm_compaction_progress progress;
 };
 
-/* A compaction is suspended while newer tables are compacted. Each level is several times smaller than the last. */
-enum { TABLE_COMPACTIONS_MAX = 8 };
+/* No two compactions share a table, and only a full one can have a single input. */
+enum { TABLE_COMPACTIONS_MAX = (MANIFEST_TABLES_MAX + 1) / 2 };
 
 struct storage_tables {
     char directory[STORAGE_PATH_BYTES_MAX + sizeof MANIFEST_DIRECTORY];
     uint64_t seed;
+    uint64_t member_id;
     bool is_closing;
     _Atomic uint64_t last_id; /* of files and generations */
     _Atomic bool is_used;     /* a file has existed since the start; until then, the status needs no lock */
@@ -47,7 +49,7 @@ struct storage_tables {
     struct manifest newest, incoming, taken;
     struct storage_tables_status counts;     /* only the fields that cannot be derived from the others */
     const struct table_compaction *finished; /* waits for the log thread; NULL = none */
-    uint64_t flushed_bytes_max;              /* DK9: flushes wait while counts.flushed_bytes is higher; 0 = no limit */
+    bool compacts_fully;                     /* one of the compactions is a full one */
     bool flush_lacks_space;                  /* DK35: the last flush was dropped, and waits for a full compaction */
 
     /* --- the thread that takes snapshots; `flush` is handed over with TAKEN_COMPLETE --- */
@@ -55,6 +57,7 @@ struct storage_tables {
         struct sstable_writer *writer;
         uint64_t id; /* of the new table; 0 = none so far */
         uint64_t base_generation, generation;
+        uint64_t finished_ns; /* by the wall clock */
     } flush;
 
     struct table_spills {
@@ -62,18 +65,19 @@ struct storage_tables {
         size_t first;        /* the tables before this one are from before the spill's entry */
     } spills;
 
-    struct table_compaction compactions[TABLE_COMPACTIONS_MAX]; /* a stack: only the last one advances */
+    struct table_compaction compactions[TABLE_COMPACTIONS_MAX]; /* in no order */
     unsigned compaction_count;
-    uint64_t flushed_before_bytes;       /* counts.flushed_bytes when the full compaction began */
+    uint64_t backlog_bytes_max;          /* the backlog of all compactions just after the last flush */
     uint64_t output_bytes_max, retry_ns; /* after a failure, compactions must be smaller until this time */
 
     struct table_check {
         struct sstable *table; /* NULL = no check runs */
         uint64_t position;
+        bool is_scrub; /* the file is not suspect */
     } check;
-    uint64_t reopened_id;         /* the inaccessible file that was tried last; 0 = begin a new round */
-    uint64_t reopen_ns;           /* when the next round is due */
-    uint64_t oldest_id, scrub_ns; /* if this table is still the oldest at that time, all tables are checked */
+    uint64_t reopened_id; /* the inaccessible file that was tried last; 0 = begin a new round */
+    uint64_t reopen_ns;   /* when the next round is due */
+    uint64_t scrub_ns;    /* the wall clock at the start, or when the last periodic check began; 0 = not read yet */
 
     struct table_read_ahead {
         struct manifest manifest; /* as of the beginning of this pass; not pinned */
@@ -103,6 +107,16 @@ void storage_tables_status_read(const struct storage *storage, struct storage_ta
 /* The free space of the disk; UINT64_MAX = unknown. */
 uint64_t storage_free_bytes(const struct storage *storage);
 
+/* The size of a manifest's files. */
+uint64_t storage_manifest_bytes(const struct manifest *manifest);
+
+/* 0 = the storage has no wall clock. */
+uint64_t storage_wall_ns(const struct storage *storage);
+
+/* Whether two times lie in different periods of this length, in either order. Each member's periods begin at another
+ * offset, so that the members do not all begin periodic work together. Always false for a length of 0. */
+bool storage_period_has_changed(const struct storage *storage, uint64_t length_ns, uint64_t then_ns, uint64_t now_ns);
+
 /* Delete one file that has no reference. false = there is none. */
 bool storage_tables_delete_step(struct storage *storage);
 
@@ -122,6 +136,14 @@ void storage_flush_end(struct storage *storage);
 /* Replace the inputs of a finished compaction by its output. false = the manifest no longer has them. */
 bool storage_compaction_apply(const struct table_compaction *compaction, struct manifest *manifest);
 
+/* Whether the tables hold overwritten or deleted data. */
+bool storage_manifest_has_garbage(const struct manifest *manifest);
+
+/* Oblige each running compaction to its share of work for a flush (DK9).
+ * next  the manifest after that flush, whose last table is the new one
+ * Thread: the one that takes snapshots. */
+void storage_compactions_charge(struct storage *storage, const struct manifest *next);
+
 /* Whether a flush must be dropped, because it has taken the space of a full compaction that was still possible (DK35).
  * next  the manifest after that flush. Its last table is written, but not yet pinned
  * Thread: the one that takes snapshots. */
@@ -132,8 +154,8 @@ bool storage_compacts_fully(const struct storage *storage);
 
 /* scans.c */
 
-/* Have all tables checked if no full compaction has read them for a long time. */
-void storage_tables_scrub_if_due(struct storage *storage, uint64_t now_ns);
+/* Have all tables checked once a week. */
+void storage_tables_scrub_if_due(struct storage *storage, uint64_t wall_ns);
 
 /* Each returns false if it has nothing to do. */
 bool storage_tables_check_step(struct storage *storage, uint64_t now_ns);

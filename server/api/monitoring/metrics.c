@@ -205,7 +205,7 @@ static void sstable_metrics(const struct node_status *s, struct buffer *to)
     const struct storage_tables_status *tables = &s->storage.tables;
     gauge(to, "memtable_bytes", "Memory of the changes that the next flush will write to an SSTable.",
           s->memtable_bytes);
-    gauge(to, "sstables", "SSTables that hold the latest snapshot's state. Flushes wait at 32.", tables->count);
+    gauge(to, "sstables", "SSTables that hold the latest snapshot's state. At most 32.", tables->count);
     gauge(to, "sstable_bytes", "Size of all complete SSTables on disk, including those kept for transfers and backups.",
           tables->disk_bytes);
 

@@ -103,7 +103,8 @@ static inline bool node_machine_is_late(const struct apply *apply)
     return apply->lag_ns > apply->options.election_timeout_ns;
 }
 
-/* The size at which a memtable is flushed; 0 = never. Commands wait at MEMTABLES_PER_STALL times that size (DK9). */
+/* The size at which a memtable is flushed; 0 = never. Commands wait at MEMTABLES_PER_STALL times that size, or sooner
+ * while compaction has a backlog (DK9). */
 enum { MEMTABLES_PER_STALL = 2 };
 static inline uint64_t node_memtable_bytes(const struct apply *apply)
 {
@@ -640,9 +641,10 @@ enum report_flag {
     REPORT_ABSTAINS = 16,      /* the hashes count for no majority (D5) */
     REPORT_LACKS_MEMORY = 32,  /* node_machine_lacks_memory() (X11) */
     REPORT_ALLOWS_SHARDS = 64,
-    REPORT_WAS_WATCHED = 128, /* some member has had a watcher (W10) */
-    REPORT_NEW_BUILD = 256,   /* node_build_is_new() (U14) */
-    REPORT_LED_SLOWLY = 512,  /* the member has recently handed leadership to a faster voter (X15) */
+    REPORT_WAS_WATCHED = 128,  /* some member has had a watcher (W10) */
+    REPORT_NEW_BUILD = 256,    /* node_build_is_new() (U14) */
+    REPORT_LED_SLOWLY = 512,   /* the member has recently handed leadership to a faster voter (X15) */
+    REPORT_HAS_STALLED = 1024, /* node_flushes_have_stalled() */
 
     REPORT_DIVERGED = 1 << 19,          /* node_state_differs() (D8) */
     REPORT_REPLIES_COPIED = 1 << 20,    /* the reply hash came with a snapshot, so it counts for no majority (D7) */
@@ -725,6 +727,13 @@ bool node_reports_majority(const struct apply *apply, bool (*holds)(const void *
 bool node_member_has_passed(const struct apply *apply, raft_member id, struct log_point point);
 /* Such a member; 0 = none. Repeated calls name such members in turn. */
 raft_member node_member_past(struct apply *apply, struct log_point point);
+
+/* --- flushes.c: memtable flushes and write stalls. */
+
+/* Whether commands have waited in a write stall within the last minutes. */
+bool node_flushes_have_stalled(const struct apply *apply);
+/* Whether this node's commands wait in write stalls now, and that member's have recently done so, too. */
+bool node_flushes_stall_alike(const struct apply *apply, const struct report *other);
 
 /* --- snapshots.c: this node's own snapshots. Thread: loop, unless a function names another thread. */
 /* The storage was opened with this content. */

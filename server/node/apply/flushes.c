@@ -10,17 +10,20 @@
 
 #include "server/node/apply/apply.h"
 
-#define FLUSH_RETRY_NS (1000 * NODE_MS) /* after a flush that did not come into force */
-#define DISK_SAMPLE_NS (100 * NODE_MS)
+#define FLUSH_RETRY_NS  (1000 * NODE_MS) /* after a flush that did not come into force */
+#define DISK_SAMPLE_NS  (100 * NODE_MS)
+#define STALL_MEMORY_NS (300000 * NODE_MS) /* spans the easier phases of compaction under a sustained load */
 
-enum { DISK_SAMPLES = 64 }; /* the bits of disk_samples */
+enum { DISK_SAMPLES = 64 }; /* the bits of disk_samples and stall_samples */
 
 struct node_flushes {
-    uint64_t stalled_ns;   /* when the present write stall was last counted; 0 = there is none */
-    uint64_t sampled_ns;   /* when the newest sample was taken */
-    uint64_t disk_samples; /* a bit for each recent sample: the state machine was waiting for the disk */
-    uint64_t corrupt_id;   /* as in the storage's status */
-    bool is_inaccessible;  /* the same */
+    uint64_t stalled_ns;    /* when the present write stall was last counted; 0 = there is none */
+    uint64_t sampled_ns;    /* when the newest sample was taken */
+    uint64_t disk_samples;  /* a bit for each recent sample: the state machine was waiting for the disk */
+    uint64_t stall_samples; /* the same: commands were waiting for a flush */
+    uint64_t stall_remembered_until_ns;
+    uint64_t corrupt_id;  /* as in the storage's status */
+    bool is_inaccessible; /* the same */
     uint64_t corruption_shown_until_ns;
     struct problem_text corruption;
 };
@@ -59,20 +62,35 @@ static bool flush_frees_most_data(const struct apply *apply, const struct child 
     return !keeps_log && child->channel.board->live_bytes < flushed_bytes / 2;
 }
 
-static void flushes_control(struct apply *apply, struct child *child, raft_index snapshot)
+/* The size of the memtable at which commands wait. While compaction works off the backlog of a flush, this limit rises
+ * in step, so commands slow down evenly instead of all waiting for its end (DK9). */
+static uint64_t flush_stall_bytes(const struct storage_tables_status *tables, uint64_t full_bytes)
+{
+    /* A backlog is known only after its flush, when the memtable would already have grown to the maximum. */
+    const bool expects_backlog = tables->is_compacting && tables->backlog_steps == 0;
+    const uint64_t steps = expects_backlog ? TABLES_BACKLOG_STEPS : tables->backlog_steps;
+
+    /* Even the lowest limit leaves time to begin a flush. */
+    const uint64_t lowest_bytes = full_bytes + full_bytes / 8;
+    const uint64_t highest_bytes = MEMTABLES_PER_STALL * full_bytes;
+
+    return highest_bytes - (highest_bytes - lowest_bytes) * steps / TABLES_BACKLOG_STEPS;
+}
+
+static void flushes_control(struct apply *apply, struct child *child, const struct storage_status *status)
 {
     const uint64_t full_bytes = node_memtable_bytes(apply);
     if (full_bytes == 0 || !child->status.uses_map) return;
 
     const bool is_full = child->channel.board->memtable_bytes >= full_bytes;
     const bool is_due = is_full || flush_frees_most_data(apply, child);
-    const bool is_possible = is_due && flush_is_possible(apply, child, snapshot);
+    const bool is_possible = is_due && flush_is_possible(apply, child, status->snapshot);
     if (is_possible && !flush_must_wait(apply, child)) node_snapshot_request(apply);
 
     /* Commands wait for the disk, but not for a state machine whose snapshots are broken (X8). */
     const bool is_broken = node_verification_has_failed(apply) || node_child_writes_slowly(apply, child);
     const bool must_grow = is_full && (!is_possible || is_broken);
-    child_stall_at(child, must_grow ? 0 : MEMTABLES_PER_STALL * full_bytes);
+    child_stall_at(child, must_grow ? 0 : flush_stall_bytes(&status->tables, full_bytes));
 }
 
 static void flushes_count_stall(struct apply *apply)
@@ -92,7 +110,7 @@ static bool flushes_see_cold_cache(const struct node_flushes *f)
     return __builtin_popcountll(f->disk_samples) > DISK_SAMPLES / 2;
 }
 
-static void flushes_sample_disk_wait(struct apply *apply, const struct child *child)
+static void flushes_sample_waits(struct apply *apply, const struct child *child)
 {
     struct node_flushes *f = apply->flushes;
     if (apply->now_ns - f->sampled_ns < DISK_SAMPLE_NS) return;
@@ -101,9 +119,21 @@ static void flushes_sample_disk_wait(struct apply *apply, const struct child *ch
     const bool waits = may_wait && child->process->waits_for_disk(child->process);
     const bool was_cold = flushes_see_cold_cache(f);
     f->disk_samples = f->disk_samples << 1 | waits;
+    f->stall_samples = f->stall_samples << 1 | child_is_stalled(child);
     f->sampled_ns = apply->now_ns;
+    if (child_is_stalled(child)) f->stall_remembered_until_ns = apply->now_ns + STALL_MEMORY_NS;
 
     if (!was_cold && flushes_see_cold_cache(f)) storage_tables_cache_is_cold(apply->storage);
+}
+
+bool node_flushes_have_stalled(const struct apply *apply)
+{
+    return apply->now_ns < apply->flushes->stall_remembered_until_ns;
+}
+
+bool node_flushes_stall_alike(const struct apply *apply, const struct report *other)
+{
+    return apply->flushes->stall_samples != 0 && (other->flags & REPORT_HAS_STALLED) != 0;
 }
 
 /* --- corrupt SSTables --- */
@@ -167,12 +197,12 @@ void node_flushes_step(struct apply *apply)
 
     corruption_step(apply, &status);
     flushes_count_stall(apply);
-    flushes_sample_disk_wait(apply, child);
+    flushes_sample_waits(apply, child);
     if (!child_runs(child)) return;
 
     const bool has_full_manifest = child->tables.manifest.count == MANIFEST_TABLES_MAX;
     apply->delays_flushes = has_full_manifest || (status.tables.delays_flushes && child->status.uses_map);
-    flushes_control(apply, child, status.snapshot);
+    flushes_control(apply, child, &status);
 
     /* Only the manifest in force is compacted, so this child could never flush again. */
     if (has_full_manifest && child->tables.is_superseded) node_machine_end(apply);
@@ -194,6 +224,9 @@ static void flushes_status(const struct apply *apply, struct node_status *ret)
     else if (ret->storage.tables.compaction_full)
         node_warn_advising(ret, PROBLEM_DISK_LOW, "free some space, or delete data",
                            "there is no disk space to compact the SSTables, so they keep old and deleted values");
+    else if (__builtin_popcountll(f->stall_samples) > DISK_SAMPLES / 2)
+        node_warn_advising(ret, PROBLEM_DISK_SLOW, "if that persists, write less, or use a faster disk",
+                           "commands are slowed down, because flushes and compaction cannot keep up with them");
 
     if (flushes_see_cold_cache(f))
         node_warn_advising(ret, PROBLEM_DISK_SLOW, "if that persists, give the host more memory or a faster disk",

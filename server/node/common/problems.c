@@ -147,7 +147,7 @@ const struct problem_kind problem_kinds[] = {
             .advice = "See what else uses that disk.",
             .meaning = "warn: for a minute, the slowest flushes (p99 of fsync) of every second have taken more than "
                        "100 ms; or a read has taken several seconds; or the state machine has mostly waited for keys "
-                       "that are not in the page cache. bad: "
+                       "that are not in the page cache, or for flushes and compaction. bad: "
                        "the journal or the log has completed no write for ten election timeouts.",
             .by_itself =
                 "A command waits only for the fastest majority, so clients may notice nothing until another voter "

@@ -27,6 +27,12 @@ static uint64_t storage_clock_ns(void *context)
     return node_clock_ns(common);
 }
 
+static uint64_t storage_wall_clock_ns(void *context)
+{
+    const struct common *common = context;
+    return common->env.wall_ns(common->env.context);
+}
+
 static uint64_t batch_from_ring(void *context, raft_index first, raft_index last, uint64_t budget_bytes,
                                 raft_index *ret_last)
 {
@@ -122,6 +128,7 @@ void node_storage_options(struct membership *membership, struct storage_options 
         .wake_context = &membership->common,
         .flush_times = &membership->durations.flush,
         .clock_ns = storage_clock_ns,
+        .wall_ns = storage_wall_clock_ns,
     };
     node_repair_options(membership, ret);
 }

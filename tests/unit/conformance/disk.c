@@ -123,6 +123,23 @@ TEST(flush_and_drop_keep_what_was_written)
     ck_assert_mem_eq(bytes, "hello", 5);
 }
 
+TEST(reads_past_the_cache_may_begin_and_end_anywhere)
+{
+    enum { BYTES = (2 << 20) + 4099, OFFSET = 4001 };
+    static uint8_t bytes[BYTES], read[BYTES];
+    for (size_t i = 0; i < sizeof bytes; i++) bytes[i] = (uint8_t)(i % 251);
+    open_new("f");
+    ck_assert_int_eq(disk->pwritev(file, &(struct iovec){bytes, BYTES}, 1, 0), 0);
+    disk->close(file);
+    ck_assert_int_eq(disk->open(disk->context, path_of("f"), DISK_READ_ONLY | DISK_UNCACHED, &file), 0);
+
+    ck_assert_uint_eq(read_some(read, 100, OFFSET), 100);
+    ck_assert_mem_eq(read, bytes + OFFSET, 100);
+    ck_assert_uint_eq(read_some(read, BYTES, OFFSET), BYTES - OFFSET);
+    ck_assert_mem_eq(read, bytes + OFFSET, BYTES - OFFSET);
+    ck_assert_uint_eq(read_some(read, 1, BYTES + 1), 0);
+}
+
 TEST(writes_past_the_cache_arrive_whole_from_any_memory)
 {
     enum { PAGE = 4096, BYTES = (2 << 20) + 3 * PAGE };

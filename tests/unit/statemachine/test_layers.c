@@ -405,7 +405,9 @@ static void random_history(unsigned calls)
         if (w.is_sealed && below(4) == 0) ck_assert(flush_sealed());
 
         struct sstable_info output;
-        size_t first = lsm_compaction_choose(w.infos, w.table_count, below(3), lsm_totals_sum(&w.stored), UINT64_MAX);
+        size_t first = below(3);
+        if (first != 0 || !lsm_is_half_garbage(w.infos, w.table_count, lsm_totals_sum(&w.stored)))
+            first = lsm_compaction_choose(w.infos, first, w.table_count, LSM_TABLES_MAX, UINT64_MAX);
         if (first < w.table_count && below(20) == 0) {
             OK(compact(first, &output));
             publish(first, output, false);

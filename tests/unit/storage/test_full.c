@@ -400,11 +400,11 @@ TEST(a_restart_makes_space_for_deletions_although_other_programs_have_left_littl
     others_bytes = SMALL_DISK_BYTES - log_file_bytes() - (2 << 20);
 
     small_disk_open();
-    store.storage->tables.flushed_bytes_max = 1; /* a full compaction runs, and needs the space first */
+    store.storage->tables.compacts_fully = true; /* a full compaction runs, and needs the space first */
     snapshot_without_space();
     ck_assert(!append(150000));
 
-    store.storage->tables.flushed_bytes_max = 0;
+    store.storage->tables.compacts_fully = false;
     run();
     ck_assert(append(150000));
 }

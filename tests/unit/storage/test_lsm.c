@@ -271,6 +271,8 @@ TEST(a_compaction_rejects_a_key_that_was_added_twice)
 
 /* --- the policy --- */
 
+enum { SLOTS = 32 };
+
 static struct sstable_info info_of(uint64_t mib)
 {
     const struct tree_totals records = {.bytes = mib << 20};
@@ -287,7 +289,7 @@ TEST(a_growing_state_keeps_few_tables_and_is_rewritten_few_times)
         infos[count++] = info_of(1);
         ck_assert_uint_le(count, 16);
 
-        const size_t first = lsm_compaction_choose(infos, count, 0, info_of(flushed).records, UINT64_MAX);
+        const size_t first = lsm_compaction_choose(infos, 0, count, SLOTS, UINT64_MAX);
         if (first == count) continue;
 
         uint64_t mib = 0;
@@ -298,23 +300,52 @@ TEST(a_growing_state_keeps_few_tables_and_is_rewritten_few_times)
     ck_assert_uint_le(written_mib, 6 * FLUSHES);
 }
 
-TEST(garbage_is_compacted_fully_unless_space_or_a_running_compaction_forbids_it)
+TEST(a_full_compaction_is_due_when_half_of_the_data_is_garbage)
+{
+    infos[0] = info_of(100);
+    infos[1] = info_of(4);
+
+    ck_assert(!lsm_is_half_garbage(infos, 2, info_of(60).records));
+    ck_assert(lsm_is_half_garbage(infos, 2, info_of(50).records));
+}
+
+TEST(four_similar_tables_are_compacted_unless_space_or_a_running_compaction_forbids_it)
 {
     infos[0] = info_of(100);
     for (size_t i = 1; i <= 4; i++) infos[i] = info_of(1);
 
-    ck_assert_uint_eq(lsm_compaction_choose(infos, 4, 0, info_of(60).records, UINT64_MAX), 4);
-    ck_assert_uint_eq(lsm_compaction_choose(infos, 5, 0, info_of(60).records, UINT64_MAX), 1);
-    ck_assert_uint_eq(lsm_compaction_choose(infos, 5, 0, info_of(50).records, UINT64_MAX), 0);
-    ck_assert_uint_eq(lsm_compaction_choose(infos, 5, 1, info_of(50).records, UINT64_MAX), 1);
-    ck_assert_uint_eq(lsm_compaction_choose(infos, 5, 0, info_of(50).records, 10 << 20), 1);
-    ck_assert_uint_eq(lsm_compaction_choose(infos, 5, 0, info_of(50).records, 1 << 20), 5);
+    ck_assert_uint_eq(lsm_compaction_choose(infos, 0, 4, SLOTS, UINT64_MAX), 4);
+    ck_assert_uint_eq(lsm_compaction_choose(infos, 0, 5, SLOTS, UINT64_MAX), 1);
+    ck_assert_uint_eq(lsm_compaction_choose(infos, 2, 5, SLOTS, UINT64_MAX), 5);
+    ck_assert_uint_eq(lsm_compaction_choose(infos, 0, 5, SLOTS, 10 << 20), 1);
+    ck_assert_uint_eq(lsm_compaction_choose(infos, 0, 5, SLOTS, 1 << 20), 5);
 }
 
-TEST(many_tables_are_compacted_even_if_no_sizes_are_similar)
+TEST(the_last_slots_are_compacted_even_if_no_sizes_are_similar)
 {
-    enum { COUNT = 24 };
-    for (size_t i = 0; i < COUNT; i++) infos[i] = info_of(1u << (COUNT - i));
+    for (size_t i = 0; i < SLOTS; i++) infos[i] = info_of(UINT64_C(1) << (SLOTS - i));
 
-    ck_assert_uint_lt(lsm_compaction_choose(infos, COUNT, 0, info_of(2u << COUNT).records, UINT64_MAX), COUNT - 1);
+    ck_assert_uint_eq(lsm_compaction_choose(infos, 0, SLOTS / 2, SLOTS, UINT64_MAX), SLOTS / 2);
+    ck_assert_uint_lt(lsm_compaction_choose(infos, 0, SLOTS, SLOTS, UINT64_MAX), SLOTS - 1);
+}
+
+TEST(the_newest_table_is_not_rewritten_after_every_flush_while_other_compactions_hold_most_slots)
+{
+    enum { HELD = 24, FLUSHES = 200 };
+    size_t count = HELD;
+    uint64_t written_mib = FLUSHES;
+
+    for (uint64_t flushed = 1; flushed <= FLUSHES; flushed++) {
+        ck_assert_uint_lt(count, SLOTS);
+        infos[count++] = info_of(1);
+
+        const size_t first = lsm_compaction_choose(infos, HELD, count, SLOTS, UINT64_MAX);
+        if (first == count) continue;
+
+        uint64_t mib = 0;
+        while (count > first) mib += infos[--count].records.bytes >> 20;
+        infos[count++] = info_of(mib);
+        written_mib += mib;
+    }
+    ck_assert_uint_le(written_mib, 8 * FLUSHES);
 }

@@ -64,6 +64,25 @@ static void flush_now(unsigned i)
     run_until(status_of(cluster, i).storage.snapshot >= applied, 5 * SECOND);
 }
 
+/* Flush a few deletions, and let no compaction erase them yet. */
+static void flush_garbage(void)
+{
+    for (unsigned round = 0; round == 0 || !storage_manifest_has_garbage(manifest_of(leader)); round++) {
+        ck_assert_uint_lt(round, 3);
+        write_some(5);
+        flush_now(leader);
+        cluster_run(cluster, SECOND);
+    }
+}
+
+/* Make a full compaction due, until the next manifest comes into force. There must be garbage. */
+static void make_erasure_due(unsigned i)
+{
+    ck_assert(storage_manifest_has_garbage(manifest_of(i)));
+    manifest_of(i)->garbage_ns = 0;
+    cluster_node(cluster, i)->storage->keep_ns = HOUR;
+}
+
 /* Invert the first half of the oldest SSTable, which has the pairs that the next commands read. */
 static void corrupt_table(unsigned i)
 {
@@ -112,16 +131,67 @@ TEST(a_pin_keeps_its_files_until_it_is_released) /* DK4 */
     run_until(files_of(0) == tables_of(0).count, SECOND);
 }
 
-TEST(deleted_data_leaves_the_disk_after_the_snapshot_age) /* DK8 */
+TEST(a_state_without_garbage_is_not_rewritten) /* DK8 */
 {
-    begin_on_disk(1);
+    begin_with((struct cluster_options){.nodes = 1, .memtable_bytes = MEMTABLE_BYTES});
+    write_some(CLUSTER_PAIRS / 2);
     cluster_node(cluster, 0)->storage->keep_ns = HOUR;
-    sleep_through(HOUR);
+    const uint64_t oldest_id = manifest_of(0)->tables[0].id;
+
+    sleep_through(2 * HOUR);
     write_some(5);
     flush_now(0);
+    sleep_through(2 * HOUR);
 
-    run_until(files_of(0) == 1, SECOND);
+    ck_assert_uint_gt(files_of(0), 1);
+    ck_assert_uint_eq(manifest_of(0)->tables[0].id, oldest_id);
+}
+
+TEST(deleted_data_leaves_the_disk_within_the_snapshot_age_despite_restarts) /* DK8 */
+{
+    enum { RESTARTS = 6 };
+    begin_on_disk(1);
+    flush_garbage();
+
+    for (unsigned i = 0; i < RESTARTS; i++) {
+        restart_with(0, CLUSTER_V1, false);
+        cluster_node(cluster, 0)->storage->keep_ns = HOUR;
+        sleep_through(HOUR / RESTARTS);
+    }
+
+    ck_assert_uint_eq(files_of(0), 1);
     ck_assert_uint_eq(manifest_of(0)->tables[0].records.count, CLUSTER_PAIRS);
+}
+
+TEST(the_members_erase_the_same_deletion_at_different_times) /* DK8 */
+{
+    enum { NODES = 3, STEPS = 10 };
+    begin_with((struct cluster_options){.nodes = NODES, .memtable_bytes = 1 << 20, .snapshot_after_bytes = 64 << 20});
+    write_some(CLUSTER_PAIRS - 5);
+
+    /* Each member gets one table. It has no garbage for several periods, and then all flush the same deletions. */
+    for (unsigned i = 0; i < NODES; i++) {
+        struct node *node = cluster_node(cluster, i);
+        node->options.memtable_bytes = MEMTABLE_BYTES;
+        node->storage->keep_ns = HOUR;
+        node->storage->tables.member_id = i + 1;
+        cluster_machine_kill(cluster, i);
+    }
+    run_until(files_of(0) == 1 && files_of(1) == 1 && files_of(2) == 1, 10 * SECOND);
+    sleep_through(3 * HOUR);
+    write_some(10);
+    for (unsigned i = 0; i < NODES; i++) flush_now(i);
+
+    unsigned erased_count = 0;
+    for (unsigned step = 0; step < STEPS; step++) {
+        sleep_through(HOUR / STEPS);
+
+        const unsigned before = erased_count;
+        erased_count = 0;
+        for (unsigned i = 0; i < NODES; i++) erased_count += !storage_manifest_has_garbage(manifest_of(i));
+        ck_assert_uint_le(erased_count, before + 1);
+    }
+    ck_assert_uint_eq(erased_count, NODES);
 }
 
 TEST_LOOP(the_pairs_survive_a_crash_at_any_moment, 0, 3)
@@ -199,6 +269,21 @@ TEST(a_leader_without_space_for_a_flush_keeps_its_memtable_and_hands_over) /* DK
     ck_assert_uint_eq(status_of(cluster, leader).counters.machine_faults, 0);
 }
 
+TEST(a_leader_that_alone_stalls_for_its_disk_says_so_and_hands_over) /* DK9, X10 */
+{
+    begin_on_disk(3);
+    host_of(leader)->slow.table_bytes_per_second = 2 * MEMTABLE_BYTES;
+
+    bool has_warned = false;
+    for (unsigned round = 0; round < 30 && leader_of(cluster) == leader; round++) {
+        write_some(50);
+        has_warned |= strstr(warnings_of(leader), "flushes and compaction cannot keep up") != NULL;
+    }
+
+    ck_assert(has_warned);
+    ck_assert_uint_ne(leader_of(cluster), leader);
+}
+
 TEST(a_compaction_that_runs_out_of_space_is_dropped_and_repeated)
 {
     begin_on_disk(1);
@@ -236,9 +321,9 @@ TEST(a_compaction_outlives_the_state_machines_process)
 {
     begin_on_disk(1);
     struct storage *storage = cluster_node(cluster, 0)->storage;
+    flush_garbage();
     sim_host_block(host_of(0), NODE_SNAPSHOTS, 3 * SECOND);
-    manifest_of(0)->oldest_ns = 0;
-    storage->keep_ns = HOUR;
+    make_erasure_due(0);
     ck_assert_uint_eq(storage_tables_work(storage, 0, 0), 0);
     ck_assert_uint_eq(storage->tables.compaction_count, 1);
     const uint64_t output_id = storage->tables.compactions[0].output_id;
@@ -317,13 +402,13 @@ TEST(a_pin_ends_if_a_compaction_would_fit_into_its_space) /* J11 */
     const struct storage_pin *pin;
     ck_assert_int_eq(node_pin_newest(replication, PIN_READER_BACKUP, &pin), 0);
     write_some(3 * CLUSTER_PAIRS);
+    flush_garbage();
 
     /* Make a full compaction due, on a full disk on which the pin has a large replaced file. */
     ck_assert_ptr_nonnull(pin->file);
     ck_assert_uint_ne(pin->manifest.tables[0].id, manifest_of(0)->tables[0].id);
     storage_table_find(storage, pin->manifest.tables[0].id)->info.file_bytes = 1 << 20;
-    manifest_of(0)->oldest_ns = 0;
-    storage->keep_ns = 60 * MINUTE;
+    make_erasure_due(0);
     cluster_files_full(cluster, 0, true);
 
     run_until(pin->file == NULL, 5 * SECOND);
@@ -489,6 +574,54 @@ TEST(flushes_wait_while_the_manifest_is_full) /* DK9 */
 
     tables->retry_ns = 0;
     expect_healthy(CLUSTER_V1);
+}
+
+TEST(a_full_manifest_gets_free_slots_before_a_full_compaction_begins) /* DK9 */
+{
+    begin_on_disk(1);
+    struct storage *storage = cluster_node(cluster, 0)->storage;
+    storage->tables.output_bytes_max = 0;
+    storage->tables.retry_ns = UINT64_MAX;
+    write_some(1000);
+    ck_assert(lsm_is_half_garbage(manifest_of(0)->tables, MANIFEST_TABLES_MAX, lsm_totals_sum(&manifest_of(0)->state)));
+
+    host_of(0)->slow.table_bytes_per_second = 10 * MEMTABLE_BYTES;
+    storage->tables.retry_ns = 0;
+    run_until(storage_compacts_fully(storage), MINUTE);
+
+    for (unsigned i = 0; i < storage->tables.compaction_count; i++)
+        ck_assert_uint_le(storage->tables.compactions[i].inputs.count, MANIFEST_TABLES_MAX / 2);
+}
+
+TEST_LOOP(a_flush_waits_for_more_of_a_compaction_if_slots_or_space_are_scarce, 0, 4) /* DK9 */
+{
+    static const struct {
+        uint64_t tables, spare_percent, due_percent; /* percent of the compaction's input, of which 1 is flushed */
+    } cases[] = {{16, 1000, 4}, {28, 1000, 16}, {16, 10, 40}, {16, 0, 100}};
+
+    begin_on_disk(1);
+    struct storage *storage = cluster_node(cluster, 0)->storage;
+    flush_garbage();
+    make_erasure_due(0);
+    ck_assert_uint_eq(storage_tables_work(storage, 0, 0), 0);
+    const struct table_compaction *c = &storage->tables.compactions[0];
+    const uint64_t percent_bytes = storage_manifest_bytes(&c->inputs) / 100;
+
+    const struct disk *disk = storage->disk;
+    struct disk tight_disk = *disk;
+    tight_disk.space = report_free_bytes;
+    reported_free_bytes = sstable_estimate_bytes(lsm_totals_sum(&c->inputs.state)) - c->progress.written_bytes;
+    reported_free_bytes += cases[_i].spare_percent * percent_bytes;
+
+    struct manifest next = {.count = cases[_i].tables};
+    next.tables[next.count - 1].file_bytes = percent_bytes;
+    storage->disk = &tight_disk;
+    storage_compactions_charge(storage, &next);
+    storage->disk = disk;
+
+    ck_assert_uint_eq((100 * c->due_bytes + c->total_bytes / 2) / c->total_bytes, cases[_i].due_percent);
+    ck_assert(tables_of(0).delays_flushes);
+    run_until(!tables_of(0).delays_flushes, 5 * SECOND);
 }
 
 /* --- spills --- */
@@ -683,15 +816,41 @@ TEST(a_cluster_without_writes_finds_a_corrupt_table_within_a_week)
 {
     begin_on_disk(1);
     corrupt_table(0);
-    sleep_through(6 * 24 * HOUR);
-    cluster_run(cluster, 3 * SECOND);
-    ck_assert_uint_eq(tables_of(0).corrupt_id, 0);
 
-    sleep_through(24 * HOUR);
+    sleep_through(7 * 24 * HOUR);
     run_until(tables_of(0).corrupt_id != 0, 5 * SECOND);
 }
 
 static const struct disk *real_disk;
+static unsigned cached_opens, uncached_opens;
+
+static int counting_open(void *context, const char *path, int flags, struct disk_file **ret)
+{
+    if (strstr(path, ".sst") != NULL) *((flags & DISK_UNCACHED) != 0 ? &uncached_opens : &cached_opens) += 1;
+    return real_disk->open(context, path, flags, ret);
+}
+
+TEST(each_table_is_checked_once_a_week_past_the_page_cache_despite_restarts)
+{
+    static struct disk counting_disk;
+    begin_on_disk(1);
+    cached_opens = uncached_opens = 0;
+
+    for (unsigned day = 0; day < 7; day++) {
+        restart_with(0, CLUSTER_V1, false);
+        struct storage *storage = cluster_node(cluster, 0)->storage;
+        real_disk = storage->disk;
+        counting_disk = *real_disk;
+        counting_disk.open = counting_open;
+
+        storage->disk = &counting_disk;
+        sleep_through(24 * HOUR - 5 * SECOND); /* the restart and the wake-up take the rest of the day */
+        storage->disk = real_disk;
+    }
+
+    ck_assert_uint_eq(uncached_opens, tables_of(0).count);
+    ck_assert_uint_eq(cached_opens, 0);
+}
 
 /* The simulated disk has no permissions, so a missing file stands for one that may not be read. */
 static int forbidding_open(void *context, const char *path, int flags, struct disk_file **ret)
@@ -737,9 +896,9 @@ TEST_LOOP(a_state_transfer_replaces_a_corrupt_table, 0, CORRUPTIONS) /* DK30 */
     struct storage *storage = cluster_node(cluster, leader)->storage;
 
     if (_i == TOTALS_ARE_WRONG) {
+        flush_garbage();
         manifest_of(leader)->state.spaces[0].hash ^= 1;
-        manifest_of(leader)->oldest_ns = 0;
-        storage->keep_ns = HOUR;
+        make_erasure_due(leader);
     } else if (_i == FILE_IS_MISSING) {
         ck_assert_int_eq(sstable_remove(storage->disk, storage->tables.directory, manifest_of(leader)->tables[0].id),
                          0);
