@@ -496,11 +496,11 @@ class ExtendedSuites(EquippedHost):
 
     def test_the_parts_of_seeds_share_the_time_budget(self):
         # The other parts take no time here, so the simulations get all of it.
-        for minutes, simulations in ((1, [1]), (4, [2, 1, 1]), (30, [10, 4, 4, 4, 4, 4])):
+        for minutes, simulations in ((1, [1]), (4, [2, 1, 1]), (30, [10, 4, 4, 3, 3, 3, 3])):
             output = self.long("seeds", "--minutes", str(minutes))
             self.assertEqual(self.numbers(r"--seconds (\d+)"), [9 * minutes, 18 * minutes])
             self.assertEqual(self.numbers(r"--minutes (\d+)"), simulations)
-            self.assertEqual(output.count("no time was left"), 6 - len(simulations))
+            self.assertEqual(output.count("no time was left"), 7 - len(simulations))
 
     def test_endurance_runs_the_tests_of_a_large_state_only_if_they_fit(self):
         self.assertIn("not finished: the tests of a large state", self.long("endurance", "--minutes", "20"))

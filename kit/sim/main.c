@@ -36,7 +36,7 @@ enum { SEED_CPU_SECONDS_MAX = 300, SEED_WALL_SECONDS_MAX = 3600 };
 struct options {
     const char *machine, *second, *commands, *queries;
     uint64_t first_seed, seeds, minutes;
-    bool one_seed, only_slow, trace, verbose, keep_going;
+    bool one_seed, only_slow, only_sustained, trace, verbose, keep_going;
     unsigned jobs;
 };
 
@@ -86,6 +86,7 @@ static void usage(FILE *to)
           "\"\n"
           "  --queries FILE     the same for queries\n"
           "  --slow             with kv: no faults, but slow disks, CPUs or links in every seed\n"
+          "  --sustained        with kv: no faults, but a bulk load on disks with little bandwidth\n"
           "  --jobs N           the number of worker processes (default: the number of CPUs)\n"
           "  --keep-going       continue after a failed seed\n"
           "  --trace            print every event\n"
@@ -115,6 +116,12 @@ static const char *death_reason(int signal_number)
     }
 }
 
+static const char *sim_mode_option(void)
+{
+    if (options.only_sustained) return " --sustained";
+    return options.only_slow ? " --slow" : "";
+}
+
 /* On a fatal signal, print the last events and the seed. */
 static void sim_on_fatal_signal(int number)
 {
@@ -128,7 +135,7 @@ static void sim_on_fatal_signal(int number)
                         death_reason(number), seed_now, options.machine, options.second != NULL ? " --second " : "",
                         options.second != NULL ? options.second : "", options.commands != NULL ? " --commands " : "",
                         options.commands != NULL ? options.commands : "", options.queries != NULL ? " --queries " : "",
-                        options.queries != NULL ? options.queries : "", options.only_slow ? " --slow" : "", seed_now);
+                        options.queries != NULL ? options.queries : "", sim_mode_option(), seed_now);
 
     ssize_t written = write(STDERR_FILENO, text, (size_t)used);
     (void)written;
@@ -156,6 +163,7 @@ static void seed_run_and_count(uint64_t seed)
     struct run_result result;
     plan_of_seed(&plan, seed);
     if (options.only_slow) plan_only_slow(&plan);
+    if (options.only_sustained) plan_only_sustained(&plan);
 
     seed_now = seed;
     if (options.one_seed || options.trace) {
@@ -520,6 +528,7 @@ static bool sim_read_options(int argc, char **argv)
         {"jobs", required_argument, NULL, 'j'},
         {"keep-going", no_argument, NULL, 'k'},
         {"slow", no_argument, NULL, 'S'},
+        {"sustained", no_argument, NULL, 'U'},
         {"trace", no_argument, NULL, 'T'},
         {"verbose", no_argument, NULL, 'v'},
         {"help", no_argument, NULL, 'h'},
@@ -548,6 +557,7 @@ static bool sim_read_options(int argc, char **argv)
         case 'j': good = sim_parse_number(optarg, &jobs); break;
         case 'k': options.keep_going = true; break;
         case 'S': options.only_slow = true; break;
+        case 'U': options.only_sustained = true; break;
         case 'T':
             options.trace = true;
             setvbuf(stdout, NULL, _IOLBF, 0); /* keep the last lines even after a crash */
@@ -582,8 +592,9 @@ int main(int argc, char **argv)
         fprintf(stderr, "lockstep-sim: %s\n", why);
         return 2;
     }
-    if (options.only_slow && (!runs_machine("kv") || options.commands != NULL)) {
-        fprintf(stderr, "lockstep-sim: --slow sets the load itself, so it needs --machine kv.so and no --commands\n");
+    if ((options.only_slow || options.only_sustained) && (!runs_machine("kv") || options.commands != NULL)) {
+        fprintf(stderr, "lockstep-sim:%s sets the load itself, so it needs --machine kv.so and no --commands\n",
+                sim_mode_option());
         return 2;
     }
 
@@ -623,6 +634,7 @@ int main(int argc, char **argv)
 
     run_all();
     summary_print(now_us(CLOCK_MONOTONIC) - begin_us);
+    if (options.only_sustained) return shared->failed == 0 ? 0 : 1;
     if (options.only_slow) return shared->failed == 0 && !slowness_is_untested() ? 0 : 1;
     if (shared->failed != 0) return 1;
     return memory_is_untested() || edge_cases_are_untested() || service_is_untested() || sstables_are_untested() ? 1

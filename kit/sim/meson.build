@@ -59,6 +59,7 @@ lib_simulator = static_library(
   'scheduler.c',
   'service.c',
   'slow.c',
+  'sustained.c',
   'trace.c',
   'transfers.c',
   'health.c',

@@ -342,6 +342,44 @@ void plan_only_slow(struct sim_plan *plan)
     plan->slow.happens = true;
 }
 
+void plan_only_sustained(struct sim_plan *plan)
+{
+    enum { VALUES_PER_MEMTABLE = 16, MEMTABLES_PER_SECOND = 20 };
+    struct random r;
+    random_seed(&r, plan->seed ^ UINT64_C(0x62756c6b));
+
+    plan_only_slow(plan);
+    plan->slow.happens = plan->has_service = false;
+    plan->clone_ns = 0;
+    plan->listed = plan->nodes = plan->seed % 2 == 0 ? 3 : 1;
+    plan->hears = 0;
+
+    /* Nothing else may slow the clients down. */
+    plan->clients = 1; /* an entry with several puts would be large beside a memtable */
+    plan->think_ns_max = SIM_S;
+    plan->client_timeout_ns = 10 * SIM_S;
+    plan->query_per_1000 = plan->large_per_1000 = plan->sessions_per_100 = plan->loss_per_1000 = 0;
+    plan->delay_ns_min = 10 * SIM_US;
+    plan->delay_ns_max = 100 * SIM_US;
+    for (unsigned thread = 0; thread < NODE_THREADS; thread++)
+        plan->work_ns_max[thread] = plan->work_ns_min[thread] + 20 * SIM_US;
+
+    /* Only a full memtable causes a flush, and a step of a compaction is small beside it. */
+    const uint32_t value_bytes = (uint32_t)random_between(&r, 200, 500);
+    const uint64_t memtable_bytes = VALUES_PER_MEMTABLE * value_bytes;
+    for (unsigned i = 0; i < plan->nodes; i++) plan->memtable_bytes[i] = memtable_bytes;
+    plan->snapshot_after_bytes = 4 * plan->ring_bytes;
+    plan->snapshot_work_ns = plan->command_ns = plan->snapshot_age_ns = 0;
+    plan->spools = 0;
+    plan->chunk_bytes = value_bytes;
+
+    /* Three nodes take three times as long to simulate. */
+    const uint64_t memtables = random_between(&r, 400, 800) / plan->nodes;
+    plan->sustained = (struct plan_sustained){.keys = (uint32_t)memtables * VALUES_PER_MEMTABLE,
+                                              .value_bytes = value_bytes,
+                                              .bytes_per_second = MEMTABLES_PER_SECOND * memtable_bytes};
+}
+
 void plan_of_seed(struct sim_plan *plan, uint64_t seed)
 {
     struct random r;
@@ -436,6 +474,8 @@ void plan_print(const struct sim_plan *plan, FILE *to)
 
     for (unsigned i = 0; i < plan->nodes; i++)
         fprintf(to, "%s%" PRIu64, i == 0 ? " memtables=" : ",", plan->memtable_bytes[i]);
+    if (plan->sustained.keys != 0)
+        fprintf(to, " sustained(keys=%u value=%u)", plan->sustained.keys, plan->sustained.value_bytes);
     if (plan->has_service) fprintf(to, " service keys=%u", plan->sessions.keys_max);
     if (plan->slow.happens) plan_print_slowness(&plan->slow, to);
     if (plan->format_level != FORMAT_LEVEL) fprintf(to, " format_level=%u", plan->format_level);

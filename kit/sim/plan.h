@@ -63,6 +63,13 @@ struct plan_slowness {
     struct sim_net_shape link;
 };
 
+/* The load and the disks of the sustained phase. */
+struct plan_sustained {
+    uint32_t keys; /* 0 = there is no such phase */
+    uint32_t value_bytes;
+    uint64_t bytes_per_second;
+};
+
 struct sim_plan {
     uint64_t seed;
     uint32_t format_level, next_format_level; /* at bootstrap, and the highest level of a new build */
@@ -105,6 +112,7 @@ struct sim_plan {
     uint64_t think_ns_max;
     uint32_t large_per_1000; /* commands of up to command_bytes_max */
     bool has_large_state;    /* with kv, these commands have many keys, and values that do not compress */
+    bool loads_in_bulk;      /* with kv, all commands are the puts of the sustained phase */
     uint32_t query_per_1000;
     uint32_t forward_per_1000; /* of the requests that reach a follower */
     uint32_t sessions_per_100; /* of the clients, those that have sessions */
@@ -131,6 +139,7 @@ struct sim_plan {
     uint64_t call_timeout_ns;
 
     struct plan_slowness slow;
+    struct plan_sustained sustained;
 
     bool lying_disk; /* the canary */
 };
@@ -142,6 +151,9 @@ void plan_spare_machine(struct sim_plan *plan);
 
 /* Take all faults out of a plan, and make sure that it has the slow phase. */
 void plan_only_slow(struct sim_plan *plan);
+
+/* Take all faults out of a plan, and give it the sustained phase. */
+void plan_only_sustained(struct sim_plan *plan);
 
 /* Print the plan on one line. */
 void plan_print(const struct sim_plan *plan, FILE *to);

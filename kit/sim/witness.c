@@ -162,6 +162,8 @@ static void witness_audit(const struct witness *w, bool reads_lists)
 {
     void *frozen;
     if (!witness_compares_snapshots(w) || !witness_is_checked(w, w->state.position)) return;
+    if (w->m->world->plan.loads_in_bulk) return; /* too expensive; the audits after that phase cover the state */
+
     if (reads_lists) audit_state(&w->audit, w->state.position, w->state.dropped_cents, w->state.conversions != 0);
     if (w->host.map != NULL) witness_compare_pairs(w);
 

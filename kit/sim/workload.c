@@ -334,6 +334,19 @@ static void kv_large(struct workload *workload, struct random *r, const struct s
     payload_set(op, workload->text, bytes);
 }
 
+/* Consecutive operations put all keys of the sustained phase, in a scattered order. */
+static void kv_bulk(struct workload *workload, const struct sim_plan *plan, uint32_t number,
+                    struct workload_operation *op)
+{
+    const uint64_t prime = 2654435761;
+    const uint64_t key = number * prime % plan->sustained.keys;
+    const size_t used =
+        (size_t)snprintf(workload->text, sizeof workload->text, "put bulk%" PRIu64 " %" PRIu32, key, number);
+
+    memset(workload->text + used, '.', plan->sustained.value_bytes);
+    payload_set(op, workload->text, used + plan->sustained.value_bytes);
+}
+
 /* Make an operation for kv, and describe the operation for the linearizability check. Few keys are in use at a time,
  * so that clients conflict, and the keys change regularly, so that each history stays short enough to search. */
 static void kv_make(struct workload *workload, struct random *r, const struct sim_plan *plan, uint32_t number,
@@ -477,7 +490,9 @@ void workload_make(struct workload *workload, struct random *r, const struct sim
 
     bool is_for_transfers =
         workload->has_transfers && !op->query && workload->only_line == NULL && random_chance(r, 1, 3);
-    if (workload->kv && !random_chance(r, 1, 8))
+    if (plan->loads_in_bulk)
+        kv_bulk(workload, plan, number, op);
+    else if (workload->kv && !random_chance(r, 1, 8))
         kv_make(workload, r, plan, number, op);
     else if (is_for_transfers)
         workload_make_from_lines(workload, r, &workload->transfers, number, op);

@@ -755,6 +755,10 @@ void health_expect_refusal(struct world *world, uint64_t bound_ns);
 /* Run the slow phase (L12 to L15, A34). The clients must be working, and nothing else may be broken. */
 void slow_run(struct world *world);
 
+/* sustained.c */
+/* Run the sustained phase (L16). All members must be running, and the clients must be working. */
+void sustained_run(struct world *world);
+
 /* run.c */
 struct run_result {
     uint64_t hash, steps, events, simulated_ns, operations, undecided, recovery_ns, starts, repaired, healed, put_back,

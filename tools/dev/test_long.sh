@@ -90,9 +90,10 @@ long_seeds() {
     # kv gets a third of the remaining time, and the others share the rest equally.
     minutes_left=$(minutes_until "$end")
     simulate "kv" 3 --machine build/O2/kv.so
-    simulate "entities" 5 --machine "$machines/accounts1.so" --second "$machines/accounts2.so"
-    simulate "timers and jobs" 4 --machine "$machines/locks1.so" --second "$machines/locks2.so"
-    simulate "slow hosts" 3 --machine build/O2/kv.so --slow
+    simulate "entities" 6 --machine "$machines/accounts1.so" --second "$machines/accounts2.so"
+    simulate "timers and jobs" 5 --machine "$machines/locks1.so" --second "$machines/locks2.so"
+    simulate "slow hosts" 4 --machine build/O2/kv.so --slow
+    simulate "sustained load" 3 --machine build/O2/kv.so --sustained
     simulate "backfills" 2 --machine "$machines/backfill1.so" --second "$machines/backfill2.so"
     simulate "a plain state machine" 1 --machine build/O2/counter.so
 }

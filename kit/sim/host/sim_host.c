@@ -287,6 +287,8 @@ void sim_host_work(struct sim_host *host, enum node_thread thread)
     sim_thread_run(host, thread);
 
     uint64_t cost_ns = host_work_cost_ns(&host->slow, usage);
+    if (thread == NODE_SNAPSHOTS && host->slow.table_bytes_per_second != 0)
+        cost_ns += usage->written_bytes * SECOND / host->slow.table_bytes_per_second;
     if (thread == NODE_JOURNAL) {
         cost_ns -= MIN(cost_ns, host->flush_waited_ns);
         host->flush_waited_ns = 0;

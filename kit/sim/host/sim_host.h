@@ -29,6 +29,10 @@ struct sim_site {
 
 /* Hardware that works, but slowly. It stays so across restarts. A zero field costs no time. */
 struct sim_slowness {
+    /* Of the writes of flushes and compaction alone. With tiny memtables, the whole pages that the journal writes would
+     * take nearly all of a shared bandwidth. */
+    uint64_t table_bytes_per_second;
+
     uint64_t flush_ns;              /* of each flush, and of each commit of the map */
     uint64_t read_ns;               /* of each piece of work that reads from the disk */
     uint64_t disk_bytes_per_second; /* of each thread's reads and writes */

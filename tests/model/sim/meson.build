@@ -18,6 +18,14 @@ test(
   timeout: blocked_timeout,
   priority: 1,
 )
+test(
+  'sim_sustained',
+  lockstep_sim,
+  args: ['--machine', machine_kv, '--sustained', '--seeds', '2'],
+  suite: ['sim'] + slow_suites,
+  env: cpu_limit['300s'],
+  timeout: blocked_timeout,
+)
 # A plain state machine, because kv covers only the managed kind.
 test(
   'sim_counter',
