@@ -199,6 +199,7 @@ HOMES = {
         "proto/transcode_load.c",
         "tests/support/tsan_close.c",
         "tests/bench/baton.c",
+        "tests/bench/slow_disk.c",
     ],
     "elf.h": ["statemachine/runner/elf_file.c", "statemachine/runner/plugin.c", "kit/testing/lint.c"],
     "link.h": ["statemachine/runner/plugin.c", "kit/sim/copies.c"],

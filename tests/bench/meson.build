@@ -23,6 +23,7 @@ foreach name, source : {'meters': 'meters.c', 'poisoned_kv': '../system/poisoned
     build_by_default: false,
   )
 endforeach
+benchmarks += shared_module('slow_disk', 'slow_disk.c', name_prefix: '', dependencies: dep_dl, build_by_default: false)
 if not has_grpc
   subdir_done()
 endif

@@ -1,8 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Draws the comparison of two systems as an SVG.
+"""Draws results as SVG: the comparison of two systems, or a figure over time.
 
 The colours suit a light and a dark page, so the picture has no background.
 """
+
+import itertools
+import math
 
 from servers import number_text
 
@@ -40,8 +43,41 @@ def draw(names, rows, footer):
     for number, name in enumerate(names):
         bar(number * 100, bottom - 8, BAR_HEIGHT, COLOURS[number], name)
     text(0, bottom + 26, footer, ' font-size="12"')
+    return document(2 * PANEL_WIDTH - 40, bottom + 32, shapes)
+
+
+def axis_ticks(highest):
+    """Round numbers from zero to at least this value."""
+    power = 10 ** math.floor(math.log10(highest / 8))
+    step = next(factor * power for factor in (1, 2, 5, 10) if 8 * factor * power >= highest)
+    return [number * step for number in range(math.ceil(highest / step) + 1)]
+
+
+def draw_line(title, x_unit, points):
+    """points: (x, y). Both axes begin at zero."""
+    left, right, top, bottom = 32, 2 * PANEL_WIDTH - 70, 34, 214
+    x_ticks = axis_ticks(max(x for x, _ in points))
+    y_ticks = axis_ticks(max(y for _, y in points))
+
+    def place(x, y):
+        return round(left + (right - left) * x / x_ticks[-1]), round(bottom - (bottom - top) * y / y_ticks[-1])
+
+    shapes = [f'<text x="0" y="16" font-size="15" font-weight="600">{title}</text>']
+    for tick in y_ticks:
+        _, y = place(0, tick)
+        shapes.append(f'<line x1="{left}" y1="{y}" x2="{right}" y2="{y}" stroke="{TEXT_COLOUR}" opacity="0.3"/>')
+        shapes.append(f'<text x="{left - 6}" y="{y + 4}" text-anchor="end">{tick:g}</text>')
+    for tick in x_ticks:
+        x, _ = place(tick, 0)
+        shapes.append(f'<text x="{x}" y="{bottom + 18}" text-anchor="middle">{tick:g} {x_unit}</text>')
+
+    corners = " ".join(f"{x},{y}" for x, y in itertools.starmap(place, points))
+    shapes.append(f'<polyline points="{corners}" fill="none" stroke="{COLOURS[0]}" stroke-width="2"/>')
+    return document(2 * PANEL_WIDTH - 40, bottom + 24, shapes)
+
+
+def document(width, height, shapes):
     return (
-        f'<svg xmlns="http://www.w3.org/2000/svg" width="{2 * PANEL_WIDTH - 40}" '
-        f'viewBox="0 0 {2 * PANEL_WIDTH - 40} {bottom + 32}" '
+        f'<svg xmlns="http://www.w3.org/2000/svg" width="{width}" viewBox="0 0 {width} {height}" '
         f'font-family="system-ui, sans-serif" font-size="13" fill="{TEXT_COLOUR}">\n' + "\n".join(shapes) + "\n</svg>\n"
     )

@@ -52,8 +52,10 @@ class Benchmarks(Case):
         self.check_rows(out, "small")
 
     def test_state_compares_two_builds(self):
-        out = self.bench("state", "--keys 10000 --rounds 1", "--old-build", settings.BUILD, "--dir", self.directory)
+        options = "--keys 10000 --rounds 1 --memtables 10 --bandwidth 500"
+        out = self.bench("state", options, "--old-build", settings.BUILD, "--dir", self.directory)
         self.check_rows(out, "random gets", "restart", "adding a member", "etcd-api", "a scattered turn")
+        self.check_rows(out, "for a seek", "overwriting 10 memtables")
 
     def test_migration_upgrades_each_runtime_under_load(self):
         out = self.bench("migration", "--rows 2000 --nodes 1")
