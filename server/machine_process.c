@@ -33,9 +33,11 @@
 #include "statemachine/runner/confinement.h"
 #include "statemachine/runner/crash.h"
 #include "statemachine/runner/disk_reads.h"
+#include "statemachine/runner/reader_process.h"
 
 static struct machine_page *page;
 static char state_directory[PATH_MAX];
+static struct reader_processes readers;
 static struct {
     uint8_t *at;
     size_t bytes;
@@ -59,7 +61,9 @@ static void page_wake(void *context, enum runner_thread thread)
 static void page_wait(void *context, enum runner_thread thread)
 {
     (void)context;
+    if (thread == RUNNER_WRITER) reader_processes_allow_forks(&readers);
     park_sleep(&page->parks[thread], UINT64_MAX);
+    if (thread == RUNNER_WRITER) reader_processes_hold_forks(&readers);
 }
 
 static uint64_t page_now_ns(void *context)
@@ -76,6 +80,7 @@ static struct channel_board *page_board(void)
 static void *writer_run(void *runner)
 {
     crash_watch_writer();
+    reader_processes_hold_forks(&readers);
     for (;;) {
         runner_write(runner);
         page_wait(NULL, RUNNER_WRITER);
@@ -97,6 +102,11 @@ static void machine_process_isolate(pid_t node)
     (void)prctl(PR_SET_PDEATHSIG, SIGKILL);
     if (getppid() != node) _exit(1); /* the node died before the line above */
 
+    /* The node kills this group, with the readers and anything else that the plugin has forked (X12). A group in the
+     * background must still be able to write to a terminal. */
+    if (setpgid(0, 0) != 0) _exit(1);
+    (void)signal(SIGTTOU, SIG_IGN);
+
     closefrom(MACHINE_FDS);
     (void)setvbuf(stdout, NULL, _IOLBF, 0); /* the process is always killed, so no exit() would flush a full buffer */
 
@@ -107,7 +117,7 @@ static void machine_process_isolate(pid_t node)
     (void)signal(SIGPIPE, SIG_IGN);
 }
 
-/* Make the OOM killer choose a dry run first, then the active state machine, and the node last. */
+/* Make the OOM killer choose a dry run or a reader first, then the active state machine, and the node last. */
 static void machine_process_set_oom_score(bool is_dry_run)
 {
     enum { SCORE_MAX = 1000 };
@@ -139,7 +149,7 @@ static void machine_process_load(struct channel_board *board, const char *direct
      * before plugin_load(), because loading already runs the plugin's constructors. */
     if (!setup->is_unconfined) {
         confinement_guard_pipes();
-        rc = confinement_enter_reading(state_directory, why, sizeof why);
+        rc = confinement_enter_forking(state_directory, why, sizeof why);
         if (rc != 0) machine_process_fail(board, CAUSE_PROCESS, rc, why);
     }
 
@@ -286,7 +296,8 @@ void machine_process_main(int argc, char **argv)
                              .disk = disk_posix(),
                              .state_directory = state_directory,
                              .disk_read_bytes = disk_reads_bytes,
-                             .exit = machine_process_exit};
+                             .exit = machine_process_exit,
+                             .readers = &readers.ops};
     struct stat memory;
     static struct plugin plugin;
     struct runner *runner = NULL;
@@ -300,7 +311,11 @@ void machine_process_main(int argc, char **argv)
     (void)close(MACHINE_FD_MEMORY);
     struct channel_board *board = page_board();
 
+    /* A wild write in a reader must not reach the node. */
+    if (madvise(page, (size_t)memory.st_size, MADV_DONTFORK) != 0) _exit(1);
+
     machine_process_set_oom_score(board->setup.is_dry_run);
+    reader_processes_open(&readers, board->setup.reader_timeout_ns);
     (void)prctl(PR_SET_NAME, board->setup.verifies ? "ls-verifier" : "ls-machine");
 
     /* Verifying a snapshot is background work, and must not slow down the active state machine. */
@@ -331,6 +346,8 @@ void machine_process_main(int argc, char **argv)
     for (;;) {
         while (runner_work(runner)) continue;
         log_mapping_drop_pages();
-        page_wait(NULL, RUNNER_MACHINE);
+
+        const uint64_t sleep_ns = runner_has_readers(runner) ? reader_processes_poll_ns(&readers) : UINT64_MAX;
+        park_sleep(&page->parks[RUNNER_MACHINE], sleep_ns);
     }
 }

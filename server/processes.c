@@ -72,12 +72,20 @@ static void process_handle_closed(uv_handle_t *handle)
     process_release(handle->data);
 }
 
+/* Kill the readers, and any process that the plugin has forked (X12). The kernel does not reuse the id of a group
+ * while that has members, so this is also safe right after the leader has been reaped. */
+static void process_kill_group(const struct process *process)
+{
+    (void)kill(-process->handle.pid, SIGKILL);
+}
+
 /* Record how the process ended. The node needs no wake-up, because an iteration follows every libuv callback. */
 static void process_exited(uv_process_t *handle, int64_t status, int signal)
 {
     struct process *process = handle->data;
     process->base.ended = signal != 0 ? CAUSE_SIGNAL : CAUSE_EXIT;
     process->base.detail = signal != 0 ? signal : (int)status;
+    process_kill_group(process);
 
     /* SIGKILL comes from outside, for example from the OOM killer, and leaves no core dump. */
     if (signal != 0 && signal != SIGKILL && process->all != NULL) {
@@ -94,7 +102,11 @@ static void process_kill(struct process *process)
     if (process->all == NULL) return;
     LIST_REMOVE(process, link);
     process->all = NULL;
-    if (process->base.ended == CAUSE_NONE) (void)uv_process_kill(&process->handle, SIGKILL);
+    if (process->base.ended != CAUSE_NONE) return;
+
+    /* A process that has just started may have no group yet. */
+    (void)uv_process_kill(&process->handle, SIGKILL);
+    process_kill_group(process);
 }
 
 static void process_close(struct node_process *base)

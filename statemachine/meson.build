@@ -55,6 +55,8 @@ lib_statemachine = static_library(
   'runner/metrics.c',
   'runner/plugin.c',
   'runner/profile.c',
+  'runner/reader_process.c',
+  'runner/readers.c',
   'runner/row_counts.c',
   'runner/runner.c',
   'runner/service_table.c',

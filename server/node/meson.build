@@ -36,6 +36,7 @@ lib_node = static_library(
   'apply/manifests.c',
   'apply/profile.c',
   'apply/progress.c',
+  'apply/query_waits.c',
   'apply/replays.c',
   'apply/replica.c',
   'apply/reports.c',

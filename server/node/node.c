@@ -305,6 +305,7 @@ static void step_run_machine(struct node *node)
 
     /* The remaining steps are slow steps, except during a dry run. */
     if (node->skips_slow_steps && node_dry_run_report(&node->apply)->number == 0) return;
+    node_query_waits_step(&node->apply);
     node_verification_step(&node->apply);
     node_flushes_step(&node->apply);
     node_dry_run_step(&node->apply);

@@ -26,13 +26,13 @@
 
 enum { STEP_KEPT_BYTES_MAX = 4 << 20 }; /* a larger buffer is freed after its step */
 
-static void step_run_open(struct step_run *step)
+void runner_step_open(struct step_run *step)
 {
     buffer_open(&step->responses, LOCKSTEP_STEP_BYTES_MAX);
     buffer_open(&step->resumption, LOCKSTEP_CURSOR_BYTES_MAX + PREFIX_FILTER_BYTES_MAX + 1);
 }
 
-static void step_run_close(struct step_run *step)
+void runner_step_close(struct step_run *step)
 {
     buffer_close(&step->responses);
     buffer_close(&step->resumption);
@@ -50,14 +50,14 @@ void runner_calls_start(struct runner *runner)
     if (rc != 0) runner_stop(runner, CAUSE_RETURNED, rc, why);
 
     runner->board->service_bytes = count;
-    step_run_open(&runner->step);
-    step_run_open(&runner->large_step);
+    runner_step_open(&runner->step);
+    runner_step_open(&runner->large_step);
 }
 
 void runner_calls_close(struct runner *runner)
 {
-    step_run_close(&runner->step);
-    step_run_close(&runner->large_step);
+    runner_step_close(&runner->step);
+    runner_step_close(&runner->large_step);
     free(runner->service);
 }
 
@@ -296,6 +296,8 @@ static void step_serve(struct runner *runner, const struct step *asked, const st
     runner_enter(runner, CALL_QUERY);
     int rc = runner->table.serve(runner->machine, &step->face);
     runner_enter(runner, CALL_NONE);
+    if (runner->readers.is_interrupted) return;
+
     if (rc != 0) step_abort(step, LOCKSTEP_GRPC_INTERNAL, "the state machine's serve() returned an error");
 
     /* The last response is sent implicitly. A method without a response stream always has a response, even an empty
@@ -328,7 +330,7 @@ void runner_step_run(struct runner *runner, const char *client, const uint8_t *q
         .position = runner->base.index != 0 ? runner->base.next_position - 1 : 0};
     step->index = runner->base.index;
     step->is_pending = true;
-    step->may_be_large = !runner->large_step.is_pending;
+    step->may_be_large = !runner->large_step.is_pending || runner->readers.is_inside;
 
     /* A cursor is only meaningful to the plugin version and the cluster incarnation that created it. After an upgrade
      * or a restore, make the client call again instead of letting serve() misread the cursor (SV8). */
@@ -347,7 +349,8 @@ void runner_step_run(struct runner *runner, const char *client, const uint8_t *q
 
 bool runner_step_set_aside(struct runner *runner)
 {
-    if (runner->step.result.total_bytes <= STEP_LARGE_BYTES) return false;
+    /* A reader has only one query, so nothing could overtake it. */
+    if (runner->step.result.total_bytes <= STEP_LARGE_BYTES || runner->readers.is_inside) return false;
 
     /* Swap the two steps, so that the output is not copied and the next query reuses the idle buffers. large_step is
      * idle, or else this step would have been postponed before it grew so large. */
@@ -355,6 +358,7 @@ bool runner_step_set_aside(struct runner *runner)
     lk_assert(!unused.is_pending);
     runner->large_step = runner->step;
     runner->large_step.result.text.at = runner->large_step.text; /* the pointer still referred to the copied struct */
+    runner->large_step.tag = runner->readers.tag;
     runner->step = unused;
     return true;
 }
@@ -374,7 +378,12 @@ void runner_step_take_chunk(struct step_run *step, uint8_t *to, struct reply *re
     if (step->is_pending) chunk.cursor = chunk.filter = (struct lockstep_bytes){0};
     *ret = (struct reply){
         .index = step->index, .body = to, .body_bytes = step_chunk_write(&chunk, to), .is_partial = step->is_pending};
-    if (step->is_pending) return;
+    if (!step->is_pending) runner_step_drop(step);
+}
+
+void runner_step_drop(struct step_run *step)
+{
+    step->is_pending = false;
 
     /* Keep a small buffer for the next step. Free a large one, which would otherwise count against the state
      * machine's memory limit indefinitely. */

@@ -297,6 +297,18 @@ bool channel_put_mapped_entry(struct channel *channel, const uint8_t *entry, uin
     return true;
 }
 
+/* Complete an answer that is a chunk, or belongs to a deferred query. Returns false if it is neither. */
+static bool channel_decode_part(uint32_t tagged_type, struct runner_answer *answer)
+{
+    const uint32_t type = tagged_type % (1 << RECORD_TAG_SHIFT), tag = tagged_type >> RECORD_TAG_SHIFT;
+    if (answer->position != 0 || tag >= CHANNEL_TAGS_MAX) return false;
+
+    answer->tag = (uint16_t)tag;
+    answer->is_deferred = type == RECORD_DEFERRED_CHUNK || type == RECORD_DEFERRED_END;
+    answer->reply.is_partial = type == RECORD_DEFERRED_CHUNK || tagged_type == RECORD_CHUNK;
+    return answer->reply.is_partial ? answer->reply.error == 0 : answer->is_deferred;
+}
+
 bool channel_peek_answer(struct channel *channel, struct runner_answer *ret)
 {
     struct mailbox_record record;
@@ -305,26 +317,25 @@ bool channel_peek_answer(struct channel *channel, struct runner_answer *ret)
     if (record.count >= sizeof head) memcpy(&head, record.bytes, sizeof head);
 
     size_t body_bytes = record.count - sizeof head - head.duration_bytes; /* huge if the record is too short */
-    bool is_large = record.type == RECORD_LARGE_CHUNK || record.type == RECORD_LARGE_END;
     bool is_whole = record.type == (head.copy_position != 0 ? RECORD_APPLIED : RECORD_QUERIED);
-    bool is_chunk = (is_large || record.type == RECORD_CHUNK) && head.copy_position == 0 && head.error == 0;
 
     /* The record is untrusted input: its type must agree with its header, and all lengths must be within bounds. */
-    channel->answers.broken = !(is_whole || is_chunk) || body_bytes > LOCKSTEP_REPLY_BYTES_MAX ||
-                              head.duration_bytes > sizeof ret->query_ns || head.error > 0;
+    channel->answers.broken =
+        body_bytes > LOCKSTEP_REPLY_BYTES_MAX || head.duration_bytes > sizeof ret->query_ns || head.error > 0;
     if (channel->answers.broken) return false;
 
     const uint8_t *body = record.bytes + sizeof head;
     *ret = (struct runner_answer){
         .position = head.copy_position,
         .reply = {head.error, head.code, head.index, head.position, body, body_bytes,
-                  .is_repeated = head.copy_position != 0 && head.position != head.copy_position,
-                  .is_partial = !is_whole && record.type != RECORD_LARGE_END},
-        .is_large = is_large,
+                  .is_repeated = head.copy_position != 0 && head.position != head.copy_position},
     };
 
     if (head.duration_bytes == sizeof ret->query_ns) memcpy(&ret->query_ns, body + body_bytes, sizeof ret->query_ns);
-    return true;
+    if (is_whole) return true;
+
+    channel->answers.broken = !channel_decode_part(record.type, ret);
+    return !channel->answers.broken;
 }
 
 void channel_status_read(const struct channel *channel, struct runner_status *ret)

@@ -42,12 +42,13 @@ enum {
 
 /* The runner's configuration, which the node sets once for the runner's whole lifetime. */
 struct runner_setup {
-    char machine[64];       /* the name that the state machine must have */
-    struct version_id file; /* the file to load */
-    uint64_t memory_bytes;  /* how much the state machine may allocate; 0 = no limit */
-    uint64_t map_bytes;     /* J9: how much of data.mdb the process maps; 0 = nothing */
-    uint64_t replies_bytes; /* size of `answers`; a power of two, at least RUNNER_REPLIES_BYTES_MIN */
-    uint64_t queries_bytes; /* size of `queries`; a power of two */
+    char machine[64];           /* the name that the state machine must have */
+    struct version_id file;     /* the file to load */
+    uint64_t memory_bytes;      /* how much the state machine may allocate; 0 = no limit */
+    uint64_t map_bytes;         /* J9: how much of data.mdb the process maps; 0 = nothing */
+    uint64_t replies_bytes;     /* size of `answers`; a power of two, at least RUNNER_REPLIES_BYTES_MIN */
+    uint64_t queries_bytes;     /* size of `queries`; a power of two */
+    uint64_t reader_timeout_ns; /* a reader ends after this time; 0 = never */
     struct session_limits sessions;
     struct machine_constants constants;
     uint64_t cluster_id;   /* the cluster id in the bootstrap record */
@@ -228,15 +229,18 @@ enum record_type {
     RECORD_EVENT,       /* struct event_record, the name, then the content */
     RECORD_COMMAND,     /* of a skipped command: struct command_record, the payload, the client's name, the reply */
     RECORD_OUTCOME, /* struct outcome_record, the reply. Every position has either this record or a RECORD_COMMAND */
-    /* A chunk of the large step (SV21). The first chunk takes its query out of the FIFO order, so a later
-     * RECORD_QUERIED answers the next query. */
-    RECORD_LARGE_CHUNK,
-    RECORD_LARGE_END,    /* the last chunk */
+    /* As RECORD_CHUNK, for a deferred query: a large step (SV21), or a query for a reader (H9). The query's tag is in
+     * the type, from bit RECORD_TAG_SHIFT on. The first such record takes the oldest open query out of the FIFO order,
+     * so a later RECORD_QUERIED answers the next query. An empty chunk does nothing else. */
+    RECORD_DEFERRED_CHUNK,
+    RECORD_DEFERRED_END, /* the last chunk, the whole reply, or an error */
     RECORD_MAPPED_ENTRY, /* J9: the offset of an entry in data.mdb as a u64, then space for a copy of the entry */
     RECORD_MEMTABLE,     /* the next bytes of a flush (storage/lsm/record.h); after the last RECORD_STATE */
     RECORD_FAULTED_CALL, /* struct profile_record, then the text */
     RECORD_SLOW_CALL,    /* struct profile_record */
 };
+
+enum { RECORD_TAG_SHIFT = 16 };
 
 /* The call that has logged a line. */
 struct line_origin {
@@ -364,10 +368,12 @@ struct runner_answer {
     /* The errors:
      * command  those of sessions_judge() and sessions_judge_key(); EFULL: too many sessions;
      *          ESKIPPED: the body is a struct machine_fault
-     * query    EINVAL: the state machine has no queries, or this query failed; EUNAVAILABLE: parked before min_index
+     * query    EINVAL: the state machine has no queries, or this query failed; EUNAVAILABLE: parked before min_index,
+     *          or abandoned; EFULL: no reader is available; EMACHINE: the reader has failed, and the body says how
      * outcome  those of a query and of a command. Without an error, position 0 = the command was not applied. */
     struct reply reply;
-    bool is_large;     /* SV21: the answer is a chunk of the large step */
+    bool is_deferred;  /* the answer belongs to the query with `tag`, which need not be the oldest one */
+    uint16_t tag;      /* below CHANNEL_TAGS_MAX */
     uint64_t query_ns; /* how long the runner needed for a query; 0 = not known */
 };
 /* mailbox_peek() for `answers`. A malformed answer breaks the mailbox. */

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* confinement.c - sandboxes the process that runs a plugin. This is the only file that uses libseccomp.
- * 1  seccomp allows a list of system calls. None of them changes a file, makes a socket or a process, or reaches
- *    another process. That holds on every kernel, so the first version of Landlock is enough.
+ * 1  seccomp allows a list of system calls. None of them changes a file, makes a socket, or reaches another process.
+ *    That holds on every kernel, so the first version of Landlock is enough. Only a node's runner may fork. Its
+ *    children inherit all restrictions, and cannot leave its process group.
  * 2  Landlock says which files may be read, which seccomp cannot see. It also closes /proc/PID/mem of all other
  *    processes.
  * 3  The kernel writes a core dump with the permissions of the crashed process, so Landlock must allow that.
@@ -14,6 +15,7 @@
 #include <linux/landlock.h>
 #include <linux/magic.h>
 #include <sched.h>
+#include <signal.h>
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -179,8 +181,26 @@ static int filter_add(scmp_filter_ctx filter, const struct call_rule *rule)
     return -rc;
 }
 
+/* Allow what readers need: glibc's fork(), waiting for a child, an alarm, and dying with the parent. Returns 0 or an
+ * errno. */
+static int filter_allow_readers(scmp_filter_ctx filter)
+{
+    static const struct call_rule forking = {"clone", SCMP_ACT_ALLOW, 0, UINT64_MAX,
+                                             CLONE_CHILD_SETTID | CLONE_CHILD_CLEARTID | SIGCHLD};
+    static const struct call_rule waiting = {"wait4 setitimer", SCMP_ACT_ALLOW, 0, 0, 0};
+
+    /* With any other signal, the runner could undo its own setting, and outlive the node. */
+    const struct scmp_arg_cmp dying[] = {{0, SCMP_CMP_MASKED_EQ, INT_BITS, PR_SET_PDEATHSIG},
+                                         {1, SCMP_CMP_EQ, SIGKILL, 0}};
+
+    int error = filter_add(filter, &forking);
+    if (error == 0) error = filter_add(filter, &waiting);
+    if (error == 0) error = -seccomp_rule_add_array(filter, SCMP_ACT_ALLOW, SCMP_SYS(prctl), COUNT(dying), dying);
+    return error;
+}
+
 /* Install a filter with the default action `otherwise`. Returns 0 or an errno. */
-static int filter_load(uint32_t otherwise, const struct call_rule *rules, size_t count)
+static int filter_load(uint32_t otherwise, const struct call_rule *rules, size_t count, bool allows_readers)
 {
     scmp_filter_ctx filter = seccomp_init(otherwise);
     if (filter == NULL) return ENOMEM;
@@ -190,13 +210,14 @@ static int filter_load(uint32_t otherwise, const struct call_rule *rules, size_t
     (void)seccomp_attr_set(filter, SCMP_FLTATR_CTL_SSB, 1); /* before Linux 5.16, a filter would slow all code down */
 
     for (size_t i = 0; i < count && error == 0; i++) error = filter_add(filter, &rules[i]);
+    if (error == 0 && allows_readers) error = filter_allow_readers(filter);
     if (error == 0) error = -seccomp_load(filter);
     seccomp_release(filter);
     return error;
 }
 
 /* Install the seccomp filters. Returns 0 or an errno. */
-static int filters_enter(const char *program)
+static int filters_enter(const char *program, bool allows_readers)
 {
     /* Standard output and error are shared with the node. Forbid reading them: they may be a log file, or a terminal
      * on which someone types a password. */
@@ -242,8 +263,8 @@ static int filters_enter(const char *program)
 
     /* Filters stack, and the most restrictive result wins. The allow list must come last, because it forbids
      * installing further filters. */
-    int error = filter_load(SCMP_ACT_ALLOW, output_is_only_written, COUNT(output_is_only_written));
-    return error != 0 ? error : filter_load(REFUSE, allowed, COUNT(allowed));
+    int error = filter_load(SCMP_ACT_ALLOW, output_is_only_written, COUNT(output_is_only_written), false);
+    return error != 0 ? error : filter_load(REFUSE, allowed, COUNT(allowed), allows_readers);
 }
 
 /* --- entering confinement --- */
@@ -259,7 +280,7 @@ static void confinement_exit(int status, void *context)
 
 /* Apply all restrictions. `program` is the binary that may still be executed, and `directory` has further files
  * that may be read; each may be NULL. Returns 0 or an errno. */
-static int confinement_restrict(const char *program, const char *directory)
+static int confinement_restrict(const char *program, const char *directory, bool allows_readers)
 {
     struct __user_cap_header_struct header = {.version = _LINUX_CAPABILITY_VERSION_3};
     const struct __user_cap_data_struct none[_LINUX_CAPABILITY_U32S_3] = {{0}};
@@ -279,7 +300,7 @@ static int confinement_restrict(const char *program, const char *directory)
     /* Landlock comes first, because the seccomp filter forbids its system calls. */
     int error = prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) == 0 ? 0 : errno;
     if (error == 0 && host_has_landlock()) error = landlock_enter(program, directory);
-    if (error == 0 && host_has_seccomp()) error = filters_enter(program);
+    if (error == 0 && host_has_seccomp()) error = filters_enter(program, allows_readers);
     return error;
 }
 
@@ -287,7 +308,7 @@ void confinement_execute(const char *const *arguments, size_t memory_bytes)
 {
     /* Set the memory limit last. This forked process may already exceed the limit, and building the filters needs to
      * allocate. */
-    if (confinement_restrict(arguments[0], NULL) != 0) _exit(1);
+    if (confinement_restrict(arguments[0], NULL, false) != 0) _exit(1);
     (void)setrlimit(RLIMIT_DATA, &(struct rlimit){memory_bytes, memory_bytes});
     (void)execve(arguments[0], (char *const *)(uintptr_t)arguments, (char *[]){NULL});
     _exit(1);
@@ -298,9 +319,9 @@ int confinement_enter(char *why, size_t why_capacity)
     return confinement_enter_reading(NULL, why, why_capacity);
 }
 
-int confinement_enter_reading(const char *directory, char *why, size_t why_capacity)
+/* Turn the result of confinement_restrict() into that of confinement_enter(). */
+static int confinement_explain(int error, char *why, size_t why_capacity)
 {
-    int error = confinement_restrict(NULL, directory);
     if (error == 0) return 0;
 
     return text_fail(
@@ -308,4 +329,14 @@ int confinement_enter_reading(const char *directory, char *why, size_t why_capac
         "the state machine's process cannot be confined: %s; allow the system calls seccomp and landlock_*, or "
         "set LOCKSTEP_RUNNER_CONFINEMENT=off",
         strerror(error));
+}
+
+int confinement_enter_reading(const char *directory, char *why, size_t why_capacity)
+{
+    return confinement_explain(confinement_restrict(NULL, directory, false), why, why_capacity);
+}
+
+int confinement_enter_forking(const char *directory, char *why, size_t why_capacity)
+{
+    return confinement_explain(confinement_restrict(NULL, directory, true), why, why_capacity);
 }

@@ -29,6 +29,10 @@ int confinement_enter(char *why, size_t why_capacity);
 /* The same, but the process may also read the present and future files of a directory, which must exist by now. */
 int confinement_enter_reading(const char *directory, char *why, size_t why_capacity);
 
+/* The same for a node's runner, which may also fork readers. So can its plugin, and therefore the caller must be in a
+ * process group of its own, which its parent kills. */
+int confinement_enter_forking(const char *directory, char *why, size_t why_capacity);
+
 /* Execute a program that parses untrusted input, under the same confinement; exit on failure. arguments[0] is the
  * program's path. The program may reopen its standard input as CONFINEMENT_INPUT, and may allocate memory_bytes. */
 _Noreturn void confinement_execute(const char *const *arguments, size_t memory_bytes);

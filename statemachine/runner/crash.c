@@ -143,6 +143,20 @@ void crash_watch_runner(struct runner *runner)
     watched.runner = runner;
 }
 
+void crash_watch_reader(struct channel_board *board)
+{
+    const struct sigaction on_alarm = {.sa_handler = watched.plugin != NULL ? crash_on_hang : SIG_DFL,
+                                       .sa_flags = (int)(SA_ONSTACK | SA_RESTART | SA_RESETHAND | SA_NODEFER)};
+    watched.board = board;
+    (void)sigaction(SIGALRM, &on_alarm, NULL);
+
+    /* The plugin may have blocked the signal. */
+    sigset_t alarm_signal;
+    (void)sigemptyset(&alarm_signal);
+    (void)sigaddset(&alarm_signal, SIGALRM);
+    (void)sigprocmask(SIG_UNBLOCK, &alarm_signal, NULL);
+}
+
 void crash_watch_writer(void)
 {
     is_writer = true;

@@ -21,6 +21,10 @@ void crash_watch(struct channel_board *board, const struct plugin *plugin, char 
 /* Let this runner decide whether a SIGBUS is an error of the disk; NULL = none does. */
 void crash_watch_runner(struct runner *runner);
 
+/* This process is a forked reader with a board of its own. Its next SIGALRM records a backtrace, and the one after
+ * that ends the process. Without an earlier crash_watch(), the first one does. */
+void crash_watch_reader(struct channel_board *board);
+
 /* The calling thread is the writer of snapshots (X8). */
 void crash_watch_writer(void);
 

@@ -5,6 +5,7 @@
  *   calls.c      serves the calls of the state machine's service
  *   events.c     passes events and commands to the node, for watchers
  *   profile.c    counts and times calls by method
+ *   readers.c    defers long queries, and passes on the answers of their readers
  *   row_counts.c counts the rows of a managed state in a dry run
  *   snapshot.c   freezes, writes and restores the state
  *   tables.c     takes manifests, stalls writes, reports unreadable SSTables */
@@ -99,6 +100,7 @@ struct step_run {
     size_t complete_bytes;    /* size of the finished responses; the current one follows them */
     size_t announced_bytes;   /* buffered bytes plus all later parts (SV22); 0 = the response has no parts */
     char text[STEP_TEXT_BYTES_MAX];
+    uint32_t tag; /* of the query; only set in the large step */
 };
 
 /* NONE -> FREEZING (state machine thread: copy the sessions, in steps) -> READY (snapshot writer: write the state)
@@ -147,6 +149,18 @@ struct runner_profile {
         uint64_t hash;
         uint32_t row; /* 0 = the slot is free */
     } slots[PROFILE_SLOTS];
+};
+
+struct runner_readers {
+    /* The current query, or else the last one. */
+    uint32_t tag;
+    bool is_interrupted; /* should_return() has returned true, so the query's result is incomplete */
+    uint64_t began_ns, poll_count;
+
+    struct deferred_query *queries; /* a list, the oldest first */
+    struct deferred_query *starting;
+    bool is_inside;        /* the runner is a reader, and runs the query `starting` */
+    bool has_failed_start; /* the last reader could not be started, which was logged */
 };
 
 struct runner {
@@ -219,7 +233,12 @@ struct runner {
 
     struct runtime_check check;      /* for setup.checks_work; only for the state machine thread */
     struct runner_counting counting; /* for board->counts_wanted; likewise */
+    struct runner_readers readers;   /* only for the state machine thread */
 };
+
+/* The runner whose query the calling thread is running; NULL = none. A plugin may share code between its queries and
+ * snapshot_write(), and the writer thread must never be told to return. */
+extern _Thread_local const struct runner *runner_in_query;
 
 /* 0 without a clock. */
 static inline uint64_t runner_clock_ns(const struct runner *runner)
@@ -241,6 +260,26 @@ struct lockstep_hash runner_state_hash(struct runner *runner);
  * runner->stopped. Only the first fault is reported. */
 void runner_stop(struct runner *runner, enum fault_cause cause, int detail, const char *why);
 
+/* Answer queries until the count or time limit is reached, a query is interrupted, or a response needs another chunk.
+ * true = work may remain. */
+bool runner_answer_queries(struct runner *runner);
+
+/* Pass a chunk or the end of a deferred query's answer to the node. query_ns: 0 = not known. false = there is no space
+ * yet, and the node wakes this thread later. */
+bool runner_answer_deferred(struct runner *runner, uint32_t tag, const struct reply *reply, uint64_t query_ns);
+
+/* readers.c; for the state machine thread */
+/* `should_return` of runner->services. Any thread. */
+int runner_readers_should_return(void *context);
+
+/* Drop the result of the current query, which was interrupted, and queue the query for a reader. Returns the answer for
+ * now: an empty chunk, or an error. */
+struct reply runner_readers_defer(struct runner *runner, struct mailbox_record query);
+
+/* Pass on the output of readers, and start one if may_start. true = there is more to do immediately. */
+bool runner_readers_step(struct runner *runner, bool may_start);
+void runner_readers_close(struct runner *runner);
+
 /* calls.c; for the state machine thread */
 /* Check the state machine's service, and show it to the node (SV1). A failure stops the runner. */
 void runner_calls_start(struct runner *runner);
@@ -250,10 +289,17 @@ void runner_calls_close(struct runner *runner);
  * answer. */
 bool runner_call_stage(struct runner *runner, struct reply *ret_refusal);
 
+/* Prepare and free the buffers of a step. Opening allocates nothing. */
+void runner_step_open(struct step_run *step);
+void runner_step_close(struct step_run *step);
+
 /* Run a query of the kind COMMAND_CALL. Then take chunks while step.is_pending; `to` has LOCKSTEP_REPLY_BYTES_MAX
  * bytes. */
 void runner_step_run(struct runner *runner, const char *client, const uint8_t *query, size_t query_bytes);
 void runner_step_take_chunk(struct step_run *step, uint8_t *to, struct reply *ret);
+
+/* Forget the output of the current step, if there is one. */
+void runner_step_drop(struct step_run *step);
 
 /* If the pending step is large, make it `large_step` (SV21). Returns whether it was. */
 bool runner_step_set_aside(struct runner *runner);
@@ -289,6 +335,15 @@ void runner_profile_begin_method(struct runner *runner, const struct service_met
  * has detected, and `reply` is then the reason. */
 void runner_profile_answer(struct runner *runner, uint32_t kind, int32_t code, struct word reply);
 
+/* Charge the time of the current query, which was interrupted, without counting a call. Returns its method's row. */
+uint32_t runner_profile_drop_call(struct runner *runner);
+
+/* Add all calls and reports in the channel of a reader that has ended to this row. */
+void runner_profile_merge(struct runner *runner, uint32_t row, struct channel *reader);
+
+/* Count and report a query whose reader has failed. */
+void runner_profile_add_crash(struct runner *runner, uint32_t row, const struct backtrace *backtrace, const char *why);
+
 /* `name_call` and `end_call` of runner->services. */
 void runner_profile_name_call(void *context, const char *scope, const char *name);
 void runner_profile_end_call(void *context, int32_t code, const char *why, size_t why_bytes);
@@ -306,6 +361,9 @@ bool runner_count_rows(struct runner *runner);
 /* tables.c; for the state machine thread */
 /* Create runner->map. ENOMEM. */
 int runner_map_open(struct runner *runner);
+
+/* Stop the runner, because the map has failed; see `on_failure` of struct map_env. The context is the runner. */
+void runner_tables_fail(void *context, uint64_t table_id, int error);
 
 /* Take the node's offer of a manifest, if there is one. Call this between runs. A failure stops the runner. */
 void runner_tables_take_offer(struct runner *runner);

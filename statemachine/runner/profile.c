@@ -90,7 +90,20 @@ static uint64_t profile_count_calls(const struct profile_row *row)
 
 /* --- spans --- */
 
-/* Tell the node about a call of the current span. If the mailbox is full, the call is only counted. */
+/* Tell the node about a call. If the mailbox is full, the call is only counted. */
+static void profile_put_record(struct runner *runner, enum record_type type, const struct profile_record *record,
+                               struct word text)
+{
+    const size_t text_bytes = MIN(text.bytes, PROFILE_TEXT_BYTES_MAX - 1);
+    uint8_t *place = mailbox_claim(&runner->channel.calls, sizeof *record + text_bytes);
+    if (place == NULL) return;
+
+    memcpy(place, record, sizeof *record);
+    if (text_bytes > 0) memcpy(place + sizeof *record, text.text, text_bytes);
+    mailbox_publish(&runner->channel.calls, type, sizeof *record + text_bytes);
+}
+
+/* Report a call of the current span. */
 __attribute__((cold)) static void profile_report(struct runner *runner, enum record_type type, log_position first,
                                                  uint64_t spent_ns, struct word text)
 {
@@ -103,13 +116,7 @@ __attribute__((cold)) static void profile_report(struct runner *runner, enum rec
         record.time_ns = runner->run.command.time_ns;
     }
 
-    const size_t text_bytes = MIN(text.bytes, PROFILE_TEXT_BYTES_MAX - 1);
-    uint8_t *place = mailbox_claim(&runner->channel.calls, sizeof record + text_bytes);
-    if (place == NULL) return;
-
-    memcpy(place, &record, sizeof record);
-    if (text_bytes > 0) memcpy(place + sizeof record, text.text, text_bytes);
-    mailbox_publish(&runner->channel.calls, type, sizeof record + text_bytes);
+    profile_put_record(runner, type, &record, text);
 }
 
 void runner_profile_end_span(struct runner *runner, uint64_t now_ns)
@@ -241,6 +248,59 @@ void runner_profile_answer(struct runner *runner, uint32_t kind, int32_t code, s
     if (built_in != NULL && outcome == PROFILE_FAULTED && code > 0) reply = pb_error_of(code, reply).message;
 
     profile_count_call(runner, outcome, reply);
+}
+
+/* --- queries that continue in a reader --- */
+
+uint32_t runner_profile_drop_call(struct runner *runner)
+{
+    struct runner_profile *profile = &runner->profile;
+    const uint32_t row = profile->running != 0 ? profile->running : PROFILE_ROW_UNNAMED + PROFILE_QUERY;
+    const uint64_t now_ns = runner_clock_ns(runner);
+
+    profile_counter_add(&runner->channel.profile->rows[row].spent_ns, now_ns - profile->span_ns);
+    profile->span_ns = now_ns;
+    profile->is_divided = false;
+    profile_set_running(runner, 0);
+    return row;
+}
+
+/* Count calls that have run elsewhere, and so belong to no span. */
+static void profile_add_foreign_calls(struct runner *runner, uint32_t row, enum profile_outcome outcome, uint64_t calls)
+{
+    profile_counter_add(&runner->channel.profile->rows[row].calls[outcome], calls);
+    if (row == runner->profile.span_row) runner->profile.calls_before_span += calls;
+}
+
+void runner_profile_merge(struct runner *runner, uint32_t row, struct channel *reader)
+{
+    const uint32_t row_count = reader->profile->count;
+    for (uint32_t i = 0; i < MIN(row_count, PROFILE_METHODS_MAX); i++) {
+        const struct profile_row *from = &reader->profile->rows[i];
+        profile_counter_add(&runner->channel.profile->rows[row].spent_ns, from->spent_ns);
+        for (enum profile_outcome outcome = 0; outcome < PROFILE_OUTCOMES; outcome++)
+            profile_add_foreign_calls(runner, row, outcome, from->calls[outcome]);
+    }
+
+    struct profile_record record;
+    for (struct mailbox_record report; mailbox_peek(&reader->calls, &report); mailbox_pass(&reader->calls)) {
+        if (report.count < sizeof record) continue;
+
+        memcpy(&record, report.bytes, sizeof record);
+        record.row = row;
+        profile_put_record(runner, report.type, &record,
+                           word_of_bytes(report.bytes + sizeof record, report.count - sizeof record));
+    }
+}
+
+void runner_profile_add_crash(struct runner *runner, uint32_t row, const struct backtrace *backtrace, const char *why)
+{
+    const log_position position = runner->board->applied_position;
+    struct profile_record record = {.row = row, .position = position, .last_position = position};
+    memcpy(record.backtrace, backtrace->offsets, sizeof record.backtrace);
+
+    profile_add_foreign_calls(runner, row, PROFILE_FAULTED, 1);
+    profile_put_record(runner, RECORD_FAULTED_CALL, &record, word_of(why));
 }
 
 /* --- the functions of struct lockstep_host --- */

@@ -8,6 +8,7 @@
 
 #include "base/ids.h"
 #include "lockstep/service.h"
+#include "storage/configuration.h" /* BACKTRACE_CALLS_MAX */
 
 enum {
     PROFILE_METHODS_MAX = 256,
@@ -47,8 +48,9 @@ struct profile_record {
     uint64_t row;
     /* The command; for a query, the last command before it. The two differ if commands were timed together. */
     log_position position, last_position;
-    uint64_t time_ns;  /* the command's log time; 0 = a query */
-    uint64_t spent_ns; /* only of a slow call */
+    uint64_t time_ns;                        /* the command's log time; 0 = a query */
+    uint64_t spent_ns;                       /* only of a slow call */
+    uint32_t backtrace[BACKTRACE_CALLS_MAX]; /* only of a reader's crash: the offsets of struct backtrace */
 };
 
 /* Whether the kind is in range, and the name is terminated and needs no escaping. Any thread. */

@@ -72,6 +72,9 @@ static void machine_log(void *context, const char *line)
     struct runner *runner = context;
     const struct line_origin origin = {runner->board->call, runner->board->call_position};
 
+    /* An interrupted query works on partial data, so its complaints would mislead. */
+    if (runner_in_query == runner && runner->readers.is_interrupted) return;
+
     char record[CHANNEL_TEXT_BYTES_MAX + sizeof origin];
     const size_t text_bytes = strnlen(line, CHANNEL_TEXT_BYTES_MAX - 1);
     memcpy(record, line, text_bytes);
@@ -414,7 +417,7 @@ static void runner_wake_node(struct runner *runner)
 
 /* Publish the claimed record in `answers`. Wake-ups are batched: the node is woken after ANSWERS_A_WAKE answers, and
  * otherwise at the end of runner_work(). */
-static void push_answer(struct runner *runner, enum record_type type, size_t bytes)
+static void push_answer(struct runner *runner, uint32_t type, size_t bytes)
 {
     mailbox_publish(&runner->channel.answers, type, bytes);
     if (++runner->unannounced >= ANSWERS_A_WAKE) runner_wake_node(runner);
@@ -926,6 +929,8 @@ static void run_query(struct runner *runner, const struct query_record *record, 
                  ? runner->table.query(runner->machine, bytes, count, &query->face)
                  : runner->runtime->answer(runner->machine, (uint32_t)record->kind, bytes, count, &query->face);
     runner_enter(runner, CALL_NONE);
+    if (runner->readers.is_interrupted) return;
+
     board_count(&runner->board->queries_run);
     if (rc != 0 || !query->answered || query->failed) {
         runner_profile_answer(runner, (uint32_t)record->kind, ret->error,
@@ -965,6 +970,11 @@ static size_t answer_add_duration(uint8_t *place, size_t bytes, uint64_t query_n
     return bytes + added;
 }
 
+static uint32_t deferred_record_type(uint32_t tag, const struct reply *reply)
+{
+    return (reply->is_partial ? RECORD_DEFERRED_CHUNK : RECORD_DEFERRED_END) | tag << RECORD_TAG_SHIFT;
+}
+
 /* Take the oldest query from the queue and run it. Returns false if there is none, or if it must wait for more
  * entries to be applied or for space in `answers`.
  *
@@ -984,6 +994,11 @@ static bool query_take_next(struct runner *runner, uint8_t **ret_place, struct r
     if (*ret_place == NULL) return false;
 
     *ret_began_ns = runner->profile.span_ns; /* the end of the previous query, which saves reading the clock */
+    runner->readers.began_ns = *ret_began_ns;
+    runner->readers.tag = query.tag % CHANNEL_TAGS_MAX;
+    runner->readers.poll_count = 0;
+    runner->readers.is_interrupted = false;
+    runner_in_query = runner;
 
     /* Do not spend time on a query that the client has already abandoned (H8). */
     if (!reached || runner->board->abandoned[query.tag % CHANNEL_TAGS_MAX])
@@ -992,6 +1007,9 @@ static bool query_take_next(struct runner *runner, uint8_t **ret_place, struct r
         runner_step_run(runner, query.client, record.bytes + sizeof query, record.count - sizeof query);
     else
         run_query(runner, &query, record.bytes + sizeof query, record.count - sizeof query, *ret_place, ret);
+
+    runner_in_query = NULL;
+    if (runner->readers.is_interrupted) *ret = runner_readers_defer(runner, record);
 
     mailbox_pass(&runner->channel.queries);
     (void)mailbox_release(&runner->channel.queries); /* the answer wakes the node anyway */
@@ -1015,11 +1033,15 @@ static bool query_publish_next(struct runner *runner)
     /* A query that has met an unreadable SSTable has a wrong result. */
     if (place == NULL || runner->stopped) return false;
 
-    enum record_type type = RECORD_QUERIED;
+    uint32_t type = RECORD_QUERIED;
     if (runner->step.is_pending) {
         runner_step_take_chunk(&runner->step, place + sizeof(struct answer_record), &reply);
         board_count(&runner->board->queries_run);
-        if (reply.is_partial) type = runner_step_set_aside(runner) ? RECORD_LARGE_CHUNK : RECORD_CHUNK;
+        if (reply.is_partial)
+            type = runner_step_set_aside(runner) ? deferred_record_type(runner->readers.tag, &reply) : RECORD_CHUNK;
+    } else if (reply.is_partial) { /* the query waits for a reader, which will report the duration */
+        type = deferred_record_type(runner->readers.tag, &reply);
+        began_ns = 0;
     }
 
     size_t bytes = answer_write(place, &reply, NULL);
@@ -1030,34 +1052,64 @@ static bool query_publish_next(struct runner *runner)
     return true;
 }
 
-/* Send the next chunk of the large response that was set aside, and return whether one was sent. A chunk is sent
- * only while `answers` is nearly empty, so that small answers never queue up after many megabytes of chunks (SV21). */
-static bool large_step_pass_chunk(struct runner *runner)
+/* Claim space for the answer to a deferred query; NULL = not now. A chunk gets space only while `answers` is nearly
+ * empty, so that small answers never queue up after many megabytes of chunks (SV21). */
+static uint8_t *deferred_claim_answer(struct runner *runner, bool is_chunk)
 {
     struct mailbox *answers = &runner->channel.answers;
-    struct reply reply;
-    if (runner->board->paused_index != 0 || !mailbox_holds_at_most(answers, 2 * STEP_CHUNK_BYTES_MAX)) return false;
+    if (runner->board->paused_index != 0) return NULL;
+    if (is_chunk && !mailbox_holds_at_most(answers, 2 * STEP_CHUNK_BYTES_MAX)) return NULL;
 
-    uint8_t *place = mailbox_claim(answers, ANSWER_BYTES_MAX);
+    return mailbox_claim(answers, ANSWER_BYTES_MAX);
+}
+
+bool runner_answer_deferred(struct runner *runner, uint32_t tag, const struct reply *reply, uint64_t query_ns)
+{
+    uint8_t *place = deferred_claim_answer(runner, reply->is_partial);
     if (place == NULL) return false;
 
-    runner_step_take_chunk(&runner->large_step, place + sizeof(struct answer_record), &reply);
-    push_answer(runner, reply.is_partial ? RECORD_LARGE_CHUNK : RECORD_LARGE_END, answer_write(place, &reply, NULL));
+    size_t bytes = answer_write(place, reply, NULL);
+    if (query_ns != 0) bytes = answer_add_duration(place, bytes, query_ns);
+    push_answer(runner, deferred_record_type(tag, reply), bytes);
+
+    if (!reply->is_partial) board_count(&runner->board->queries_run);
     return true;
 }
 
-/* Answer queries until the count or time limit is reached, or a response needs another chunk. Queries and commands
- * share this thread, so without the limits a stream of slow queries would starve commands (H8, SV9). Returns true if
- * work may remain. */
-static bool queries_answer_some(struct runner *runner)
+/* Send the next chunk of the large response that was set aside, and return whether one was sent. */
+static bool large_step_pass_chunk(struct runner *runner)
+{
+    struct reply reply;
+    uint8_t *place = deferred_claim_answer(runner, true);
+    if (place == NULL) return false;
+
+    runner_step_take_chunk(&runner->large_step, place + sizeof(struct answer_record), &reply);
+    push_answer(runner, deferred_record_type(runner->large_step.tag, &reply), answer_write(place, &reply, NULL));
+    return true;
+}
+
+/* Queries and commands share this thread, so without the limits a stream of slow queries would starve commands (H8,
+ * SV9). */
+bool runner_answer_queries(struct runner *runner)
 {
     const uint64_t began_ns = runner_clock_ns(runner);
     runner_profile_resume(runner, true, began_ns);
 
-    for (unsigned count = 1; query_publish_next(runner); count++)
+    for (unsigned count = 1; query_publish_next(runner); count++) {
+        if (runner->readers.is_interrupted) return true;
         if (count == QUERIES_A_STEP_MAX || runner->step.is_pending || runner->profile.span_ns - began_ns >= RUN_NS)
             return true;
+    }
     return false;
+}
+
+/* Serve the deferred queries. A fork takes milliseconds, so the answers of the last run are announced first. */
+static bool deferred_serve_some(struct runner *runner)
+{
+    if (runner->unannounced > 0) runner_wake_node(runner);
+
+    const bool may_start = !is_within_entry(runner) && runner->board->paused_index == 0;
+    return runner_readers_step(runner, may_start);
 }
 
 /* Open the state machine, and restore the snapshot as soon as the node has sent enough of it (X2). Called repeatedly
@@ -1197,8 +1249,12 @@ bool runner_work(struct runner *runner)
         more |= runner_examine_state(runner);
     if (runner->stopped) return false;
 
+    /* This comes before the queries, so that commands run between a query's time slice and its fork. */
+    if (runner->readers.queries != NULL) more |= deferred_serve_some(runner);
+    if (runner->stopped) return false;
+
     runner_memtable_publish(runner);
-    more |= queries_answer_some(runner);
+    more |= runner_answer_queries(runner);
     if (runner->large_step.is_pending) more |= large_step_pass_chunk(runner);
     if (runner->unannounced > 0) runner_wake_node(runner);
 
@@ -1287,7 +1343,8 @@ int runner_open(void *memory, const struct lockstep_machine *table, const struct
                                               .progress = machine_progress,
                                               .cluster_id = machine_cluster_id,
                                               .name_call = runner_profile_name_call,
-                                              .end_call = runner_profile_end_call};
+                                              .end_call = runner_profile_end_call,
+                                              .should_return = runner_readers_should_return};
     runner_profile_open(runner);
 
     int rc = sessions_open(&runner->setup.sessions, XXH3_64bits(constants->secret, sizeof constants->secret),
@@ -1311,6 +1368,7 @@ void runner_close(struct runner *runner)
     if (runner->opened) runner->table.close(runner->machine);
     map_close(runner->map);
     runner_calls_close(runner);
+    runner_readers_close(runner);
     sessions_close(runner->sessions);
     pthread_mutex_destroy(&runner->lines_lock);
     free(runner);

@@ -16,6 +16,27 @@ struct runner;
 
 enum runner_thread { RUNNER_MACHINE, RUNNER_WRITER, RUNNER_THREADS };
 
+/* How a host runs long queries in readers (H9): reader_process.h forks, while the kit and the simulator stay in their
+ * process. Only the state machine thread calls these functions. */
+struct reader_ops {
+    void *context;
+
+    /* Whether to interrupt the current query, which began at this time of env.now_ns(). Its polls count from 1. */
+    bool (*should_defer)(void *context, uint64_t began_ns, uint64_t poll_number);
+
+    /* Start a reader, which calls runner_reader_enter() and runner_reader_answer(). Returns a number above 0 that
+     * identifies the reader, or a negative errno. */
+    int (*start)(void *context, struct runner *runner);
+
+    /* Whether the reader has ended; if so, *ret_fault says how. Never blocks, and is not called again after true. */
+    bool (*has_ended)(void *context, int reader, struct machine_fault *ret_fault);
+};
+
+enum {
+    RUNNER_READERS_MAX = 2,
+    RUNNER_WAITING_QUERIES_MAX = 64, /* further queries that need a reader fail with EFULL */
+};
+
 /* Services of the hosting process. Both threads call these functions, unless noted otherwise. */
 struct runner_env {
     void *context;
@@ -54,6 +75,8 @@ struct runner_env {
     /* Terminate the process, because the map has failed; the fault is on the board. If this is NULL, the current call
      * continues with wrong results from the map, and its output is dropped. */
     void (*exit)(void *context);
+
+    const struct reader_ops *readers; /* NULL = no query is interrupted */
 };
 
 /* Make a runner; the first runner_work() opens the state machine. `memory` is a prepared channel. The channel and
@@ -76,6 +99,22 @@ void runner_write(struct runner *runner);
 
 /* For a handler of SIGBUS. If the address is in an SSTable, report that as the fault, and call env->exit. */
 void runner_on_bus_error(struct runner *runner, const void *address);
+
+/* Whether any query waits for a reader or has one. Nothing wakes the state machine thread when a reader ends, so the
+ * host must then call runner_work() from time to time. */
+bool runner_has_readers(const struct runner *runner);
+
+/* --- for a reader, within reader_ops.start() --- */
+
+/* Switch the runner to the reader's own channel. From now on it uses neither the node's memory nor an inherited
+ * lock. */
+void runner_reader_enter(struct runner *runner);
+
+/* Run the reader's query, and write the whole answer into that channel. */
+void runner_reader_answer(struct runner *runner);
+
+/* For a reader that has not forked: switch back, even after a longjmp() out of the query. */
+void runner_reader_leave(struct runner *runner);
 
 /* --- for a debugger, between two calls of runner_work(); no node calls these --- */
 

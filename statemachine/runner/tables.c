@@ -19,7 +19,7 @@ enum { DISK_CHECK_NS = 10000000 };
 
 /* Stop the runner before any result of the current call is published. The fault names no call, so that the node
  * blames neither a command nor a query (DK20). */
-static void runner_tables_fail(void *context, uint64_t table_id, int error)
+void runner_tables_fail(void *context, uint64_t table_id, int error)
 {
     struct runner *runner = context;
     if (runner->stopped) return;

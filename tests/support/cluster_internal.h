@@ -18,6 +18,7 @@ struct replica {
     struct member *member;
     struct replica *next; /* of the member's open replicas */
     const struct node_process *process;
+    const struct lockstep_host *host;
     struct lockstep_map *map; /* NULL without options.memtable_bytes */
     enum cluster_version rules;
     uint64_t hash_skew, reply_skew;

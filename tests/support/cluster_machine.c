@@ -85,6 +85,7 @@ static int machine_open(const struct lockstep_host *host, void **ret_machine)
     *replica = (struct replica){.member = m,
                                 .next = m->open,
                                 .process = sim_process_self(),
+                                .host = host,
                                 .map = host->map,
                                 .rules = version <= CLUSTER_V3 ? version : CLUSTER_V1};
     *ret_machine = m->open = replica;
@@ -231,6 +232,7 @@ static int machine_query(void *machine, const uint8_t *query, size_t query_bytes
     static uint8_t reply[LOCKSTEP_REPLY_BYTES_MAX];
     const int meaning = query_bytes == 1 ? query[0] : 0;
     struct replica *replica = machine;
+    if (replica->host->should_return(replica->host->context)) return -1;
     if (meaning == 'f' && machine_misbehave(replica->member, CALL_QUERY) != 0) return -1;
     strcpy(replica->client, replies->client);
     memcpy(reply, &replica->count, sizeof replica->count);

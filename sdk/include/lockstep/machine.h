@@ -228,6 +228,15 @@ struct lockstep_host {
      * code  0, the code of a rejection, or LOCKSTEP_FAULTED (lockstep/errors.h) for an exception that you have caught
      * why   the text of that fault; may be NULL */
     void (*end_call)(void *context, int32_t code, const char *why, size_t why_bytes);
+
+    /* Since 0.5. Poll this in a long query, about once per millisecond or more often; it takes about 30 ns. If the
+     * result is not 0, the query is interrupted: return soon, with any answer or none, and cache no partial result.
+     * lockstep drops that answer, and runs the query again beside the commands, in a forked copy of this process. That
+     * copy has only the calling thread, so the query must not depend on another thread or its locks. Its changes to
+     * memory are lost.
+     * The result stays the same for the rest of an interrupted call. It is always 0 outside query() and serve(), and on
+     * other threads. */
+    int (*should_return)(void *context);
 };
 
 /* 128 bits that stand for the whole state. Equal states must have equal hashes on every host; different states

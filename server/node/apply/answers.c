@@ -2,8 +2,9 @@
 /* answers.c - queries on their way to the machine, and the machine's answers on their way back.
  * Owns: the open queries, in the node's own memory. The machine's process gets copies and answers them in order. So no
  * tag passes through memory that the machine can overwrite, and a new process can be asked again.
- * One "large" query at a time may leave that order (SV21). Its bytes are then released, so it fails if the process
- * exits. */
+ * A "deferred" query leaves that order, because its response is large (SV21) or it runs in a reader (H9). Only then
+ * does the process name a tag, which must be that of the oldest open query or of a deferred one. The query's bytes are
+ * released, so it fails if the process exits. */
 #include <string.h>
 
 #include "server/node/apply/apply.h"
@@ -30,10 +31,10 @@ struct node_answers {
      * `given` were copied to the child, and new ones are written at `added`. A record's type is the query's tag. */
     struct mailbox_counters counters;
     struct mailbox added, given, open;
-    bool has_large; /* SV21: the query with `large_tag` is open, but no longer in the mailbox */
-    uint32_t large_tag;
+    uint32_t deferred_count;
     struct quarantine commands, queries;
     bool abandoned[CHANNEL_TAGS_MAX]; /* by tag */
+    bool deferred[CHANNEL_TAGS_MAX];  /* by tag: the query is open, but no longer in the mailbox */
 };
 
 static void quarantine_add(const struct apply *apply, struct quarantine *quarantine, struct command_mark mark)
@@ -165,26 +166,40 @@ void node_queries_abandon(struct apply *apply, uint32_t tag)
     if (child_runs(child)) child->channel.board->abandoned[tag] = true;
 }
 
-/* Passes an answer, or a part of one, to the large query. If there is none, the oldest open query becomes the large
- * query, so that later queries can be answered between its parts (SV21). */
-static void queries_answer_large(struct apply *apply, const struct reply *reply)
+/* Takes the oldest open query out of the order, so that later queries can be answered first. false = it does not have
+ * this tag. */
+static bool queries_defer(struct node_answers *a, uint32_t tag)
+{
+    struct mailbox_record record;
+    if (a->open.position == a->given.position || !mailbox_peek(&a->open, &record) || record.type != tag) return false;
+
+    mailbox_pass(&a->open);
+    (void)mailbox_release(&a->open);
+    a->deferred[tag] = true;
+    a->deferred_count++;
+    return true;
+}
+
+/* Passes an answer, or a part of one, to a deferred query. Its first part defers the query, and may be empty. */
+static void queries_answer_deferred(struct apply *apply, uint32_t tag, const struct reply *reply)
 {
     struct node_answers *a = apply->answers;
-    struct mailbox_record record;
-    if (!a->has_large) {
-        if (a->open.position == a->given.position || !mailbox_peek(&a->open, &record)) return;
-        a->large_tag = record.type;
-        mailbox_pass(&a->open);
-        (void)mailbox_release(&a->open);
-    }
+    if (!a->deferred[tag] && !queries_defer(a, tag)) return;
+    if (reply->is_partial && reply->body_bytes == 0) return;
 
-    a->has_large = reply->is_partial;
-    apply->on_query_answered(apply->listener, a->large_tag, reply);
+    if (!reply->is_partial) {
+        a->deferred[tag] = false;
+        a->deferred_count--;
+    }
+    apply->on_query_answered(apply->listener, tag, reply);
 }
 
 void node_queries_rewind(struct apply *apply)
 {
-    if (apply->answers->has_large) queries_answer_large(apply, &(struct reply){.error = LOCKSTEP_EUNAVAILABLE});
+    for (uint32_t tag = 0; tag < CHANNEL_TAGS_MAX && apply->answers->deferred_count > 0; tag++)
+        if (apply->answers->deferred[tag])
+            queries_answer_deferred(apply, tag, &(struct reply){.error = LOCKSTEP_EUNAVAILABLE});
+
     apply->answers->given = apply->answers->open;
 }
 
@@ -260,8 +275,8 @@ static void answer_hand_out(struct apply *apply, struct runner_answer *answer)
 
     if (answer->position != 0)
         apply->on_command_applied(apply->listener, answer->position, &reply);
-    else if (answer->is_large)
-        queries_answer_large(apply, &reply);
+    else if (answer->is_deferred)
+        queries_answer_deferred(apply, answer->tag, &reply);
     else if (apply->answers->open.position != apply->answers->given.position)
         (void)queries_answer(apply, &reply);
 }

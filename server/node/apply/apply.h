@@ -67,6 +67,7 @@ struct apply {
     struct node_machine_changes *machine_changes;
     struct node_profile *profile;
     struct node_progress *progress;
+    struct node_query_waits *query_waits;
     struct node_replays *replays;
     struct node_reports *reports;
     struct node_snapshots *snapshots;
@@ -111,6 +112,12 @@ static inline uint64_t node_memtable_bytes(const struct apply *apply)
     return apply->options.snapshot_after_bytes != 0 ? apply->options.memtable_bytes : 0;
 }
 
+/* --- query_waits.c: reports commands that mostly wait for queries. */
+extern const struct apply_module node_query_waits_module;
+
+/* Take a sample. Call this after node_children_step(), as a slow step. */
+void node_query_waits_step(struct apply *apply);
+
 /* --- answers.c: queries on their way to the state machine, and the state machine's answers on their way back. */
 /* Run a query as soon as its min_index has been applied; on_query_answered gets the answer with this tag. Queries run
  * in the order of these calls, and outlive the machine's process. The bytes are copied.
@@ -120,10 +127,11 @@ int node_queries_add(struct apply *apply, uint32_t tag, const struct query_recor
 
 /* Pass the added queries to the state machine, with a single wake-up. node_answers_step() does that too. */
 void node_queries_give(struct apply *apply);
-/* Abandon an open query whose client has left (H8). If the query has not begun, its answer is EUNAVAILABLE. */
+/* Abandon an open query whose client has left (H8). If the query has not begun, or is deferred to a reader, its
+ * answer is EUNAVAILABLE. */
 void node_queries_abandon(struct apply *apply, uint32_t tag);
-/* The state machine's process was closed: give the open queries to the next process. A large query fails instead
- * (SV21). */
+/* The state machine's process was closed: give the open queries to the next process. A deferred query fails
+ * instead (SV21, H9). */
 void node_queries_rewind(struct apply *apply);
 /* The state machine failed in query(), so the oldest open query fails (X8). false = the state machine had no query. */
 bool node_queries_blame(struct apply *apply, struct machine_fault fault);

@@ -824,6 +824,7 @@ static void child_spawn(struct apply *apply, struct child_private *c, const stru
         .has_reserve = child->plan.follows_fault || child->plan.leaky_index != 0 || child->plan.is_dry_run,
         .replies_bytes = o->replies_bytes,
         .queries_bytes = o->queries_bytes,
+        .reader_timeout_ns = o->call_timeout_ns,
         .sessions = *apply_sessions(apply),
         .constants = apply->identity.bootstrap.configuration.constants,
         .cluster_id = apply->identity.bootstrap.cluster_id,

@@ -190,6 +190,9 @@ static void profile_take_record(struct apply *apply, const struct mailbox_record
     call.method = profile_method_at(apply, call.record.row);
     if (call.method == NULL) return;
 
+    call.backtrace.file = *node_version_file(apply, &apply->machine->child->version);
+    memcpy(call.backtrace.offsets, call.record.backtrace, sizeof call.backtrace.offsets);
+
     listed_call_set_text(&call, record->bytes + sizeof call.record, record->count - sizeof call.record);
     latest_calls_add(record->type == RECORD_SLOW_CALL ? &view->slow : &view->faulted, &call);
 }

@@ -569,6 +569,22 @@ const struct problem_kind problem_kinds[] = {
                      "positions. Reproduce one with `lockstep machine replay --until POSITION`, and deploy a fix with "
                      "`lockstep machine upgrade`.",
         },
+    [PROBLEM_QUERIES_DELAY_COMMANDS] =
+        {
+            .code = "queries_delay_commands",
+            .level = LEVEL_WARN,
+            .cell = "slow queries",
+            .sentence = "Commands on NODE mostly wait for queries.",
+            .advice = "Let that query poll lockstep_should_return(), or send it to a learner.",
+            .command = "lockstep machine calls",
+            .meaning = "Committed commands have waited for queries for 2 s within 10 s, and longer than it took to "
+                       "apply them. A query keeps the state machine's thread until it returns, or until it is "
+                       "interrupted after its time slice. Only a query that polls can be interrupted. Many short "
+                       "queries can have the same effect. Learners do not report this problem.",
+            .by_itself = "The problem ends 10 s after the waiting has stopped.",
+            .to_do = "Rebuild a plugin that was built before 0.5, and call lockstep_should_return() in long loops of "
+                     "C, C++ or Rust. Or send the queries to a follower or a learner, with `--consistency follower`.",
+        },
     [PROBLEM_JOBS_FAILED] =
         {
             .code = "jobs_failed",

@@ -59,6 +59,7 @@ foreach layer, names : {
     'lag',
     'profile',
     'progress',
+    'readers',
     'reports',
     'snapshot',
     'verification',

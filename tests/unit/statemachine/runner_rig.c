@@ -236,6 +236,7 @@ int rig_prepare(struct runner_rig *rig)
                                    .state_directory = rig->state_directory,
                                    .disk_read_bytes = rig->disk_read_bytes,
                                    .exit = rig->exit,
+                                   .readers = rig->readers,
                                    .now_ns = rig->look_ns != 0 ? rig_now_ns : NULL};
     rig_stop(rig);
     void *memory = mmap(NULL, channel_bytes(&rig->setup), PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);

@@ -60,6 +60,7 @@ struct runner_rig {
     uint64_t (*disk_read_bytes)(void *rig);
     void (*exit)(void *rig);
     const char *state_directory;
+    const struct reader_ops *readers;
     bool has_threads; /* otherwise the runner must never wait */
     _Atomic unsigned node_wakes, wakes[RUNNER_THREADS], waits[RUNNER_THREADS];
     sem_t node_doorbell, doorbells[RUNNER_THREADS]; /* posted at each wake */

@@ -4,6 +4,7 @@
 #include <fcntl.h>
 #include <linux/filter.h>
 #include <linux/seccomp.h>
+#include <sched.h>
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -25,9 +26,11 @@
 #include "tests/support/unit.h"
 
 static char folder[64], key[80];
+static bool is_runner; /* the child is confined like a node's runner */
 
 static void key_make(void)
 {
+    is_runner = false;
     ck_assert_ptr_nonnull(mkdtemp(strcpy(folder, "/tmp/lockstep-confinement-XXXXXX")));
     snprintf(key, sizeof key, "%s/key", folder);
     FILE *file = fopen(key, "w");
@@ -70,7 +73,9 @@ static void confined_run(int (*attempts)(void), bool hides_landlock)
         confinement_guard_pipes();
         if (setenv("PASSWORD", "x", 1) != 0 || setenv("MACHINE_COLOUR", "red", 1) != 0) _exit(1);
         if (dup2(open(key, O_RDWR), STDERR_FILENO) < 0 || (hides_landlock && !landlock_hide())) _exit(1);
-        if (confinement_enter(why, sizeof why) == 0) *line = attempts();
+        const int rc =
+            is_runner ? confinement_enter_forking(NULL, why, sizeof why) : confinement_enter(why, sizeof why);
+        if (rc == 0) *line = attempts();
         exit(42);
     }
     ck_assert_int_eq(waitpid(child, &status, 0), child);
@@ -128,6 +133,46 @@ static int reach_out(void)
 TEST_LOOP(a_machine_changes_no_file_and_reaches_no_process_even_without_landlock, 0, 2)
 {
     confined_run(reach_out, _i == 1);
+}
+
+static int fork_nothing(void)
+{
+    FAILS(fork(), EPERM);
+    return 0;
+}
+
+static int stay_in_group(void)
+{
+    FAILS(setsid(), EPERM);
+    FAILS(setpgid(0, 0), EPERM);
+    FAILS(syscall(SYS_clone, CLONE_PARENT | SIGCHLD, 0, 0, 0, 0), EPERM);
+    FAILS(prctl(PR_SET_PDEATHSIG, SIGUSR1), EPERM);
+    HOLDS(prctl(PR_SET_PDEATHSIG, SIGKILL) == 0);
+    return 0;
+}
+
+/* The child has the restrictions of its parent. It reports the line of a failure through shared memory. */
+static int fork_confined_child(void)
+{
+    int *line = mmap(NULL, sizeof *line, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0), status;
+    const pid_t child = fork();
+    if (child == 0) {
+        *line = stay_in_group();
+        if (open(key, O_WRONLY) >= 0 || socket(AF_INET, SOCK_STREAM, 0) >= 0) *line = __LINE__;
+        _exit(0);
+    }
+
+    HOLDS(child > 0 && waitpid(child, &status, 0) == child && status == 0);
+    return *line;
+}
+
+TEST(only_a_runner_forks_and_its_children_stay_confined_and_in_its_group)
+{
+    confined_run(fork_nothing, false);
+
+    is_runner = true;
+    confined_run(reach_out, false);
+    confined_run(fork_confined_child, false);
 }
 
 static int read_secrets(void)

@@ -208,13 +208,13 @@ TEST(other_steps_overtake_a_large_step_unless_they_are_large_too) /* SV21 */
     ask_step(COUNTER "Get", "large", STEP_LARGE_BYTES, 0);
     ask_step(COUNTER "Get", "large", STEP_CHUNK_BYTES_MAX, 0);
     struct step_chunk chunk = next_chunk();
-    ck_assert(answer.is_large && answer.reply.is_partial);
+    ck_assert(answer.is_deferred && answer.reply.is_partial);
     do chunk = next_chunk();
-    while (answer.is_large && answer.reply.is_partial);
-    ck_assert(!answer.is_large && chunk.next == STEP_NEXT_POSTPONED && chunk.total_bytes == 0);
+    while (answer.is_deferred && answer.reply.is_partial);
+    ck_assert(!answer.is_deferred && chunk.next == STEP_NEXT_POSTPONED && chunk.total_bytes == 0);
     unsigned large_chunks = 0;
-    for (chunk = next_chunk(); answer.is_large || answer.reply.is_partial; chunk = next_chunk())
-        large_chunks += answer.is_large;
+    for (chunk = next_chunk(); answer.is_deferred || answer.reply.is_partial; chunk = next_chunk())
+        large_chunks += answer.is_deferred;
     ck_assert_uint_le(large_chunks, 3);
     ck_assert_uint_eq(chunk.offset, STEP_CHUNK_BYTES_MAX);
 
@@ -223,7 +223,7 @@ TEST(other_steps_overtake_a_large_step_unless_they_are_large_too) /* SV21 */
     ck_assert_uint_le(large_chunks, 3);
     do chunk = next_chunk();
     while (answer.reply.is_partial);
-    ck_assert(answer.is_large && answer.reply.index == 0 && chunk.next == STEP_NEXT_AFTER_EVENT);
+    ck_assert(answer.is_deferred && answer.reply.index == 0 && chunk.next == STEP_NEXT_AFTER_EVENT);
     ck_assert(chunk.text.count == 1 && *(const char *)chunk.text.at == 't');
 }
 

@@ -170,7 +170,7 @@ TEST(large_query_fails_when_its_process_ends_after_the_first_chunk) /* SV21 */
     uint32_t query = cluster_query_with(cluster, leader, &(struct node_query){CLUSTER_FAULTY_QUERY}, false);
     cluster_run(cluster, SECOND);
     struct mailbox producer = cluster_node(cluster, leader)->machine->child->channel.answers;
-    ck_assert(mailbox_put(&producer, RECORD_LARGE_CHUNK, &(struct answer_record){0}, sizeof(struct answer_record)));
+    ck_assert(mailbox_put(&producer, RECORD_DEFERRED_CHUNK, &(struct answer_record){0}, sizeof(struct answer_record)));
     cluster_run(cluster, SECOND);
     ck_assert(!cluster_query_result(cluster, query)->done);
     cluster_machine_kill(cluster, leader);

@@ -518,6 +518,21 @@ static void queries_throw(bool on)
     calls_fault(follower, PROFILE_QUERY, on);
 }
 
+/* The query is still too short for the watchdog. A kill ends it, and the next process finds no fault. */
+static void query_holds_thread(bool on)
+{
+    if (!on) {
+        cluster_machine_kill(cluster, follower);
+        return;
+    }
+
+    cluster_machine_fault(cluster, follower,
+                          (struct cluster_fault){.call = CALL_QUERY, .how = CLUSTER_LOOPS, .times = 1});
+    cluster_query_with(cluster, follower, &(struct node_query){CLUSTER_FAULTY_QUERY, .consistency = NODE_LOCAL}, false);
+    cluster_run(cluster, 100 * CLUSTER_MS);
+    propose_to(0);
+}
+
 static void jobs_given_up(bool on)
 {
     struct application *f = figures_begin();
@@ -680,6 +695,8 @@ static const struct {
     {PROBLEM_QUOTA_REACHED, state_doubled, LEVEL_WARN, 1, "timers and messages wait"},
     {PROBLEM_CALLS_FAULTING, commands_throw, LEVEL_WARN, 1, "has faulted in 5 calls, most recently in apply.|Read"},
     {PROBLEM_CALLS_FAULTING, queries_throw, LEVEL_WARN, 1, "roll it back.|lockstep machine calls --to "},
+    {PROBLEM_QUERIES_DELAY_COMMANDS, query_holds_thread, LEVEL_WARN, 1,
+     "on nF mostly wait for queries, above all for the method `query`.|Let"},
     {PROBLEM_JOBS_FAILED, jobs_given_up, LEVEL_WARN, 1,
      "Queue payments has 5,000 failed jobs, and 2 in other queues.|Fix"},
     {PROBLEM_JOBS_STUCK, no_worker, LEVEL_WARN, 1,

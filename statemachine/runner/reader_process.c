@@ -1,0 +1,193 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* reader_process.c - see reader_process.h.
+ *
+ * fork() gives a reader the memtable, the mapped SSTables and the plugin's static variables as they are between two
+ * entries. The kernel copies a page when either process changes it, and keeps a deleted SSTable while it is mapped.
+ *
+ * A confined runner cannot signal another process. So a reader ends itself: when its query returns, at its alarm, or
+ * with its parent. The node kills whatever is left of the process group (X12). */
+#include "statemachine/runner/reader_process.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <signal.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/param.h>
+#include <sys/prctl.h>
+#include <sys/resource.h>
+#include <sys/syscall.h>
+#include <sys/time.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+#include "base/clock.h"
+#include "statemachine/runner/crash.h"
+
+enum {
+    UNMEASURED_NS = 1000000, /* most queries end within this time, and so cause no system call */
+    BACKTRACE_US = 100000,   /* between the alarm that records a backtrace and the one that ends the reader */
+    OOM_SCORE_MAX = 1000,
+
+    /* The thread looks for the end of a reader after this fraction of the newest reader's age, within these limits. */
+    POLL_DIVISOR = 16,
+    POLL_NS_MIN = 1000000,
+    POLL_NS_MAX = 50000000,
+};
+
+/* Defined by every sanitizer that replaces malloc(), also if it is preloaded for a plugin. */
+extern size_t __sanitizer_get_allocated_size(const volatile void *memory) __attribute__((weak));
+
+/* --- the time slice --- */
+
+static struct thread_usage thread_usage_read(void)
+{
+    struct rusage usage = {0};
+    (void)getrusage(RUSAGE_THREAD, &usage);
+    return (struct thread_usage){clock_read_ns(CLOCK_THREAD_CPUTIME_ID), (uint64_t)usage.ru_nvcsw};
+}
+
+static bool reader_process_should_defer(void *context, uint64_t began_ns, uint64_t poll_number)
+{
+    struct reader_processes *readers = context;
+    if (poll_number == 1) {
+        readers->check_ns = began_ns + UNMEASURED_NS;
+        readers->has_baseline = false;
+    }
+
+    const uint64_t now_ns = clock_read_ns(CLOCK_MONOTONIC);
+    if (now_ns < readers->check_ns) return false;
+
+    const struct thread_usage usage = thread_usage_read();
+    if (!readers->has_baseline) {
+        readers->baseline = usage;
+        readers->has_baseline = true;
+        readers->check_ns = began_ns + readers->slice_ns;
+        return false;
+    }
+
+    /* Time in which the thread was only preempted does not count, because a fork would add to the host's load. */
+    const bool has_blocked = usage.sleeps != readers->baseline.sleeps;
+    const uint64_t used_ns = has_blocked ? now_ns - began_ns : UNMEASURED_NS + usage.cpu_ns - readers->baseline.cpu_ns;
+    if (used_ns >= readers->slice_ns) return true;
+
+    readers->check_ns = now_ns + readers->slice_ns - used_ns;
+    return false;
+}
+
+/* --- in the reader --- */
+
+static void reader_process_set_alarm(uint64_t timeout_ns)
+{
+    const struct itimerval alarm = {
+        .it_value = {(time_t)(timeout_ns / 1000000000), (suseconds_t)(timeout_ns % 1000000000 / 1000)},
+        .it_interval = {0, BACKTRACE_US}};
+    (void)setitimer(ITIMER_REAL, &alarm, NULL);
+}
+
+/* Exit without the hooks that sanitizers attach to _exit(), which wait for threads that do not exist here. */
+_Noreturn static void reader_process_exit(int status)
+{
+    for (;;) (void)syscall(SYS_exit_group, status);
+}
+
+_Noreturn static void reader_process_main(const struct reader_processes *readers, struct runner *runner, pid_t parent)
+{
+    (void)prctl(PR_SET_PDEATHSIG, SIGKILL, 0, 0, 0);
+    if (getppid() != parent) reader_process_exit(1); /* the runner died before the line above */
+
+    (void)prctl(PR_SET_NAME, "ls-reader");
+    if (readers->oom_score_fd >= 0) (void)close(readers->oom_score_fd);
+
+    /* A client can repeat a query that crashes, and must not fill the disk that way. */
+    (void)setrlimit(RLIMIT_CORE, &(struct rlimit){0, 0});
+
+    runner_reader_enter(runner);
+    crash_watch_reader(runner_channel(runner)->board);
+    reader_process_set_alarm(readers->timeout_ns);
+
+    runner_reader_answer(runner);
+    reader_process_exit(0);
+}
+
+/* --- in the runner --- */
+
+static void reader_processes_set_oom_score(const struct reader_processes *readers, int score)
+{
+    char text[16];
+    const int bytes = snprintf(text, sizeof text, "%d", score);
+    if (readers->oom_score_fd >= 0) (void)!write(readers->oom_score_fd, text, (size_t)bytes);
+}
+
+static int reader_process_start(void *context, struct runner *runner)
+{
+    struct reader_processes *readers = context;
+    const pid_t parent = getpid();
+
+    /* The OOM killer must choose a reader before the runner. A confined reader cannot open the file with its score, so
+     * it inherits the score instead. */
+    reader_processes_hold_forks(readers);
+    reader_processes_set_oom_score(readers, OOM_SCORE_MAX);
+
+    const uint64_t before_ns = clock_read_ns(CLOCK_THREAD_CPUTIME_ID);
+    const pid_t pid = fork();
+    if (pid == 0) reader_process_main(readers, runner, parent);
+    const int result = pid > 0 ? pid : -errno;
+
+    reader_processes_set_oom_score(readers, readers->oom_score);
+    reader_processes_allow_forks(readers);
+
+    /* A fork takes longer the more memory there is. It is only worthwhile for a query that takes longer still. */
+    const uint64_t fork_ns = clock_read_ns(CLOCK_THREAD_CPUTIME_ID) - before_ns;
+    readers->slice_ns = MAX(READER_SLICE_NS_MIN, 2 * fork_ns);
+    readers->forked_ns = clock_read_ns(CLOCK_MONOTONIC);
+    return result;
+}
+
+static bool reader_process_has_ended(void *context, int reader, struct machine_fault *ret_fault)
+{
+    (void)context;
+
+    /* If the plugin ignores SIGCHLD or reaps children itself, this fails once the reader is gone. */
+    int status = 0;
+    if (waitpid(reader, &status, WNOHANG) == 0) return false;
+
+    if (!WIFSIGNALED(status))
+        *ret_fault = (struct machine_fault){CALL_QUERY, CAUSE_EXIT, WEXITSTATUS(status)};
+    else if (WTERMSIG(status) == SIGALRM)
+        *ret_fault = (struct machine_fault){CALL_QUERY, CAUSE_CALL_TIMEOUT, 0};
+    else
+        *ret_fault = (struct machine_fault){CALL_QUERY, CAUSE_SIGNAL, WTERMSIG(status)};
+    return true;
+}
+
+uint64_t reader_processes_poll_ns(const struct reader_processes *readers)
+{
+    const uint64_t age_ns = clock_read_ns(CLOCK_MONOTONIC) - readers->forked_ns;
+    return MIN(MAX(age_ns / POLL_DIVISOR, POLL_NS_MIN), POLL_NS_MAX);
+}
+
+void reader_processes_hold_forks(struct reader_processes *readers)
+{
+    if (__sanitizer_get_allocated_size != NULL) pthread_mutex_lock(&readers->fork_lock);
+}
+
+void reader_processes_allow_forks(struct reader_processes *readers)
+{
+    if (__sanitizer_get_allocated_size != NULL) pthread_mutex_unlock(&readers->fork_lock);
+}
+
+void reader_processes_open(struct reader_processes *readers, uint64_t timeout_ns)
+{
+    *readers = (struct reader_processes){
+        .ops = {readers, reader_process_should_defer, reader_process_start, reader_process_has_ended},
+        .timeout_ns = timeout_ns,
+        .slice_ns = READER_SLICE_NS_MIN,
+        .oom_score_fd = open("/proc/self/oom_score_adj", O_RDWR | O_CLOEXEC),
+    };
+    pthread_mutex_init(&readers->fork_lock, NULL);
+
+    char score[16] = "";
+    if (readers->oom_score_fd >= 0) (void)!read(readers->oom_score_fd, score, sizeof score - 1);
+    readers->oom_score = (int)strtol(score, NULL, 10);
+}

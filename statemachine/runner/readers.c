@@ -1,0 +1,352 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* readers.c - runs long queries beside the commands.
+ *
+ * Every query starts on the state machine thread. If it polls should_return() after its time slice, it is
+ * "interrupted": it returns early, and its result is dropped. The query is then "deferred". It leaves the order of the
+ * queries, and runs again from the start in a "reader", which is a copy of the process as it is between two entries.
+ *
+ *   interrupted ─> WAITING ── a reader is free ─> RUNNING ── the reader has ended ─> ENDED ─> passed to the node
+ *                     └── abandoned, or no reader can start ─────────────────────────┘
+ *
+ * Each reader has a channel of its own, and to that channel this runner is what the node is to the runner. So a reader
+ * answers, logs and reports faults with the ordinary code. Whatever it has written is checked before it is passed on,
+ * and a wild write fails only its query. The host decides how a reader comes to exist (struct reader_ops).
+ *
+ * Thread: the state machine thread. Owns: the deferred queries, and the channels of their readers.
+ * Rule, defined in ../README.md: H9 interrupted-is-dropped. */
+#include <errno.h>
+#include <signal.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/mman.h>
+
+#include "base/text.h"
+#include "statemachine/runner/internal.h"
+
+_Thread_local const struct runner *runner_in_query;
+
+enum deferred_state { DEFERRED_WAITING, DEFERRED_RUNNING, DEFERRED_ENDED };
+
+/* The parts of a runner that a reader replaces. */
+struct runner_view {
+    struct runner_env env;
+    struct channel channel;
+    struct runner_profile profile;
+    struct step_run step;
+};
+
+struct deferred_query {
+    struct deferred_query *next;
+    enum deferred_state state;
+    uint32_t tag;
+    uint32_t profile_row; /* of the method, as the first attempt has named it */
+    int error;            /* the answer if the reader gives none */
+
+    int reader;             /* from reader_ops.start() */
+    struct channel channel; /* the reader's; its board is NULL if there is none */
+    size_t channel_bytes;
+    struct machine_fault fault; /* how the reader has ended */
+    struct runner_view outer;   /* only in the reader: for runner_reader_leave() */
+
+    uint32_t record_bytes;
+    uint8_t record[]; /* the RECORD_QUERY */
+};
+
+static void deferred_free(struct deferred_query *query)
+{
+    if (query->channel.board != NULL) (void)munmap(query->channel.board, query->channel_bytes);
+    free(query);
+}
+
+/* --- interrupting a query --- */
+
+int runner_readers_should_return(void *context)
+{
+    struct runner *runner = context;
+    struct runner_readers *readers = &runner->readers;
+    const struct reader_ops *ops = runner->env.readers;
+    if (runner_in_query != runner || ops == NULL) return false;
+    if (readers->is_interrupted) return true;
+
+    if (readers->is_inside)
+        readers->is_interrupted = runner->board->abandoned[readers->tag];
+    else
+        readers->is_interrupted = ops->should_defer(ops->context, readers->began_ns, ++readers->poll_count);
+    return readers->is_interrupted;
+}
+
+struct reply runner_readers_defer(struct runner *runner, struct mailbox_record record)
+{
+    struct runner_readers *readers = &runner->readers;
+    const uint32_t profile_row = runner_profile_drop_call(runner);
+    runner_step_drop(&runner->step);
+
+    /* A reader is interrupted only if nobody waits for its answer. */
+    if (readers->is_inside) return (struct reply){.error = LOCKSTEP_EUNAVAILABLE};
+
+    unsigned count = 0;
+    struct deferred_query **end = &readers->queries;
+    for (; *end != NULL; end = &(*end)->next) count++;
+    if (count == RUNNER_READERS_MAX + RUNNER_WAITING_QUERIES_MAX) return (struct reply){.error = LOCKSTEP_EFULL};
+
+    struct deferred_query *query = calloc(1, sizeof *query + record.count);
+    if (query == NULL) return (struct reply){.error = LOCKSTEP_EFULL};
+
+    query->tag = readers->tag;
+    query->profile_row = profile_row;
+    query->record_bytes = record.count;
+    memcpy(query->record, record.bytes, record.count);
+    *end = query;
+    return (struct reply){.is_partial = true};
+}
+
+/* --- in a reader --- */
+
+static void reader_wake_no_node(void *context)
+{
+    (void)context;
+}
+
+static void reader_wake_no_thread(void *context, enum runner_thread thread)
+{
+    (void)context, (void)thread;
+}
+
+void runner_reader_enter(struct runner *runner)
+{
+    struct deferred_query *query = runner->readers.starting;
+    query->outer = (struct runner_view){runner->env, runner->channel, runner->profile, runner->step};
+    runner->readers.is_inside = true;
+
+    runner->channel = channel_at(query->channel.board, &query->channel.board->setup);
+    runner->board = runner->channel.board;
+    runner->env.wake_node = reader_wake_no_node;
+    runner->env.wake = reader_wake_no_thread;
+
+    /* The writer thread may have held the lock at the fork, and does not exist here. */
+    pthread_mutex_init(&runner->lines_lock, NULL);
+
+    runner->profile = (struct runner_profile){0};
+    runner_profile_open(runner);
+
+    /* The chunks of another query may be pending. */
+    runner->step = (struct step_run){0};
+    runner_step_open(&runner->step);
+}
+
+void runner_reader_answer(struct runner *runner)
+{
+    while (runner_answer_queries(runner)) continue;
+}
+
+void runner_reader_leave(struct runner *runner)
+{
+    const struct runner_view *outer = &runner->readers.starting->outer;
+    runner_step_close(&runner->step);
+
+    runner->env = outer->env;
+    runner->channel = outer->channel;
+    runner->board = outer->channel.board;
+    runner->profile = outer->profile;
+    runner->step = outer->step;
+
+    /* A fault is on the reader's board, where deferred_end() finds it. */
+    runner->stopped = false;
+    runner->readers.is_inside = runner->readers.is_interrupted = false;
+    runner_in_query = NULL;
+}
+
+/* --- starting a reader --- */
+
+/* Map the reader's channel, and put the query into it. The queue `answers` has space for the whole answer, so a reader
+ * never waits; only the pages that it writes take memory. Returns 0 or a negative errno. */
+static int deferred_open_channel(struct runner *runner, struct deferred_query *query)
+{
+    struct query_record record;
+    memcpy(&record, query->record, sizeof record);
+
+    const struct runner_setup setup = {.queries_bytes = runner->setup.queries_bytes,
+                                       .replies_bytes = record.kind == COMMAND_CALL ? 2 * LOCKSTEP_STEP_BYTES_MAX
+                                                                                    : RUNNER_REPLIES_BYTES_MIN};
+    query->channel_bytes = channel_bytes(&setup);
+
+    const int flags = MAP_SHARED | MAP_ANONYMOUS | MAP_NORESERVE;
+    void *memory = mmap(NULL, query->channel_bytes, PROT_READ | PROT_WRITE, flags, -1, 0);
+    if (memory == MAP_FAILED) return -errno;
+
+    channel_prepare(memory, &setup);
+    query->channel = channel_at(memory, &setup);
+    query->channel.board->applied_position = runner->board->applied_position;
+
+    /* The record has come through a mailbox of the same size. */
+    const bool fits = mailbox_put(&query->channel.queries, RECORD_QUERY, query->record, query->record_bytes);
+    lk_assert(fits);
+    return 0;
+}
+
+static void deferred_fail(struct deferred_query *query, int error)
+{
+    query->state = DEFERRED_ENDED;
+    query->error = error;
+}
+
+static void deferred_start(struct runner *runner, struct deferred_query *query)
+{
+    struct runner_readers *readers = &runner->readers;
+    const struct reader_ops *ops = runner->env.readers;
+
+    readers->starting = query;
+    int rc = deferred_open_channel(runner, query);
+    if (rc == 0) rc = ops->start(ops->context, runner);
+    readers->starting = NULL;
+
+    if (rc < 0 && !readers->has_failed_start)
+        runner_log(runner,
+                   "long queries fail, because no reader process can be started: %s; check the free memory, and the "
+                   "limits on processes and address space",
+                   strerror(-rc));
+    readers->has_failed_start = rc < 0;
+    if (rc < 0) {
+        deferred_fail(query, LOCKSTEP_EFULL);
+        return;
+    }
+
+    /* Later readers must not inherit this channel. */
+    (void)madvise(query->channel.board, query->channel_bytes, MADV_DONTFORK);
+    query->state = DEFERRED_RUNNING;
+    query->reader = rc;
+}
+
+/* --- the output of a reader --- */
+
+static void deferred_pass_lines(struct runner *runner, struct deferred_query *query)
+{
+    struct mailbox *lines = &query->channel.lines;
+    struct mailbox_record line;
+    if (!mailbox_peek(lines, &line)) return;
+
+    /* The node checks the content of a line, so only its size matters here. */
+    pthread_mutex_lock(&runner->lines_lock);
+    for (; mailbox_peek(lines, &line); mailbox_pass(lines))
+        if (line.count <= CHANNEL_TEXT_BYTES_MAX + sizeof(struct line_origin))
+            (void)mailbox_put(&runner->channel.lines, RECORD_LINE, line.bytes, line.count);
+    pthread_mutex_unlock(&runner->lines_lock);
+
+    (void)mailbox_release(lines);
+    runner->unannounced++;
+}
+
+/* The reader has ended. Unless it has answered, the query has failed. */
+static void deferred_end(struct runner *runner, struct deferred_query *query)
+{
+    const struct channel_board *board = query->channel.board;
+    deferred_fail(query, LOCKSTEP_EMACHINE);
+    runner_profile_merge(runner, query->profile_row, &query->channel);
+
+    /* Commands read the same files, so the replica needs the repair that the node begins for this fault (DK20). */
+    const bool has_failed = (board->flags & RUNNER_FAILED) != 0;
+    if (has_failed && board->fault.cause == CAUSE_STATE)
+        runner_tables_fail(runner, board->corrupt_table, board->fault.detail);
+}
+
+static void deferred_watch(struct runner *runner, struct deferred_query *query)
+{
+    const struct reader_ops *ops = runner->env.readers;
+    if (runner->board->abandoned[query->tag]) query->channel.board->abandoned[query->tag] = true;
+
+    const bool has_ended = ops->has_ended(ops->context, query->reader, &query->fault);
+    deferred_pass_lines(runner, query);
+    if (has_ended) deferred_end(runner, query);
+}
+
+/* Answer a query whose reader has ended without an answer. false = there is no space yet. */
+static bool deferred_pass_crash(struct runner *runner, struct deferred_query *query)
+{
+    const struct channel_board *board = query->channel.board;
+    struct fault_text why = fault_text(query->fault);
+
+    /* SIGKILL most likely comes from the OOM killer. */
+    const bool was_killed = query->fault.cause == CAUSE_SIGNAL && query->fault.detail == SIGKILL;
+    if (was_killed || board->out_of_memory) text_append(why.text, sizeof why.text, ", probably for lack of memory");
+
+    const struct reply reply = {
+        .error = LOCKSTEP_EMACHINE, .body = (const uint8_t *)why.text, .body_bytes = strlen(why.text)};
+    if (!runner_answer_deferred(runner, query->tag, &reply, 0)) return false;
+
+    const struct backtrace backtrace = channel_backtrace(board, &runner->setup.file, query->fault.cause);
+    runner_profile_add_crash(runner, query->profile_row, &backtrace, why.text);
+    runner_log(runner, "a long query has failed, and commands continue: %s", why.text);
+    return true;
+}
+
+/* Pass the next record of an ended query's answer to the node. Returns whether there was space, and sets *ret_is_last
+ * if so. */
+static bool deferred_pass_answer(struct runner *runner, struct deferred_query *query, bool *ret_is_last)
+{
+    struct runner_answer answer = {.reply.error = query->error};
+    const bool had_reader = query->error == LOCKSTEP_EMACHINE;
+
+    if (had_reader && (!channel_peek_answer(&query->channel, &answer) || answer.position != 0)) {
+        *ret_is_last = true;
+        return deferred_pass_crash(runner, query);
+    }
+
+    *ret_is_last = !answer.reply.is_partial;
+    if (!runner_answer_deferred(runner, query->tag, &answer.reply, answer.query_ns)) return false;
+
+    if (had_reader) mailbox_pass(&query->channel.answers);
+    return true;
+}
+
+bool runner_readers_step(struct runner *runner, bool may_start)
+{
+    unsigned channel_count = 0;
+    bool more = false;
+
+    /* Queries start in order, so all that have a channel come before the first one that waits. A query counts until its
+     * answer has been passed on, which bounds the memory of large responses. */
+    for (struct deferred_query **link = &runner->readers.queries; *link != NULL;) {
+        struct deferred_query *query = *link;
+        if (query->state == DEFERRED_WAITING && runner->board->abandoned[query->tag])
+            deferred_fail(query, LOCKSTEP_EUNAVAILABLE);
+
+        if (query->state == DEFERRED_WAITING && may_start && channel_count < RUNNER_READERS_MAX) {
+            deferred_start(runner, query);
+            may_start = false; /* commands run between two forks */
+            more = true;
+        }
+
+        if (query->state == DEFERRED_RUNNING) deferred_watch(runner, query);
+        if (runner->stopped) return false;
+
+        bool is_last = false;
+        const bool has_passed = query->state == DEFERRED_ENDED && deferred_pass_answer(runner, query, &is_last);
+        more |= has_passed;
+
+        if (has_passed && is_last) {
+            *link = query->next;
+            deferred_free(query);
+        } else {
+            channel_count += query->channel.board != NULL;
+            link = &query->next;
+        }
+    }
+    return more;
+}
+
+bool runner_has_readers(const struct runner *runner)
+{
+    return runner->readers.queries != NULL && !runner->stopped;
+}
+
+void runner_readers_close(struct runner *runner)
+{
+    /* The simulator leaves a query that crashes with longjmp(). */
+    if (runner_in_query == runner) runner_in_query = NULL;
+
+    while (runner->readers.queries != NULL) {
+        struct deferred_query *query = runner->readers.queries;
+        runner->readers.queries = query->next;
+        deferred_free(query);
+    }
+}

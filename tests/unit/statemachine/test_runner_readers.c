@@ -1,0 +1,419 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* test_runner_readers.c - long queries in forked readers (H9). The test plays the node.
+ *
+ * The state is a static counter of commands. A query is a word; see counter_query(). Unless a test uses the real time
+ * slice, each query is interrupted at its first poll. */
+#include <errno.h>
+#include <signal.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/mman.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+#include "base/clock.h"
+#include "statemachine/runner/internal.h"
+#include "statemachine/runner/reader_process.h"
+#include "tests/support/unit.h"
+#include "tests/unit/statemachine/runner_rig.h"
+
+enum { LARGE_BYTES = STEP_LARGE_BYTES + STEP_CHUNK_BYTES_MAX };
+
+static struct runner_rig rig;
+static struct reader_processes processes;
+static struct reader_ops ops;
+static struct runner_answer answer;
+
+/* Shared with the readers. */
+static struct {
+    _Atomic unsigned started; /* readers whose query has got past its first poll */
+    _Atomic bool may_answer;
+} * shared;
+
+/* --- the state machine --- */
+
+static const struct lockstep_host *host;
+static unsigned command_count, interrupted_elsewhere;
+
+static bool is_interrupted(void)
+{
+    return host->should_return(host->context) != 0;
+}
+
+static void *poll_from_thread(void *unused)
+{
+    interrupted_elsewhere += is_interrupted();
+    return unused;
+}
+
+static int counter_open(const struct lockstep_host *its_host, void **ret_machine)
+{
+    host = its_host;
+    command_count = interrupted_elsewhere = 0;
+    *ret_machine = NULL;
+    return 0;
+}
+
+static void counter_close(void *machine)
+{
+    (void)machine;
+}
+
+static int counter_apply(void *machine, struct lockstep_batch *batch, struct lockstep_replies *replies)
+{
+    (void)machine, (void)replies;
+    for (; batch->next(batch) != NULL; command_count++) interrupted_elsewhere += is_interrupted();
+    return 0;
+}
+
+static void counter_misbehave(const char *word)
+{
+    if (strcmp(word, "crash") == 0) raise(SIGKILL);
+    if (strcmp(word, "exit") == 0) _exit(0);
+    while (strcmp(word, "hang") == 0) pause();
+    if (strcmp(word, "scribble") != 0) return;
+
+    struct mailbox *answers = &runner_channel(rig.runner)->answers;
+    memset(answers->bytes, 0x5b, 64);
+    answers->counters->tail = 64;
+    _exit(0);
+}
+
+static int counter_query(void *machine, const uint8_t *query, size_t query_bytes, struct lockstep_replies *replies)
+{
+    char word[16], reply[16];
+    (void)machine;
+    snprintf(word, sizeof word, "%.*s", (int)query_bytes, (const char *)query);
+    host->name_call(host->context, "", "report");
+
+    if (strcmp(word, "thread") == 0) {
+        pthread_t thread;
+        lk_assert(pthread_create(&thread, NULL, poll_from_thread, NULL) == 0);
+        lk_assert(pthread_join(thread, NULL) == 0);
+    } else if (strcmp(word, "short") != 0) {
+        shared->started += !is_interrupted();
+        while (!shared->may_answer && !is_interrupted()) usleep(100);
+
+        host->log(host->context, "counted");
+        if (!is_interrupted()) counter_misbehave(word);
+    }
+
+    const bool is_partial = rig.runner->readers.is_interrupted;
+    const int bytes = is_partial ? sprintf(reply, "partial") : sprintf(reply, "%u", command_count);
+    replies->answer(replies, LOCKSTEP_OK, 0, reply, (size_t)bytes);
+    return 0;
+}
+
+/* The request "long" polls, and has a large response. Any other one has a response of two chunks. */
+static int counter_serve(void *machine, struct lockstep_call *call)
+{
+    static const uint8_t zeros[LARGE_BYTES];
+    (void)machine;
+
+    call->write(call, zeros, STEP_CHUNK_BYTES_MAX);
+    if (call->request.count > 0 && !is_interrupted()) call->write(call, zeros, LARGE_BYTES - STEP_CHUNK_BYTES_MAX);
+    return 0;
+}
+
+/* --- the node --- */
+
+static bool defer_always(void *context, uint64_t began_ns, uint64_t poll_number)
+{
+    (void)context, (void)began_ns, (void)poll_number;
+    return true;
+}
+
+static void setup(void)
+{
+    shared = mmap(NULL, sizeof *shared, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
+    ck_assert(shared != MAP_FAILED);
+
+    reader_processes_open(&processes, 0);
+    ops = processes.ops;
+    ops.should_defer = defer_always;
+
+    rig_open(&rig);
+    rig.machine.open = counter_open;
+    rig.machine.close = counter_close;
+    rig.machine.apply = counter_apply;
+    rig.machine.query = counter_query;
+    rig.machine.hash = NULL;
+    rig.machine.service = lockstep_machine.service;
+    rig.machine.serve = counter_serve;
+    rig.readers = &ops;
+    rig_start(&rig);
+}
+
+static void teardown(void)
+{
+    ck_assert_int_eq(waitpid(-1, NULL, WNOHANG), -1); /* every reader was reaped */
+    rig_close(&rig);
+    close(processes.oom_score_fd);
+    munmap(shared, sizeof *shared);
+}
+
+TEST_FIXTURE(setup, teardown);
+
+static void work(void)
+{
+    rig_run(&rig);
+    usleep(100);
+}
+
+static void apply_command(void)
+{
+    entry(&rig, "add");
+    rig_commit(&rig);
+    rig_run(&rig);
+}
+
+static void next_answer(void)
+{
+    UNIT_WAIT_UNTIL(rig_answer(&rig, &answer), work());
+}
+
+static void ask(uint64_t tag, const char *word)
+{
+    ck_assert(rig_ask(&rig, (struct query_record){.tag = tag}, word));
+    next_answer();
+}
+
+static void ask_deferred(uint64_t tag, const char *word)
+{
+    ask(tag, word);
+    ck_assert(answer.is_deferred && answer.tag == tag && answer.reply.is_partial && answer.reply.body_bytes == 0);
+}
+
+static const char *answer_text(void)
+{
+    static char text[256];
+    snprintf(text, sizeof text, "%.*s", (int)answer.reply.body_bytes, (const char *)answer.reply.body);
+    return text;
+}
+
+static void expect_end(uint64_t tag, int error, const char *text)
+{
+    next_answer();
+    ck_assert(answer.is_deferred && !answer.reply.is_partial);
+    ck_assert_uint_eq(answer.tag, tag);
+    ck_assert_int_eq(answer.reply.error, error);
+    ck_assert_str_eq(answer_text(), text);
+}
+
+static const struct profile_row *report_row(void)
+{
+    const struct profile_row *row = &rig.channel.profile->rows[PROFILE_FIXED_ROWS];
+    ck_assert_str_eq(row->key.name, "report");
+    return row;
+}
+
+/* --- tests --- */
+
+TEST(a_reader_keeps_the_state_of_its_start_while_commands_and_other_queries_continue)
+{
+    apply_command();
+    ask_deferred(7, "long");
+    UNIT_WAIT_UNTIL(shared->started == 1, work());
+
+    apply_command();
+    ask(8, "short");
+    ck_assert(!answer.is_deferred);
+    ck_assert_str_eq(answer_text(), "2");
+
+    shared->may_answer = true;
+    expect_end(7, 0, "1");
+    ck_assert(answer.reply.index == 1 && answer.reply.position == 1);
+    ck_assert(!runner_has_readers(rig.runner));
+}
+
+TEST(neither_a_command_nor_another_thread_is_told_to_return)
+{
+    shared->may_answer = true;
+    ask_deferred(1, "long");
+    apply_command();
+    expect_end(1, 0, "0");
+
+    ask(2, "thread");
+    ck_assert(!answer.is_deferred);
+    ck_assert_uint_eq(interrupted_elsewhere, 0);
+}
+
+TEST(a_query_is_logged_and_counted_once_although_it_runs_twice)
+{
+    shared->may_answer = true;
+    ask_deferred(1, "long");
+    expect_end(1, 0, "0");
+
+    ck_assert_str_eq(rig_line(&rig), "counted");
+    ck_assert_str_eq(rig_line(&rig), "");
+    ck_assert(report_row()->calls[PROFILE_OK] == 1 && report_row()->calls[PROFILE_FAULTED] == 0);
+    ck_assert_uint_eq(rig_status(&rig).queries, 1);
+}
+
+/* The snapshot writer may be logging at the moment of the fork. */
+static int start_while_logging(void *context, struct runner *runner)
+{
+    pthread_mutex_lock(&runner->lines_lock);
+    const int reader = processes.ops.start(context, runner);
+    pthread_mutex_unlock(&runner->lines_lock);
+    return reader;
+}
+
+TEST(a_reader_does_not_wait_for_a_lock_that_it_has_inherited)
+{
+    ops.start = start_while_logging;
+    shared->may_answer = true;
+    ask_deferred(1, "long");
+    expect_end(1, 0, "0");
+}
+
+static const struct {
+    const char *word, *why;
+} failures[] = {
+    {"crash", "query() ended with signal 9 (Killed), probably for lack of memory"},
+    {"exit", "query() ended with exit status 0"},
+    {"scribble", "query() ended with exit status 0"},
+    {"hang", "query() did not return within runner.call_timeout"},
+};
+
+TEST_LOOP(a_reader_that_fails_costs_only_its_query, 0, sizeof failures / sizeof *failures)
+{
+    if (strcmp(failures[_i].word, "hang") == 0) processes.timeout_ns = 1000000;
+    shared->may_answer = true;
+    ask_deferred(1, failures[_i].word);
+    expect_end(1, LOCKSTEP_EMACHINE, failures[_i].why);
+    ck_assert_uint_eq(report_row()->calls[PROFILE_FAULTED], 1);
+
+    processes.timeout_ns = 0;
+    apply_command();
+    ask_deferred(1, "long");
+    expect_end(1, 0, "1");
+    ck_assert(!rig_status(&rig).failed);
+}
+
+TEST(an_abandoned_query_ends_its_reader_or_gets_none_and_has_no_partial_answer)
+{
+    for (uint64_t tag = 0; tag <= RUNNER_READERS_MAX; tag++) ask_deferred(tag, "long");
+    UNIT_WAIT_UNTIL(shared->started == RUNNER_READERS_MAX, work());
+
+    for (int tag = RUNNER_READERS_MAX; tag >= 0; tag--) {
+        rig.channel.board->abandoned[tag] = true;
+        expect_end((uint64_t)tag, LOCKSTEP_EUNAVAILABLE, "");
+    }
+    ck_assert_uint_eq(shared->started, RUNNER_READERS_MAX);
+}
+
+TEST(two_readers_run_and_a_query_beyond_the_waiting_ones_is_rejected)
+{
+    enum { ACCEPTED = RUNNER_READERS_MAX + RUNNER_WAITING_QUERIES_MAX };
+    for (uint64_t tag = 0; tag < ACCEPTED; tag++) ask_deferred(tag, "long");
+    UNIT_WAIT_UNTIL(shared->started >= RUNNER_READERS_MAX, work());
+
+    ask(ACCEPTED, "long");
+    ck_assert(!answer.is_deferred && answer.reply.error == LOCKSTEP_EFULL && answer.reply.body_bytes == 0);
+    ck_assert_uint_eq(shared->started, RUNNER_READERS_MAX);
+
+    shared->may_answer = true;
+    for (unsigned count = 0; count < ACCEPTED; count++) {
+        next_answer();
+        ck_assert_str_eq(answer_text(), "0");
+    }
+}
+
+static int start_never(void *context, struct runner *runner)
+{
+    (void)context, (void)runner;
+    return -EAGAIN;
+}
+
+TEST(a_failed_fork_is_retryable_and_is_explained_once)
+{
+    ops.start = start_never;
+    for (int i = 0; i < 2; i++) {
+        ask_deferred(1, "long");
+        expect_end(1, LOCKSTEP_EFULL, "");
+    }
+    ck_assert_ptr_nonnull(strstr(rig_line(&rig), "no reader process can be started"));
+    ck_assert_str_eq(rig_line(&rig), "");
+
+    ops.start = processes.ops.start;
+    shared->may_answer = true;
+    ask_deferred(1, "long");
+    expect_end(1, 0, "0");
+}
+
+TEST(no_reader_starts_within_an_entry) /* H1 */
+{
+    shared->may_answer = true;
+    ck_assert(rig_ask(&rig, (struct query_record){.tag = 1}, "long"));
+    ck_assert(runner_work(rig.runner));
+    ck_assert(rig_answer(&rig, &answer) && answer.reply.is_partial);
+
+    rig.channel.board->end_index = entry(&rig, "add", "add");
+    rig.channel.board->end_position = 2;
+    rig_commit(&rig);
+    ops.start = start_never;
+    rig_run(&rig);
+
+    ck_assert_uint_eq(command_count, 1);
+    ck_assert(!rig_answer(&rig, &answer));
+}
+
+static void ask_step(uint64_t tag, const char *request)
+{
+    const struct query_record record = {.kind = COMMAND_CALL, .tag = tag};
+    const struct step step = {
+        .path = lockstep_text("/test.v1.Counter/Get"), .request = lockstep_text(request), .has_request = true};
+    struct buffer query;
+    buffer_open(&query, 1024);
+
+    ck_assert(buffer_append(&query, &record, sizeof record) && step_write(&step, &query));
+    ck_assert(mailbox_put(&rig.channel.queries, RECORD_QUERY, buffer_bytes(&query), buffer_count(&query)));
+    buffer_close(&query);
+}
+
+TEST(a_reader_has_a_large_response_of_its_own_while_another_step_is_pending) /* SV9, SV21 */
+{
+    /* Hold the reader back until the first chunk of the second step has been sent. */
+    ask_step(1, "long");
+    ask_step(2, "");
+    ck_assert(runner_answer_queries(rig.runner));
+    ck_assert(runner_answer_queries(rig.runner));
+    ck_assert(rig.runner->step.is_pending);
+
+    size_t bytes[2] = {0, 0}; /* by whether the query was deferred */
+    for (unsigned ended = 0; ended < 2; ended += !answer.reply.is_partial) {
+        struct step_chunk chunk;
+        next_answer();
+        if (answer.reply.is_partial && answer.reply.body_bytes == 0) continue;
+
+        ck_assert(step_chunk_read(answer.reply.body, answer.reply.body_bytes, &chunk));
+        ck_assert_uint_eq(chunk.offset, bytes[answer.is_deferred]);
+        bytes[answer.is_deferred] += chunk.responses.count;
+    }
+
+    ck_assert_uint_eq(bytes[false], STEP_PREFIX_BYTES + STEP_CHUNK_BYTES_MAX);
+    ck_assert_uint_eq(bytes[true], STEP_PREFIX_BYTES + LARGE_BYTES);
+}
+
+TEST_LOOP(the_slice_is_used_up_by_computing_or_by_blocking, 0, 2)
+{
+    const bool blocks = _i == 1;
+    const uint64_t began_ns = clock_read_ns(CLOCK_MONOTONIC);
+    uint64_t polls = 0;
+    for (; !processes.ops.should_defer(&processes, began_ns, polls + 1); polls++)
+        if (blocks) usleep(READER_SLICE_NS_MIN / 1000);
+
+    ck_assert_uint_ge(clock_read_ns(CLOCK_MONOTONIC) - began_ns, READER_SLICE_NS_MIN);
+    if (blocks) ck_assert_uint_le(polls, 2);
+}
+
+TEST(time_in_which_a_query_did_not_run_is_not_counted)
+{
+    const uint64_t long_ago_ns = clock_read_ns(CLOCK_MONOTONIC) - 1000 * (uint64_t)READER_SLICE_NS_MIN;
+
+    /* A page fault between the two polls may block, and so count the whole time. */
+    UNIT_WAIT_UNTIL(!processes.ops.should_defer(&processes, long_ago_ns, 1) &&
+                        !processes.ops.should_defer(&processes, long_ago_ns, 2),
+                    (void)0);
+}
