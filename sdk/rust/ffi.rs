@@ -124,6 +124,7 @@ pub struct lockstep_host {
     pub map: *mut c_void,
     pub name_call: Option<unsafe extern "C" fn(*mut c_void, *const c_char, *const c_char)>,
     pub end_call: *const c_void,
+    pub should_return: Option<unsafe extern "C" fn(*mut c_void) -> c_int>,
 }
 
 #[repr(C)]

@@ -140,6 +140,7 @@ impl View {
         Pairs {
             view: self,
             range,
+            back: NO_BYTES,
             bounds: PhantomData,
         }
     }
@@ -197,6 +198,22 @@ impl View {
         if let Some(name_call) = host.name_call {
             unsafe { name_call(host.context, c_text("").as_ptr(), c_text(name).as_ptr()) }
         }
+    }
+
+    /// Whether lockstep has interrupted this query, because it has used up its time slice. If so, return soon, with any
+    /// result. lockstep drops that result, and runs the query again beside the commands, in a forked process.
+    ///
+    /// [`Pairs`] polls this for you, and then ends early. Check it before you assert that a loop has seen every pair.
+    pub fn should_return(&self) -> bool {
+        // A node before 0.5 has a shorter struct.
+        let host = self.host();
+        let offset = std::ptr::addr_of!(host.should_return) as usize - host as *const ffi::lockstep_host as usize;
+        if host.size as usize <= offset {
+            return false;
+        }
+
+        host.should_return
+            .map_or(false, |poll| unsafe { poll(host.context) } != 0)
     }
 
     fn calls(&self) -> &lockstep_state_calls {
@@ -293,6 +310,7 @@ impl State {
 pub struct Pairs<'call, 'bounds> {
     view: &'call View,
     range: lockstep_range, // the keys that are left lie after `key` and before `to`
+    back: lockstep_bytes,  // the key that next_back() has returned last
     bounds: PhantomData<&'bounds [u8]>,
 }
 
@@ -318,6 +336,7 @@ impl<'call, 'bounds> Pairs<'call, 'bounds> {
     /// Only the keys before `key`.
     pub fn before(mut self, key: &'bounds (impl AsRef<[u8]> + ?Sized)) -> Self {
         self.range.to = lend(key.as_ref());
+        self.back = NO_BYTES;
         self
     }
 
@@ -342,13 +361,15 @@ impl<'call> Iterator for Pairs<'call, '_> {
 
 impl DoubleEndedIterator for Pairs<'_, '_> {
     fn next_back(&mut self) -> Option<Self::Item> {
-        // `key` is the position of the forward iteration, so the backward iteration moves `to` instead.
+        // `key` is the position of the forward iteration, so the backward iteration moves `to` instead. Only a
+        // search that continues after a key can be interrupted.
         let (key, value) = self.first_of(lockstep_range {
             reverse: true,
-            key: NO_BYTES,
+            key: self.back,
             ..self.range
         })?;
-        self.range.to = lend(key);
+        self.back = lend(key);
+        self.range.to = self.back;
 
         // Stop when the two ends meet.
         (key > unsafe { borrow(self.range.key) }).then_some((key, value))

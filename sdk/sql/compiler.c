@@ -59,7 +59,7 @@ static void sql_compiler_note_list(uint64_t length)
 {
     if (length <= compilation.longest_list) return;
 
-    engine_charge((length - compilation.longest_list) * compilation.allocation_count);
+    sql_charge((length - compilation.longest_list) * compilation.allocation_count);
     compilation.longest_list = length;
 }
 
@@ -67,7 +67,7 @@ void sql_compiler_note_allocation(void)
 {
     if (!compilation.is_running) return;
 
-    engine_charge(compilation.longest_list);
+    sql_charge(compilation.longest_list);
     compilation.allocation_count++;
 }
 
@@ -123,21 +123,21 @@ void *__wrap_sqlite3WhereMalloc(void *plan, sqlite3_uint64 bytes)
 /* The planner adds up costs for each index and join order that it tries, and may look at all conditions for each. */
 int16_t __wrap_sqlite3LogEstAdd(int16_t a, int16_t b)
 {
-    engine_charge(PLAN_STEPS + compilation.condition_count * CONDITION_STEPS);
+    sql_charge(PLAN_STEPS + compilation.condition_count * CONDITION_STEPS);
     return sqlite3LogEstAdd(a, b);
 }
 
 /* A repeated ?N is looked up among all parameters. The list's second word is the number of its words. */
 const char *__wrap_sqlite3VListNumToName(int *list, int number)
 {
-    if (list != NULL) engine_charge((uint64_t)list[1] / PARAMETER_WORDS);
+    if (list != NULL) sql_charge((uint64_t)list[1] / PARAMETER_WORDS);
     return sqlite3VListNumToName(list, number);
 }
 
 static int sql_compiler_charge_node(struct sql_walker *walker, void *expression)
 {
     (void)walker, (void)expression;
-    engine_charge(NODE_STEPS);
+    sql_charge(NODE_STEPS);
     return 0;
 }
 

@@ -175,7 +175,7 @@ static void sql_on_rollback(void *unused)
 static int sql_compare_trimmed(void *unused, int a_bytes, const void *a, int b_bytes, const void *b)
 {
     (void)unused;
-    engine_charge((uint64_t)a_bytes + (uint64_t)b_bytes);
+    sql_charge((uint64_t)a_bytes + (uint64_t)b_bytes);
 
     while (a_bytes > 0 && ((const char *)a)[a_bytes - 1] == ' ') a_bytes--;
     while (b_bytes > 0 && ((const char *)b)[b_bytes - 1] == ' ') b_bytes--;
@@ -271,6 +271,7 @@ int sql_connection_begin(void)
 
     /* Loading the schema is free, because only some replicas do it for this call. */
     sql_connection_reset(false);
+    sql_limits_allow_interrupt();
     return 0;
 }
 
@@ -279,7 +280,7 @@ static sqlite3_stmt *sql_find_unfinished_write(void)
 {
     sqlite3_stmt *statement = sqlite3_next_stmt(connection.db, NULL);
     for (; statement != NULL; statement = sqlite3_next_stmt(connection.db, statement)) {
-        engine_charge(INSTRUCTION_STEPS);
+        sql_charge(INSTRUCTION_STEPS);
         if (sqlite3_stmt_busy(statement) && !sqlite3_stmt_readonly(statement)) break;
     }
     return statement;

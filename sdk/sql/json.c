@@ -31,7 +31,7 @@ static void sql_json_charge(int path_count, int count, sqlite3_value **arguments
         if (type != SQLITE_TEXT && type != SQLITE_BLOB) continue;
 
         const uint64_t bytes = (uint64_t)sqlite3_value_bytes(arguments[i]);
-        engine_charge((uint64_t)(path_count - 1) * bytes / SCANNED_BYTES_PER_STEP);
+        sql_charge((uint64_t)(path_count - 1) * bytes / SCANNED_BYTES_PER_STEP);
     }
 }
 

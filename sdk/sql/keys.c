@@ -16,7 +16,7 @@ enum { REAL_DIGITS_MIN = 15, REAL_DIGITS_MAX = 17, NUMBER_STEPS = 200 };
 /* SQLite's own text has 15 digits, which is not enough to get the number back. */
 void sql_real_format(double real, char to[SQL_NUMBER_BYTES])
 {
-    engine_charge(NUMBER_STEPS);
+    sql_charge(NUMBER_STEPS);
 
     /* JSON has no infinity, but this overflows to it, also in SQL. */
     if (isinf(real)) {

@@ -15,6 +15,8 @@ enum {
     RESERVE_STEPS = CALL_STEPS / 10,
     STEPS_PER_STATE_BYTE = 1000, /* in addition, for a call that may visit the whole state */
     ALLOCATION_STEPS = 8,
+    STEPS_PER_POLL = 4096,
+    INTERRUPTED_STEPS = 1000000, /* the reserve of an interrupted query; commands wait while it is spent */
     WRITTEN_BYTES_MAX = 256 << 20,
     STACK_BYTES_MAX = 1 << 20,
     PROCESS_STACK_BYTES = 120 << 20, /* Linux leaves at least 128 MiB free below the stack */
@@ -70,9 +72,27 @@ static void sql_stop_for_memory(const char *unused)
     sql_stop(SQLITE_NOMEM, HEAP_IS_FULL);
 }
 
+void sql_limits_allow_interrupt(void)
+{
+    if (!sql_call.may_write) engine_poll_steps = engine_steps - STEPS_PER_POLL;
+}
+
+__attribute__((cold)) void sql_poll(void)
+{
+    if (engine_steps < 0) engine_stop_at_limit();
+
+    engine_poll_steps = MAX(engine_steps - STEPS_PER_POLL, 0);
+    if (sql_call.state == NULL || !lockstep_should_return(sql_call.state)) return;
+
+    /* The host drops the result. As at a limit, the author's function gets an error, and can clean up. */
+    sql_fail(SQLITE_INTERRUPT, "interrupted");
+    engine_steps = MIN(engine_steps, INTERRUPTED_STEPS);
+    engine_poll_steps = 0;
+}
+
 int sql_spend_steps(uint64_t steps)
 {
-    engine_charge(steps);
+    sql_charge(steps);
     if (engine_steps < RESERVE_STEPS) sql_fail(SQLITE_INTERRUPT, TOO_MANY_STEPS);
 
     /* A long migration must not be mistaken for a hang. */
@@ -91,6 +111,7 @@ int sql_spend_bytes(size_t bytes)
 
 void sql_limits_begin(void)
 {
+    engine_poll_steps = 0;
     engine_steps = CALL_STEPS + RESERVE_STEPS;
     if (sql_call.visits_all) engine_steps += (int64_t)lockstep_usage(sql_call.state).bytes * STEPS_PER_STATE_BYTE;
 
@@ -135,7 +156,7 @@ static inline bool sql_memory_allows(int bytes)
     /* SQLite does not limit how deeply views, triggers and subqueries nest, but it allocates at each level. */
     if ((uintptr_t)__builtin_frame_address(0) < budget.stack_end)
         sql_stop(SQLITE_TOOBIG, "the statement is nested too deeply");
-    engine_charge(ALLOCATION_STEPS);
+    sql_charge(ALLOCATION_STEPS);
     sql_compiler_note_allocation();
 
     /* The heap adds a header, and rounds up by at most a quarter. */

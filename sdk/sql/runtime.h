@@ -56,6 +56,20 @@ bool sql_limits_widen(void);
 /* After that statement, take back the further steps that it has not used. */
 void sql_limits_narrow(void);
 
+/* Let the host interrupt the current call if it is a query. Call this only after the schema is loaded: SQLite ignores
+ * errors while it loads statistics, and a replica that saved an incomplete load would diverge (SQ2). */
+void sql_limits_allow_interrupt(void);
+
+/* The slow path of sql_charge(). */
+void sql_poll(void);
+
+/* Count work anywhere in SQLite, also where no progress handler runs. Does not return if that exceeds the limit. */
+static inline void sql_charge(uint64_t steps)
+{
+    engine_steps -= (int64_t)steps;
+    if (__builtin_expect(engine_steps < engine_poll_steps, 0)) sql_poll();
+}
+
 /* Discard all of SQLite's memory. */
 void sql_memory_reset(void);
 

@@ -15,7 +15,7 @@ int sqlite3VdbeExec(sqlite3_stmt *statement);
 static bool sql_take_keyword(const char **sql, const char *keyword)
 {
     const char *start = sql_skip_blanks(*sql);
-    engine_charge((uint64_t)(start - *sql) / SCANNED_BYTES_PER_STEP);
+    sql_charge((uint64_t)(start - *sql) / SCANNED_BYTES_PER_STEP);
 
     const size_t bytes = strlen(keyword);
     const bool is_next = sqlite3_strnicmp(start, keyword, (int)bytes) == 0;

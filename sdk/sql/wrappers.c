@@ -43,13 +43,13 @@ int sqlite3VdbeList(sqlite3_stmt *statement);
 /* Both return their argument. */
 static inline size_t sql_charge_bytes(size_t bytes)
 {
-    engine_charge(CALL_STEPS + bytes / BYTES_PER_STEP);
+    sql_charge(CALL_STEPS + bytes / BYTES_PER_STEP);
     return bytes;
 }
 
 static inline int sql_charge_scan(int bytes)
 {
-    engine_charge(CALL_STEPS + (size_t)MAX(bytes, 0) / SCANNED_BYTES_PER_STEP);
+    sql_charge(CALL_STEPS + (size_t)MAX(bytes, 0) / SCANNED_BYTES_PER_STEP);
     return bytes;
 }
 
@@ -100,7 +100,7 @@ size_t __wrap_strlen(const char *text)
 
 size_t __wrap_strcspn(const char *text, const char *stops)
 {
-    engine_charge(SEARCH_STEPS);
+    sql_charge(SEARCH_STEPS);
     return sql_charge_bytes(strcspn(text, stops));
 }
 
@@ -144,19 +144,19 @@ int __wrap_sqlite3Atoi64(const char *text, sqlite3_int64 *ret, int bytes, uint8_
 
 uint32_t __wrap_sqlite3Utf8Read(const uint8_t **text)
 {
-    engine_charge(CHARACTER_STEPS);
+    sql_charge(CHARACTER_STEPS);
     return sqlite3Utf8Read(text);
 }
 
 int __wrap_sqlite3PagerGet(void *pager, uint32_t number, void **ret_page, int flags)
 {
-    engine_charge(PAGE_LOOKUP_STEPS);
+    sql_charge(PAGE_LOOKUP_STEPS);
     return sqlite3PagerGet(pager, number, ret_page, flags);
 }
 
 void __wrap_sqlite3_randomness(int bytes, void *to)
 {
-    engine_charge((uint64_t)MAX(bytes, 0));
+    sql_charge((uint64_t)MAX(bytes, 0));
     sqlite3_randomness(bytes, to);
 }
 
@@ -180,7 +180,7 @@ void sql_wrappers_begin(void)
 /* Each subquery has its own cursors. Opening one and closing it both search all others; this pays for both. */
 int __wrap_sqlite3BtreeCursor(void *tree, uint32_t root, int flags, void *key_info, void *cursor)
 {
-    engine_charge(cursor_count * LIST_ITEM_STEPS);
+    sql_charge(cursor_count * LIST_ITEM_STEPS);
     cursor_count++;
     return sqlite3BtreeCursor(tree, root, flags, key_info, cursor);
 }
@@ -194,13 +194,13 @@ int __wrap_sqlite3BtreeCloseCursor(void *cursor)
 /* A change may look for other cursors on its table. */
 int __wrap_sqlite3BtreeInsert(void *cursor, const void *payload, int flags, int seek_result)
 {
-    engine_charge(cursor_count);
+    sql_charge(cursor_count);
     return sqlite3BtreeInsert(cursor, payload, flags, seek_result);
 }
 
 int __wrap_sqlite3BtreeDelete(void *cursor, uint8_t flags)
 {
-    engine_charge(cursor_count);
+    sql_charge(cursor_count);
     return sqlite3BtreeDelete(cursor, flags);
 }
 
@@ -214,7 +214,7 @@ int __wrap_sqlite3PagerOpenSavepoint(void *pager, int count)
 /* Before a page changes, each savepoint is asked whether it has a copy. */
 int __wrap_sqlite3PagerWrite(void *page)
 {
-    engine_charge(savepoint_count * LIST_ITEM_STEPS);
+    sql_charge(savepoint_count * LIST_ITEM_STEPS);
     return sqlite3PagerWrite(page);
 }
 

@@ -22,6 +22,7 @@
 enum {
     STEPS_OF_THE_START = 10 * STEPS_OF_A_CALL,
     STEPS_FOR_EACH_KEY = STEPS_OF_A_CALL / 100, /* in addition, for a call that may visit the whole map */
+    STEPS_PER_POLL = 16384,
     STACK_BYTES = 1 << 20,
     GARBAGE_BYTES = 16 << 20, /* cycles are collected when the heap has grown so much */
     FRAMES_MAX = 10,
@@ -141,11 +142,19 @@ void engine_stop(const char *why)
     longjmp(run.stop, 1);
 }
 
-/* QuickJS calls this after every 10,000 jumps and calls. A long migration must not be mistaken for a hang. */
+/* QuickJS calls this at the first jump or call after every STEPS_PER_POLL steps. That costs a step, so the schedule is
+ * the same in every kind of call, and never depends on the host's answer. */
 static int engine_poll(JSContext *js, void *unused)
 {
     (void)js, (void)unused;
+    engine_poll_steps = engine_steps - STEPS_PER_POLL;
+    if (engine_state == NULL) return 0;
+
+    /* A long migration must not be mistaken for a hang. */
     if (run.visits_map) engine_state->host->progress(engine_state->host->context);
+
+    /* The host drops the result of an interrupted query, so that needs no text. */
+    if (lockstep_should_return(engine_state)) longjmp(run.stop, 1);
     return 0;
 }
 
@@ -162,6 +171,7 @@ static void engine_begin(struct lockstep_state *state, uint64_t steps_max, bool 
     engine_state = state;
     engine_volatile_reads = 0;
     engine_steps = (int64_t)steps_max;
+    engine_poll_steps = engine_steps - STEPS_PER_POLL;
     run.visits_map = visits_map;
     run.has_rejected_promise = false;
     run.frame_count = 0;

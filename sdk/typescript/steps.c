@@ -4,7 +4,7 @@
 
 #include "sdk/typescript/shared.h"
 
-int64_t engine_steps;
+int64_t engine_steps, engine_poll_steps;
 static void (*stop_call)(const char *why);
 
 void steps_set_stop(void (*stop)(const char *why))

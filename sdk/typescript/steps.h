@@ -14,6 +14,9 @@ enum {
 /* What the current call may still spend. */
 extern __attribute__((visibility("hidden"))) int64_t engine_steps;
 
+/* When engine_steps falls below this, the runtime asks its host whether a query should return. */
+extern __attribute__((visibility("hidden"))) int64_t engine_poll_steps;
+
 /* End the call with a fault, because it has used up its steps. */
 __attribute__((visibility("hidden"))) _Noreturn void engine_stop_at_limit(void);
 

@@ -20,6 +20,9 @@
  * lockstep then rejects the call with a code of enum lockstep_refusal (errors.h), whatever the call returns. If memory
  * runs out, the replica restarts. In both cases every lockstep_next() of the call returns false from then on.
  *
+ * lockstep may interrupt a long query, drop its result, and run it again in another process. A loop over a range then
+ * ends early; see lockstep_should_return().
+ *
  * A call must depend only on its arguments and the map: no static variables, clock, random numbers or files (see
  * "Determinism" in machine.h). Calls run one at a time, on a single thread. Structs with a `size` grow only at their
  * end. */
@@ -211,7 +214,7 @@ struct lockstep_managed {
 
     /* Describe the data as tables of JSON rows, for `lockstep list`, `show`, `machine replay --key` and the
      * dashboard. Call lockstep_prefix_table() or lockstep_table() once for each table. The call may only read, and
-     * commands wait meanwhile. */
+     * can be interrupted like a query. */
     int (*tables)(struct lockstep_state *state, struct lockstep_page *page) LOCKSTEP_OPTIONAL;
 
     /* Check that this version can read the next 1,000 or so rows. The dry run of an upgrade without --force
@@ -255,7 +258,8 @@ static inline bool lockstep_delete(struct lockstep_state *state, struct lockstep
 
 /* Set range->key and range->value to the next pair of the range, or return false. The search continues after range->key
  * in the map as it is now, so a loop may put and delete, and may end early:
- *     for (struct lockstep_range bids = {.prefix = lockstep_text("bid/")}; lockstep_next(state, &bids);) ... */
+ *     for (struct lockstep_range bids = {.prefix = lockstep_text("bid/")}; lockstep_next(state, &bids);) ...
+ * In a query, this also returns false if range->key is set and lockstep_should_return() is true. */
 static inline bool lockstep_next(struct lockstep_state *state, struct lockstep_range *range)
 {
     return state->calls->next(state, range);
@@ -486,6 +490,18 @@ static inline const char *lockstep_json_string(struct lockstep_state *state, str
 
     memcpy(end, "\"", sizeof "\"");
     return text;
+}
+
+/* --- long queries; docs/long-queries.md is the guide --- */
+
+/* Return whether lockstep has interrupted this query, because it has used up its time slice. If so, return soon, with
+ * any result. lockstep drops that result, and runs the query again beside the commands, in a forked copy of the process.
+ * lockstep_next() polls this for you, so only other long loops need it. After a loop over a range, check it before you
+ * assert that the loop has seen every pair, or cache its result in a static variable.
+ * Always false outside queries and tables(), and on nodes before 0.5. See also `should_return` in machine.h. */
+static inline bool lockstep_should_return(struct lockstep_state *state)
+{
+    return LOCKSTEP_HAS(state->host, should_return) && state->host->should_return(state->host->context) != 0;
 }
 
 /* --- monitoring --- */

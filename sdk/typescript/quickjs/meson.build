@@ -31,6 +31,7 @@ quickjs_sources = custom_target(
     'inlining.patch',
     'iterator-depth.patch',
     'musl-names.patch',
+    'poll-by-steps.patch',
     'prototype-steps.patch',
     'ropes.patch',
     'shortest-digits.patch',

@@ -128,8 +128,16 @@ static struct lockstep_range etcd_range_changes(struct etcd_key *from, struct et
  * a few times at most, but a short Txn can scan the same range thousands of times and stall every replica. */
 static bool etcd_visit(struct etcd *etcd, size_t bytes)
 {
+    enum { VISITS_PER_POLL = 256 };
+    const uint64_t visits_before = etcd->visits;
     etcd->visits += 1 + bytes / VISIT_BYTES;
-    if (etcd->state->call == NULL && etcd->visits > COMMAND_VISITS_MAX) (void)etcd_refuse(etcd, ETCD_TOO_MUCH_WORK);
+
+    /* A walk seeks each change anew, so lockstep_next() does not end it. No client sees an interrupted query's error. */
+    if (etcd->state->call == NULL) {
+        if (etcd->visits > COMMAND_VISITS_MAX) (void)etcd_refuse(etcd, ETCD_TOO_MUCH_WORK);
+    } else if (etcd->visits / VISITS_PER_POLL != visits_before / VISITS_PER_POLL) {
+        if (lockstep_should_return(etcd->state)) (void)etcd_refuse(etcd, ETCD_TOO_MUCH_WORK);
+    }
     return etcd->status == 0;
 }
 

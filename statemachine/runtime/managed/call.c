@@ -21,6 +21,8 @@
 enum {
     LIST_KEPT_BYTES_MAX = 4 << 20, /* a larger list of events is freed after its call */
     PROGRESS_CHANGES_PER_PAIR = 8,
+    PAIRS_PER_POLL = 32,        /* a poll costs about as much as a pair */
+    POLL_BYTES_PER_PAIR = 4096, /* a large value counts as further pairs */
     CHANGE_OVERHEAD_BYTES =
         2 * LOCKSTEP_STATE_OVERHEAD_BYTES, /* a record or tombstone, and its entry in the undo log */
     /* Only the entity runtime distinguishes jobs by bucket. */
@@ -192,11 +194,30 @@ static bool managed_remove(struct lockstep_state *state, struct lockstep_bytes k
            managed_call_remove(call, MANAGED_PAIRS, key);
 }
 
+/* Whether the host has interrupted a query, and will drop its result (H9). After that, every check polls, so that all
+ * further loops end too. */
+static bool managed_call_is_interrupted(struct managed_call *call, const struct lockstep_range *range)
+{
+    const size_t pairs = 1 + range->value.count / POLL_BYTES_PER_PAIR;
+    if (call->pairs_until_poll >= pairs) {
+        call->pairs_until_poll -= pairs;
+        return false;
+    }
+
+    const bool is_interrupted = lockstep_should_return(&call->face);
+    call->pairs_until_poll = is_interrupted ? 0 : PAIRS_PER_POLL;
+    return is_interrupted;
+}
+
 /* Implements lockstep_next(). A failed call finds no further pairs. Otherwise a query that loops until it has
  * deleted a range would never end, because its deletions have no effect. */
 static bool managed_next(struct lockstep_state *state, struct lockstep_range *range)
 {
     struct managed_call *call = managed_call_of(state);
+
+    /* An interrupted query still gets the first pair of each range, because the author may know that it exists. */
+    if (!call->may_change && range->key.count > 0 && managed_call_is_interrupted(call, range)) return false;
+
     return call->failure == 0 && call->map->next(call->map, MANAGED_PAIRS, range);
 }
 
@@ -464,6 +485,13 @@ struct lockstep_state *managed_call_begin(struct managed_call *call, const struc
     call->failure = 0;
     call->reply_bytes = 0;
     return &call->face;
+}
+
+struct lockstep_state *managed_call_begin_query(struct managed_call *call, const struct lockstep_command *asker)
+{
+    /* The first poll comes early, so that the kit can interrupt a loop over only a few pairs. */
+    call->pairs_until_poll = 0;
+    return managed_call_begin(call, asker, false);
 }
 
 static void managed_events_publish(const struct managed_call *call, struct lockstep_replies *replies)

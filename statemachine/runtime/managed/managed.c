@@ -139,7 +139,7 @@ static int managed_query(void *machine, const uint8_t *query, size_t query_bytes
     const struct lockstep_bytes payload = {query, query_bytes};
     const struct lockstep_command asker = {
         .size = sizeof asker, .time_ns = managed->time_ns, .client = replies->client};
-    struct lockstep_state *state = managed_call_begin(&managed->call, &asker, false);
+    struct lockstep_state *state = managed_call_begin_query(&managed->call, &asker);
 
     int returned = 0;
     if (managed->definition->query != NULL)
@@ -167,7 +167,7 @@ static int managed_serve(void *machine, struct lockstep_call *step)
                                            .cluster_id = step->cluster_id,
                                            .method = step->method};
 
-    struct lockstep_state *state = managed_call_begin(call, &asker, false);
+    struct lockstep_state *state = managed_call_begin_query(call, &asker);
     state->call = step;
     int returned = managed_run_handler(managed, step->request);
     int result = managed_call_end(call, returned, NULL);

@@ -49,9 +49,10 @@ struct managed_call {
     /* 0; or lockstep's own result, which overrides the author's: a code of enum lockstep_refusal, or
      * LOCKSTEP_ENOMEM. */
     int failure;
-    uint64_t progress_left; /* how many more changes count as progress (MS11) */
-    uint64_t change_count;  /* since the start; a change counts once more for each KiB */
-    uint64_t written_bytes; /* by this call (MS17) */
+    uint64_t progress_left;  /* how many more changes count as progress (MS11) */
+    uint64_t change_count;   /* since the start; a change counts once more for each KiB */
+    uint64_t written_bytes;  /* by this call (MS17) */
+    size_t pairs_until_poll; /* lockstep_next() finds so many more pairs before it polls the host (H9) */
     struct buffer events;
     struct scratch_chunk *scratch_chunks; /* from malloc, the newest first */
     size_t scratch_used_bytes, reply_bytes;
@@ -106,6 +107,9 @@ void managed_call_close(struct managed_call *call);
 /* Begin a call, and return the argument for the author's function. command: NULL = there is none. */
 struct lockstep_state *managed_call_begin(struct managed_call *call, const struct lockstep_command *command,
                                           bool may_change);
+
+/* The same for a read-only call that answers a client. The host may interrupt it (H9). */
+struct lockstep_state *managed_call_begin_query(struct managed_call *call, const struct lockstep_command *asker);
 
 /* Let the call fail with this code and reply, unless it has failed already. */
 __attribute__((format(printf, 3, 4))) void managed_call_refuse(struct managed_call *call, int code, const char *format,

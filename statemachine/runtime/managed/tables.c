@@ -123,7 +123,7 @@ static int32_t managed_page_fill(struct managed *managed, struct managed_page *p
     page->face.add_row = managed_page_add_row;
 
     buffer_open(&page->json, sizeof managed->reply);
-    const int returned = managed->definition->tables(managed_call_begin(call, &asker, false), &page->face);
+    const int returned = managed->definition->tables(managed_call_begin_query(call, &asker), &page->face);
     const int result = managed_call_end(call, returned, NULL);
     buffer_close(&page->json);
     if (result == 0) return 0;

@@ -405,6 +405,34 @@ TEST(a_range_in_parts_fails_only_if_one_of_its_versions_is_freed) /* ET12 */
     ck_assert_str_eq(TRY("Range", ALL_KEYS), COMPACTED);
 }
 
+static unsigned polls_left;
+
+static int return_after_polls(void *context)
+{
+    (void)context;
+    return polls_left == 0 || --polls_left == 0;
+}
+
+/* A list, a sorted list, a past list, and a count that walks the changes since its revision. */
+static const char *const long_ranges[] = {ALL_KEYS, ALL_KEYS " 5:2 6:3", ALL_KEYS " 4:11", ALL_KEYS " 4:11 9:1"};
+
+TEST_LOOP(a_long_range_can_be_interrupted_at_each_poll_and_is_then_complete, 0,
+          sizeof long_ranges / sizeof *long_ranges)
+{
+    fill(1000, "");
+    fill(600, "2:'again'");
+    etcd.direct.host.should_return = return_after_polls;
+
+    unsigned poll = 0;
+    do {
+        polls_left = ++poll;
+        (void)TRY("Range", "%s", long_ranges[_i]);
+    } while (polls_left == 0);
+
+    ck_assert_uint_gt(poll, 2);
+    ck_assert_int_eq(number_of(response(0), 4), 1000);
+}
+
 TEST(sorting_has_a_limit_of_its_own)
 {
     fill(60000, "");

@@ -341,6 +341,24 @@ TEST(formatted_text_is_whole_at_every_length)
     }
 }
 
+static int return_always(void *context)
+{
+    (void)context;
+    return true;
+}
+
+TEST(each_loop_of_an_interrupted_query_ends_after_its_first_pair_but_no_loop_of_a_command) /* H9 */
+{
+    says("put a1 x, put a2 x, put b1 x, put b2 x", 0, "");
+    machine.host.should_return = return_always;
+    asked("list a, list b", 0, "a1=x b1=x ");
+    says("list a", 0, "a1=x a2=x ");
+
+    /* The struct of a node before 0.5 ends before that member. */
+    machine.host.size = offsetof(struct lockstep_host, should_return);
+    asked("list a", 0, "a1=x a2=x ");
+}
+
 TEST(a_query_changes_nothing)
 {
     says("put a 1", 0, "");

@@ -256,3 +256,20 @@ TEST(invalid_json_is_an_error_of_its_row)
     store_bytes("j/a", large, sizeof large);
     expect_ids(ROWS("json", .count = 2), "a!+");
 }
+
+static int return_always(void *context)
+{
+    (void)context;
+    return true;
+}
+
+TEST(a_page_can_be_interrupted) /* H9 */
+{
+    store("j/a", "{}");
+    store("j/b", "{}");
+    machine.host.should_return = return_always;
+    expect_ids(ROWS("json", .count = 0), "a");
+
+    machine.host.should_return = NULL;
+    expect_ids(ROWS("json", .count = 0), "ab");
+}

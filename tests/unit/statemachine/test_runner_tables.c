@@ -16,6 +16,7 @@
 #include "base/crc32c.h"
 #include "statemachine/runner/confinement.h"
 #include "statemachine/runner/crash.h"
+#include "statemachine/runner/reader_process.h"
 #include "statemachine/runtime/managed/managed.h"
 
 enum { MEMTABLE_BYTES = 1000 };
@@ -123,9 +124,9 @@ static void offer(enum flush_result result)
 }
 
 /* Add the memtable of `taken` to the manifest. */
-static void store(void)
+static void store_as(uint64_t id)
 {
-    const struct sstable_target target = {disk_posix(), directory, .id = manifest.count + 1, .is_temporary = true};
+    const struct sstable_target target = {disk_posix(), directory, .id = id, .is_temporary = true};
     struct sstable_writer *writer;
     bool is_flushed;
 
@@ -138,6 +139,11 @@ static void store(void)
     ck_assert_mem_eq(sstable_writer_sums(writer), &taken.begin.sums, sizeof taken.begin.sums);
     ck_assert_int_eq(sstable_writer_finish(writer, &manifest.tables[manifest.count++]), 0);
     sstable_writer_close(writer);
+}
+
+static void store(void)
+{
+    store_as(manifest.count + 1);
 }
 
 static void flush(void)
@@ -384,6 +390,87 @@ TEST(a_bus_error_in_an_sstable_is_blamed_on_the_file)
     rig_commit(&rig);
     run_confined();
     expect_first_table_blamed(LOCKSTEP_EIO);
+}
+
+static struct reader_processes processes;
+
+static bool defer_always(void *context, uint64_t began_ns, uint64_t poll_number)
+{
+    (void)context, (void)began_ns, (void)poll_number;
+    return true;
+}
+
+/* Flush twenty keys, and have a query that lists the keys from key7 on interrupted. Its reader has not started yet. */
+static void defer_list(void)
+{
+    reader_processes_open(&processes, 0);
+    close(processes.oom_score_fd);
+    processes.oom_score_fd = -1;
+    processes.ops.should_defer = defer_always;
+    rig.readers = &processes.ops;
+    rig_start(&rig);
+    fill(20);
+    flush();
+
+    struct runner_answer answer;
+    ck_assert(rig_ask(&rig, (struct query_record){0}, "list key after key6 values"));
+    ck_assert(runner_work(rig.runner));
+    ck_assert(rig_answer(&rig, &answer) && answer.is_deferred);
+}
+
+static void finish_readers(void)
+{
+    UNIT_WAIT_UNTIL(!runner_has_readers(rig.runner), (rig_run(&rig), usleep(100)));
+}
+
+TEST(a_corrupt_record_that_a_reader_meets_is_the_fault_of_the_runner) /* DK20 */
+{
+    defer_list();
+    first_table_corrupt("value7");
+    finish_readers();
+    expect_first_table_blamed(LOCKSTEP_ECORRUPT);
+}
+
+static int (*start_process)(void *context, struct runner *runner);
+static pid_t stopped_reader;
+
+static void stop_self(void)
+{
+    if (start_process != NULL) raise(SIGSTOP);
+}
+
+/* Start a reader that has stopped before its query. */
+static int start_stopped(void *context, struct runner *runner)
+{
+    stopped_reader = start_process(context, runner);
+    ck_assert_int_eq(waitpid(stopped_reader, NULL, WUNTRACED), stopped_reader);
+    start_process = NULL;
+    return stopped_reader;
+}
+
+TEST(a_reader_still_reads_an_sstable_that_a_compaction_has_replaced_and_deleted)
+{
+    defer_list();
+    start_process = processes.ops.start;
+    processes.ops.start = start_stopped;
+    ck_assert_int_eq(pthread_atfork(NULL, NULL, stop_self), 0);
+    rig_run(&rig);
+
+    /* The compaction's output has the same records under another id. The runner unmaps the old file. */
+    manifest.count = 0;
+    store_as(2);
+    offer(FLUSH_NONE);
+    rig_run(&rig);
+    runner_write(rig.runner);
+    ck_assert_int_eq(unlink(first_table_path()), 0);
+    apply("put key7 changed");
+
+    struct runner_answer answer;
+    ck_assert_int_eq(kill(stopped_reader, SIGCONT), 0);
+    finish_readers();
+    ck_assert(rig_answer(&rig, &answer));
+    ck_assert_mem_eq(answer.reply.body, "key7 value7\n", strlen("key7 value7\n"));
+    ck_assert_str_eq(ask("get key7"), "changed");
 }
 
 static int scribbler_apply(struct lockstep_state *state, struct lockstep_bytes command)
