@@ -5,12 +5,13 @@
 
 #include "cli/common/cli.h"
 #include "cli/common/entity_text.h"
+#include "clients/c/call.h"
 
 enum { CONSISTENCY, MAX_STALENESS, LOCAL, MIN_INDEX, CLUSTER_ID };
 static const struct cli_flag flags[] = {
     [CONSISTENCY] = {"consistency", "HOW",
-                     "linearizable (the default: the leader answers), follower (also linearizable, but the contacted "
-                     "node answers), bounded-stale, or local"},
+                     "linearizable (the default: the leader answers), follower (also linearizable, but the first "
+                     "endpoint that is not the leader answers), bounded-stale, or local"},
     [MAX_STALENESS] = {"max-staleness", "TIME",
                        "maximum age of the state for a bounded-stale read, up to 10s; default: 1s"},
     [LOCAL] = {"local", NULL, "short for --consistency local: read the contacted node's state, which may be stale"},
@@ -98,6 +99,20 @@ static int consistency_read(const struct cli *cli, struct lockstep_query *query)
     return EXIT_OK;
 }
 
+/* Pass over the leader, so that a follower read takes load off it. The client returns to the leader if it is the only
+ * endpoint that works. */
+static int query_avoid_leader(const struct cli *cli, struct lockstep_client *client)
+{
+    struct lockstep_result result;
+    struct lockstep_status status;
+
+    const int rc = lockstep_status_wait(client, 0, &result, &status);
+    if (rc == LOCKSTEP_EUNREACHABLE || rc == LOCKSTEP_ETIMEDOUT) return cli_fail_result(cli, "query", &result);
+
+    if (rc == 0 && strcmp(status.role, "leader") == 0) (void)client_endpoint_leave(client);
+    return EXIT_OK;
+}
+
 static int query_run(struct cli *cli)
 {
     struct query_run run = {.cli = cli};
@@ -127,6 +142,8 @@ static int query_run(struct cli *cli)
         bytes = word_of_buffer(&request);
         if (run.kind == KIND_PLAIN) rc = EXIT_USAGE;
     }
+
+    if (rc == EXIT_OK && query.consistency == LOCKSTEP_FOLLOWER) rc = query_avoid_leader(cli, client);
 
     query.query = bytes.text;
     query.query_bytes = bytes.bytes;
