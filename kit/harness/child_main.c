@@ -216,6 +216,37 @@ static int wrap_restore(void *machine, struct lockstep_reader *reader)
                                                         reader->tries_upgrade, .checks_pending_work = false});
 }
 
+/* --- readers. An interrupted query runs again in this process, so whatever it has left behind shows in its reply. --- */
+
+static bool child_reader_should_defer(void *context, uint64_t began_ns, uint64_t poll_number)
+{
+    (void)context, (void)began_ns;
+    return poll_number == self.page->setup.interrupted_poll;
+}
+
+static int child_reader_start(void *context, struct runner *runner)
+{
+    (void)context;
+
+    /* The kit sees only the runner's board, and must blame the query for a crash. */
+    self.board->call = CALL_QUERY;
+    runner_reader_enter(runner);
+    runner_reader_answer(runner);
+    runner_reader_leave(runner);
+    self.board->call = CALL_NONE;
+    return 1;
+}
+
+static bool child_reader_has_ended(void *context, int reader, struct machine_fault *ret_fault)
+{
+    (void)context, (void)reader;
+    *ret_fault = (struct machine_fault){CALL_QUERY, CAUSE_EXIT, 0};
+    return true;
+}
+
+static const struct reader_ops child_reader_ops = {NULL, child_reader_should_defer, child_reader_start,
+                                                   child_reader_has_ended};
+
 /* --- the kit's requests --- */
 
 /* Tell the kit whether the request is unfinished, and wait for the next request. */
@@ -408,7 +439,8 @@ static void child_main_do_work(void)
                                        .disk = disk_posix(),
                                        .state_directory = self.page->state_directory,
                                        .disk_read_bytes = disk_reads_bytes,
-                                       .exit = child_main_on_exit};
+                                       .exit = child_main_on_exit,
+                                       .readers = &child_reader_ops};
         int rc = runner_open(self.board, &self.wrapped, &env, &self.runner);
         if (rc != 0) child_main_fail(CAUSE_PROCESS, rc, "");
         runner_tune_malloc(self.runner);

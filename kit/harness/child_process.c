@@ -273,6 +273,8 @@ static void child_process_drain_mailboxes(struct child_process *child)
     /* Take events before answers, because an answer collects its events. */
     for (; mailbox_peek(&c->events, &record); mailbox_pass(&c->events)) child_process_take_event(child, record);
     for (; channel_peek_answer(c, &answer); mailbox_pass(&c->answers)) {
+        if (answer.reply.is_partial && answer.reply.body_bytes == 0) continue; /* the query was interrupted */
+
         if (child->awaits_step && answer.position == 0)
             child_process_take_chunk(child, &answer.reply);
         else

@@ -84,14 +84,15 @@ void machine_under_test_resolve(const struct machine_under_test *machine, const 
 /* --- the child process --- */
 
 struct child_setup {
-    uint64_t poison_seed;    /* not 0: fill unused memory with other bytes, and scatter the heap */
-    uint64_t read_bytes_max; /* of a single read from a snapshot; 0 = no limit */
-    uint64_t mix_seed;       /* see `shuffle` of the runtime; may be changed in the page between calls */
-    bool delays_messages;    /* the same; may be set in the page between calls */
-    bool has_wrong_clock;    /* the state machine's clock_gettime() is far ahead, and runs fast */
-    bool is_unwrapped;       /* for a real log: none of the above, no limit of memory, and commands keep their index */
-    bool only_describes;     /* no handler will run, so a debugger has nothing to see there */
-    bool checks_invariant;   /* after each command and tick; may be changed in the page between calls */
+    uint64_t poison_seed;      /* not 0: fill unused memory with other bytes, and scatter the heap */
+    uint64_t read_bytes_max;   /* of a single read from a snapshot; 0 = no limit */
+    uint64_t interrupted_poll; /* interrupt each query at this poll, from 1; 0 = never. May be changed in the page */
+    uint64_t mix_seed;         /* see `shuffle` of the runtime; may be changed in the page between calls */
+    bool delays_messages;      /* the same; may be set in the page between calls */
+    bool has_wrong_clock;      /* the state machine's clock_gettime() is far ahead, and runs fast */
+    bool is_unwrapped;     /* for a real log: none of the above, no limit of memory, and commands keep their index */
+    bool only_describes;   /* no handler will run, so a debugger has nothing to see there */
+    bool checks_invariant; /* after each command and tick; may be changed in the page between calls */
     const char *state_directory; /* of SSTables, which the child may read; NULL = none. The page has a copy */
 };
 

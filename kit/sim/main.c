@@ -366,6 +366,7 @@ static void summary_print(uint64_t real_us)
 
     static const char *const names[] = {
         [COUNT_FAILURES] = "failed calls",
+        [COUNT_INTERRUPTED] = "interrupted queries",
         [COUNT_FORMAT_RAISES] = "format raises",
         [COUNT_UPGRADES] = "upgrades",
         [COUNT_REPAIRS] = "upgrades at a halt",

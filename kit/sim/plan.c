@@ -441,6 +441,10 @@ void plan_of_seed(struct sim_plan *plan, uint64_t seed)
 
     random_seed(&r, seed ^ UINT64_C(0x636c6f6e65));
     if (random_chance(&r, 1, 2)) plan->clone_ns = SIM_S + random_between(&r, 1, plan->safety_ns);
+
+    random_seed(&r, seed ^ UINT64_C(0x726561646572));
+    plan->reader_ns_max = plan_log_uniform(&r, SIM_MS, 100 * SIM_MS);
+    if (random_chance(&r, 1, 2)) plan->interrupts_per_1000 = (uint32_t)plan_log_uniform(&r, 30, 1000);
 }
 
 static void plan_print_slowness(const struct plan_slowness *slow, FILE *to)
@@ -480,6 +484,9 @@ void plan_print(const struct sim_plan *plan, FILE *to)
     if (plan->slow.happens) plan_print_slowness(&plan->slow, to);
     if (plan->format_level != FORMAT_LEVEL) fprintf(to, " format_level=%u", plan->format_level);
     if (plan->has_transfers) fprintf(to, " transfers");
+    if (plan->interrupts_per_1000 != 0)
+        fprintf(to, " interrupts=%u/1000 reader<=%" PRIu64 "ms", plan->interrupts_per_1000,
+                plan->reader_ns_max / SIM_MS);
     if (plan->clone_ns != 0) fprintf(to, " cloned at %" PRIu64 "s", plan->clone_ns / SIM_S);
     if (plan->grow_ns != 0) fprintf(to, " larger from %" PRIu64 "s", plan->grow_ns / SIM_S);
     if (plan->troubles_machine)

@@ -114,6 +114,8 @@ struct sim_plan {
     bool has_large_state;    /* with kv, these commands have many keys, and values that do not compress */
     bool loads_in_bulk;      /* with kv, all commands are the puts of the sustained phase */
     uint32_t query_per_1000;
+    uint32_t interrupts_per_1000; /* of the polls of queries, which then run again in a reader (H9) */
+    uint64_t reader_ns_max;
     uint32_t forward_per_1000; /* of the requests that reach a follower */
     uint32_t sessions_per_100; /* of the clients, those that have sessions */
     struct session_limits sessions;

@@ -48,6 +48,8 @@ void world_open(struct world *world, const struct sim_plan *plan, struct copies 
         m->world = world;
         m->i = i;
         m->host = (struct sim_host){.site = &world->site, .end = i, .cannot_map_log = i == 2};
+        m->host.interrupts_per_1000 = plan->interrupts_per_1000;
+        m->host.reader_ns_max = plan->reader_ns_max;
         world_open_disk(m);
 
         m->restart_ns = world->now_ns + random_below(&world->random, 100 * SIM_MS);

@@ -415,11 +415,26 @@ static int witness_check_rows(void *machine, struct runtime_check *check)
     return w->inner_table->runtime->check_rows(w->inner, check);
 }
 
+/* Poll for the real machine, so that even a query without a loop can end up in a reader (H9). */
+static bool witness_is_interrupted(const struct witness *w)
+{
+    const bool is_interrupted = w->host.should_return(w->host.context) != 0;
+    w->m->world->counts[COUNT_INTERRUPTED] += is_interrupted;
+    return is_interrupted;
+}
+
 static void witness_query_answer(struct lockstep_replies *replies, enum lockstep_outcome outcome, int32_t code,
                                  const void *bytes, size_t count)
 {
     struct witness *w = of_replies(replies);
     uint64_t head[2] = {(uint64_t)outcome, (uint64_t)(int64_t)code};
+
+    /* No client may see the answer of an interrupted query, so make sure that one would notice. */
+    if (witness_is_interrupted(w)) {
+        w->outer_replies->answer(w->outer_replies, LOCKSTEP_OK, 0, "interrupted", strlen("interrupted"));
+        return;
+    }
+
     witness_compare(w, &w->state, "answers a query", w->query_hash,
                     trace_hash(trace_hash(0, head, sizeof head), bytes, count));
     w->outer_replies->answer(w->outer_replies, outcome, code, bytes, count);
@@ -449,7 +464,7 @@ static int witness_serve(void *machine, struct lockstep_call *call)
     const struct witness *w = machine;
     if (witness_inject_failure(w, CALL_QUERY)) return -1;
     service_follow(w->m, (struct sight){w->state.position, w->state.lineage, w->state.version}, call);
-    return 0;
+    return witness_is_interrupted(w) ? -1 : 0;
 }
 
 static struct lockstep_hash witness_hash(void *machine)

@@ -269,6 +269,7 @@ struct admin {
 /* The events in the state machine's lifecycle that the summary counts. */
 enum count {
     COUNT_FAILURES,
+    COUNT_INTERRUPTED,
     COUNT_FORMAT_RAISES,
     COUNT_UPGRADES,
     COUNT_REPAIRS,

@@ -522,6 +522,24 @@ static bool probe_queries(struct rerun *r)
     return passes;
 }
 
+/* Repeat the recording with each query interrupted at a random poll, and then run again (H9). Early polls are more
+ * likely, because a script's state is small. */
+static bool probe_interrupts(struct rerun *r)
+{
+    enum { POLL_BITS_MAX = 8 };
+    bool passes = rerun_start(r, 0, r->machine);
+
+    for (size_t at = 0; passes && at < r->count; at++) {
+        struct random random;
+        random_seed(&random, r->origins[at].draw);
+
+        const uint64_t poll_bits = random_chance(&random, 1, 2) ? 0 : random_between(&random, 1, POLL_BITS_MAX);
+        r->child.page->setup.interrupted_poll = random_between(&random, 1, UINT64_C(1) << poll_bits);
+        passes = rerun_singly(r, at, at + 1);
+    }
+    return passes;
+}
+
 /* A batch ends at random, or before a query that is not omitted. A query runs alone. */
 static size_t rerun_batch_end(const struct rerun *r, size_t first)
 {
@@ -844,6 +862,11 @@ const struct probe probes[] = {
     {"queries", "with fewer queries",
      "A query changes the state. Each replica gets other queries, so query() must only read.",
      NEEDS_PLAIN | NEEDS_QUERY, .passes = probe_queries},
+    {"interrupts", "with queries that are interrupted, and run again",
+     "A node interrupts a long query: lockstep_next() then ends a loop early, and lockstep_should_return() is true.\n"
+     "Such a query must not crash, and must not keep a partial result, for example in a static variable. Check\n"
+     "lockstep_should_return() after the loop, and return if it is true.",
+     NEEDS_PLAIN | NEEDS_MANAGED | NEEDS_QUERY, .passes = probe_interrupts},
     {"batches", "with many commands in a batch",
      "The state machine depends on where a batch ends, which differs between replicas. Look for a variable of apply() "
      "that\n"

@@ -62,6 +62,20 @@ static void spoil(struct lockstep_state *state)
     if (makes("rand")) number_put(state, "noise", rand());
 }
 
+/* Caches the number of keys until the next command, even if the loop was interrupted. */
+static int count_keys_once(struct lockstep_state *state)
+{
+    static uint64_t counted_ns = UINT64_MAX;
+    static long count;
+
+    if (counted_ns != state->command->time_ns) {
+        counted_ns = state->command->time_ns;
+        count = 0;
+        for (struct lockstep_range all = {0}; lockstep_next(state, &all);) count++;
+    }
+    return lockstep_printf(state, "%ld", count);
+}
+
 static int mistaken_query(struct lockstep_state *state, struct lockstep_bytes query)
 {
     struct lockstep_range all = {0};
@@ -71,6 +85,7 @@ static int mistaken_query(struct lockstep_state *state, struct lockstep_bytes qu
     if (makes("query emit") && state->command->position == 0) lockstep_emit(state, lockstep_text("asked"), query);
     if (makes("query timer") && state->command->position == 0) lockstep_timer_cancel(state, lockstep_text("due"));
     if (makes("query code") && state->command->position == 0) return -1;
+    if (makes("partial") && state->command->position == 0) return count_keys_once(state);
     if (makes("kept") && kept_mark != NULL) return lockstep_printf(state, "%d", *kept_mark);
     if (makes("new key") && strcmp(VERSION, "1") != 0) return lockstep_printf(state, "%ld", number_at(state, "mark2"));
     return lockstep_printf(state, "%ld", makes("static") ? static_mark : number_at(state, "mark"));

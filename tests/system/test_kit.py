@@ -377,6 +377,7 @@ class Mistakes(KitCase):
             ("padded key", "processes", "padding", 1),
             ("scratch", "processes", "has not written", 1),
             ("unterminated", "processes", "not NUL-terminated", 3),
+            ("partial", "interrupts", "must not keep a partial result", 3),
             ("static", "snapshots", "outside the map", 3),
         ]
         self.finds_each("managed.so -", rows, lines=MANAGED_LINES, rounds=20)

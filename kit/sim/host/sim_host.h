@@ -56,6 +56,10 @@ struct sim_host {
     bool has_cold_cache; /* the state machines appear to wait for the disk */
     bool cannot_map_log; /* the host's machines get copies of all entries (J9) */
 
+    /* H9. The driver may change these at any time. */
+    uint32_t interrupts_per_1000;          /* of the polls of queries */
+    uint64_t reader_ns_min, reader_ns_max; /* from the start of a reader until its end */
+
     struct sim_slowness slow;       /* the driver may change it at any time */
     uint64_t busy_ns[NODE_THREADS]; /* until then the thread pays for its work; unlike a paused loop, it takes calls */
     uint64_t feed_busy_ns;          /* until then NODE_MACHINE waits for its reads, while the processes continue */

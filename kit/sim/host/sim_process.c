@@ -3,7 +3,10 @@
  *
  * A real node runs each state machine in a child process. Here a process is a struct with a runner and its channel.
  * To crash or hang, the state machine jumps out of its call with longjmp(). The channel is left as a real failure
- * would leave it, so the node's own code has to diagnose the failure. A hung thread is simply never scheduled again. */
+ * would leave it, so the node's own code has to diagnose the failure. A hung thread is simply never scheduled again.
+ *
+ * A reader does not fork. It runs its whole query when it starts, which is the state that a fork would preserve, and
+ * only its end is delayed. Its crash or hang jumps no further than its start. */
 #include "kit/sim/host/sim_process.h"
 
 #include <setjmp.h>
@@ -27,6 +30,14 @@ struct sim_process {
     enum runner_thread thread; /* the thread that works */
     uint64_t spent_ns;         /* in calls of the state machine's thread */
     jmp_buf failure_jump;      /* a simulated crash or hang jumps out of the state machine's call */
+
+    struct reader_ops reader_ops;
+    struct sim_reader {
+        uint64_t end_ns; /* 0 = the slot is free */
+        struct machine_fault fault;
+    } readers[RUNNER_READERS_MAX];
+    struct sim_reader *reading; /* the reader whose query runs now; NULL = none */
+    jmp_buf reader_jump;
 };
 
 static _Thread_local struct sim_process *working;
@@ -59,8 +70,21 @@ const struct node_process *sim_process_self(void)
     return working != NULL ? &working->face : NULL;
 }
 
+/* If a reader runs the current call, end only that reader, after this time. */
+static void sim_reader_fail(enum fault_cause cause, int detail, uint64_t after_ns)
+{
+    if (working->reading == NULL) return;
+
+    working->reading->fault = (struct machine_fault){CALL_QUERY, (uint16_t)cause, detail};
+    working->reading->end_ns = *working->host->site->now_ns + after_ns;
+    longjmp(working->reader_jump, 1);
+}
+
 _Noreturn void sim_process_crash(void)
 {
+    /* This reader ends immediately. If its map has failed, no command may use that map any more. */
+    sim_reader_fail(CAUSE_SIGNAL, SIGSEGV, 0);
+
     ((struct channel_board *)working->face.memory)->writer_failed = working->thread == RUNNER_WRITER;
     process_end(working, SIGSEGV);
     longjmp(working->failure_jump, 1);
@@ -68,12 +92,19 @@ _Noreturn void sim_process_crash(void)
 
 _Noreturn void sim_process_hang(void)
 {
+    sim_reader_fail(CAUSE_CALL_TIMEOUT, 0, ((struct channel_board *)working->face.memory)->setup.reader_timeout_ns);
+
     working->hangs[working->thread] = true;
     longjmp(working->failure_jump, 1);
 }
 
 void sim_process_spend(uint64_t ns)
 {
+    if (working->reading != NULL) {
+        working->reading->end_ns += ns;
+        return;
+    }
+
     if (working->thread == RUNNER_MACHINE) working->spent_ns += ns;
     working->host->blocked_ns[working->thread == RUNNER_MACHINE ? NODE_MACHINE : NODE_SNAPSHOTS] += ns;
 }
@@ -117,12 +148,62 @@ static const uint8_t *env_log_at(void *context, uint64_t offset)
 
 static void env_map_failed(void *context)
 {
-    ((struct sim_process *)context)->host->map_faults++;
+    ((struct sim_process *)context)->host->map_faults += working->reading == NULL;
     sim_process_crash();
+}
+
+static bool sim_reader_should_defer(void *context, uint64_t began_ns, uint64_t poll_number)
+{
+    const struct sim_host *host = ((struct sim_process *)context)->host;
+    (void)began_ns, (void)poll_number;
+    return host->interrupts_per_1000 != 0 && random_chance(host->site->random, host->interrupts_per_1000, 1000);
+}
+
+static void sim_reader_run(struct sim_process *process, struct runner *runner)
+{
+    runner_reader_enter(runner);
+    if (setjmp(process->reader_jump) == 0) runner_reader_answer(runner);
+    runner_reader_leave(runner);
+}
+
+static int sim_reader_start(void *context, struct runner *runner)
+{
+    struct sim_process *process = context;
+    const struct sim_host *host = process->host;
+
+    int slot = 0;
+    while (slot < RUNNER_READERS_MAX && process->readers[slot].end_ns != 0) slot++;
+    lk_assert(slot < RUNNER_READERS_MAX);
+
+    const uint64_t duration_ns = random_between(host->site->random, host->reader_ns_min, host->reader_ns_max);
+    process->readers[slot] = (struct sim_reader){*host->site->now_ns + duration_ns, {CALL_QUERY, CAUSE_EXIT, 0}};
+
+    process->reading = &process->readers[slot];
+    sim_reader_run(process, runner);
+    process->reading = NULL;
+    return slot + 1;
+}
+
+static bool sim_reader_has_ended(void *context, int number, struct machine_fault *ret_fault)
+{
+    struct sim_process *process = context;
+    struct sim_host *host = process->host;
+    struct sim_reader *reader = &process->readers[number - 1];
+
+    /* A real process polls. Here the thread works again exactly at the end. */
+    if (*host->site->now_ns < reader->end_ns) {
+        if (host->due_ns[NODE_MACHINE] > reader->end_ns) host->due_ns[NODE_MACHINE] = reader->end_ns;
+        return false;
+    }
+
+    *ret_fault = reader->fault;
+    reader->end_ns = 0;
+    return true;
 }
 
 static void process_load(struct sim_process *process)
 {
+    process->reader_ops = (struct reader_ops){process, sim_reader_should_defer, sim_reader_start, sim_reader_has_ended};
     snprintf(process->state_directory, sizeof process->state_directory, "%s/" MANIFEST_DIRECTORY, process->directory);
     const struct runner_env env = {.context = process,
                                    .wake_node = env_wake_node,
@@ -132,6 +213,7 @@ static void process_load(struct sim_process *process)
                                    .disk = sim_disk(process->host->disk),
                                    .state_directory = process->state_directory,
                                    .exit = env_map_failed,
+                                   .readers = &process->reader_ops,
                                    .log_at = process->host->cannot_map_log ? NULL : env_log_at};
 
     /* Read the file even though the code is already loaded, so that a missing or corrupt plugin fails the start. */
