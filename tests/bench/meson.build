@@ -13,6 +13,7 @@ foreach name, dependencies : bench_programs
   )
   benchmarks += get_variable('bench_' + name)
 endforeach
+benchmarks += shared_module('count_machine', 'count_machine.c', name_prefix: '', build_by_default: false)
 foreach name, source : {'meters': 'meters.c', 'poisoned_kv': '../system/poisoned_kv.c'}
   benchmarks += shared_module(
     name,

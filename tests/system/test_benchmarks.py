@@ -61,6 +61,11 @@ class Benchmarks(Case):
         out = self.bench("migration", "--rows 2000 --nodes 1")
         self.check_rows(out, "typescript", "entities")
 
+    def test_queries_compares_two_builds(self):
+        arguments = "--only throughput,hold,instructions,lists --rows 1000 --rounds 1 --seconds 0.1 --mb 5 --stores new"
+        out = self.bench("queries", arguments, "--old-build", settings.BUILD, "--dir", self.directory)
+        self.check_rows(out, "beside a report", "GROUP BY", "a scan", "a query of one row", "slowest small read")
+
     def test_sql_times_statements(self):
         out = self.bench("sql", "--only statements --rounds 1", "--dir", self.directory)
         self.check_rows(out, "INSERT", "SELECT", "UPDATE")
