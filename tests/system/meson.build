@@ -127,6 +127,8 @@ system_tests = {
   'power': ['power'],
   'python_package': ['python_package'],
   'quotas': ['quotas'],
+  'readers': ['readers', 'Failures'],
+  'readers_reports': ['readers', 'Reports'],
   'records': ['records'],
   'replay': ['replay'],
   'replay_guide': ['guide', 'FindingABug'],
@@ -261,6 +263,8 @@ if get_option('b_sanitize').contains('address')
     'etcd_compare',
     'kit',
     'managed',
+    'readers',
+    'readers_reports',
     'replay',
     'restart',
     'shards',
@@ -280,7 +284,7 @@ if get_option('b_sanitize').contains('address')
 elif threads_alone
   # Together, these exercise every thread of a node and its state machine, including during startup and shutdown.
   selected_tests = ['backups', 'json', 'kill_3', 'machine_crash', 'snapshot', 'support', 'watch']
-  extended_tests = ['calls', 'restart']
+  extended_tests = ['calls', 'readers', 'readers_reports', 'restart']
   selected_tests += extended_tests
 endif
 

@@ -15,6 +15,7 @@ from harness import process, settings
 from harness.case import full_length_only, main
 from test_calls import SUPPORT, Counter, Note
 from test_machine import BANK, MachineCase, build, is_bad, metric_lines
+from test_readers import reader_page_faults
 
 CRATE, INCLUDE, LANGUAGES = (settings.SOURCE / name for name in ("sdk/rust", "sdk/include", "tests/system/languages"))
 # Debian's compilers come before those of rustup.
@@ -400,6 +401,12 @@ class Crate(LanguageCase):
         self.wait(lambda: "saying: panic: on purpose" in node.output.read_text())
         self.lockstep("machine", "upgrade", self.folder / "careless.so")
         self.assertEqual(node.read(b"all").reply, b"from=1;")
+
+    def test_a_long_loop_over_pairs_runs_in_a_reader(self):  # H9
+        node = self.start("exercise.so")
+        self.lockstep("propose", "-", stdin="".join(f"put {number} x\n" for number in range(100)).encode())
+        self.assertEqual(node.read(b"slow").reply, b"100")
+        self.assertGreater(reader_page_faults(node), 0)
 
     def test_a_prefix_is_described_as_a_table(self):
         node = self.start("exercise.so")

@@ -13,6 +13,7 @@ from harness import process, settings
 from harness.case import main
 from test_guide import VARYING_WITH_UPGRADES, GuideCase, code_blocks, steps
 from test_machine import MachineCase, build
+from test_readers import reader_page_faults
 
 ERROR, ABORT, NOMEM, READONLY, INTERRUPT, FULL, TOOBIG, CONSTRAINT, MISUSE, AUTH, RANGE = (
     1,
@@ -166,6 +167,20 @@ class Runtime(SqlCase):
 
         # After ROLLBACK, a statement writes its pages immediately. The map undoes that, but the schema is loaded again.
         self.assertEqual(run("SELECT randomblob(99999) IS NULL"), run("ROLLBACK#PRAGMA user_version = 1"))
+
+    def test_a_query_is_not_interrupted_while_it_loads_the_statistics(self):  # SQ2, H9
+        """Most steps of a load are spent on the statistics, whose last row decides the plan."""
+        lines = [
+            "CREATE TABLE IF NOT EXISTS s(a, b); CREATE INDEX IF NOT EXISTS sa ON s(a); ANALYZE;"
+            f"DELETE FROM sqlite_stat1; {series(2000)} INSERT INTO sqlite_stat1 SELECT 'other', i, '1 1' FROM n;"
+            "INSERT INTO sqlite_stat1 VALUES('s', 'sa', '9999 9999')",
+            f"? {series(1000)} SELECT count(*) FROM n",
+            "EXPLAIN QUERY PLAN SELECT * FROM s WHERE a = 1",
+        ]
+        self.file("plans.txt").write_text("\n".join(lines))
+
+        options = ["--rounds", "2", "--length", "40", "--skip", "processes,snapshots,quota", "--seed", "1"]
+        self.assertIn("ok  interrupts", self.kit("machine", "test", "sql", "plans.txt", *options))
 
     def test_work_inside_one_instruction_counts_as_steps(self):  # SQ3
         many, spaces = repeated("a", 900000), repeated(" ", 900000)
@@ -383,6 +398,17 @@ class InACluster(SqlCase):
             query = "SELECT count(DISTINCT substr(noise, 1, 16)) FROM log; PRAGMA integrity_check"
             words = ["query", "--local", query, "--timeout", f"{settings.timeout(60)}s"]
             self.assertEqual(self.lockstep(*words, to=node.client_endpoint), f"{kills * inserts}\nok\n")
+
+    def test_long_statements_run_in_readers(self):  # H9
+        self.nodes = self.cluster(nodes=1, machine="sql")
+        node = self.nodes.start().ready()
+
+        many_rows = f"{series(1_000_000)} SELECT count(*) FROM n"
+        one_instruction = f"SELECT {repeated('a', 100_000)} LIKE '%' || {repeated('a', 200)} || 'b'"
+        for statement, reply in (many_rows, b"1000000"), (one_instruction, b"0"):
+            before = reader_page_faults(node)
+            self.assertEqual(node.read(statement.encode()).reply, reply)
+            self.assertGreater(reader_page_faults(node), before, statement)
 
     def test_a_small_initial_quota_lowers_the_write_limit(self):  # MS17
         self.nodes = self.cluster(nodes=1, machine="sql", sections={"runner": {"memory": "80MiB"}})

@@ -13,6 +13,7 @@ import urllib.request
 from harness import node, process, settings
 from harness.case import Case, full_length_only, main
 from harness.cluster import until
+from test_readers import reader_page_faults
 
 HEAD = "import { command, table, timer } from 'lockstep-machine';\n"
 COMMAND = "export const nothing = command(() => {});\n"
@@ -198,6 +199,11 @@ class InACluster(Project):
             self.assertEqual(json.load(response), {"a": [1]})
         self.assertEqual(self.lockstep("propose", "echo", '{"a": "b"}'), '{"a":"b"}\n')
         self.assertEqual(self.lockstep("propose", "echo", '"a"'), '"a"\n')
+
+        # This query has few calls and jumps, but many steps (H9).
+        before = reader_page_faults(leader)
+        self.assertEqual(leader.read(b"longSearch").reply, b"1")
+        self.assertGreater(reader_page_faults(leader), before)
 
         mistakes = re.findall(r"export const (\w+) = vandalise", pathlib.Path(self.directory, "vandal.ts").read_text())
         randoms = set()

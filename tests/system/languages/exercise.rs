@@ -103,6 +103,13 @@ fn query(view: &View, query: &[u8]) -> Result {
             write!(view, "{} between;", pairs.clone().count())?;
             show(view, pairs.rev())
         }
+        ["slow"] => {
+            // The pauses use up the time slice. Only a reader sees all pairs.
+            let pause = || std::thread::sleep(std::time::Duration::from_millis(1));
+            let count = view.pairs().rev().inspect(|_| pause()).count();
+            assert!(view.should_return() || count == view.pairs().count());
+            write!(view, "{count}")
+        }
         ["left", name] => write!(view, "{:?}", view.timer(name).map(|time_ns| time_ns - view.time_ns())),
         ["usage"] => write!(view, "{:?}", view.usage()),
         ["panic"] => panic!("on purpose"),

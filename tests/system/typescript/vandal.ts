@@ -107,3 +107,7 @@ export const digits = query(() =>
   [...new Set(Array.from({ length: 100 }, () => BigInt(huge)).map((big) => big.toString(32).slice(0, 3)))].join(),
 );
 export const clean = query(() => !new Uint8Array(2e6).includes(255));
+export const longSearch = query(() => {
+  const zeros = new Array(100_000).fill(0);
+  return Array.from({ length: 200 }, (_, number) => zeros.includes(number)).filter(Boolean).length;
+});
