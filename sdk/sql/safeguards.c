@@ -49,11 +49,14 @@ static int sql_find_row(sqlite3 *db, char *sql)
  * so the schema that the compiler is using stays valid. */
 static const char *sql_check_drop(sqlite3 *db, const char *table)
 {
-    /* A row with a NULL in its foreign key refers to nothing. */
+    /* A row with a NULL in its foreign key refers to nothing. An action on the dropped table itself matters only if that
+     * has a trigger, which SQLite then runs. */
     static const char find_keys[] =
-        "SELECT t.name, group_concat(printf('\"%w\" NOT NULL', k.\"from\"), ' AND ') "
+        "SELECT t.name, group_concat(printf('\"%w\" NOT NULL', k.\"from\"), ' AND '), t.name = ?1 "
         "FROM main.sqlite_schema AS t, pragma_foreign_key_list(t.name, 'main') AS k "
-        "WHERE t.type = 'table' AND t.sql LIKE '%REFERENCES%' AND t.name <> ?1 AND k.\"table\" = ?1 COLLATE NOCASE "
+        "WHERE t.type = 'table' AND t.sql LIKE '%REFERENCES%' AND k.\"table\" = ?1 COLLATE NOCASE "
+        "AND (t.name <> ?1 OR EXISTS(SELECT 1 FROM main.sqlite_schema "
+        "WHERE type = 'trigger' AND tbl_name = ?1 COLLATE NOCASE)) "
         "AND k.on_delete IN ('CASCADE', 'SET NULL', 'SET DEFAULT') GROUP BY t.name, k.id";
     static const char unknown[] = "cannot find out which rows refer to this table";
 
@@ -71,11 +74,14 @@ static const char *sql_check_drop(sqlite3 *db, const char *table)
         const int rc = sql_find_row(db, sqlite3_mprintf("SELECT 1 FROM main.\"%w\" WHERE %s", child, condition));
         if (rc == SQLITE_DONE) continue;
 
-        denial = rc != SQLITE_ROW ? NULL
-                                  : sqlite3_mprintf("DROP TABLE would delete or change rows of %.40s; to keep them, "
-                                                    "begin the same request with PRAGMA foreign_keys = OFF, or else "
-                                                    "delete them first",
-                                                    child);
+        const bool refers_to_itself = sqlite3_column_int(keys, 2) != 0;
+        if (rc == SQLITE_ROW && refers_to_itself)
+            denial = "DROP TABLE would run the table's triggers, because its rows refer to each other; begin the same "
+                     "request with PRAGMA foreign_keys = OFF";
+        else if (rc == SQLITE_ROW)
+            denial = sqlite3_mprintf("DROP TABLE would delete or change rows of %.40s; to keep them, begin the same "
+                                     "request with PRAGMA foreign_keys = OFF, or else delete them first",
+                                     child);
         if (denial == NULL) denial = unknown;
     }
     return sqlite3_finalize(keys) == SQLITE_OK ? denial : unknown;

@@ -121,7 +121,8 @@ class Runtime(SqlCase):
         plain.execute("PRAGMA foreign_keys = ON")
 
         def has_children(table):
-            keys = "SELECT name FROM sqlite_schema, pragma_foreign_key_list(name) WHERE `table` = ?1 AND name <> ?1"
+            keys = """SELECT name FROM sqlite_schema, pragma_foreign_key_list(name) WHERE `table` = ?1
+                AND (name <> ?1 OR ?1 IN (SELECT tbl_name FROM sqlite_schema WHERE type = 'trigger'))"""
             exists = plain.execute("SELECT 1 FROM sqlite_schema WHERE name = ?", [table]).fetchall()
             children = plain.execute(keys, [table]).fetchall() if exists else []
             return any(plain.execute(f"SELECT 1 FROM {child} WHERE b NOT NULL").fetchall() for (child,) in children)

@@ -34,6 +34,9 @@ class Requests(SqlCase):
                 (f"CREATE TABLE {odd}(x, y, FOREIGN KEY(x, y) REFERENCES P(a, b) ON DELETE SET NULL)", 0, ""),
                 (f"INSERT INTO p VALUES(1, 2, 1); INSERT INTO {odd} VALUES(1, 2); DROP TABLE p", AUTH, 'of a "child'),
                 (f"INSERT INTO p VALUES(1, 2, 1); INSERT INTO {odd} VALUES(1, NULL); DROP TABLE p", 0, ""),
+                ("CREATE TABLE tree(id PRIMARY KEY, up REFERENCES tree ON DELETE CASCADE)", 0, ""),
+                (f"CREATE TRIGGER g AFTER DELETE ON Tree BEGIN DELETE FROM {odd}; END", 0, ""),
+                ("INSERT INTO tree VALUES(1, NULL), (2, 1); DROP TABLE tree", AUTH, "would run the table's triggers"),
                 ("CREATE VIRTUAL TABLE f USING fts5(a); INSERT INTO f VALUES('a'); DROP TABLE f", 0, ""),
             ]
         )
