@@ -48,7 +48,7 @@ int sql_dry_run_confirm_schema(struct lockstep_reader *reader, size_t later_coun
     snprintf(text, sizeof text,
              "the database has had %zu later migration%s, which this version lacks. The schema stays as it is, and "
              "the version's SQL must work with it%s",
-             later_count, later_count > 1 ? "s" : "", can_ask ? "" : "; if it does, add --force");
+             later_count, later_count > 1 ? "s" : "", can_ask ? "" : ". If it does, add --force");
 
     if (can_ask)
         reader->warn(reader, text, true);

@@ -20,7 +20,7 @@ static struct sql_safeguards {
     unsigned unused_settings; /* a bit for each of `settings` that was changed after the last statement */
     bool has_statement;       /* other than those that only control the transaction or the connection */
     bool has_savepoint;
-    uint64_t unread_temporary; /* the hash of the newest temporary object's name, until that is read; 0 = none */
+    char *unread_temporary; /* the name of the newest temporary object, until that is read; in SQLite's heap */
 } safeguards;
 
 void sql_safeguards_begin(void)
@@ -89,7 +89,21 @@ static const char *sql_check_drop(sqlite3 *db, const char *table)
 
 /* --- what ends with the call --- */
 
-static void sql_note_setting(const char *name, const char *value)
+/* A statement that has nothing to do, such as DROP TABLE IF EXISTS, never reaches the authorizer. */
+static int sql_note_running_statement(unsigned event, void *unused, void *statement, void *text)
+{
+    (void)event, (void)unused, (void)text;
+    if (!sqlite3_stmt_readonly(statement)) safeguards.unused_settings = 0;
+    return 0;
+}
+
+static void sql_note_temporary(const char *unread_name)
+{
+    sqlite3_free(safeguards.unread_temporary);
+    safeguards.unread_temporary = unread_name != NULL ? sqlite3_mprintf("%s", unread_name) : NULL;
+}
+
+static void sql_note_setting(sqlite3 *db, const char *name, const char *value)
 {
     static const char *const words_for_off[] = {"0", "off", "false", "no"};
     bool is_on = true;
@@ -103,6 +117,9 @@ static void sql_note_setting(const char *name, const char *value)
         safeguards.unused_settings &= ~(1u << i);
         if (is_on != settings[i].is_on) safeguards.unused_settings |= 1u << i;
     }
+
+    /* Other calls do not pay for the tracing. */
+    if (safeguards.unused_settings != 0) sqlite3_trace_v2(db, SQLITE_TRACE_STMT, sql_note_running_statement, NULL);
 }
 
 const char *sql_safeguards_inspect(sqlite3 *db, int action, const char *first, const char *second)
@@ -110,17 +127,17 @@ const char *sql_safeguards_inspect(sqlite3 *db, int action, const char *first, c
     switch (action) {
     case SQLITE_TRANSACTION: return NULL;
     case SQLITE_PRAGMA:
-        if (second != NULL) sql_note_setting(first, second);
+        if (second != NULL) sql_note_setting(db, first, second);
         return NULL;
     case SQLITE_SAVEPOINT:
         if (strcmp(first, "ROLLBACK") != 0) safeguards.has_savepoint = strcmp(first, "BEGIN") == 0;
         return NULL;
     case SQLITE_CREATE_TEMP_TABLE:
     case SQLITE_CREATE_TEMP_TRIGGER:
-    case SQLITE_CREATE_TEMP_VIEW: safeguards.unread_temporary = sql_hash(lockstep_text(first)); break;
+    case SQLITE_CREATE_TEMP_VIEW: sql_note_temporary(first); break;
     case SQLITE_READ:
-        if (safeguards.unread_temporary != 0 && safeguards.unread_temporary == sql_hash(lockstep_text(first)))
-            safeguards.unread_temporary = 0;
+        if (safeguards.unread_temporary != NULL && sqlite3_stricmp(safeguards.unread_temporary, first) == 0)
+            sql_note_temporary(NULL);
         break;
     }
 
@@ -150,7 +167,7 @@ const char *sql_safeguards_end_request(sqlite3 *db)
         what = lockstep_format(state, "PRAGMA %s", settings[__builtin_ctz(safeguards.unused_settings)].name).at;
     else if (safeguards.has_savepoint && !safeguards.has_statement)
         what = "a savepoint";
-    else if (safeguards.unread_temporary != 0 && sqlite3_txn_state(db, "main") != SQLITE_TXN_WRITE)
+    else if (safeguards.unread_temporary != NULL && sqlite3_txn_state(db, "main") != SQLITE_TXN_WRITE)
         what = "a temporary table, view or trigger";
     if (what == NULL) return NULL;
 

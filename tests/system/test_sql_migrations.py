@@ -60,7 +60,8 @@ class Requests(SqlCase):
                 ("PRAGMA foreign_keys = ON; PRAGMA recursive_triggers = OFF", 0, ""),
                 ("PRAGMA analysis_limit = 400; ANALYZE", 0, "400"),
                 ("SAVEPOINT s; RELEASE s", 0, ""),
-                ("CREATE TEMP TABLE copy AS SELECT 1; SELECT count(*) FROM copy", 0, "1"),
+                ("PRAGMA foreign_keys = OFF; DROP TABLE IF EXISTS missing", 0, ""),
+                ("CREATE TEMP TABLE copy AS SELECT 1; SELECT count(*) FROM COPY", 0, "1"),
             ]
         )
 
