@@ -7,12 +7,13 @@
  *
  * Lines of standard input are pipelined and applied in order. After the first line that could not be applied, no
  * more lines are sent, and its number is printed so that the user can continue from there. A line that the state
- * machine rejects, or that crashes it, fails alone. Thread: main. */
+ * machine rejects, or that crashes it, fails alone, but stops later SQL that would discard data. Thread: main. */
 #include <errno.h>
 #include <inttypes.h>
 #include <poll.h>
 #include <stdio.h>
 #include <string.h>
+#include <strings.h>
 #include <sys/param.h>
 #include <sys/stat.h>
 #include <unistd.h>
@@ -276,6 +277,42 @@ static bool read_some(struct lines *lines)
     return true;
 }
 
+static bool line_begins_with(struct word line, const char *words)
+{
+    return line.bytes >= strlen(words) && strncasecmp(line.text, words, strlen(words)) == 0;
+}
+
+/* Whether the line is SQL that discards a table, a column, or all rows. */
+static bool line_discards_data(struct word line)
+{
+    while (word_take(&line, " ") || word_take(&line, "\t")) continue;
+    if (line_begins_with(line, "DROP TABLE") || line_begins_with(line, "ALTER TABLE")) return true;
+    if (!line_begins_with(line, "DELETE FROM")) return false;
+
+    while (line.bytes > 0)
+        if (line_begins_with(word_split(&line, ' '), "WHERE")) return false;
+    return true;
+}
+
+/* An SQL script discards data after it has made a copy. But as separate requests, its transaction, its temporary tables
+ * and its statements of several lines are rejected. So such a line waits until all earlier lines have succeeded.
+ * unsent_count  the lines that would precede it in the same message */
+static bool lines_hold_back(struct lines *lines, struct word line, uint32_t unsent_count)
+{
+    if (!line_discards_data(line)) return false;
+    if (unsent_count > 0 || lines->answered < lines->sent) return true;
+    if (lines->exit_code == EXIT_OK) return false;
+
+    show_progress_end(&lines->shown_ns);
+    (void)fflush(stdout);
+    fprintf(stderr,
+            "lockstep: propose: line %" PRIu64 " could discard data after an earlier line has failed, so the input "
+            "stops before it" TEXT_ADVICE_BREAK "send a script as one request: lockstep propose -- \"$(cat FILE)\"\n",
+            lines->sent + 1);
+    lines->stopped = true;
+    return true;
+}
+
 /* Split the complete lines into commands, as many as fit in a message. Returns their number. */
 static uint32_t lines_split(struct lines *lines, size_t *ret_bytes)
 {
@@ -283,6 +320,8 @@ static uint32_t lines_split(struct lines *lines, size_t *ret_bytes)
     struct word rest = word_of_buffer(&lines->input);
     buffer_clear(&lines->requests);
     for (; count < LINES_COMMANDS_MAX && memchr(rest.text, '\n', rest.bytes) != NULL; count++) {
+        if (lines_hold_back(lines, word_before(rest, '\n'), count)) break;
+
         struct word line = word_split(&rest, '\n');
         const size_t begin = buffer_count(&lines->requests);
         if (!lines->has_looked) lines->is_notation = entity_text_is_for(lines->client, line);
@@ -454,6 +493,8 @@ const struct command command_propose = {
                "The lines are applied in order; with shards, in order per partition key. Sending stops at the first "
                "line that could not be applied, and the error reports its number. A line that the state machine "
                "rejects, or that crashes the state machine and is skipped, does not stop the following lines. "
+               "But sending then stops before SQL that begins with DROP TABLE or ALTER TABLE, or is a DELETE FROM "
+               "without WHERE. "
                "If you redirect the replies to a file, the terminal shows the progress.\n"
                "For entities, use 'lockstep ask', or pass the command as a single argument. A single command waits "
                "for a deferred reply. A line from standard input does not wait: it prints 'pending:' and a query "

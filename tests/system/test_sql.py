@@ -385,7 +385,8 @@ class InACluster(SqlCase):
             self.random.choice(self.nodes.nodes).read(b"SELECT random(), count(*) FROM log")
             for _ in range(inserts):
                 statement = random_statement(self.random)
-                print(insert, "SELEC" if statement.startswith("SELECT") else statement, sep="\n", file=client.stdin)
+                request = f"BEGIN; {statement}; COMMIT"  # after a rejection, a bare DROP TABLE would stop the client
+                print(insert, "SELEC" if statement.startswith("SELECT") else request, sep="\n", file=client.stdin)
             client.stdin.flush()
 
             victim.kill()

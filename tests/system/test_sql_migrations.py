@@ -119,6 +119,12 @@ class Upgrades(SqlCase):
         self.upgrade(first, *confirm)
         self.lockstep("propose", "INSERT INTO purchase VALUES(8, 2)")
 
+        # As separate requests, this script would discard rows that it has failed to copy.
+        for discard in "drop table purchase", "  DELETE FROM purchase;":
+            piped = f"CREATE TEMP TABLE copy AS SELECT * FROM purchase\nDELETE FROM purchase WHERE 0\n{discard}\n"
+            self.assertIn("line 3 could discard data", self.lockstep("propose", "-", stdin=piped.encode(), code=5))
+        self.lockstep("propose", "-", stdin=b"CREATE TABLE scratch(a)\nDROP TABLE scratch\n")
+
         # The script does not run again.
         self.assertNotIn("warning", self.upgrade(second))
         self.assertEqual(self.lockstep("query", "SELECT count(*) FROM purchase"), "2|\n")
