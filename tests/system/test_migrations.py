@@ -261,6 +261,7 @@ static int tables(struct lockstep_state *state, struct lockstep_page *page)
 {
     if (VERSION == 1 || !lockstep_table(page, "prices", LOCKSTEP_UNCOUNTED)) return 0;
     if (VERSION == 4) return lockstep_reject(state, 1, "out of order");
+    if (VERSION == 5) abort();
 
     struct lockstep_range rest = {.key = page->after};
     while (lockstep_next(state, &rest) && lockstep_row(page, rest.key, rest.value)) continue;
@@ -300,6 +301,8 @@ class Findings(MachineCase):
             r"prices from 2,499 to 2,498 rows\n.*no way back.*that version is unknown",
         )
         self.assertIn("neither compared", self.lockstep("machine", "upgrade", third, "--force", *confirm))
+
+        self.assertIn("fails in tables()", self.lockstep("machine", "upgrade", self.version(5), code=5))
 
         # Neither of these warnings stops a script, and each appears once.
         out = self.lockstep("machine", "upgrade", self.version(4))

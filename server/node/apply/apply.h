@@ -380,7 +380,7 @@ struct dry_run_details {
     char why[NODE_WHY_BYTES_MAX + 128]; /* the reason of a failure, which a report may truncate */
 
     /* U16. Each text has any number of lines, and each line begins with a line break. */
-    bool is_counting;
+    bool is_counting, is_going_back;
     bool is_examined;     /* the texts are complete, and pause_ns is known */
     char risks[1536];     /* how the upgrade endangers data */
     char drawbacks[1024]; /* what else the operator should know beforehand */

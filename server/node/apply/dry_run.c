@@ -422,6 +422,7 @@ static void dry_run_advance(struct apply *apply)
         t->details.is_examined = true;
     }
 
+    t->details.is_going_back = t->phase == DRY_RUN_GOES_BACK;
     if (dry_run_has_checked_rows(apply) && t->phase == DRY_RUN_AWAITS_ROWS) dry_run_pass(apply);
 }
 
@@ -455,6 +456,8 @@ static void dry_run_child_ended(struct apply *apply, const struct child *child)
     const char *prefix = "";
     if (child == t->reader)
         prefix = "the file cannot read its own snapshot: ";
+    else if (t->details.is_counting && (child->channel.board->flags & RUNNER_COUNTED) == 0)
+        prefix = "the file fails in tables() while its rows are counted (--force with --confirm skips that): ";
     else if (child->fault.call == CALL_RESTORE && !fault_is_refusal(child->fault))
         prefix = "the file cannot read the active version's state: ";
     dry_run_fail(apply, prefix, child->why);

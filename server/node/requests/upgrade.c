@@ -227,6 +227,9 @@ static void upgrade_follow_dry_run(struct requests *requests)
     if (details->is_counting) {
         snprintf(u->result.text, sizeof u->result.text, "dry run on %s: counting the rows before and after the upgrade",
                  requests->identity.name);
+    } else if (details->is_going_back) {
+        snprintf(u->result.text, sizeof u->result.text, "dry run on %s: trying the way back to the active version",
+                 requests->identity.name);
     } else if (details->check_total > 0) {
         snprintf(u->result.text, sizeof u->result.text, "dry run on %s: checked %s of %s rows", requests->identity.name,
                  text_write_count(details->checked_rows).text, text_write_count(details->check_total).text);
