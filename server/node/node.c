@@ -344,7 +344,10 @@ static void step_finish(struct node *node)
     /* Update the measurements before the report that carries them. */
     node_commit_history_step(&node->apply);
     node_lag_step(&node->apply);
-    node_delay_step(&node->apply);
+    if (node_delay_step(&node->apply)) {
+        const struct member_progress own = node_member_progress(&node->apply, node->identity.member_id);
+        node_delay_end_window(&node->apply, &own);
+    }
     node_health_step(&node->health);
     node_application_step(&node->health);
     node_update_overview(node);

@@ -42,6 +42,8 @@ struct apply {
     bool delays_flushes;      /* flushes.c: no snapshot may begin until compaction has caught up (DK9) */
     bool awaits_tables;       /* flushes.c: an SSTable is corrupt, and a member can replace the state (DK30) */
 
+    uint64_t stall_remembered_until_ns; /* flushes.c: until then, the reports tell of a write stall */
+
     /* The layers above set these fields. */
     struct skip_promise skip_promise; /* skip_promises.c: this node's own promise */
     bool was_watched;                 /* events.c, reports.c: some member has had a watcher (W10) */
@@ -85,7 +87,7 @@ extern const struct apply_module node_answers_module, node_children_module, node
 /* The work of these modules in each loop iteration; node.c has the order. */
 typedef void apply_step(struct apply *apply);
 apply_step node_install_step, node_snapshots_step, node_children_step, node_answers_step, node_replays_step,
-    node_machine_step, node_divergence_step, node_verification_step, node_dry_run_step, node_lag_step, node_delay_step,
+    node_machine_step, node_divergence_step, node_verification_step, node_dry_run_step, node_lag_step,
     node_commit_history_step, node_flushes_step, node_watchdog_step;
 void node_handover_step(struct apply *apply, bool commands_wait);
 void node_versions_step(struct apply *apply, bool upgrade_runs);
@@ -416,6 +418,12 @@ enum node_worker {
     NODE_WORKERS,
 };
 
+/* Records this iteration's waits. Returns true every 100 ms or so, and node_delay_end_window() must then follow, with
+ * this node's own progress. */
+struct member_progress;
+bool node_delay_step(struct apply *apply);
+void node_delay_end_window(struct apply *apply, const struct member_progress *own);
+
 #define DELAY_CANNOT_SERVE UINT64_MAX
 /* About how long a command would take if this node led (X10). That is the recent average of the longest wait for any
  * worker, plus the round trip to a majority. */
@@ -451,8 +459,6 @@ struct member_progress node_member_progress(const struct apply *apply, raft_memb
 void node_progress_take(struct apply *apply, unsigned peer, struct progress_report report);
 /* From this lag on, a member is behind. */
 uint64_t node_behind_ns(const struct apply *apply);
-/* False if this node's replica is halted, outvoted or parked, its disk is full or stalled, or the node is stopping. */
-bool node_can_serve(const struct apply *apply);
 
 /* --- watchdog.c: whether apply() has not returned for seconds (X9). */
 bool node_machine_hangs_in_apply(const struct apply *apply);
@@ -508,6 +514,13 @@ static inline const struct runner_status *node_machine_status(const struct apply
 }
 
 void node_machine_status_read(const struct apply *apply, struct runner_status *ret);
+
+/* False if this node's replica is halted, outvoted or parked, its disk is full or stalled, or the node is stopping. */
+static inline bool node_can_serve(const struct apply *apply)
+{
+    return !apply_machine_refuses(apply) && !node_machine_status(apply)->parked && !apply->stopping &&
+           node_disk_trouble(&apply->replication) == NULL;
+}
 
 /* Whether the state machine is halted for a lack of memory for which no command is to blame (X11). */
 bool node_machine_lacks_memory(const struct apply *apply);
@@ -652,7 +665,7 @@ enum report_flag {
     REPORT_WAS_WATCHED = 128,  /* some member has had a watcher (W10) */
     REPORT_NEW_BUILD = 256,    /* node_build_is_new() (U14) */
     REPORT_LED_SLOWLY = 512,   /* the member has recently handed leadership to a faster voter (X15) */
-    REPORT_HAS_STALLED = 1024, /* node_flushes_have_stalled() */
+    REPORT_HAS_STALLED = 1024, /* commands have waited in a write stall within the last minutes */
 
     REPORT_DIVERGED = 1 << 19,          /* node_state_differs() (D8) */
     REPORT_REPLIES_COPIED = 1 << 20,    /* the reply hash came with a snapshot, so it counts for no majority (D7) */
@@ -738,8 +751,6 @@ raft_member node_member_past(struct apply *apply, struct log_point point);
 
 /* --- flushes.c: memtable flushes and write stalls. */
 
-/* Whether commands have waited in a write stall within the last minutes. */
-bool node_flushes_have_stalled(const struct apply *apply);
 /* Whether this node's commands wait in write stalls now, and that member's have recently done so, too. */
 bool node_flushes_stall_alike(const struct apply *apply, const struct report *other);
 

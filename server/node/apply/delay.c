@@ -139,7 +139,7 @@ static void delay_note_entries(struct apply *apply, const struct runner_status *
 }
 
 /* Records the waits that matter only when they are much longer than a window. */
-static void delay_note_long_waits(struct apply *apply)
+static void delay_note_long_waits(struct apply *apply, const struct member_progress *own)
 {
     struct node_delay *delay = apply->delay;
 
@@ -153,9 +153,8 @@ static void delay_note_long_waits(struct apply *apply)
     delay_note(delay, NODE_WORKER_READS, reads_ns - MIN(reads_ns, DELAY_READS_SLACK_NS));
 
     /* A timer starts at the end of a queue, and so understates a long queue. The lags are the waits at its head. */
-    const struct member_progress own = node_member_progress(apply, apply->identity.member_id);
-    delay_note(delay, NODE_WORKER_JOURNAL, own.log_lag_ns);
-    if (node_machine_is_late(apply)) delay_note_machine(apply, MIN(apply->lag_ns, own.apply_lag_ns));
+    delay_note(delay, NODE_WORKER_JOURNAL, own->log_lag_ns);
+    if (node_machine_is_late(apply)) delay_note_machine(apply, MIN(apply->lag_ns, own->apply_lag_ns));
 }
 
 /* --- averages --- */
@@ -173,9 +172,12 @@ static uint64_t delay_average_ns(const struct node_delay *delay, enum node_worke
     return weights != 0 ? sum_ns / weights : 0;
 }
 
-static void delay_end_window(struct node_delay *delay)
+void node_delay_end_window(struct apply *apply, const struct member_progress *own)
 {
+    struct node_delay *delay = apply->delay;
     struct delay_window *open = &delay->open;
+    delay_note_long_waits(apply, own);
+
     const bool is_busy = open->waits_ns[NODE_WORKER_JOURNAL] != 0 || open->waits_ns[NODE_WORKER_MACHINE] != 0;
     open->weight = is_busy ? DELAY_BUSY_WEIGHT : 1;
     for (enum node_worker worker = 0; worker < NODE_WORKERS; worker++)
@@ -190,7 +192,7 @@ static void delay_end_window(struct node_delay *delay)
     delay->longer_ns = delay_average_ns(delay, NODE_WORKERS, DELAY_WINDOWS);
 }
 
-void node_delay_step(struct apply *apply)
+bool node_delay_step(struct apply *apply)
 {
     struct node_delay *delay = apply->delay;
     const struct runner_status *machine = node_machine_status(apply);
@@ -208,9 +210,7 @@ void node_delay_step(struct apply *apply)
     }
     if (apply->effects.commit - delay->period_commit <= DELAY_PERIOD_ENTRIES) delay_note_entries(apply, machine);
 
-    if (!begins_period || delay->window_count == delay->clock_ns / DELAY_WINDOW_NS) return;
-    delay_note_long_waits(apply);
-    delay_end_window(delay);
+    return begins_period && delay->window_count != delay->clock_ns / DELAY_WINDOW_NS;
 }
 
 /* --- results --- */

@@ -21,9 +21,8 @@ struct node_flushes {
     uint64_t sampled_ns;    /* when the newest sample was taken */
     uint64_t disk_samples;  /* a bit for each recent sample: the state machine was waiting for the disk */
     uint64_t stall_samples; /* the same: commands were waiting for a flush */
-    uint64_t stall_remembered_until_ns;
-    uint64_t corrupt_id;  /* as in the storage's status */
-    bool is_inaccessible; /* the same */
+    uint64_t corrupt_id;    /* as in the storage's status */
+    bool is_inaccessible;   /* the same */
     uint64_t corruption_shown_until_ns;
     struct problem_text corruption;
 };
@@ -121,14 +120,9 @@ static void flushes_sample_waits(struct apply *apply, const struct child *child)
     f->disk_samples = f->disk_samples << 1 | waits;
     f->stall_samples = f->stall_samples << 1 | child_is_stalled(child);
     f->sampled_ns = apply->now_ns;
-    if (child_is_stalled(child)) f->stall_remembered_until_ns = apply->now_ns + STALL_MEMORY_NS;
+    if (child_is_stalled(child)) apply->stall_remembered_until_ns = apply->now_ns + STALL_MEMORY_NS;
 
     if (!was_cold && flushes_see_cold_cache(f)) storage_tables_cache_is_cold(apply->storage);
-}
-
-bool node_flushes_have_stalled(const struct apply *apply)
-{
-    return apply->now_ns < apply->flushes->stall_remembered_until_ns;
 }
 
 bool node_flushes_stall_alike(const struct apply *apply, const struct report *other)

@@ -102,12 +102,6 @@ uint64_t node_behind_ns(const struct apply *apply)
     return MAX(PROGRESS_BEHIND_NS, apply->options.election_timeout_ns);
 }
 
-bool node_can_serve(const struct apply *apply)
-{
-    return !apply_machine_refuses(apply) && !node_machine_status(apply)->parked && !apply->stopping &&
-           node_disk_trouble(&apply->replication) == NULL;
-}
-
 /* All of a member's progress except is_caught_up. */
 static struct member_progress progress_measure(const struct apply *apply, raft_member id)
 {

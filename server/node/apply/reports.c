@@ -693,7 +693,7 @@ static uint32_t report_flags(const struct apply *apply)
     if (apply->was_watched) flags |= REPORT_WAS_WATCHED;
     if (node_build_is_new(apply)) flags |= REPORT_NEW_BUILD;
     if (node_delay_remembered_ns(apply) != 0) flags |= REPORT_LED_SLOWLY;
-    if (node_flushes_have_stalled(apply)) flags |= REPORT_HAS_STALLED;
+    if (apply->now_ns < apply->stall_remembered_until_ns) flags |= REPORT_HAS_STALLED;
 
     /* How far the other members can trust our hashes. */
     if (node_replay_differs(apply) != 0) flags |= REPORT_REPLAY_DIFFERS;
