@@ -215,14 +215,16 @@ void sql_import_report(struct lockstep_state *state);
 
 enum { SQL_NUMBER_BYTES = 32, SQL_LONG_ID_MARK = '#' /* no key's text begins with this */ };
 
+struct sql_key_column {
+    const char *name, *collation;
+    bool is_descending, has_text_affinity;
+    bool is_tiebreaker; /* the rowid after a primary key, which is not unique if it has a NULL */
+};
+
 /* The primary key, or else the rowid. */
 struct sql_key {
     int count;
-    struct sql_key_column {
-        const char *name, *collation;
-        bool is_descending, has_text_affinity;
-        bool is_tiebreaker; /* the rowid after a primary key, which is not unique if it has a NULL */
-    } * columns;
+    struct sql_key_column *columns;
 };
 
 struct sql_key_value {

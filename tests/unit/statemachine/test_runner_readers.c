@@ -25,10 +25,11 @@ static struct reader_ops ops;
 static struct runner_answer answer;
 
 /* Shared with the readers. */
-static struct {
+struct reader_flags {
     _Atomic unsigned started; /* readers whose query has got past its first poll */
     _Atomic bool may_answer;
-} * shared;
+};
+static struct reader_flags *shared;
 
 /* --- the state machine --- */
 
