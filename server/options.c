@@ -146,8 +146,8 @@ static const struct setting settings[] = {
      "whichever is larger. Log compaction retains a quarter of this amount before the snapshot."},
     {"storage.snapshot_age", KIND_DURATION, FIELD(node.snapshot_age_ns), 1000 * MS, UINT64_C(365) * 86400000 * MS,
      "24h",
-     "Triggers a snapshot at the next log entry once the last snapshot has reached this age. Log compaction removes "
-     "all entries that are this much older than the snapshot. Deleted data is also erased from the SSTables once in "
+     "Triggers a snapshot once the last one has reached this age, unless no log entry has followed it. Log compaction "
+     "removes the entries of this age that a snapshot covers. Deleted data is also erased from the SSTables once in "
      "each such period."},
     {"storage.snapshot_work", KIND_DURATION, FIELD(node.snapshot_work_ns), 10 * MS, 86400000 * MS, "2s",
      "Triggers a snapshot after this much time spent applying commands, or four times the duration of the last "

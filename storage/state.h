@@ -129,7 +129,8 @@ struct storage {
     uint64_t keep_bytes;                         /* of entries to keep before a snapshot */
     _Atomic uint64_t keep_more_bytes;            /* in addition to keep_bytes */
     _Atomic uint64_t retain_index, retain_bytes; /* storage_retain(); retain_bytes 0 = nothing is retained */
-    uint64_t keep_ns; /* limits the age of kept entries, in log time before the snapshot; 0 = no limit */
+    uint64_t keep_ns;            /* limits the age of kept entries, in log time before the snapshot; 0 = no limit */
+    _Atomic uint64_t expired_ns; /* storage_expire(); 0 = it was not called */
     void (*wake)(void *context, enum storage_thread thread);
     void *wake_context;
     struct histogram *flush_times;
@@ -232,9 +233,10 @@ struct storage {
     struct incoming_pairs pairs;
     uint64_t install_seq; /* of the newest install's frame, 0 = not flushed yet */
     bool compact_due;
-    uint64_t compact_bytes_due; /* of entries at or below the snapshot */
-    bool dead_entries_due;      /* data.mdb still has entries at or below the base to erase */
-    bool snapshot_stalled;      /* after ENOSPC: try again later */
+    uint64_t compact_expired_ns; /* the value of expired_ns that compaction works with */
+    uint64_t compact_bytes_due;  /* of entries at or below the snapshot */
+    bool dead_entries_due;       /* data.mdb still has entries at or below the base to erase */
+    bool snapshot_stalled;       /* after ENOSPC: try again later */
 
     /* --- log thread to others --- */
     _Atomic uint64_t stored;                       /* the index of the last entry in data.mdb */

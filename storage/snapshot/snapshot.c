@@ -19,7 +19,8 @@
  *   space for this entry, the log restarts after the snapshot (J8).
  * - Compaction erases a bounded number of entries in a transaction, which also moves the base. The base never passes
  *   the newest snapshot. `keep_bytes` of entries before the snapshot stay, for peers that are slightly behind, but none
- *   that is older than the snapshot by more than `keep_ns` of log time. Readers can delay compaction (J10).
+ *   that is older than the snapshot by more than `keep_ns` of log time, or that has expired. Readers can delay
+ *   compaction (J10).
  * - An install moves the base forward in one step; the entries below are erased later.
  * - base_index is stored before the transaction commits, so a reader that misses an entry can see why.
  * - While the newest snapshot is corrupt, no entry is removed. The next snapshot replaces it, even one of the same
@@ -188,6 +189,12 @@ void storage_retain(struct storage *s, raft_index index, uint64_t budget_bytes)
     bool may_have_stopped = index_before <= s->base_index;
     if (may_have_stopped && (index > index_before || budget_bytes < bytes_before))
         s->wake(s->wake_context, STORAGE_LOG);
+}
+
+void storage_expire(struct storage *s, uint64_t before_ns)
+{
+    s->expired_ns = before_ns;
+    s->wake(s->wake_context, STORAGE_LOG);
 }
 
 /* --- installing: loop -------------------------------------------------------------------------------------------- */
@@ -805,6 +812,7 @@ static int fill_compact(struct storage *s, struct kv_txn *txn, struct table_stat
          * later time than the snapshot. The unsigned difference then wraps, and the entry deliberately counts as
          * old. */
         bool is_old = intact && s->keep_ns != 0 && snapshot->time_ns - header.time_ns >= s->keep_ns;
+        is_old |= intact && header.time_ns < s->compact_expired_ns;
         bool may_stop = intact && follows && erased >= progress->corrupt;
         if (may_stop && !is_old && count > progress->bytes_due) {
             progress->due = false;
@@ -838,6 +846,11 @@ static bool compaction_step(struct storage *s)
         if (transact(s, 0, fill_dead_entries, &erased) != 0) return false;
         s->dead_entries_due = erased > 0;
         return true;
+    }
+
+    if (s->compact_expired_ns != s->expired_ns) {
+        s->compact_expired_ns = s->expired_ns;
+        s->compact_due = s->table.base.index < s->table.snapshot.base.index;
     }
 
     /* A corrupt entry forces a compaction, but only once the snapshot covers the entry. */

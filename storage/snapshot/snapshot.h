@@ -63,6 +63,10 @@ void storage_keep_more(struct storage *storage, uint64_t bytes);
  * storage_keep_more(), or a later entry is corrupt. It continues when the index rises. UINT64_MAX = no limit. Loop. */
 void storage_retain(struct storage *storage, raft_index index, uint64_t budget_bytes);
 
+/* Erase the entries from before this log time, as far as the newest snapshot covers them and storage_retain() allows.
+ * Without new entries, no later snapshot would make them count as old. Loop. */
+void storage_expire(struct storage *storage, uint64_t before_ns);
+
 /* --- reading --- */
 
 enum storage_which { STORAGE_SNAPSHOT_NEWEST, STORAGE_SNAPSHOT_INCOMING, STORAGE_SNAPSHOT_WRITTEN };

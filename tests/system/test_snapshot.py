@@ -2,6 +2,7 @@
 """A node that needs compacted entries catches up by an install, even if that node or the leader is killed repeatedly
 during the install."""
 
+import contextlib
 import random
 import shutil
 import time
@@ -111,6 +112,43 @@ class Snapshots(Case):
         self.assertGreaterEqual(values["snapshot_index"], values["base_index"])
         cluster.stop()
         self.assertEqual(cluster.start().leader().read(b"get old").reply, b"kept")
+
+    def files_with(self, node, value):
+        """The names of the node's snapshots and SSTables that contain the value."""
+        names = []
+        for path in [*node.data.glob("snapshot*"), *node.data.glob("state/*")]:
+            with contextlib.suppress(FileNotFoundError):  # replaced since the listing
+                if value in path.read_bytes():
+                    names.append(path.name)
+        return names
+
+    def check_idle_erasure(self, cluster, key):
+        """Store a value, delete it with the cluster's last command, and wait until no member has it."""
+        secret = bytes(self.random.choices(range(33, 256), k=200))  # incompressible
+        cluster.leader().write(b"put %s %s" % (key, secret))
+        until(lambda: all(self.files_with(node, secret) for node in cluster.nodes), settings.timeout(60), "the value")
+
+        deletion = cluster.leader().write(b"del %s" % key).index
+        for node in cluster.nodes:
+            until(
+                lambda: node.metric("base_index") >= deletion and not self.files_with(node, secret),
+                settings.timeout(60),
+                lambda: f"the erasure, but {self.files_with(node, secret)} remain\n{node.tail()}",
+            )
+
+    def test_an_idle_cluster_erases_deleted_data(self):
+        cluster = self.cluster(nodes=3, sections={"storage": {"snapshot_age": "1s", "memtable": "64KiB"}})
+        cluster.start().settled()
+        self.check_idle_erasure(cluster, b"in-memory")
+        self.assertEqual(cluster.leader().metric("sstables"), 0)
+
+        self.put(cluster, 0, 100)
+        self.check_idle_erasure(cluster, b"on-disk")
+        self.assertGreater(cluster.leader().metric("sstables"), 0)
+
+        cluster.stop()
+        cluster.start().settled()
+        self.check_keys(cluster, 100)
 
     def test_kills_in_the_middle_of_installs(self):
         cluster = self.make()

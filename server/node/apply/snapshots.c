@@ -23,6 +23,7 @@
 
 #define NODE_HEAL_RETRY_NS  (1000 * NODE_MS)
 #define NODE_SPACE_RETRY_NS (10000 * NODE_MS)
+#define AGE_CHECK_NS        (1000 * NODE_MS)
 #define PACE_STEP_NS        UINT64_C(50000) /* about the time of a wake-up: shorter steps would mostly rest */
 #define PACE_REST_NS_MAX    (100 * NODE_MS) /* for the case that the disk or the host was paused meanwhile */
 
@@ -32,6 +33,7 @@ enum { WORK_PER_COST = 4, WORK_PER_SHORT_REPLAY = 20 };
 enum { TIME_PER_IDLE_WORK = 1000 }; /* N1: an idle machine may still apply a few ticks and KeepAlives */
 enum { TIME_PER_BUSY_WORK = 5 };    /* a state machine is busy if it works for more than 1/5 of the time (N8) */
 enum { DISPUTE_INTERVALS_MAX = 4 }; /* a dispute postpones snapshots for at most this many intervals (D7) */
+enum { AGE_STEPS = 24 };            /* an idle log is shortened this many times per storage.snapshot_age */
 enum { SINK_BYTES = 8 * CHANNEL_STATE_BYTES_MAX };
 /* How often the newest snapshot is read to find corruption. Corruption that is not found before the process exits costs
  * a cluster of one node its state; any other node has to wait until the others have sent the state again. */
@@ -98,6 +100,7 @@ struct node_snapshots {
     struct node_look look;
     uint64_t space_again_ns;  /* a snapshot that failed for lack of space is not tried again before then */
     uint64_t space_snapshots; /* the storage's count when space_step() last requested one */
+    uint64_t age_again_ns;    /* when age_step() is due */
     uint64_t kept_bytes;      /* the extra log that backups need, as told to the storage (BK6) */
     uint64_t interval_bytes;  /* the log between two snapshots, according to the last child that ran */
     raft_index base_told;     /* the start of the log that the core knows */
@@ -547,6 +550,34 @@ static void space_step(struct apply *apply, const struct storage_status *status)
     s->space_snapshots = status->snapshots;
 }
 
+/* Enforces storage.snapshot_age while no entries arrive, so that an idle cluster erases deleted data too (N1). The
+ * runner and the storage measure age by the newest entry. Here the majority's time takes its place, because a single
+ * wrong clock must not discard the log. Nothing is appended, so this ends when the log is empty. */
+static void age_step(struct apply *apply, const struct storage_status *status)
+{
+    struct node_snapshots *s = apply->snapshots;
+    const uint64_t age_ns = apply->options.snapshot_age_ns;
+    if (apply->now_ns < s->age_again_ns) return;
+    s->age_again_ns = apply->now_ns + AGE_CHECK_NS;
+
+    const struct entry_base last = ring_last(apply->ring);
+    const uint64_t time_ns = node_majority_time(&apply->replication).reached_ns;
+    const uint64_t step_ns = MAX(age_ns / AGE_STEPS, AGE_CHECK_NS);
+    const bool is_idle = time_ns >= last.time_ns + step_ns && node_machine_status(apply)->applied_index == last.index;
+    if (age_ns == 0 || !is_idle || status->base == last.index) return;
+
+    /* An absent voter needs the log to break a tie (D7). */
+    if (apply->disputed_ns != 0 || node_install_runs(apply)) return;
+
+    const uint64_t expired_ns = time_ns - MIN(age_ns, time_ns);
+    const uint64_t saved_ns = status->snapshot != 0 ? status->snapshot_ns : last.time_ns;
+    if (status->snapshot < last.index && saved_ns < expired_ns) (void)node_snapshot_want(apply);
+    storage_expire(apply->storage, expired_ns);
+
+    /* A snapshot that keeps failing is repeated only this often. */
+    s->age_again_ns = apply->now_ns + step_ns;
+}
+
 /* Returns whether this leader should append a snapshot marker, which makes all replicas take a snapshot at the same
  * entry. The interval is measured in the state machine's working time, because that is what a replay after a restart
  * would cost (N1). */
@@ -607,6 +638,7 @@ void node_snapshots_step(struct apply *apply)
     storage_status_read(apply->storage, &status);
     heal_step(apply, &status);
     space_step(apply, &status);
+    age_step(apply, &status);
     snapshots_tell_base(apply, &status);
     snapshots_log(apply, &status);
     snapshots_release_spill(apply);

@@ -194,6 +194,53 @@ TEST(the_members_erase_the_same_deletion_at_different_times) /* DK8 */
     ck_assert_uint_eq(erased_count, NODES);
 }
 
+static bool has_only_live_data(unsigned i)
+{
+    const struct node_status status = status_of(cluster, i);
+    return status.storage.base == status.raft.last_index && !storage_manifest_has_garbage(manifest_of(i));
+}
+
+/* Give all members a snapshot age, without the runner's share of the rule, which needs new entries. */
+static void set_snapshot_age(uint64_t age_ns)
+{
+    for (unsigned i = 0; i < node_count; i++) {
+        cluster_node(cluster, i)->options.snapshot_age_ns = age_ns;
+        cluster_node(cluster, i)->storage->keep_ns = age_ns;
+    }
+}
+
+TEST_LOOP(an_idle_cluster_erases_its_last_deletions_and_then_rests, 0, 2) /* N1, DK8 */
+{
+    const uint64_t age_ns = 5 * SECOND;
+    const bool has_tables = _i;
+    begin_with((struct cluster_options){.memtable_bytes = has_tables ? MEMTABLE_BYTES : 1 << 20,
+                                        .snapshot_after_bytes = 64 << 20});
+    write_some(CLUSTER_PAIRS + 10);
+    ck_assert_int_eq(tables_of(leader).count != 0, has_tables);
+    const raft_index last = status_of(cluster, leader).raft.last_index;
+
+    set_snapshot_age(age_ns);
+    run_until(has_only_live_data(0) && has_only_live_data(1) && has_only_live_data(2), 2 * age_ns + 2 * SECOND);
+
+    const struct storage_status before = status_of(cluster, follower).storage;
+    cluster_run(cluster, 3 * age_ns);
+    ck_assert_uint_eq(status_of(cluster, leader).raft.last_index, last);
+    ck_assert_uint_eq(status_of(cluster, follower).storage.transactions, before.transactions);
+
+    power_cut_everywhere();
+    expect_healthy(CLUSTER_V1);
+}
+
+TEST(one_clock_that_is_far_ahead_erases_no_log) /* N1 */
+{
+    begin_on_disk(3);
+    set_snapshot_age(HOUR);
+    cluster_wall_clock(cluster, follower, (int64_t)(48 * HOUR));
+    cluster_run(cluster, 5 * SECOND);
+
+    ck_assert_uint_eq(status_of(cluster, follower).storage.base, 0);
+}
+
 TEST_LOOP(the_pairs_survive_a_crash_at_any_moment, 0, 3)
 {
     begin_on_disk(1);
