@@ -430,6 +430,8 @@ void node_delay_end_window(struct apply *apply, const struct member_progress *ow
 uint64_t node_delay_ns(const struct apply *apply);
 /* The largest part of that delay, as a constant text for people, such as "disk reads". */
 const char *node_delay_cause(const struct apply *apply);
+/* The worker that is that cause; NODE_WORKERS = it is the network. */
+enum node_worker node_slowest_worker(const struct apply *apply);
 /* How long due work has waited for this worker, on average over two seconds. A wait that harms nobody counts as 0. */
 uint64_t node_worker_wait_ns(const struct apply *apply, enum node_worker worker);
 /* For this long, this node reports at least its present delay (X15). node_delay_remembered_ns() is 0 afterwards. */
@@ -751,7 +753,7 @@ raft_member node_member_past(struct apply *apply, struct log_point point);
 
 /* --- flushes.c: memtable flushes and write stalls. */
 
-/* Whether this node's commands wait in write stalls now, and that member's have recently done so, too. */
+/* Whether this node's commands are paced by write stalls now, and that member's have recently stalled, too. */
 bool node_flushes_stall_alike(const struct apply *apply, const struct report *other);
 
 /* --- snapshots.c: this node's own snapshots. Thread: loop, unless a function names another thread. */

@@ -220,21 +220,27 @@ uint64_t node_worker_wait_ns(const struct apply *apply, enum node_worker worker)
     return delay_average_ns(apply->delay, worker, DELAY_RECENT_WINDOWS);
 }
 
-const char *node_delay_cause(const struct apply *apply)
+enum node_worker node_slowest_worker(const struct apply *apply)
 {
     /* A late loop also lengthens the waits of the other workers, by a few times its own. */
     enum { LOOP_FACTOR = 4 };
     const uint64_t round_trip_ns = node_majority_round_trip_ns(&apply->replication);
     uint64_t longest_ns = 0;
-    const char *cause = "network";
+    enum node_worker slowest = NODE_WORKERS;
 
     for (enum node_worker worker = 0; worker < NODE_WORKERS; worker++) {
         const uint64_t wait_ns = node_worker_wait_ns(apply, worker) * (worker == NODE_WORKER_LOOP ? LOOP_FACTOR : 1);
         if (wait_ns <= MAX(longest_ns, round_trip_ns)) continue;
         longest_ns = wait_ns;
-        cause = worker_names[worker];
+        slowest = worker;
     }
-    return cause;
+    return slowest;
+}
+
+const char *node_delay_cause(const struct apply *apply)
+{
+    const enum node_worker slowest = node_slowest_worker(apply);
+    return slowest != NODE_WORKERS ? worker_names[slowest] : "network";
 }
 
 uint64_t node_delay_ns(const struct apply *apply)

@@ -13,16 +13,19 @@
 #define FLUSH_RETRY_NS  (1000 * NODE_MS) /* after a flush that did not come into force */
 #define DISK_SAMPLE_NS  (100 * NODE_MS)
 #define STALL_MEMORY_NS (300000 * NODE_MS) /* spans the easier phases of compaction under a sustained load */
+#define STALL_STUCK_NS  (10000 * NODE_MS)  /* a stall that admits no command for this long no longer paces them */
 
 enum { DISK_SAMPLES = 64 }; /* the bits of disk_samples and stall_samples */
 
 struct node_flushes {
-    uint64_t stalled_ns;    /* when the present write stall was last counted; 0 = there is none */
-    uint64_t sampled_ns;    /* when the newest sample was taken */
-    uint64_t disk_samples;  /* a bit for each recent sample: the state machine was waiting for the disk */
-    uint64_t stall_samples; /* the same: commands were waiting for a flush */
-    uint64_t corrupt_id;    /* as in the storage's status */
-    bool is_inaccessible;   /* the same */
+    uint64_t stalled_ns;      /* when the present write stall was last counted; 0 = there is none */
+    uint64_t sampled_ns;      /* when the newest sample was taken */
+    uint64_t disk_samples;    /* a bit for each recent sample: the state machine was waiting for the disk */
+    uint64_t stall_samples;   /* the same: commands were waiting for a flush */
+    raft_index sampled_index; /* the applied index at the newest sample */
+    uint64_t flowed_ns;       /* the newest sample without a stall, or with a new applied index */
+    uint64_t corrupt_id;      /* as in the storage's status */
+    bool is_inaccessible;     /* the same */
     uint64_t corruption_shown_until_ns;
     struct problem_text corruption;
 };
@@ -122,12 +125,20 @@ static void flushes_sample_waits(struct apply *apply, const struct child *child)
     f->sampled_ns = apply->now_ns;
     if (child_is_stalled(child)) apply->stall_remembered_until_ns = apply->now_ns + STALL_MEMORY_NS;
 
+    const raft_index applied = node_machine_status(apply)->applied_index;
+    if (!child_is_stalled(child) || applied != f->sampled_index) f->flowed_ns = apply->now_ns;
+    f->sampled_index = applied;
+
     if (!was_cold && flushes_see_cold_cache(f)) storage_tables_cache_is_cold(apply->storage);
 }
 
 bool node_flushes_stall_alike(const struct apply *apply, const struct report *other)
 {
-    return apply->flushes->stall_samples != 0 && (other->flags & REPORT_HAS_STALLED) != 0;
+    const struct node_flushes *f = apply->flushes;
+
+    /* A flush that hangs, or keeps failing for lack of space, is this node's own problem. */
+    const bool is_stuck = apply->now_ns - f->flowed_ns >= STALL_STUCK_NS;
+    return f->stall_samples != 0 && !is_stuck && (other->flags & REPORT_HAS_STALLED) != 0;
 }
 
 /* --- corrupt SSTables --- */

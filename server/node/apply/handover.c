@@ -125,8 +125,9 @@ static uint64_t handover_weight(const struct apply *apply, const struct configur
     const uint64_t own_ns = node_delay_ns(apply);
 
     /* The leader's write stalls pace the clients, so an equal follower looks fast whenever its compaction has less to
-     * do at the moment. It would stall just as much if it led. */
-    if (node_flushes_stall_alike(apply, node_report_of(apply, m->id))) return 0;
+     * do at the moment. It would stall just as much if it led. That excuses no other cause of the delay. */
+    const bool stalls_alike = node_flushes_stall_alike(apply, node_report_of(apply, m->id));
+    if (stalls_alike && node_slowest_worker(apply) == NODE_WORKER_MACHINE) return 0;
 
     if (delay_is_much_longer(own_ns, delay_ns, timeout_ns)) {
         /* Hand over sooner if our replica is working through a backlog, as after a restart, and no command is

@@ -331,6 +331,37 @@ TEST(a_leader_that_alone_stalls_for_its_disk_says_so_and_hands_over) /* DK9, X10
     ck_assert_uint_ne(leader_of(cluster), leader);
 }
 
+TEST_LOOP(a_leader_whose_flush_never_ends_hands_over_to_a_follower_that_has_stalled, 0, 2) /* DK9, X10 */
+{
+    begin_on_disk(3);
+    for (unsigned i = 0; i < node_count; i++) sim_host_block(host_of(i), NODE_SNAPSHOTS, 2 * SECOND);
+    write_some(150);
+    expect_healthy(CLUSTER_V1);
+    ck_assert_uint_ne(cluster_node(cluster, follower)->stall_remembered_until_ns, 0);
+    ck_assert_uint_ne(cluster_node(cluster, other)->stall_remembered_until_ns, 0);
+
+    if (_i == 0) sim_host_block(host_of(leader), NODE_SNAPSHOTS, HOUR);
+    if (_i == 1) cluster_files_full(cluster, leader, true);
+    write_some(150);
+
+    run_until(leader_of(cluster) != leader, 30 * SECOND);
+    expect_words(warnings_of(leader), "write stall");
+}
+
+TEST(write_stalls_on_all_members_do_not_excuse_a_leader_whose_reads_hang) /* X10 */
+{
+    begin_on_disk(3);
+    sim_host_block(host_of(leader), NODE_CONTROL, HOUR);
+    node_wake(cluster_node(cluster, leader), NODE_CONTROL);
+
+    for (unsigned round = 0; leader_of(cluster) == leader; round++) {
+        ck_assert_uint_lt(round, 20);
+        for (unsigned i = 0; i < node_count; i++) sim_host_block(host_of(i), NODE_SNAPSHOTS, 600 * CLUSTER_MS);
+        write_some(60);
+    }
+    ck_assert_uint_ne(cluster_node(cluster, leader)->stall_remembered_until_ns, 0);
+}
+
 TEST(a_compaction_that_runs_out_of_space_is_dropped_and_repeated)
 {
     begin_on_disk(1);
