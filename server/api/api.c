@@ -14,9 +14,12 @@
 #include <sys/param.h>
 
 #include "server/api/http/http.h"
+#include "server/api/http/json_thread.h"
 
 enum {
     SCAN_MS = 1000,
+    JSON_WAIT_MS_MAX = 2000,          /* a longer wait for the transcoder is a problem */
+    JSON_LARGE_WAIT_MS_MAX = 20000,   /* the same for large messages, which may take seconds each */
     RELEASE_BYTES_PER_TICK = 4 << 20, /* limits the pause of the loop */
     TRIM_BYTES_MIN = 2 << 20,
     CONNECTION_HEAP_BYTES = 32 << 10, /* approximate heap usage of a TLS connection, outside the pool */
@@ -126,6 +129,21 @@ static void on_changed(void *context)
     api->changed = true;
 }
 
+/* JSON is converted on the node that the client has called, so another leader would not help. A wait for the
+ * transcoder is therefore only reported, and is no part of the node's delay. */
+static size_t on_warnings(void *context, struct node_owner_warning ret[NODE_OWNER_WARNINGS_MAX])
+{
+    const struct api *api = context;
+    size_t count = admission_warnings(context, ret);
+
+    const bool json_waits = json_thread_wait_ns(api->json[0]) >= (uint64_t)JSON_WAIT_MS_MAX * API_MS ||
+                            json_thread_wait_ns(api->json[1]) >= (uint64_t)JSON_LARGE_WAIT_MS_MAX * API_MS;
+    if (json_waits)
+        ret[count++] = (struct node_owner_warning){PROBLEM_APPLY_LAG_HIGH, "JSON calls wait for this node's transcoder",
+                                                   "check this node's CPU, memory and disk, or use another node"};
+    return count;
+}
+
 struct node_owner api_node_owner(struct api *api)
 {
     return (struct node_owner){.context = api,
@@ -136,7 +154,7 @@ struct node_owner api_node_owner(struct api *api)
                                .member_changed = on_member_changed,
                                .backup_answered = on_backup_answered,
                                .changed = on_changed,
-                               .warnings = admission_warnings};
+                               .warnings = on_warnings};
 }
 
 /* ---- open, iteration, stop, close ---- */

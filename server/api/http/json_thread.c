@@ -46,6 +46,7 @@ struct json_thread {
     struct park park;
     struct json_jobs waiting;
     uint64_t least_ns; /* the least time that a waiting client had received when the last batch began */
+    uint64_t began_ns; /* of the last batch */
     struct json_descriptors *newest;
     _Atomic bool is_working, is_ending;
 
@@ -202,9 +203,17 @@ static void json_batch_start(struct json_thread *thread)
         count++;
     }
 
+    thread->began_ns = api_now_ns(thread->api);
+
     /* release: pairs with the acquire in json_thread_run(). */
     atomic_store_explicit(&thread->is_working, true, memory_order_release);
     park_wake(&thread->park);
+}
+
+uint64_t json_thread_wait_ns(const struct json_thread *thread)
+{
+    if (thread == NULL || TAILQ_EMPTY(&thread->batch)) return 0;
+    return api_now_ns(thread->api) - thread->began_ns;
 }
 
 void json_job_submit(struct json_thread *thread, struct json_job *job)

@@ -67,6 +67,9 @@ void json_descriptors_release(struct json_descriptors *descriptors); /* of such 
 
 void json_job_submit(struct json_thread *thread, struct json_job *job);
 
+/* For how long the thread has had its present jobs, while all other jobs wait; 0 = it has none. Takes NULL. */
+uint64_t json_thread_wait_ns(const struct json_thread *thread);
+
 /* Returns false if the thread has the job already; `done` is then still called. */
 bool json_job_cancel(struct json_job *job);
 

@@ -79,7 +79,7 @@ int admission_read_client(struct connection *connection, struct word input);
  * state. Returns false if the connection must be closed. */
 bool admission_review(struct connection *connection);
 
-/* `warnings` of struct node_owner: the problems of this node's use of TLS. The context is the API server. */
+/* For `warnings` of struct node_owner: the problems of this node's use of TLS. The context is the API server. */
 size_t admission_warnings(void *context, struct node_owner_warning ret[NODE_OWNER_WARNINGS_MAX]);
 
 /* Log these warnings once a day. */

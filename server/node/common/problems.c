@@ -182,7 +182,7 @@ const struct problem_kind problem_kinds[] = {
                 "follower, local queries see a stale state. The state machine may be replaying the log after a start, "
                 "changing its version, paused for a snapshot or a write stall, or too slow for the load. Or entries "
                 "are slow to arrive or to commit. "
-                "Or the node's process has kept waiting for the CPU for 20 s. A voter "
+                "Or the node's process has kept waiting for the CPU for 20 s, or its JSON transcoder hangs. A voter "
                 "that has not stored an entry 1 s after its commit does not count for may_fail.",
             .by_itself = "At a lag of 5 s or more, the node is not ready, unless all voters lag alike. Leadership goes "
                          "to a much faster voter, if there is one.",

@@ -239,6 +239,31 @@ TEST(a_small_request_does_not_wait_for_a_large_one) /* SV14 */
     close(large);
 }
 
+static bool status_names_transcoder(void)
+{
+    static struct node_status status;
+    node_status_read(&rig.node, &status);
+    return status.warning_count == 1 && strstr(status.warnings[0], "transcoder") != NULL;
+}
+
+TEST(the_status_names_a_transcoder_that_hangs) /* SV14 */
+{
+    is_held = true;
+    int fd = begin(ADD);
+    RIG_IDLE_UNTIL(&rig, is_inside);
+    ck_assert(!status_names_transcoder());
+
+    rig_wait(&rig, 3000);
+    const bool was_named = status_names_transcoder();
+    is_held = false;
+    ck_assert(was_named);
+
+    answer_next();
+    RIG_IDLE_UNTIL(&rig, has_come(fd, "\"9\""));
+    ck_assert(!status_names_transcoder());
+    close(fd);
+}
+
 TEST(a_waiting_call_is_neither_silent_nor_idle_and_ends_at_its_deadline)
 {
     int fd = begin(POST("/add", "Grpc-Timeout: 15S\r\n") "GET");
