@@ -9,6 +9,7 @@
 #define LOCKSTEP_STATEMACHINE_RUNTIME_H
 
 #include <stdint.h>
+#include <string.h>
 
 #include "base/formats.h"
 #include "lockstep/entity.h"
@@ -98,6 +99,13 @@ struct application {
     uint64_t backfill_count;
     struct application_backfill backfills[APPLICATION_BACKFILLS_MAX];
 };
+
+/* The progress of an unfinished `import sql`, in pages; NULL = there is none. No backfill is reported beside it. */
+static inline const struct application_backfill *application_import(const struct application *figures)
+{
+    const struct application_backfill *first = figures->backfills;
+    return figures->backfill_count > 0 && strcmp(first->name, LOCKSTEP_IMPORT_BACKFILL) == 0 ? first : NULL;
+}
 
 /* A dry run's pass over all rows (DK17). It is all zero before the first step, and only the runtime changes it. */
 struct runtime_check {

@@ -165,7 +165,7 @@ FOLDERS = {
         f"cli/{subject}": BELOW_CLI + ["cli/common/", "cli/kit/", "cli/shards/group_client.h"] + sql_headers
         for subject, sql_headers in {
             "entities": [],
-            "cluster": ["sdk/sql/format.h"],
+            "cluster": [],
             "data": ["sdk/sql/import_file.h"],
         }.items()
     },

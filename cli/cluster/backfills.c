@@ -9,7 +9,6 @@
 #include "base/text.h"
 #include "cli/common/output.h"
 #include "cli/common/prose.h"
-#include "sdk/sql/format.h"
 
 #define SECOND_NS     UINT64_C(1000000000)
 #define STATISTICS_NS (12 * SECOND_NS) /* a node refreshes its statistics at least every 10 s */
@@ -37,12 +36,6 @@ static void backfill_describe(const Lockstep__V1__Backfill *backfill, char to[PR
 {
     const char *verb = backfill->needs_space ? "waits for space" : "is";
     const double share = (double)MIN(backfill->done, backfill->total) / (double)MAX(backfill->total, 1);
-    if (strcmp(backfill->name, SQL_IMPORT_BACKFILL) == 0) {
-        text_append(to, PROGRESS_BYTES, "database import is at %d%%, and all other SQL is rejected",
-                    (int)(100 * share));
-        return;
-    }
-
     text_append(to, PROGRESS_BYTES, "backfill of %.31s %s at %s of %s rows (%d%%)", backfill->name,
                 backfill->stopped ? "has stopped" : verb, text_write_count(backfill->done).text,
                 text_write_count(backfill->total).text, (int)(100 * share));

@@ -14,11 +14,10 @@
 #define SQL_MIGRATIONS_KEY "\xffsql/migrations"
 
 /* The progress of an import, and the pages that it cannot store under their own keys yet (import.c). Meanwhile, page 1
- * begins with another magic text than SQLite's, and the progress is reported as a backfill, in pages. */
-#define SQL_IMPORT_KEY      "\xffsql/import"
-#define SQL_STAGED_PREFIX   "\xffsql/import/"
-#define SQL_IMPORT_MAGIC    "lockstep import"
-#define SQL_IMPORT_BACKFILL "sql_import"
+ * begins with another magic text than SQLite's. */
+#define SQL_IMPORT_KEY    "\xffsql/import"
+#define SQL_STAGED_PREFIX "\xffsql/import/"
+#define SQL_IMPORT_MAGIC  "lockstep import"
 
 enum { SQL_PAGE_BYTES = 4096 };
 

@@ -417,5 +417,5 @@ int sql_import_reject_call(struct lockstep_state *state)
 void sql_import_report(struct lockstep_state *state)
 {
     const struct import_record record = sql_import_record(state);
-    lockstep_report_backfill(state, SQL_IMPORT_BACKFILL, record.loaded_count, record.page_count, true);
+    lockstep_report_backfill(state, LOCKSTEP_IMPORT_BACKFILL, record.loaded_count, record.page_count, true);
 }

@@ -192,7 +192,8 @@ class Import(ImportCase):
         interrupt()
         for words in ["propose", "CREATE TABLE u(a)"], ["query", "SELECT 1"], ["list"]:
             self.assertIn("import is in progress", self.lockstep(*words, code=5))
-        self.wait(lambda: "import is at 3" in self.lockstep("status"))
+        self.wait(lambda: any("import is at 3" in text for text in self.nodes.nodes[0].warnings()))
+        self.assertRegex(self.lockstep("status"), r"(?s)^[^\n]* with 1 problem.*--abandon")
         self.assertIn("different file", self.import_file(other, code=5))
         with self.assertRaisesRegex(AssertionError, "import is in progress"):
             self.kit("export", "sql", "--from", self.nodes.endpoints()[0], "--to", "out.db")

@@ -333,6 +333,9 @@ static inline void lockstep_report_backfill(struct lockstep_state *state, const 
     state->calls->report_backfill(state, name, done, total, is_running);
 }
 
+/* This name is reserved. LOCKSTEP_SQL reports an unfinished import under it, which `status` shows as a problem. */
+#define LOCKSTEP_IMPORT_BACKFILL "lockstep_import"
+
 /* --- making keys and values --- */
 
 /* Return the bytes of a C string, without the terminating zero. They are not copied. */

@@ -510,6 +510,8 @@ static void view_shard(struct view *view, const struct application *figures)
 
 static void view_backfills(struct view_application *view, const struct application *figures)
 {
+    if (application_import(figures) != NULL) return; /* it is among the problems */
+
     view->message.backfills = view->backfill_list;
     view->message.n_backfills = figures->backfill_count;
 

@@ -241,13 +241,24 @@ const struct problem_kind problem_kinds[] = {
             .code = "machine_degraded",
             .level = LEVEL_WARN,
             .cell = "machine degraded",
-            .sentence = "The state machine of NODE runs without its hash, snapshots, timers or statistics.",
+            .sentence = "The state machine of NODE runs without its hash, snapshots, timers, statistics or database.",
             .advice = "Upgrade to a fixed state machine.",
-            .meaning = "The state machine has failed in hash(), in report(), in a snapshot call or at a timer, or its "
-                       "snapshot is late or cannot be restored.",
-            .by_itself = "Commands are applied as usual. Without hash() only replies are compared, without snapshots "
-                         "the log grows, and timers pause for up to a minute.",
-            .to_do = "Fix the state machine. `lockstep status` names the failed call and the next step.",
+            .meaning = "warn: the state machine has failed in hash(), in report(), in a snapshot call or at a timer, "
+                       "or its snapshot is late or cannot be restored. bad: `lockstep import sql` is running or was "
+                       "interrupted, so all other SQL is rejected.",
+            .by_itself = "After a failure, commands are applied as usual. Without hash() only replies are compared, "
+                         "without snapshots the log grows, and timers pause for up to a minute. An interrupted import "
+                         "waits for you, and so do timers and the answers of jobs.",
+            .to_do = "Fix the state machine. `lockstep status` names the failed call and the next step. To continue an "
+                     "import, run its command again. To discard it, run `lockstep import sql --abandon`.",
+        },
+    [PROBLEM_IMPORT_OPEN] =
+        {
+            .code = "machine_degraded",
+            .level = LEVEL_BAD,
+            .cell = "importing",
+            .advice = "If `lockstep import sql` is no longer running, run it again with the same file, or with "
+                      "--abandon to restore the previous database.",
         },
     [PROBLEM_MEMORY_LOW] =
         {

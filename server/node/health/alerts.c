@@ -515,12 +515,24 @@ static void alerts_shard(struct health *health, const struct overview_applicatio
     if (facts[0] != 0) alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_SHARD_STUCK, 0, "%s", facts);
 }
 
+/* Only its client can complete an import, and the node cannot tell whether that client still runs. */
+static void alerts_import(struct health *health, const struct application *figures)
+{
+    const struct application_backfill *import = application_import(figures);
+    if (import == NULL) return;
+
+    const double share = (double)MIN(import->done, import->total) / (double)MAX(import->total, 1);
+    alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_IMPORT_OPEN, 0,
+                 "A database import is at %d%%, and all other SQL is rejected", (int)(100 * share));
+}
+
 static void alerts_application(struct health *health, const struct overview_application *application)
 {
     if (application->figures == NULL) return;
 
     const struct application_totals *totals = &application->figures->totals;
     alerts_quota(health, totals);
+    alerts_import(health, application->figures);
     alerts_shard(health, application);
     alerts_failed_jobs(health, application->figures);
     alerts_old_jobs(health, application);

@@ -569,6 +569,15 @@ static void messages_left_waiting(bool on)
     if (on) let_work_age(PROBLEM_MESSAGES_STUCK);
 }
 
+static void import_interrupted(bool on)
+{
+    struct application *f = figures_begin();
+    f->backfill_count = 1;
+    f->backfills[0] = (struct application_backfill){LOCKSTEP_IMPORT_BACKFILL, .done = 30, .total = 120};
+    if (!on) strcpy(f->backfills[0].name, "orders"); /* an ordinary backfill rejects nothing */
+    figures_publish();
+}
+
 static void shard_restored(bool on)
 {
     figures_begin()->totals.shard =
@@ -702,6 +711,7 @@ static const struct {
     {PROBLEM_JOBS_STUCK, no_worker, LEVEL_WARN, 1,
      "payments --exec PROGRAM`, or see why the jobs do not finish.|lockstep jobs payments"},
     {PROBLEM_MESSAGES_STUCK, messages_left_waiting, LEVEL_WARN, 1, "3,904 messages wait, the oldest for 5 min.|"},
+    {PROBLEM_IMPORT_OPEN, import_interrupted, LEVEL_WARN, 1, "import is at 25%, and all other SQL is rejected.|If"},
     {PROBLEM_SHARD_FENCED, shard_restored, LEVEL_WARN, 1, "serve again.|lockstep shard rejoin"},
     {PROBLEM_SHARD_REJOINING, shards_held, LEVEL_WARN, 1,
      "A rejoin has not ended, and 1,200 messages wait for other shards.|"},
