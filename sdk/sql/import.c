@@ -118,7 +118,7 @@ static int sql_import_check_no_rows(struct lockstep_state *state)
         if (rc == SQLITE_DONE) continue;
 
         const struct lockstep_bytes why = lockstep_format(
-            state, "the table %.80s has rows; an import needs a database without rows, such as that of a new cluster",
+            state, "the table %.80s has rows; delete them, or import into a new cluster whose migrations insert none",
             name);
         return lockstep_reject(state, SQLITE_CONSTRAINT, why.at);
     }
@@ -128,8 +128,11 @@ static int sql_import_check_no_rows(struct lockstep_state *state)
 /* The scripts that have run will never run again, so the file must have all that they created. */
 static int sql_import_check_schema(struct lockstep_state *state, struct lockstep_bytes hashes)
 {
+    /* The statements of the tables behind a virtual table vary with SQLite's version, and after a rename. */
+    static const char query[] =
+        SQL_SCHEMA_QUERY " AND name NOT IN (SELECT name FROM temp.pragma_table_list WHERE type = 'shadow')";
     sqlite3_stmt *objects;
-    if (sqlite3_prepare_v2(lockstep_sql(state), SQL_SCHEMA_QUERY, -1, &objects, NULL) != SQLITE_OK)
+    if (sqlite3_prepare_v2(lockstep_sql(state), query, -1, &objects, NULL) != SQLITE_OK)
         return lockstep_sql_error(state);
 
     while (sqlite3_step(objects) == SQLITE_ROW && sql_spend_steps(hashes.count / BYTES_PER_STEP) == SQLITE_OK) {

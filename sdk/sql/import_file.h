@@ -89,13 +89,19 @@ static inline const char *sql_skip_blanks(const char *sql)
 static inline uint64_t sql_statement_hash(const char *sql)
 {
     uint64_t hash = UINT64_C(0xcbf29ce484222325);
+    uint8_t closing_quote = 0; /* of the current string or name */
 
-    for (bool is_in_string = false;; sql++) {
-        if (!is_in_string) sql = sql_skip_blanks(sql);
+    for (;; sql++) {
+        if (closing_quote == 0) sql = sql_skip_blanks(sql);
         uint8_t byte = (uint8_t)*sql;
         if (byte == 0) return hash;
 
-        if (byte == '\'') is_in_string = !is_in_string;
+        if (byte == closing_quote)
+            closing_quote = 0;
+        else if (closing_quote == 0 && strchr("'\"`[", byte) != NULL)
+            closing_quote = byte == '[' ? ']' : byte;
+
+        const bool is_in_string = closing_quote == '\'';
         if (!is_in_string && strchr("\"`[]", byte) != NULL) continue;
         if (!is_in_string && byte >= 'A' && byte <= 'Z') byte += 'a' - 'A';
         hash = (hash ^ byte) * UINT64_C(0x100000001b3);

@@ -31,9 +31,9 @@ def checksum(content):
 
 
 def statement_hash(sql):
-    """sql_statement_hash(), for a statement without quotes and comments."""
+    """sql_statement_hash(), for a statement without strings and comments."""
     value = 0xCBF29CE484222325
-    for byte in sql.replace(" ", "").lower().encode():
+    for byte in re.sub(r"[][ ]", "", sql).lower().encode():
         value = (value ^ byte) * 0x100000001B3 % WORD
     return struct.pack("<Q", value)
 
@@ -270,17 +270,23 @@ class Import(ImportCase):
         self.wait_level()
         self.assertEqual(self.json("machine", "skip", "--list")["skipped_total"], 0)
 
-    def test_your_own_state_machine_keeps_its_migrations_and_timers(self):
+    def test_your_own_state_machine_keeps_its_migrations_timers_and_answers(self):
         self.kit("machine", "new", "--sql", "seats")
         template = self.file("seats.c").read_text()
         table = re.search('"(CREATE TABLE .*)"', template)[1]
-        index, column = "CREATE INDEX by_buyer ON holds(buyer)", "ALTER TABLE holds ADD paid"
+        objects = ["CREATE INDEX by_buyer ON holds(buyer)", "CREATE VIEW [it's] AS SELECT 1"]
+        objects += ["CREATE VIRTUAL TABLE search USING fts5(a)"]
+        additions, column = "; ".join(objects), "ALTER TABLE holds ADD paid"
 
-        # The timer of init() waits for the first imported seat, and then frees it.
+        # The timer of init() waits for the first imported seat, and then frees it. The job's answer changes the second.
         init = """static int seats_init(struct lockstep_state *state) {
+            lockstep_job(state, "rename", lockstep_text(""));
             lockstep_timer_set(state, lockstep_text("7"), 0, lockstep_text("")); return 0; }
+        static int seats_answer(struct lockstep_state *state, const struct lockstep_job *j, struct lockstep_bytes b) {
+            return sqlite3_exec(lockstep_sql(state), "UPDATE holds SET buyer = 'bob'", NULL, NULL, NULL); }
         LOCKSTEP_SQL("""
-        template = template.replace("LOCKSTEP_SQL(", init).replace(".on_timer =", ".init = seats_init, .on_timer =")
+        members = ".init = seats_init, .on_answer = seats_answer, .on_timer ="
+        template = template.replace("LOCKSTEP_SQL(", init).replace(".on_timer =", members)
         template = template.replace(
             'lockstep_emit(state, name, lockstep_text("free"));',
             "if (sqlite3_changes(lockstep_sql(state)) == 0) lockstep_timer_set(state, name, "
@@ -293,15 +299,31 @@ class Import(ImportCase):
             self.kit("machine", "build", "seats.c", "--out", f"{text}.so")
             return self.file(f"{text}.so")
 
-        self.start(version(1, index))
-        second = version(2, index, column)
-        rows = "INSERT INTO holds VALUES(7, 'ada', 'then'), (8, 'bob', 'then')"
+        first, second = version(1, additions), version(2, additions, column)
+        node = self.start(first)
+        rows = "INSERT INTO holds VALUES(7, 'ada', 'then'), (8, 'eve', 'then')"
         self.assertIn("index by_buyer", self.import_file(self.database("old.db", f"{table}; {rows}"), code=5))
 
-        source = self.database("in.db", f'{table}; {rows}; create index "by_buyer" -- new\n on holds (buyer)')
-        self.sender(source.read_bytes())(BEGIN, schema=statement_hash(table) + statement_hash(index))
+        source = self.database(
+            "in.db",
+            f"""{table}; {rows}; create index "by_buyer" -- new\n on holds (buyer); create view "it's" as select 1;
+            CREATE VIRTUAL TABLE old USING fts5(a); ALTER TABLE old RENAME TO search""",
+        )
+        send = self.sender(source.read_bytes())
+        send(BEGIN, schema=b"".join(map(statement_hash, [table, *objects])))
+        send(LOAD, pages=source.read_bytes()[: 2 * PAGE])
         self.assertIn("import is in progress", self.lockstep("machine", "upgrade", second, code=5))
-        self.assertIn("migrations 1 to 2 count as applied", self.import_file(source))
+        self.lockstep("work", "rename", "--exec", "true", "--count", 1)
+
+        # The import continues in a cluster that was restored from a backup.
+        self.kit("backup", "create", "--from", node.client_endpoint, "--to", "backup")
+        node.kill()
+        self.nodes = self.cluster(directory=self.file("restored"), nodes=1, machine=first)
+        shutil.rmtree(self.nodes["n1"].data, ignore_errors=True)
+        self.kit("backup", "restore", "backup", "--config", self.nodes.config, "--node", "n1")
+        self.nodes["n1"].start(bootstrap=False)
+        self.wait(lambda: self.nodes["n1"].has_problem("machine_degraded"))
+        self.assertRegex(self.import_file(source), "(?s)migrations 1 to 2 count as applied.*resuming after 8")
 
         self.wait(lambda: self.lockstep("query", "list") == "held seats:\n8 bob since then\n")
         self.lockstep("machine", "upgrade", second)
