@@ -134,7 +134,8 @@ static int sql_source_lock(struct sql_source *source)
     sqlite3_busy_timeout(source->db, LOCK_TIMEOUT_MS);
 
     static const char sql[] =
-        "BEGIN; PRAGMA cell_size_check = ON; PRAGMA cache_size = -65536; SELECT 1 FROM sqlite_schema";
+        "PRAGMA foreign_keys = ON; BEGIN; PRAGMA cell_size_check = ON; PRAGMA cache_size = -65536;"
+        "SELECT 1 FROM sqlite_schema";
     return sqlite3_exec(source->db, sql, NULL, NULL, NULL) == SQLITE_OK ? EXIT_OK : sql_source_fail(source);
 }
 
@@ -165,20 +166,27 @@ static int sql_source_hash_pages(struct sql_source *source, sqlite3_stmt *page_c
 
 /* --- verifying --- */
 
-/* Whether SQLite can compile a statement. `format` has one %w for the name. */
-static bool sql_source_compiles(const struct sql_source *source, const char *format, const unsigned char *name)
+/* Whether SQLite can compile a statement. `format` has one %w or %s for the text. */
+static bool sql_source_compiles(sqlite3 *db, const char *format, const unsigned char *text)
 {
-    char *sql = sqlite3_mprintf(format, name);
+    char *sql = sqlite3_mprintf(format, text);
     sqlite3_stmt *statement = NULL;
-    const int rc = sqlite3_prepare_v2(source->db, sql, -1, &statement, NULL);
+    const int rc = sqlite3_prepare_v2(db, sql, -1, &statement, NULL);
 
     sqlite3_finalize(statement);
     sqlite3_free(sql);
     return rc == SQLITE_OK;
 }
 
-/* A table that cannot be read might not even be dropped. A view, a trigger or a default is only worth a warning,
- * because a state machine can register the functions that it lacks. */
+static void sql_source_warn_of_error(sqlite3 *db, const unsigned char *name)
+{
+    fprintf(stderr, "lockstep: warning: statements on %s can fail: %s\n",
+            sql_source_printable(name, (char[REASON_BYTES]){0}),
+            sql_source_printable(sqlite3_errmsg(db), (char[REASON_BYTES]){0}));
+}
+
+/* A table that cannot be read might not even be dropped. A view is only worth a warning, because a state machine can
+ * register the functions that it lacks. */
 static int sql_source_check_object(struct sql_source *source, sqlite3_stmt *object)
 {
     const char *sql = (const char *)sqlite3_column_text(object, 0);
@@ -192,17 +200,51 @@ static int sql_source_check_object(struct sql_source *source, sqlite3_stmt *obje
     const bool is_table = sqlite3_stricmp(type, "table") == 0;
     if (!is_table && sqlite3_stricmp(type, "view") != 0) return EXIT_OK;
 
-    bool works = sql_source_compiles(source, "SELECT * FROM \"%w\"", name);
-    if (!works && is_table) return sql_source_fail(source);
+    if (sql_source_compiles(source->db, "SELECT * FROM \"%w\"", name)) return EXIT_OK;
+    if (is_table) return sql_source_fail(source);
 
-    if (is_table && sqlite3_strlike("CREATE VIRTUAL %", sql, 0) != 0)
-        works = sql_source_compiles(source, "INSERT INTO \"%w\" DEFAULT VALUES", name) &&
-                sql_source_compiles(source, "DELETE FROM \"%w\"", name);
+    sql_source_warn_of_error(source->db, name);
+    return EXIT_OK;
+}
 
-    if (!works)
-        fprintf(stderr, "lockstep: warning: statements on %s can fail: %s\n",
+/* Writes also need the table's constraints, defaults and triggers. The application may never have enforced its foreign
+ * keys, so even those can be invalid. */
+static int sql_source_warn_of_writes(struct sql_source *source, sqlite3_stmt *table)
+{
+    const unsigned char *name = sqlite3_column_text(table, 0);
+    const unsigned char *create = sqlite3_column_text(table, 1), *update = sqlite3_column_text(table, 2);
+
+    /* A read-only connection discards CHECK constraints, so they are compiled for an empty database. */
+    sqlite3 *empty = NULL;
+    (void)sqlite3_open(":memory:", &empty);
+
+    if (!sql_source_compiles(empty, "%s", create))
+        sql_source_warn_of_error(empty, name);
+    else if (!sql_source_compiles(source->db, "INSERT INTO \"%w\" DEFAULT VALUES", name) ||
+             !sql_source_compiles(source->db, "DELETE FROM \"%w\"", name) ||
+             !sql_source_compiles(source->db, "%s", update))
+        sql_source_warn_of_error(source->db, name);
+
+    sqlite3_close(empty);
+    return EXIT_OK;
+}
+
+/* A check that cannot be compiled means an invalid foreign key, which has had its warning. */
+static int sql_source_warn_of_orphans(struct sql_source *source, sqlite3_stmt *table)
+{
+    const unsigned char *name = sqlite3_column_text(table, 0);
+    char *sql = sqlite3_mprintf("PRAGMA foreign_key_check(%Q)", name);
+    sqlite3_stmt *check = NULL;
+
+    if (sqlite3_prepare_v2(source->db, sql, -1, &check, NULL) == SQLITE_OK && sqlite3_step(check) == SQLITE_ROW)
+        fprintf(stderr,
+                "lockstep: warning: rows of %s refer to missing rows of %s; they are imported, but the next migration "
+                "must delete or correct them\n",
                 sql_source_printable(name, (char[REASON_BYTES]){0}),
-                sql_source_printable(sqlite3_errmsg(source->db), (char[REASON_BYTES]){0}));
+                sql_source_printable(sqlite3_column_text(check, 2), (char[REASON_BYTES]){0}));
+
+    sqlite3_finalize(check);
+    sqlite3_free(sql);
     return EXIT_OK;
 }
 
@@ -230,6 +272,12 @@ int sql_source_open(struct sql_source *source, const struct cli *cli, const char
 {
     static const char large_rows[] = "SELECT name FROM temp.dbstat('main', 1) WHERE mx_payload > 2000000";
 
+    /* Each ordinary table, its statement, and an UPDATE of all its columns. */
+    static const char tables[] =
+        "SELECT name, sql, printf('UPDATE \"%w\" SET ', name) ||"
+        "  (SELECT group_concat(printf('\"%w\" = NULL', c.name)) FROM temp.pragma_table_info(t.name) AS c)"
+        "  FROM sqlite_schema AS t WHERE type = 'table' AND rootpage > 0 AND name NOT GLOB 'sqlite_*'";
+
     *source = (struct sql_source){.cli = cli, .path = path};
     buffer_open(&source->schema, SIZE_MAX / 4);
 
@@ -240,6 +288,8 @@ int sql_source_open(struct sql_source *source, const struct cli *cli, const char
     if (code == EXIT_OK) code = sql_source_visit(source, "PRAGMA page_count", sql_source_hash_pages);
     if (code == EXIT_OK) code = sql_source_visit(source, "PRAGMA integrity_check(1)", sql_source_check_result);
     if (code == EXIT_OK) code = sql_source_visit(source, SQL_SCHEMA_QUERY, sql_source_check_object);
+    if (code == EXIT_OK) code = sql_source_visit(source, tables, sql_source_warn_of_writes);
+    if (code == EXIT_OK) code = sql_source_visit(source, tables, sql_source_warn_of_orphans);
     if (code == EXIT_OK) code = sql_source_visit(source, large_rows, sql_source_warn_of_large_rows);
     return code;
 }

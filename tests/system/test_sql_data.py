@@ -161,10 +161,24 @@ class Import(ImportCase):
                 self.file("converted.db").unlink()
                 self.assertEqual(self.lockstep("propose", "SELECT max(a) FROM t; DELETE FROM t"), "é99\n")
 
-        odd = "CREATE TABLE big(a); INSERT INTO big VALUES(zeroblob(3000000)), (1); CREATE VIEW v AS SELECT mine(1)"
-        warnings = self.import_file(self.database("odd.db", odd))
+        odd = self.plain("odd.db")
+        odd.create_function("mine", 1, abs)
+        odd.executescript(
+            """PRAGMA auto_vacuum = INCREMENTAL; BEGIN;
+            CREATE TABLE big(a); INSERT INTO big VALUES(zeroblob(3000000)), (1);
+            CREATE VIEW viewed AS SELECT mine(1); CREATE TABLE checked(a CHECK(mine(a)));
+            CREATE TABLE updated(a, b, c AS (a));
+            CREATE TRIGGER t AFTER UPDATE OF b ON updated BEGIN SELECT mine(1); END;
+            CREATE TABLE stale(a REFERENCES dropped);
+            CREATE TABLE tree(id PRIMARY KEY, up REFERENCES tree); INSERT INTO tree VALUES(1, 2); COMMIT"""
+        )
+        warnings = self.import_file(self.file("odd.db"))
         self.assertIn("big has rows of more than", warnings)
-        self.assertIn("no such function: mine", warnings)
+        self.assertIn("rows of tree refer to missing rows of tree", warnings)
+        self.assertEqual(
+            dict(re.findall(r"statements on (\w+) can fail: no such \w+: (.*)", warnings)),
+            {"viewed": "mine", "checked": "mine", "updated": "mine", "stale": "main.dropped"},
+        )
         self.assertRegex(self.lockstep("list", "big", code=1), r'big/2  {"a":1}\n.*big/1 .* too big')
 
     def test_an_import_holds_back_other_sql_until_it_is_resumed_or_abandoned(self):
