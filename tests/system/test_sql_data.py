@@ -11,7 +11,7 @@ import subprocess
 import grpc
 from harness import settings
 from harness.api import CALL_SECONDS, again, entities_pb2
-from harness.case import main
+from harness.case import full_length_only, main
 import test_sql
 from test_sql import FULL, INTERRUPT, SqlCase, series
 
@@ -107,6 +107,23 @@ class Import(ImportCase):
         self.kit("export", "sql", "--from", ",".join(self.nodes.endpoints()), "--to", "out.db")
         self.assertEqual(subprocess.check_output(["sqldiff", source, self.file("out.db")]), b"")
         subprocess.run(["cmp", "--ignore-initial=100", source, self.file("out.db")], check=True)
+
+    @full_length_only
+    def test_the_final_check_may_outlast_all_timeouts(self):
+        # Small entries in random order cost the most steps for their size.
+        source = self.database(
+            "in.db",
+            f"""CREATE TABLE t(a, b, c); {series(2000000)} INSERT INTO t SELECT random(), random() % 30000, NULL FROM n;
+            CREATE INDEX by_a ON t(a); CREATE INDEX by_b ON t(b); CREATE INDEX by_c ON t(c)""",
+        )
+        self.start(nodes=3, sections={"runner": {"memory": "160MiB", "call_timeout": "2s"}})
+        self.lockstep("state", "quota", "1GiB")
+
+        importer = self.background(self.command("import", "sql", source, "--timeout", "5s"))
+        self.assertIn("ok: imported", importer.communicate(timeout=settings.timeout(1200))[0])
+        self.nodes.wait_equal(seconds=600)
+        self.wait_level()
+        self.assertEqual(self.json("machine", "skip", "--list")["skipped_total"], 0)
 
     def test_a_file_is_verified_first_and_the_advice_converts_it(self):
         self.start()
@@ -207,7 +224,7 @@ class Import(ImportCase):
         for words in ["propose", "CREATE TABLE u(a)"], ["query", "SELECT 1"], ["list"]:
             self.assertIn("import is in progress", self.lockstep(*words, code=5))
         self.wait(lambda: any("import is at 3" in text for text in self.nodes.nodes[0].warnings()))
-        self.assertRegex(self.lockstep("status"), r"(?s)^[^\n]* with 1 problem.*--abandon")
+        self.assertRegex(self.lockstep("status"), r"(?s)^[^\n]* with a problem.*--abandon")
         self.assertIn("different file", self.import_file(other, code=5))
         with self.assertRaisesRegex(AssertionError, "import is in progress"):
             self.kit("export", "sql", "--from", self.nodes.endpoints()[0], "--to", "out.db")
@@ -323,6 +340,10 @@ class Import(ImportCase):
             f"""{table}; {rows}; create index "by_buyer" -- new\n on holds (buyer); create view "it's" as select 1;
             CREATE VIRTUAL TABLE old USING fts5(a); ALTER TABLE old RENAME TO search""",
         )
+        self.lockstep("state", "quota", "64KiB")
+        self.assertIn("does not fit into the quota", self.import_file(source, code=5))  # but the schema is accepted
+        self.lockstep("state", "quota", "1GiB")
+
         send = self.sender(source.read_bytes())
         send(BEGIN, schema=b"".join(map(statement_hash, [table, *objects])))
         send(LOAD, pages=source.read_bytes()[: 2 * PAGE])
