@@ -2,8 +2,8 @@
 /* reports.c - a bank for test_readers.py, whose balances always add up to zero. It has no line for long queries except
  * where a query does not scan the map.
  *   Commands  open COUNT · move FROM TO CENTS · fork (a process that never ends)
- *   Queries   audit (the sum, the number of accounts, and the number of moves) · moves · block (for 300 ms, without
- *             polling) · wait (until the client leaves) · crash and hang (both only after polling for a while) */
+ *   Queries   audit [ANY] (the sum, the number of accounts, and the number of moves) · moves · block (for 300 ms,
+ *             without polling) · wait (until the client leaves) · crash and hang (both after polling for a while) */
 #include <stdio.h>
 #include <stdlib.h>
 #include <time.h>
@@ -78,7 +78,7 @@ static int bank_audit(struct lockstep_state *state)
 static int bank_query(struct lockstep_state *state, struct lockstep_bytes query)
 {
     const char *word = lockstep_string(state, query);
-    if (strcmp(word, "audit") == 0) return bank_audit(state);
+    if (strncmp(word, "audit", strlen("audit")) == 0) return bank_audit(state);
     if (strcmp(word, "moves") == 0) return lockstep_printf(state, "%ld", account_add(state, query, 0));
 
     if (strcmp(word, "block") == 0) {

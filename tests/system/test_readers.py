@@ -155,6 +155,7 @@ class Reports(ReaderCase):
         self.start(3, storage={"memtable": "1MiB", "snapshot_after": "1MiB"})
         choices = random.Random(self.seed())
         acknowledged, audits = [0], []
+        audit_numbers = itertools.count()
 
         def move():
             command = f"move {choices.randrange(ACCOUNTS)} {choices.randrange(ACCOUNTS)} {choices.randrange(1, 100)}"
@@ -166,7 +167,10 @@ class Reports(ReaderCase):
         def audit():
             moves_before = acknowledged[0]
             node = choices.choice(self.nodes.nodes)
-            reply = node.client.query(b"audit", timeout=5, consistency=pb.CONSISTENCY_FOLLOWER).reply
+
+            # Each query differs, because a node quarantines the one during which its runner was killed (X8).
+            query = f"audit {next(audit_numbers)}".encode()
+            reply = node.client.query(query, timeout=5, consistency=pb.CONSISTENCY_FOLLOWER).reply
             total, accounts, moves = map(int, reply.split())
             self.assertEqual((total, accounts), (0, ACCOUNTS))
             self.assertGreaterEqual(moves, moves_before)
@@ -214,6 +218,10 @@ class Reports(ReaderCase):
 
 
 def is_disturbed(error):
+    # A query is blamed if its runner is killed within its slice. The failure of a reader has another text.
+    if error.code() == grpc.StatusCode.INTERNAL:
+        return error.details().endswith("query() ended with signal 9 (Killed)")
+
     return is_passing(error) or error.code() in (grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.UNKNOWN)
 
 
