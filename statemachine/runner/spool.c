@@ -18,6 +18,9 @@ static bool spool_grow(struct spool *spool)
     struct spool_chunk *chunk = mmap(NULL, sizeof *chunk, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
     if (chunk == MAP_FAILED) return false;
 
+    /* A reader must neither write into a snapshot, nor keep its memory (H9). */
+    (void)madvise(chunk, sizeof *chunk, MADV_DONTFORK);
+
     if (spool->last != NULL)
         spool->last->next = chunk;
     else

@@ -8,6 +8,10 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/mman.h>
+#include <sys/syscall.h>
+#include <sys/wait.h>
+#include <unistd.h>
 
 #include "base/crc32c.h"
 #include "lockstep/errors.h"
@@ -420,6 +424,21 @@ TEST_LOOP(a_spool_keeps_its_bytes_in_order_and_outside_the_machines_memory, 0, 2
     drained_bytes = 0;
     spool_drain(&spool, &(struct lockstep_writer){.write = compare_with_spooled});
     ck_assert_uint_eq(drained_bytes, sizeof spooled);
+}
+
+TEST(a_reader_does_not_inherit_a_spool) /* H9 */
+{
+    struct spool spool = {0};
+    ck_assert(spool_add(&spool, "state", strlen("state")));
+
+    /* mincore() fails for an unmapped page. The raw exit skips the hooks of sanitizers. */
+    const pid_t reader = fork();
+    if (reader == 0) syscall(SYS_exit_group, mincore(spool.first, 1, &(unsigned char){0}) == 0);
+
+    int status;
+    ck_assert_int_eq(waitpid(reader, &status, 0), reader);
+    ck_assert_int_eq(status, 0);
+    spool_drain(&spool, NULL);
 }
 
 /* --- restoring --- */
