@@ -5,7 +5,8 @@
  * its own shared memory, in a memfd. All share one doorbell, an eventfd that wakes the node's loop.
  *
  * The node may close a process that is still running, or keep reading the shared memory of one that has exited. The
- * struct and the mapping are therefore reference-counted, with one reference for the node and one for libuv. */
+ * struct and the mapping are therefore reference-counted, with one reference for the node and one for each of its libuv
+ * handles. */
 #include "server/processes.h"
 
 #include <fcntl.h>
@@ -17,6 +18,7 @@
 #include <sys/mman.h>
 #include <sys/queue.h>
 #include <sys/resource.h>
+#include <sys/wait.h>
 #include <time.h>
 #include <unistd.h>
 
@@ -25,15 +27,18 @@
 #include "server/machine_process.h"
 #include "statemachine/runner/crash.h"
 
+enum { REAP_INTERVAL_MS = 10 };
+
 struct process {
     struct node_process base; /* must be first: the node gets a pointer to this member */
     uv_process_t handle;
+    uv_timer_t reaper; /* open from the exit until no orphan is left */
     struct machine_page *page;
     size_t bytes;           /* size of the shared mapping at `page` */
     struct version_id file; /* the version of the plugin */
     bool may_dump_core;
     uint64_t cpu_ns;       /* counted so far */
-    unsigned owners;       /* the node and libuv; the last of them frees the struct */
+    unsigned owners;       /* the node and each libuv handle; the last of them frees the struct */
     struct processes *all; /* NULL: the process is no longer in the list */
     LIST_ENTRY(process) link;
 };
@@ -79,6 +84,27 @@ static void process_kill_group(const struct process *process)
     (void)kill(-process->handle.pid, SIGKILL);
 }
 
+/* As the first process of a container, the node inherits the members of a killed group, and libuv reaps only what it
+ * has spawned. A large reader takes a while to exit, so this must not wait for it. */
+static void process_reap_orphans(uv_timer_t *reaper)
+{
+    const struct process *process = reaper->data;
+
+    pid_t orphan;
+    while ((orphan = waitpid(-process->handle.pid, NULL, WNOHANG)) > 0) continue;
+    if (orphan < 0) uv_close((uv_handle_t *)reaper, process_handle_closed);
+}
+
+static void process_start_reaper(struct process *process)
+{
+    (void)uv_timer_init(process->handle.loop, &process->reaper);
+    process->reaper.data = process;
+    process->owners++;
+
+    (void)uv_timer_start(&process->reaper, process_reap_orphans, REAP_INTERVAL_MS, REAP_INTERVAL_MS);
+    process_reap_orphans(&process->reaper);
+}
+
 /* Record how the process ended. The node needs no wake-up, because an iteration follows every libuv callback. */
 static void process_exited(uv_process_t *handle, int64_t status, int signal)
 {
@@ -86,6 +112,7 @@ static void process_exited(uv_process_t *handle, int64_t status, int signal)
     process->base.ended = signal != 0 ? CAUSE_SIGNAL : CAUSE_EXIT;
     process->base.detail = signal != 0 ? signal : (int)status;
     process_kill_group(process);
+    process_start_reaper(process);
 
     /* SIGKILL comes from outside, for example from the OOM killer, and leaves no core dump. */
     if (signal != 0 && signal != SIGKILL && process->all != NULL) {

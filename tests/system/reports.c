@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* reports.c - a bank for test_readers.py, whose balances always add up to zero. It has no line for long queries except
  * where a query does not scan the map.
- *   Commands  open COUNT · move FROM TO CENTS · fork (a process that never ends)
+ *   Commands  open COUNT · move FROM TO CENTS · fork (a process that outlasts the test)
  *   Queries   audit [ANY] (the sum, the number of accounts, and the number of moves) · moves · block (for 300 ms,
  *             without polling) · wait (until the client leaves) · crash and hang (both after polling for a while) */
 #include <stdio.h>
@@ -52,9 +52,11 @@ static int bank_apply(struct lockstep_state *state, struct lockstep_bytes comman
     }
 
     if (strcmp(line, "fork") != 0) return lockstep_reject(state, 1, "no such command");
-    if (fork() == 0)
-        for (;;) pause();
-    return 0;
+    if (fork() != 0) return 0;
+
+    /* A failed test may kill the node first, and must not leave this process behind forever. */
+    sleep(600);
+    _exit(0);
 }
 
 static void bank_sleep(long ms)

@@ -8,6 +8,7 @@ import os
 import pathlib
 import random
 import signal
+import sys
 import threading
 
 import grpc
@@ -19,6 +20,13 @@ from test_machine import MachineCase, build, machines_of
 
 REPORTS = settings.SOURCE / "tests/system/reports.c"
 ACCOUNTS = 3000
+
+# Runs a node that inherits orphans, as the first process of a container does. 36 is PR_SET_CHILD_SUBREAPER.
+AS_SUBREAPER = (
+    sys.executable,
+    "-c",
+    "import ctypes, os, sys; ctypes.CDLL(None).prctl(36, 1, 0, 0, 0); os.execv(sys.argv[1], sys.argv[1:])",
+)
 
 
 def proc(pid, name):
@@ -43,8 +51,11 @@ class ReaderCase(MachineCase):
     def plugin(self, version):
         return build(REPORTS, f"{self.directory}/reports-{version}.so", "-g", f'-DVERSION="{version}"')
 
-    def start(self, nodes, **sections):
+    def start(self, nodes, wrapper=(), **sections):
         self.nodes = self.cluster(nodes=nodes, machine=str(self.plugin(1)), sections=sections)
+        for node in self.nodes.nodes:
+            node.wrapper = wrapper
+
         self.nodes.start().ready().write(f"open {ACCOUNTS}".encode())
         return self.nodes.leader()
 
@@ -57,7 +68,7 @@ class ReaderCase(MachineCase):
 
 class Failures(ReaderCase):
     def test_a_reader_is_isolated_and_ends_with_its_client_or_its_runner(self):
-        node = self.start(1, runner={"call_timeout": "10m"})
+        node = self.start(1, AS_SUBREAPER, runner={"call_timeout": "10m"})
         call = self.ask_later(node, b"wait")
         (reader,) = self.wait(lambda: readers_of(node))
         (runner,) = machines_of(node)
@@ -73,7 +84,7 @@ class Failures(ReaderCase):
         node.write(b"fork")
         forked = self.wait(lambda: set(process.machines(node.data)) - {runner, *readers_of(node)})
         os.kill(runner, signal.SIGKILL)
-        self.wait(lambda: not any(map(process.is_alive, [reader, *forked])))
+        self.wait(lambda: not any(map(process.states, [reader, *forked])))  # not even a zombie is left
         self.wait(lambda: readers_of(node) or call.done())
         if call.done():  # the restart took longer than the node retries
             self.assertEqual(call.code(), grpc.StatusCode.UNAVAILABLE)
