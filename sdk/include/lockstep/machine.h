@@ -208,7 +208,7 @@ struct lockstep_host {
     const uint8_t *secret;
 
     /* Report that a long call is making progress, so that lockstep does not mistake the call for a hang. Takes a few
-     * ns. */
+     * ns. A query that was interrupted (see should_return) ends after runner.call_timeout even so. */
     void (*progress)(void *context);
 
     /* The cluster's id now, as in struct lockstep_command. For queries; no command may depend on the result. */
