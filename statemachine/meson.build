@@ -37,10 +37,12 @@ endforeach
 
 lib_statemachine = static_library(
   'statemachine',
+  'map/huge_pages.c',
   'map/layers.c',
   'map/layers_range.c',
   'map/map.c',
   'map/map_snapshot.c',
+  'map/pair_arena.c',
   'runner/backtrace.c',
   'runner/calls.c',
   'runner/channel.c',

@@ -17,8 +17,11 @@ static void memtable_close(struct memtable *memtable)
 {
     if (memtable == NULL) return;
 
+    void (*close_tree)(struct tree *tree) = memtable->arena != NULL ? tree_close_without_pairs : tree_close;
     for (unsigned space = 0; space < LSM_SPACES; space++)
-        for (unsigned i = 0; i < LAYERS_WEIGHTS; i++) tree_close(memtable->trees[space][i]);
+        for (unsigned i = 0; i < LAYERS_WEIGHTS; i++) close_tree(memtable->trees[space][i]);
+
+    pair_arena_close(memtable->arena);
     free(memtable);
 }
 
@@ -37,6 +40,33 @@ static struct memtable *memtable_open(void)
         }
     }
     return memtable;
+}
+
+/* A memtable that will be flushed, and can therefore be freed as a whole. */
+static struct memtable *memtable_open_with_arena(void)
+{
+    struct memtable *memtable = memtable_open();
+    if (memtable == NULL) return NULL;
+
+    memtable->arena = pair_arena_open();
+    if (memtable->arena != NULL) return memtable;
+
+    memtable_close(memtable);
+    return NULL;
+}
+
+static struct pair *memtable_allocate_pair(struct memtable *memtable, size_t key_bytes, size_t value_bytes)
+{
+    if (memtable->arena == NULL) return pair_allocate(key_bytes, value_bytes);
+    return pair_arena_allocate(memtable->arena, key_bytes, value_bytes);
+}
+
+static void memtable_free_pair(struct memtable *memtable, struct pair *pair)
+{
+    if (memtable->arena == NULL)
+        free(pair);
+    else
+        pair_arena_free(memtable->arena, pair);
 }
 
 static struct layers_record memtable_find(const struct memtable *memtable, unsigned space, struct lockstep_bytes key)
@@ -194,17 +224,37 @@ struct tree_totals layers_totals(const struct layers *layers, unsigned space)
     return totals;
 }
 
-uint64_t layers_memtable_bytes(const struct layers *layers)
+static uint64_t memtable_size_bytes(const struct memtable *memtable)
 {
     struct tree_totals totals = {0};
     for (unsigned space = 0; space < LSM_SPACES; space++)
-        for (unsigned i = 0; i < LAYERS_WEIGHTS; i++)
-            lsm_totals_add(&totals, *tree_totals(layers->active->trees[space][i]));
+        for (unsigned i = 0; i < LAYERS_WEIGHTS; i++) lsm_totals_add(&totals, *tree_totals(memtable->trees[space][i]));
 
-    return totals.bytes + totals.count * LOCKSTEP_STATE_OVERHEAD_BYTES;
+    const uint64_t idle_bytes = memtable->arena != NULL ? pair_arena_idle_bytes(memtable->arena) : 0;
+    return totals.bytes + totals.count * LOCKSTEP_STATE_OVERHEAD_BYTES + idle_bytes;
+}
+
+uint64_t layers_memtable_bytes(const struct layers *layers)
+{
+    return memtable_size_bytes(layers->active);
+}
+
+uint64_t layers_sealed_bytes(const struct layers *layers)
+{
+    return memtable_size_bytes(layers->sealed);
 }
 
 /* --- changes --- */
+
+struct pair *layers_allocate_pair(struct layers *layers, size_t key_bytes, size_t value_bytes)
+{
+    return memtable_allocate_pair(layers->active, key_bytes, value_bytes);
+}
+
+void layers_free_pair(struct layers *layers, struct pair *pair)
+{
+    memtable_free_pair(layers->active, pair);
+}
 
 /* Find a key's record in the active memtable. If there is none, the change will hide the pair in a lower layer, so take
  * that pair out of the totals.
@@ -245,7 +295,7 @@ int layers_put(struct layers *layers, unsigned space, struct pair *pair, struct 
     *ret = (struct layers_change){.space = (uint8_t)space};
     int rc = layers_change_begin(layers, pair_key(pair), ret, &old, &is_below);
     if (rc != 0) {
-        free(pair);
+        layers_free_pair(layers, pair);
         return rc;
     }
 
@@ -265,7 +315,7 @@ int layers_remove(struct layers *layers, unsigned space, struct lockstep_bytes k
     if (rc != 0 || !ret->existed) return rc;
 
     if (is_below) {
-        ret->added = pair_allocate(key.count, 0);
+        ret->added = layers_allocate_pair(layers, key.count, 0);
         if (ret->added == NULL) return LOCKSTEP_ENOMEM;
         memcpy(ret->added->bytes, key.at, key.count);
         ret->added_weight = LSM_DELETED;
@@ -291,7 +341,10 @@ int layers_undo(struct layers *layers, struct layers_change *change)
 int layers_release(struct layers *layers, struct layers_change *change)
 {
     struct tree *tree = memtable_tree(layers->active, change->space, change->removed_weight);
-    if (!tree_release(tree, change->removed)) return LOCKSTEP_ENOMEM;
+    if (layers->active->arena != NULL)
+        pair_arena_free(layers->active->arena, change->removed);
+    else if (!tree_release(tree, change->removed))
+        return LOCKSTEP_ENOMEM;
 
     change->removed = NULL;
     return 0;
@@ -299,23 +352,24 @@ int layers_release(struct layers *layers, struct layers_change *change)
 
 /* --- sealing --- */
 
-/* Put a newer record into a memtable, which then owns the pair. Weights add up, as in a compaction. */
-static int memtable_absorb_record(struct memtable *memtable, unsigned space, int weight, struct pair *pair)
+/* Copy a newer record into a memtable. Weights add up, as in a compaction. */
+static int memtable_absorb_record(struct memtable *memtable, unsigned space, int weight, const struct pair *pair)
 {
     const struct layers_record old = memtable_find(memtable, space, pair_key(pair));
     const bool cancels = weight == LSM_DELETED && old.weight == LSM_ADDED;
     struct layers_change change = {.space = (uint8_t)space};
 
     /* Only a stray write into a key can add or delete a key twice. The hash reports that. */
-    if (cancels || abs(weight + old.weight) > 1) {
-        free(pair);
-    } else {
-        change.added = pair;
+    if (!cancels && abs(weight + old.weight) <= 1) {
+        change.added = memtable_allocate_pair(memtable, pair->key_bytes, pair->value_bytes);
+        if (change.added == NULL) return LOCKSTEP_ENOMEM;
+
+        memcpy(change.added, pair, pair_bytes(pair));
         change.added_weight = (int8_t)(weight + old.weight);
     }
 
     int rc = memtable_replace(memtable, &old, &change);
-    free(change.removed);
+    memtable_free_pair(memtable, change.removed);
     return rc;
 }
 
@@ -332,6 +386,7 @@ static int memtable_absorb(struct memtable *sealed, struct memtable *newer, unsi
             if (pair == NULL) break; /* the key was overwritten */
 
             int rc = memtable_absorb_record(sealed, space, weight, pair);
+            memtable_free_pair(newer, pair);
             if (rc != 0) return rc;
         }
 
@@ -361,7 +416,7 @@ static void memtable_freeze(struct memtable *memtable, struct lsm_sums *ret)
 int layers_seal(struct layers *layers, struct lsm_sums *ret)
 {
     struct memtable *full = layers->active;
-    struct memtable *empty = memtable_open();
+    struct memtable *empty = memtable_open_with_arena();
     if (empty == NULL) return LOCKSTEP_ENOMEM;
 
     for (unsigned space = 0; space < LSM_SPACES; space++) layers->below.spaces[space] = layers_totals(layers, space);
@@ -543,9 +598,18 @@ int layers_restore(struct layers *layers, const struct lsm_tables *tables, const
     lk_assert(layers_only_tree(layers, 0) != NULL);
     lk_assert(layers_memtable_bytes(layers) == 0);
 
-    int rc = layers_adopt(layers, tables, false, NULL);
-    if (rc == 0) layers->below = *totals;
-    return rc;
+    struct memtable *empty = memtable_open_with_arena();
+    int rc = empty != NULL ? layers_adopt(layers, tables, false, NULL) : LOCKSTEP_ENOMEM;
+    if (rc != 0) {
+        memtable_close(empty);
+        return rc;
+    }
+
+    memset(layers->only_trees, 0, sizeof layers->only_trees);
+    memtable_close(layers->active);
+    layers->active = empty;
+    layers->below = *totals;
+    return 0;
 }
 
 uint64_t layers_failed_table(const struct layers *layers)

@@ -2,8 +2,8 @@
 /* layers.h - an ordered map in three layers: the active memtable, the sealed memtable that is being flushed, and
  * mapped SSTables. The newest record of a key hides all others.
  *
- * Functions return 0, ENOMEM, or ECORRUPT for an SSTable. After an error, only layers_release(), layers_failed_table()
- * and layers_close() may be called. A returned pair stays valid until its change is released, or until the next
+ * Functions return 0, ENOMEM, or ECORRUPT for an SSTable. After an error, only layers_release(), layers_free_pair(),
+ * layers_failed_table() and layers_close() may be called. A returned pair stays valid until its change is released, or until the next
  * layers_seal() or layers_adopt().
  * Thread: the state machine thread, except where noted. Rules, defined in storage/lsm/README.md: DK7 weights. */
 #ifndef LOCKSTEP_STATEMACHINE_MAP_LAYERS_H
@@ -36,6 +36,7 @@ void layers_prefetch(struct layers *layers, unsigned space, const struct lockste
 
 /* About how much memory the active memtable takes. Visits every keyspace. */
 uint64_t layers_memtable_bytes(const struct layers *layers);
+uint64_t layers_sealed_bytes(const struct layers *layers); /* the same for the sealed one, which must exist */
 
 /* --- changing --- */
 
@@ -49,7 +50,13 @@ struct layers_change {
     bool existed; /* the map had the key */
 };
 
-/* pair  from pair_allocate(); belongs to the map, also after an error
+/* A pair for the next layers_put(), whose bytes the caller fills. NULL = out of memory; the map is still usable. */
+struct pair *layers_allocate_pair(struct layers *layers, size_t key_bytes, size_t value_bytes);
+
+/* Free the pair that a change owns, in place of layers_release(), if the map is about to be closed. Accepts NULL. */
+void layers_free_pair(struct layers *layers, struct pair *pair);
+
+/* pair  from layers_allocate_pair(); belongs to the map, also after an error
  * ret   set also after an error. Pass it to layers_release() in the end. */
 int layers_put(struct layers *layers, unsigned space, struct pair *pair, struct layers_change *ret);
 int layers_remove(struct layers *layers, unsigned space, struct lockstep_bytes key, struct layers_change *ret);

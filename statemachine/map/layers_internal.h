@@ -5,6 +5,7 @@
 
 #include "statemachine/host_map.h"
 #include "statemachine/map/layers.h"
+#include "statemachine/map/pair_arena.h"
 
 enum { LAYERS_WEIGHTS = 3, LAYERS_GAPS = 8 };
 
@@ -12,6 +13,10 @@ enum { LAYERS_WEIGHTS = 3, LAYERS_GAPS = 8 };
 struct memtable {
     struct tree *trees[LSM_SPACES][LAYERS_WEIGHTS];
     uint64_t stray_hashes[LSM_SPACES]; /* not 0 = a memtable that was merged into this one had been overwritten */
+
+    /* Owns the pairs. NULL in a map's first memtable, whose trees own pairs from malloc(): a small state is never
+     * flushed, so it has to return its memory pair by pair. */
+    struct pair_arena *arena;
 };
 
 static inline struct tree *memtable_tree(const struct memtable *memtable, unsigned space, int weight)

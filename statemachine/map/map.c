@@ -173,7 +173,7 @@ __attribute__((noinline)) static int map_put_layered(struct map *map, uint32_t k
                                                      struct lockstep_bytes value)
 {
     struct layers_change *change = map->has_failed ? NULL : map_change_claim(map);
-    struct pair *pair = change != NULL ? pair_allocate(key.count, value.count) : NULL;
+    struct pair *pair = change != NULL ? layers_allocate_pair(map->layers, key.count, value.count) : NULL;
     if (pair == NULL) return LOCKSTEP_ENOMEM;
 
     map_pair_fill(pair, key, value);
@@ -235,6 +235,15 @@ static int map_on_remove(struct lockstep_map *face, uint32_t keyspace, struct lo
 
 /* --- commit and rollback. Both take time in proportion to the changes, and so report progress (MS11). --- */
 
+static bool map_release_layered(struct map *map, struct layers_change *change)
+{
+    /* The pairs that a large call has replaced are no longer in the CPU cache. */
+    enum { CHANGES_PREFETCHED = 32 };
+    if (map->change_count > CHANGES_PREFETCHED) __builtin_prefetch((change - CHANGES_PREFETCHED)->removed, 1);
+
+    return layers_release(map->layers, change) == 0;
+}
+
 static int map_on_commit(struct lockstep_map *face)
 {
     struct map *map = map_of(face);
@@ -243,8 +252,7 @@ static int map_on_commit(struct lockstep_map *face)
         struct layers_change *change = &map->changes[map->change_count - 1];
         struct tree *tree = layers_only_tree(map->layers, change->space);
 
-        const bool is_released =
-            tree != NULL ? tree_release(tree, change->removed) : layers_release(map->layers, change) == 0;
+        const bool is_released = tree != NULL ? tree_release(tree, change->removed) : map_release_layered(map, change);
         if (!is_released) return LOCKSTEP_ENOMEM;
         map->env.host->progress(map->env.host->context);
     }
@@ -360,7 +368,7 @@ void map_close(struct map *map)
 {
     if (map == NULL) return;
 
-    for (size_t i = 0; i < map->change_count; i++) free(map->changes[i].removed);
+    for (size_t i = 0; i < map->change_count; i++) layers_free_pair(map->layers, map->changes[i].removed);
     free(map->changes);
 
     map_collect(map);

@@ -46,8 +46,7 @@ static int map_seal(struct map *map)
         return rc;
     }
 
-    const struct tree_totals sealed = lsm_totals_sum(&map->frozen_sums.totals);
-    map->sealed_bytes = sealed.bytes + sealed.count * LOCKSTEP_STATE_OVERHEAD_BYTES;
+    map->sealed_bytes = layers_sealed_bytes(map->layers);
     return 0;
 }
 

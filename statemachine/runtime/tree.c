@@ -73,7 +73,7 @@ struct tree {
 /* Round a size up to one of 16 size classes per power of two. With exact sizes, a value that grows by a few bytes
  * would never fit into the hole left by its predecessor. Small pairs between such holes would then let the heap grow
  * without bound, despite the quota. */
-static size_t pair_capacity(size_t bytes)
+size_t pair_capacity(size_t bytes)
 {
     const size_t step_mask = UINT64_MAX >> __builtin_clzll(bytes) >> 5;
     return (bytes + step_mask) & ~step_mask;
@@ -919,6 +919,22 @@ void tree_close(struct tree *tree)
     buffer_close(&tree->retired);
     tree_free_all(tree->root);
     free(tree->spare);
+    free(tree);
+}
+
+static void tree_free_nodes(struct tree_node *node)
+{
+    for (unsigned i = 0; !node->is_leaf && i < node->count; i++) tree_free_nodes(node->children[i]);
+    free(node);
+}
+
+void tree_close_without_pairs(struct tree *tree)
+{
+    if (tree == NULL) return;
+    lk_assert(buffer_count(&tree->retired) == 0);
+    lk_assert(tree->spare == NULL);
+
+    tree_free_nodes(tree->root);
     free(tree);
 }
 

@@ -13,6 +13,9 @@
  * memory. */
 struct pair *pair_allocate(size_t key_bytes, size_t value_bytes);
 
+/* How much to request from malloc for a pair of this size, so that the heap does not fragment. */
+size_t pair_capacity(size_t bytes);
+
 /* Below 0 = a comes first; 0 = equal. */
 int tree_compare_keys(struct lockstep_bytes a, struct lockstep_bytes b);
 
@@ -24,6 +27,10 @@ struct tree *tree_open(void); /* NULL = out of memory */
 
 /* Free the tree with its pairs. No other thread may read the frozen state any more. Accepts NULL. */
 void tree_close(struct tree *tree);
+
+/* The same for a tree whose pairs belong to the caller. It must never have changed while it was frozen, nor have been
+ * passed to tree_release(). */
+void tree_close_without_pairs(struct tree *tree);
 
 static inline const struct tree_totals *tree_totals(const struct tree *tree)
 {

@@ -97,7 +97,8 @@ static void change(unsigned space, unsigned number, bool is_put)
 
     w.model_new[i] = is_put ? pair : NULL;
     if (is_put) {
-        struct pair *copy = memcpy(pair_allocate(key.count, pair->value_bytes), pair, pair_bytes(pair));
+        struct pair *copy = layers_allocate_pair(w.layers, key.count, pair->value_bytes);
+        memcpy(copy, pair, pair_bytes(pair));
         OK(layers_put(w.layers, space, copy, &w.changes[i]));
         ck_assert(tree_put(w.model[space], pair, &w.model_old[i]));
     } else {

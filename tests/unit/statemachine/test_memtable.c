@@ -1,0 +1,188 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* test_memtable.c - what the memtables of a flushed map cost, and how they fail. test_layers.c compares their answers
+ * with a model. */
+#include <errno.h>
+#include <stdlib.h>
+#include <sys/mman.h>
+
+#include "base/random.h"
+#include "lockstep/errors.h"
+#include "statemachine/map/huge_pages.h"
+#include "statemachine/map/layers_internal.h"
+#include "tests/support/heap.h"
+#include "tests/support/unit.h"
+
+enum { MIB = 1 << 20 };
+
+static struct layers *layers;
+static void *huge_page; /* the last one that was requested */
+
+int __real_madvise(void *at, size_t bytes, int advice);
+int __wrap_madvise(void *at, size_t bytes, int advice);
+int __wrap_madvise(void *at, size_t bytes, int advice)
+{
+    if (advice == MADV_HUGEPAGE) huge_page = at;
+    return __real_madvise(at, bytes, advice);
+}
+
+static void seal(void)
+{
+    struct lsm_sums sums;
+    ck_assert_int_eq(layers_seal(layers, &sums), 0);
+}
+
+/* As after a flush, although no SSTable has the records. */
+static void drop_sealed(void)
+{
+    ck_assert_int_eq(layers_adopt(layers, &(struct lsm_tables){0}, true, NULL), 0);
+}
+
+static void open_flushed_map(void)
+{
+    layers = layers_open();
+    huge_page = NULL;
+    seal();
+    drop_sealed();
+}
+
+static void close_map(void)
+{
+    heap_countdown = 0;
+    layers_close(layers);
+    layers = NULL;
+}
+
+TEST_FIXTURE(open_flushed_map, close_map);
+
+/* Valid until the next call. */
+static struct lockstep_bytes key_of(uint32_t number)
+{
+    static uint32_t key;
+    key = number;
+    return (struct lockstep_bytes){&key, sizeof key};
+}
+
+enum action { PUT, PUT_AND_UNDO, REMOVE };
+
+static int try_change(enum action action, struct lockstep_bytes key, size_t value_bytes)
+{
+    struct layers_change change;
+    int rc;
+
+    if (action == REMOVE) {
+        rc = layers_remove(layers, 0, key, &change);
+    } else {
+        struct pair *pair = layers_allocate_pair(layers, key.count, value_bytes);
+        if (pair == NULL) return LOCKSTEP_ENOMEM;
+
+        memset(mempcpy(pair->bytes, key.at, key.count), 'v', value_bytes);
+        rc = layers_put(layers, 0, pair, &change);
+    }
+
+    if (rc == 0 && action == PUT_AND_UNDO) rc = layers_undo(layers, &change);
+    const int released = layers_release(layers, &change);
+    return rc != 0 ? rc : released;
+}
+
+static void change_keys(enum action action, uint32_t first, uint32_t count, size_t value_bytes)
+{
+    int rc = 0;
+    for (uint32_t i = 0; rc == 0 && i < count; i++) rc = try_change(action, key_of(first + i), value_bytes);
+    ck_assert_int_eq(rc, 0);
+}
+
+/* --- memory --- */
+
+TEST_LOOP(overwrites_deletions_and_rollbacks_of_the_same_keys_reuse_their_memory, 0, 2)
+{
+    const size_t value_bytes = _i == 0 ? 100 : 5000;
+    int64_t first_heap_bytes = 0;
+    uint64_t first_size_bytes = 0;
+
+    for (unsigned round = 0; round < 20; round++) {
+        change_keys(PUT, 0, 100, value_bytes);
+        change_keys(PUT, 0, 100, value_bytes);
+        change_keys(PUT_AND_UNDO, 0, 200, value_bytes);
+        change_keys(REMOVE, 0, 100, 0);
+
+        if (round == 1) first_heap_bytes = heap_bytes;
+        if (round == 1) first_size_bytes = layers_memtable_bytes(layers);
+    }
+
+    /* The margin is for the rounding of malloc(). */
+    ck_assert_int_le(heap_bytes, first_heap_bytes + 1024);
+    ck_assert_uint_eq(layers_memtable_bytes(layers), first_size_bytes);
+}
+
+TEST(the_memory_that_growing_values_leave_behind_counts_in_the_size)
+{
+    const int64_t before_bytes = heap_bytes;
+    for (size_t value_bytes = 0; value_bytes < 1000; value_bytes += 16) change_keys(PUT, 0, 100, value_bytes);
+
+    const uint64_t size_bytes = layers_memtable_bytes(layers);
+    ck_assert_int_le(heap_bytes - before_bytes, (int64_t)(size_bytes + size_bytes / 4));
+
+    seal();
+    ck_assert_uint_eq(layers_sealed_bytes(layers), size_bytes);
+    ck_assert_uint_eq(layers_memtable_bytes(layers), 0);
+}
+
+TEST(only_a_large_memtable_takes_huge_pages_and_its_flush_returns_all_memory)
+{
+    const int64_t before_bytes = heap_bytes;
+    change_keys(PUT, 0, 4000, 1000);
+    ck_assert_ptr_null(huge_page);
+
+    change_keys(PUT, 4000, 6000, 1000);
+    change_keys(PUT, 0, 10, MIB);
+    ck_assert_ptr_nonnull(huge_page);
+    ck_assert_uint_eq((uintptr_t)huge_page % HUGE_PAGE_BYTES, 0);
+
+    seal();
+    drop_sealed();
+
+    /* msync() fails for an address that is not mapped. The margin is for the rounding of malloc(). */
+    ck_assert_int_eq(msync(huge_page, HUGE_PAGE_BYTES, MS_ASYNC), -1);
+    ck_assert_int_eq(errno, ENOMEM);
+    ck_assert_int_le(heap_bytes, before_bytes + 2048);
+}
+
+/* Changes of each kind, a scan, and the merge that follows a dropped flush. */
+static int try_history(void)
+{
+    struct lsm_sums sums;
+    uint64_t count = 0;
+    int rc = 0;
+
+    for (uint32_t round = 0; rc == 0 && round < 3; round++) {
+        for (uint32_t i = 0; rc == 0 && i < 150; i++) rc = try_change(PUT, key_of(100 * round + i), i == 7 ? 2000 : i);
+        for (uint32_t i = 0; rc == 0 && i < 20; i++) rc = try_change(PUT_AND_UNDO, key_of(1000 + i), 500);
+        for (uint32_t i = 0; rc == 0 && i < 10; i++) rc = try_change(REMOVE, key_of(10 * round + i), 0);
+
+        for (unsigned i = 0; rc == 0 && round > 0 && i < 40; i++)
+            rc = layers_count(layers, 0, &(struct lockstep_range){0}, &count);
+        if (rc == 0) rc = layers_seal(layers, &sums);
+    }
+
+    if (rc == 0) ck_assert_uint_eq(count, 320);
+    if (rc == 0) ck_assert_int_eq(sums.weights[0], 320);
+    return rc;
+}
+
+TEST(a_lack_of_memory_at_any_point_is_reported_or_harmless_and_leaks_nothing)
+{
+    close_map();
+    const int64_t before_bytes = heap_bytes;
+
+    bool has_failed = true;
+    for (unsigned allocation = 1; has_failed; allocation++) {
+        open_flushed_map();
+        heap_countdown = allocation;
+        const int rc = try_history();
+        has_failed = heap_countdown == 0;
+        close_map();
+
+        ck_assert(rc == 0 || (has_failed && rc == LOCKSTEP_ENOMEM));
+        ck_assert_int_eq(heap_bytes, before_bytes);
+    }
+}
