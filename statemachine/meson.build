@@ -37,6 +37,7 @@ endforeach
 
 lib_statemachine = static_library(
   'statemachine',
+  'map/hashed.c',
   'map/huge_pages.c',
   'map/layers.c',
   'map/layers_range.c',

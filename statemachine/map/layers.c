@@ -5,6 +5,7 @@
  * its weight, and a key that no lower layer has never needs a tombstone. */
 #include <stdlib.h>
 #include <sys/param.h>
+#include <sys/random.h>
 
 #include "base/assert.h"
 #include "base/prefetch.h"
@@ -17,10 +18,11 @@ static void memtable_close(struct memtable *memtable)
 {
     if (memtable == NULL) return;
 
-    void (*close_tree)(struct tree *tree) = memtable->arena != NULL ? tree_close_without_pairs : tree_close;
+    void (*close_tree)(struct tree * tree) = memtable->arena != NULL ? tree_close_without_pairs : tree_close;
     for (unsigned space = 0; space < LSM_SPACES; space++)
         for (unsigned i = 0; i < LAYERS_WEIGHTS; i++) close_tree(memtable->trees[space][i]);
 
+    for (unsigned space = 0; space < LSM_SPACES; space++) hashed_close(&memtable->hashed[space]);
     pair_arena_close(memtable->arena);
     free(memtable);
 }
@@ -42,17 +44,37 @@ static struct memtable *memtable_open(void)
     return memtable;
 }
 
+static struct hashed_options layers_hashed_options(struct layers *layers)
+{
+    struct hashed_options *options = &layers->hashed_options;
+    if (options->run_keys != 0) return *options;
+
+    /* If there is no entropy, the limit on probes still keeps every search short. */
+    *options = (struct hashed_options){.run_keys = HASHED_RUN_KEYS_MAX, .probes_max = HASHED_PROBES_MAX};
+    (void)!getrandom(&options->seed, sizeof options->seed, GRND_NONBLOCK);
+    return *options;
+}
+
+void layers_use_tiny_hash_tables(struct layers *layers, uint64_t seed)
+{
+    layers->hashed_options = (struct hashed_options){.seed = seed, .run_keys = 6, .probes_max = 4};
+}
+
 /* A memtable that will be flushed, and can therefore be freed as a whole. */
-static struct memtable *memtable_open_with_arena(void)
+static struct memtable *memtable_open_with_arena(struct hashed_options options)
 {
     struct memtable *memtable = memtable_open();
     if (memtable == NULL) return NULL;
 
     memtable->arena = pair_arena_open();
-    if (memtable->arena != NULL) return memtable;
+    if (memtable->arena == NULL) {
+        memtable_close(memtable);
+        return NULL;
+    }
 
-    memtable_close(memtable);
-    return NULL;
+    for (unsigned space = 0; space < LSM_SPACES; space++)
+        hashed_open(&memtable->hashed[space], options, memtable->arena);
+    return memtable;
 }
 
 static struct pair *memtable_allocate_pair(struct memtable *memtable, size_t key_bytes, size_t value_bytes)
@@ -69,7 +91,23 @@ static void memtable_free_pair(struct memtable *memtable, struct pair *pair)
         pair_arena_free(memtable->arena, pair);
 }
 
-static struct layers_record memtable_find(const struct memtable *memtable, unsigned space, struct lockstep_bytes key)
+static struct tree_totals memtable_totals(const struct memtable *memtable, unsigned space, int weight)
+{
+    struct tree_totals totals = memtable->hashed[space].totals[weight - LSM_DELETED];
+    lsm_totals_add(&totals, *tree_totals(memtable_tree(memtable, space, weight)));
+    return totals;
+}
+
+static struct layers_record memtable_find_hashed(struct memtable *memtable, unsigned space, struct lockstep_bytes key)
+{
+    const struct hashed_entry *entry = memtable != NULL ? hashed_find(&memtable->hashed[space], key) : NULL;
+    if (entry == NULL || entry->is_vacant) return (struct layers_record){0};
+
+    return (struct layers_record){.pair = entry->pair, .weight = entry->weight};
+}
+
+static struct layers_record memtable_find_in_trees(const struct memtable *memtable, unsigned space,
+                                                   struct lockstep_bytes key)
 {
     for (int8_t weight = LSM_ADDED; memtable != NULL && weight >= LSM_DELETED; weight--) {
         struct tree *tree = memtable_tree(memtable, space, weight);
@@ -79,15 +117,44 @@ static struct layers_record memtable_find(const struct memtable *memtable, unsig
     return (struct layers_record){0};
 }
 
+static struct layers_record memtable_find(struct memtable *memtable, unsigned space, struct lockstep_bytes key)
+{
+    const struct layers_record record = memtable_find_hashed(memtable, space, key);
+    return record.pair != NULL ? record : memtable_find_in_trees(memtable, space, key);
+}
+
+/* Add the record of a key that has no entry in the hash table. false = it belongs in a tree. */
+static bool memtable_add_hashed(struct memtable *memtable, const struct layers_change *change)
+{
+    if (memtable->arena == NULL) return false;
+
+    uint32_t *ordered_changes_left = &memtable->ordered_changes_left[change->space];
+    if (*ordered_changes_left == 0)
+        return hashed_add(&memtable->hashed[change->space], change->added, change->added_weight);
+
+    --*ordered_changes_left;
+    return false;
+}
+
 /* Replace the record `old` by change->added, either of which may be none, and set change->removed. After an error,
  * change->added still belongs to the memtable or the change. */
 static int memtable_replace(struct memtable *memtable, const struct layers_record *old, struct layers_change *change)
 {
     change->removed = NULL;
     change->removed_weight = old->weight;
+    if (change->added == NULL && old->pair == NULL) return 0;
+
+    struct hashed *hashed = &memtable->hashed[change->space];
+    struct hashed_entry *entry = hashed_find(hashed, pair_key(change->added != NULL ? change->added : old->pair));
+    if (entry != NULL)
+        return hashed_replace(hashed, entry, change->added, change->added_weight, &change->removed) ? 0
+                                                                                                    : LOCKSTEP_ENOMEM;
+
+    /* A key that was put into a tree after a scan returns to the hash table with a later change. */
+    const bool is_hashed = change->added != NULL && memtable_add_hashed(memtable, change);
 
     struct tree *new_tree = memtable_tree(memtable, change->space, change->added_weight);
-    if (change->added != NULL && !tree_put(new_tree, change->added, &change->removed)) {
+    if (change->added != NULL && !is_hashed && !tree_put(new_tree, change->added, &change->removed)) {
         change->removed = change->added;
         return LOCKSTEP_ENOMEM;
     }
@@ -95,6 +162,35 @@ static int memtable_replace(struct memtable *memtable, const struct layers_recor
 
     struct tree *old_tree = memtable_tree(memtable, change->space, old->weight);
     return tree_remove(old_tree, pair_key(old->pair), &change->removed) ? 0 : LOCKSTEP_ENOMEM;
+}
+
+/* Move a record from the hash table into its tree. false = there is none, or memory has run out. */
+static bool memtable_move_to_tree(struct memtable *memtable, unsigned space)
+{
+    const struct hashed_entry *entry = hashed_last(&memtable->hashed[space]);
+    if (entry == NULL) return false;
+
+    /* Only after a stray write can the tree have the key. That pair stays in the arena, and the totals report it. */
+    struct pair *duplicate = NULL;
+    if (!entry->is_vacant && !tree_put(memtable_tree(memtable, space, entry->weight), entry->pair, &duplicate))
+        return false;
+
+    hashed_drop_last(&memtable->hashed[space]);
+    return true;
+}
+
+void memtable_order(struct memtable *memtable, unsigned space)
+{
+    enum { RECORDS_MOVED = 2 };
+    struct hashed *hashed = &memtable->hashed[space];
+
+    /* More scans are likely, and each would make a tiny run of the keys that have arrived meanwhile. */
+    memtable->ordered_changes_left[space] = hashed->options.run_keys;
+    if (hashed->entry_count == 0) return;
+
+    /* A scan has to search every run. So a keyspace that is scanned often moves into the trees, a little each time. */
+    hashed_sort(hashed);
+    for (unsigned moved = 0; moved < RECORDS_MOVED && memtable_move_to_tree(memtable, space);) moved++;
 }
 
 /* --- lookups --- */
@@ -109,6 +205,9 @@ void layers_prefetch(struct layers *layers, unsigned space, const struct lockste
 {
     bool is_likely[MAP_PREFETCH_KEYS_MAX] = {0};
     lk_assert(count <= MAP_PREFETCH_KEYS_MAX);
+
+    hashed_prefetch(&layers->active->hashed[space], keys, count, is_likely);
+    if (layers->sealed != NULL) hashed_prefetch(&layers->sealed->hashed[space], keys, count, is_likely);
 
     for (unsigned i = 0; i < LAYERS_WEIGHTS; i++) {
         tree_prefetch(layers->active->trees[space][i], keys, count, is_likely);
@@ -145,7 +244,8 @@ static const struct layers_hint *layers_take_hint(struct layers *layers, struct 
 }
 
 /* Search the active memtable. The hash indexes are fetched into the CPU cache meanwhile, for layers_find_below(). */
-static struct layers_record layers_find_active(struct layers *layers, unsigned space, struct lockstep_bytes key)
+static struct layers_record layers_find_active(struct layers *layers, unsigned space, struct lockstep_bytes key,
+                                               bool is_change)
 {
     const struct layers_hint *hint = layers_take_hint(layers, layers_lookup_key(space, key));
     const size_t count = hint != NULL ? hint->candidate_count : layers->table_count;
@@ -153,6 +253,17 @@ static struct layers_record layers_find_active(struct layers *layers, unsigned s
     layers->unbegun_count = hint != NULL ? count : 0;
     layers->can_resume = false;
     if (hint != NULL) return memtable_find(layers->active, space, key);
+
+    /* Preparing the search of the lower layers takes longer than finding a recent key in the hash table. But a key that
+     * is changed without a get is often new, and then all its cache misses should overlap. */
+    const struct hashed *hashed = &layers->active->hashed[space];
+    if (is_change && !hashed_has_found(hashed, key)) {
+        hashed_prefetch_slot(hashed, key);
+    } else {
+        const struct layers_record record = memtable_find_hashed(layers->active, space, key);
+        if (record.pair != NULL) return record;
+    }
+    if (layers->sealed != NULL) hashed_prefetch_slot(&layers->sealed->hashed[space], key);
 
     const void *lines[LSM_TABLES_MAX];
     for (size_t i = 0; i < count; i++) lines[i] = sstable_find_begin(layers->tables[i], layers_lookup_key(space, key));
@@ -206,7 +317,7 @@ int layers_record_read(struct layers *layers, const struct layers_record *record
 
 int layers_get(struct layers *layers, unsigned space, struct lockstep_bytes key, const struct pair **ret)
 {
-    struct layers_record record = layers_find_active(layers, space, key);
+    struct layers_record record = layers_find_active(layers, space, key, false);
     int rc = record.pair == NULL ? layers_find_below(layers, space, key, &record) : 0;
 
     layers->can_resume = record.pair == NULL || record.table != NULL;
@@ -219,18 +330,22 @@ int layers_get(struct layers *layers, unsigned space, struct lockstep_bytes key,
 struct tree_totals layers_totals(const struct layers *layers, unsigned space)
 {
     struct tree_totals totals = layers->below.spaces[space];
-    lsm_totals_add(&totals, *tree_totals(memtable_tree(layers->active, space, LSM_ADDED)));
-    lsm_totals_add(&totals, *tree_totals(memtable_tree(layers->active, space, LSM_CHANGED)));
+    lsm_totals_add(&totals, memtable_totals(layers->active, space, LSM_ADDED));
+    lsm_totals_add(&totals, memtable_totals(layers->active, space, LSM_CHANGED));
     return totals;
 }
 
 static uint64_t memtable_size_bytes(const struct memtable *memtable)
 {
     struct tree_totals totals = {0};
-    for (unsigned space = 0; space < LSM_SPACES; space++)
-        for (unsigned i = 0; i < LAYERS_WEIGHTS; i++) lsm_totals_add(&totals, *tree_totals(memtable->trees[space][i]));
+    uint64_t idle_bytes = memtable->arena != NULL ? pair_arena_idle_bytes(memtable->arena) : 0;
 
-    const uint64_t idle_bytes = memtable->arena != NULL ? pair_arena_idle_bytes(memtable->arena) : 0;
+    for (unsigned space = 0; space < LSM_SPACES; space++) {
+        for (int weight = LSM_DELETED; weight <= LSM_ADDED; weight++)
+            lsm_totals_add(&totals, memtable_totals(memtable, space, weight));
+        idle_bytes += memtable->hashed[space].idle_bytes;
+    }
+
     return totals.bytes + totals.count * LOCKSTEP_STATE_OVERHEAD_BYTES + idle_bytes;
 }
 
@@ -266,7 +381,7 @@ static int layers_change_begin(struct layers *layers, struct lockstep_bytes key,
     const bool resumes = layers->can_resume && lsm_key_compare(lsm_bound_key(&layers->resume_key), lookup_key) == 0;
     layers->can_resume = false;
 
-    *ret_old = resumes ? (struct layers_record){0} : layers_find_active(layers, change->space, key);
+    *ret_old = resumes ? (struct layers_record){0} : layers_find_active(layers, change->space, key, true);
     *ret_is_below = ret_old->pair != NULL && ret_old->weight != LSM_ADDED;
     change->existed = layers_record_is_live(ret_old);
     if (ret_old->pair != NULL) return 0;
@@ -373,6 +488,25 @@ static int memtable_absorb_record(struct memtable *memtable, unsigned space, int
     return rc;
 }
 
+static int memtable_absorb_hashed(struct memtable *sealed, struct hashed *newer, unsigned space)
+{
+    struct hashed_cursor cursor;
+    hashed_sort(newer);
+    hashed_cursor_open(&cursor, newer);
+
+    struct tree_totals copied = {0};
+    for (const struct hashed_entry *entry; (entry = hashed_cursor_next(&cursor)) != NULL;) {
+        tree_totals_add(&copied, entry->pair);
+        int rc = memtable_absorb_record(sealed, space, entry->weight, entry->pair);
+        if (rc != 0) return rc;
+    }
+
+    /* Copying a pair hashes it again, which must not conceal a stray write (MS5). */
+    for (unsigned i = 0; i < LAYERS_WEIGHTS; i++) sealed->stray_hashes[space] += newer->totals[i].hash;
+    sealed->stray_hashes[space] -= copied.hash;
+    return 0;
+}
+
 /* Move the records of one keyspace from a newer memtable into a sealed one. */
 static int memtable_absorb(struct memtable *sealed, struct memtable *newer, unsigned space)
 {
@@ -393,7 +527,7 @@ static int memtable_absorb(struct memtable *sealed, struct memtable *newer, unsi
         /* Moving a pair hashes it again, which must not conceal a stray write (MS5). */
         sealed->stray_hashes[space] += tree_totals(tree)->hash;
     }
-    return 0;
+    return memtable_absorb_hashed(sealed, &newer->hashed[space], space);
 }
 
 static void memtable_freeze(struct memtable *memtable, struct lsm_sums *ret)
@@ -401,14 +535,16 @@ static void memtable_freeze(struct memtable *memtable, struct lsm_sums *ret)
     *ret = (struct lsm_sums){0};
 
     for (unsigned space = 0; space < LSM_SPACES; space++) {
+        hashed_sort(&memtable->hashed[space]);
         ret->totals.spaces[space].hash = memtable->stray_hashes[space];
         for (int weight = LSM_DELETED; weight <= LSM_ADDED; weight++) {
             struct tree *tree = memtable_tree(memtable, space, weight);
             const bool was_thawed = tree_freeze(tree);
             lk_assert(was_thawed);
 
-            lsm_totals_add(&ret->totals.spaces[space], *tree_totals(tree));
-            ret->weights[space] += weight * (int64_t)tree_totals(tree)->count;
+            const struct tree_totals totals = memtable_totals(memtable, space, weight);
+            lsm_totals_add(&ret->totals.spaces[space], totals);
+            ret->weights[space] += weight * (int64_t)totals.count;
         }
     }
 }
@@ -416,8 +552,9 @@ static void memtable_freeze(struct memtable *memtable, struct lsm_sums *ret)
 int layers_seal(struct layers *layers, struct lsm_sums *ret)
 {
     struct memtable *full = layers->active;
-    struct memtable *empty = memtable_open_with_arena();
+    struct memtable *empty = memtable_open_with_arena(layers_hashed_options(layers));
     if (empty == NULL) return LOCKSTEP_ENOMEM;
+    memcpy(empty->ordered_changes_left, full->ordered_changes_left, sizeof empty->ordered_changes_left);
 
     for (unsigned space = 0; space < LSM_SPACES; space++) layers->below.spaces[space] = layers_totals(layers, space);
     memset(layers->only_trees, 0, sizeof layers->only_trees);
@@ -460,13 +597,14 @@ static unsigned memtable_lowest_list(const struct pair **lists[LAYERS_WEIGHTS])
     return lowest;
 }
 
-/* Trees have no cursors. So list the pairs of each tree, with NULL at the end, and merge the lists. */
+/* Trees have no cursors. So list the pairs of each tree, with NULL at the end, and merge the lists with each other and
+ * with the hash table. */
 static int memtable_each(const struct memtable *memtable, unsigned space,
                          int (*visit)(void *context, struct lsm_record record, const struct pair *pair), void *context)
 {
     uint64_t count = 0;
     for (unsigned i = 0; i < LAYERS_WEIGHTS; i++) count += tree_totals(memtable->trees[space][i])->count;
-    if (count == 0) return 0;
+    if (count == 0 && memtable->hashed[space].entry_count == 0) return 0;
 
     const struct pair **pairs = calloc(count + LAYERS_WEIGHTS + PREFETCH_DISTANCE, sizeof(const struct pair *));
     if (pairs == NULL) return LOCKSTEP_ENOMEM;
@@ -479,9 +617,21 @@ static int memtable_each(const struct memtable *memtable, unsigned space,
         end++;
     }
 
+    struct hashed_cursor cursor;
+    hashed_cursor_open(&cursor, &memtable->hashed[space]);
+    const struct hashed_entry *entry = hashed_cursor_next(&cursor);
+
     int rc = 0;
-    for (uint64_t done = 0; rc == 0 && done < count; done++) {
+    while (rc == 0) {
         const unsigned lowest = memtable_lowest_list(lists);
+        const struct pair *listed = *lists[lowest];
+        if (entry != NULL && (listed == NULL || tree_compare_keys(pair_key(entry->pair), pair_key(listed)) < 0)) {
+            rc = visit(context, (struct lsm_record){.space = (uint8_t)space, .weight = entry->weight}, entry->pair);
+            entry = hashed_cursor_next(&cursor);
+            continue;
+        }
+        if (listed == NULL) break;
+
         const char *upcoming = (const void *)lists[lowest][PREFETCH_DISTANCE];
         if (upcoming != NULL) {
             __builtin_prefetch(upcoming);
@@ -489,7 +639,7 @@ static int memtable_each(const struct memtable *memtable, unsigned space,
         }
 
         const struct lsm_record record = {.space = (uint8_t)space, .weight = (int8_t)(LSM_DELETED + (int)lowest)};
-        rc = visit(context, record, *lists[lowest]);
+        rc = visit(context, record, listed);
         lists[lowest]++;
     }
 
@@ -598,7 +748,7 @@ int layers_restore(struct layers *layers, const struct lsm_tables *tables, const
     lk_assert(layers_only_tree(layers, 0) != NULL);
     lk_assert(layers_memtable_bytes(layers) == 0);
 
-    struct memtable *empty = memtable_open_with_arena();
+    struct memtable *empty = memtable_open_with_arena(layers_hashed_options(layers));
     int rc = empty != NULL ? layers_adopt(layers, tables, false, NULL) : LOCKSTEP_ENOMEM;
     if (rc != 0) {
         memtable_close(empty);

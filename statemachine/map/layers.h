@@ -17,6 +17,9 @@ struct layers;
 struct layers *layers_open(void);         /* an empty map; NULL = out of memory */
 void layers_close(struct layers *layers); /* takes NULL */
 
+/* For tests: limit the hash tables of later memtables, so that a few keys already give several runs and collisions. */
+void layers_use_tiny_hash_tables(struct layers *layers, uint64_t seed);
+
 /* Until something lies below the active memtable, a keyspace is one plain tree, which the caller may read, change and
  * freeze directly. NULL after layers_seal(), and after layers_adopt() with a table. */
 static inline struct tree *layers_only_tree(const struct layers *layers, unsigned space)
@@ -69,7 +72,7 @@ int layers_release(struct layers *layers, struct layers_change *change);
 
 /* --- flushing. All changes must be released, and no tree be frozen by the caller. --- */
 
-/* Seal the active memtable, and begin an empty one. Constant time, unless a sealed memtable is left because its flush
+/* Seal the active memtable, and begin an empty one. Bounded time, unless a sealed memtable is left because its flush
  * was dropped: then the two are merged, and no thread may still read the older one.
  * ret  the sums that the sealed records have, unless their memory was overwritten (MS5) */
 int layers_seal(struct layers *layers, struct lsm_sums *ret);

@@ -4,6 +4,7 @@
 #define LOCKSTEP_STATEMACHINE_MAP_LAYERS_INTERNAL_H
 
 #include "statemachine/host_map.h"
+#include "statemachine/map/hashed.h"
 #include "statemachine/map/layers.h"
 #include "statemachine/map/pair_arena.h"
 
@@ -17,6 +18,11 @@ struct memtable {
     /* Owns the pairs. NULL in a map's first memtable, whose trees own pairs from malloc(): a small state is never
      * flushed, so it has to return its memory pair by pair. */
     struct pair_arena *arena;
+
+    /* With an arena, a new key enters the hash table instead of a tree, unless its keyspace was scanned recently. No
+     * key is in both. */
+    struct hashed hashed[LSM_SPACES];
+    uint32_t ordered_changes_left[LSM_SPACES]; /* so many more changes go to the trees */
 };
 
 static inline struct tree *memtable_tree(const struct memtable *memtable, unsigned space, int weight)
@@ -28,6 +34,7 @@ static inline struct tree *memtable_tree(const struct memtable *memtable, unsign
 struct layers_record {
     const struct pair *pair; /* NULL = none. In an SSTable, only the key may be read */
     int8_t weight;
+    bool is_vacant; /* only in a scan: a vacant entry, which counts as a tombstone unless a lower layer has the key */
     struct sstable *table; /* NULL = in a memtable */
     struct sstable_entry entry;
 };
@@ -52,6 +59,7 @@ struct layers {
     size_t table_count;
     struct lsm_totals below; /* of the live pairs in lower layers that the active memtable does not hide */
     uint64_t failed_table;
+    struct hashed_options hashed_options; /* for new memtables; run_keys 0 = not chosen yet */
 
     /* The key of the last get, if no memtable has it and nothing has changed since. A change of the same key usually
      * follows, and resumes that search at the table that has the key. */
@@ -82,7 +90,8 @@ static inline int layers_table_result(struct layers *layers, const struct sstabl
 static inline struct layers_record layers_table_record(struct sstable *table, struct sstable_entry entry)
 {
     if (entry.record == NULL) return (struct layers_record){0};
-    return (struct layers_record){lsm_record_pair(entry.record), entry.record->weight, table, entry};
+    return (struct layers_record){
+        .pair = lsm_record_pair(entry.record), .weight = entry.record->weight, .table = table, .entry = entry};
 }
 
 static inline bool layers_record_is_live(const struct layers_record *record)
@@ -92,6 +101,9 @@ static inline bool layers_record_is_live(const struct layers_record *record)
 
 /* The record's whole pair, or NULL if it is not live. */
 int layers_record_read(struct layers *layers, const struct layers_record *record, const struct pair **ret);
+
+/* Prepare a keyspace of the active memtable for one count, or one step of a scan. Takes bounded time. */
+void memtable_order(struct memtable *memtable, unsigned space);
 
 /* Shrink the gaps that contain this key, which has come into existence. */
 void layers_gaps_exclude(struct layers *layers, struct lsm_key key);

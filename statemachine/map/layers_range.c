@@ -4,7 +4,7 @@
  * The "rank" of a bound is the sum of the weights before it, over all layers. Two ranks in a keyspace differ by the
  * number of live keys between them. That gives counts, and lets a scan skip any number of tombstones (DK7).
  *
- * A "run" is one sorted sequence of records: a tree of a memtable, or an SSTable. */
+ * A "run" is one sorted sequence of records: a tree of a memtable, a run of its hash table, or an SSTable. */
 #include <sys/param.h>
 
 #include "lockstep/errors.h"
@@ -13,14 +13,16 @@
 enum {
     TOMBSTONES_REMEMBERED = 4, /* so many in a row become a gap */
     TOMBSTONES_STEPPED = 32,   /* after so many, a search by rank is cheaper than more steps */
-    TREES_MAX = 2 * LAYERS_WEIGHTS,
+    MEMTABLE_RUNS_MAX = 2 * (LAYERS_WEIGHTS + HASHED_RUNS_MAX),
 };
 
-/* Exactly one of `tree` and `table` is set. */
+/* Exactly one of `tree`, `hashed` and `table` is set. */
 struct layers_run {
     const struct tree *tree;
     int8_t weight; /* of all records of the tree */
     struct sstable *table;
+    struct hashed *hashed;
+    unsigned hashed_run;
 };
 
 /* The part of a range that remains to be searched: from `low` up to, but not including, `high`. */
@@ -28,7 +30,7 @@ struct layers_scan {
     struct layers *layers;
     unsigned space;
     bool reverse;
-    struct layers_run runs[LSM_TABLES_MAX + TREES_MAX]; /* the oldest first, so a table's index is also its run's */
+    struct layers_run runs[LSM_TABLES_MAX + MEMTABLE_RUNS_MAX]; /* the oldest first, so the tables keep their indexes */
     size_t run_count;
     struct lsm_bound low, high;
 };
@@ -76,12 +78,17 @@ static void layers_scan_limit(struct layers_scan *scan, struct lockstep_bytes hi
     if (key.bytes > 0 && layers_is_before(key, &scan->high)) lsm_bound_set(&scan->high, key);
 }
 
-static void layers_scan_add_trees(struct layers_scan *scan, const struct memtable *memtable)
+static void layers_scan_add_memtable(struct layers_scan *scan, struct memtable *memtable)
 {
-    for (int8_t weight = LSM_DELETED; memtable != NULL && weight <= LSM_ADDED; weight++) {
+    for (int8_t weight = LSM_DELETED; weight <= LSM_ADDED; weight++) {
         const struct tree *tree = memtable_tree(memtable, scan->space, weight);
-        if (tree_totals(tree)->count > 0) scan->runs[scan->run_count++] = (struct layers_run){tree, weight, NULL};
+        if (tree_totals(tree)->count > 0)
+            scan->runs[scan->run_count++] = (struct layers_run){.tree = tree, .weight = weight};
     }
+
+    struct hashed *hashed = &memtable->hashed[scan->space];
+    for (unsigned i = 0; i < hashed->run_count; i++)
+        scan->runs[scan->run_count++] = (struct layers_run){.hashed = hashed, .hashed_run = i};
 }
 
 static void layers_scan_begin(struct layers_scan *scan, struct layers *layers, unsigned space,
@@ -93,8 +100,9 @@ static void layers_scan_begin(struct layers_scan *scan, struct layers *layers, u
 
     scan->run_count = layers->table_count;
     for (size_t i = 0; i < layers->table_count; i++) scan->runs[i] = (struct layers_run){.table = layers->tables[i]};
-    layers_scan_add_trees(scan, layers->sealed);
-    layers_scan_add_trees(scan, layers->active);
+    if (layers->sealed != NULL) layers_scan_add_memtable(scan, layers->sealed);
+    memtable_order(layers->active, space);
+    layers_scan_add_memtable(scan, layers->active);
 
     /* The keys with a prefix end before the next prefix: that of "ab\xff" is "ac". */
     struct lsm_bound *high = &scan->high;
@@ -116,11 +124,25 @@ static void layers_scan_begin(struct layers_scan *scan, struct layers *layers, u
 
 /* --- ranks --- */
 
+/* The number of entries before a bound in a run of a hash table. */
+static uint32_t layers_hashed_seek(const struct layers_scan *scan, const struct layers_run *run,
+                                   const struct lsm_bound *bound)
+{
+    if (bound->space != scan->space) return run->hashed->runs[run->hashed_run].count;
+    return hashed_run_seek(run->hashed, run->hashed_run, (struct lockstep_bytes){bound->at, bound->bytes});
+}
+
 static int layers_run_rank(const struct layers_scan *scan, const struct layers_run *run, const struct lsm_bound *bound,
                            struct sstable_rank *ret)
 {
     if (run->table != NULL)
         return layers_table_result(scan->layers, run->table, sstable_seek(run->table, lsm_bound_key(bound), ret));
+
+    if (run->hashed != NULL) {
+        const uint32_t count = layers_hashed_seek(scan, run, bound);
+        *ret = (struct sstable_rank){count, hashed_run_weight(run->hashed, run->hashed_run, count)};
+        return 0;
+    }
 
     /* To a tree, an empty key means the end, which is right for the start of the next keyspace. */
     const bool is_start = bound->bytes == 0 && bound->space == scan->space;
@@ -172,6 +194,15 @@ static int layers_run_at(const struct layers_scan *scan, const struct layers_run
     const uint64_t index = scan->reverse ? count_before - 1 - distance : count_before + distance;
     if (run->tree != NULL) {
         *ret = (struct layers_record){.pair = tree_at(run->tree, index), .weight = run->weight};
+        return 0;
+    }
+
+    if (run->hashed != NULL) {
+        const struct hashed_entry *found = hashed_run_at(run->hashed, run->hashed_run, index);
+        if (found == NULL) return 0;
+
+        const int8_t weight = (int8_t)(found->is_vacant ? LSM_DELETED : found->weight);
+        *ret = (struct layers_record){.pair = found->pair, .weight = weight, .is_vacant = found->is_vacant};
         return 0;
     }
 
@@ -238,6 +269,9 @@ static int layers_scan_step(struct layers_scan *scan, struct layers_record *ret)
         struct layers_record record;
         if (scan->runs[i].tree != NULL) {
             record = layers_tree_step(scan, &scan->runs[i]);
+        } else if (scan->runs[i].hashed != NULL) {
+            const uint32_t count_before = layers_hashed_seek(scan, &scan->runs[i], layers_scan_front(scan));
+            (void)layers_run_at(scan, &scan->runs[i], count_before, 0, &record);
         } else {
             int rc = layers_table_step(scan, i, continues, &record);
             if (rc != 0) return rc;
@@ -246,6 +280,7 @@ static int layers_scan_step(struct layers_scan *scan, struct layers_record *ret)
 
         const struct lsm_key key = layers_record_key(scan, &record);
         if (nearest.pair != NULL && layers_scan_compare(scan, key, nearest_key) > 0) continue;
+        if (record.is_vacant && nearest.pair != NULL && lsm_key_compare(key, nearest_key) == 0) continue;
         nearest = record;
         nearest_key = key;
     }

@@ -45,7 +45,7 @@ void map_tidy(struct map *map);
 
 /* --- writing a snapshot --- */
 
-/* Preserve the memtable for map_write(), until map_thaw(). Takes constant time, unless an earlier memtable has to be
+/* Preserve the memtable for map_write(), until map_thaw(). Takes bounded time, unless an earlier memtable has to be
  * merged because it was frozen above SSTables and not stored.
  * flushes  the records are for an SSTable. Report the result with map_set_tables() before the next freeze.
  * EINVAL: the map is frozen already. ENOMEM: the map has failed. */

@@ -126,7 +126,7 @@ void tree_totals_add(struct tree_totals *totals, const struct pair *pair)
 }
 
 /* Hash the pair again instead of storing its hash. A stored hash would conceal a stray write into the pair (MS5). */
-static void tree_totals_subtract(struct tree_totals *totals, const struct pair *pair)
+void tree_totals_subtract(struct tree_totals *totals, const struct pair *pair)
 {
     totals->count--;
     totals->bytes -= pair->key_bytes + pair->value_bytes;
@@ -147,6 +147,11 @@ static inline uint64_t key_head(struct lockstep_bytes key, size_t offset)
 
     for (size_t i = offset; i < key.count; i++) head |= (uint64_t)bytes[i] << (56 - 8 * (i - offset));
     return head;
+}
+
+uint64_t tree_key_head(struct lockstep_bytes key, size_t offset)
+{
+    return key_head(key, offset);
 }
 
 /* --- searching --- */

@@ -19,7 +19,11 @@ size_t pair_capacity(size_t bytes);
 /* Below 0 = a comes first; 0 = equal. */
 int tree_compare_keys(struct lockstep_bytes a, struct lockstep_bytes b);
 
+/* The 8 bytes from `offset` on as a big-endian number, filled up with zeros. offset <= key.count */
+uint64_t tree_key_head(struct lockstep_bytes key, size_t offset);
+
 void tree_totals_add(struct tree_totals *totals, const struct pair *pair);
+void tree_totals_subtract(struct tree_totals *totals, const struct pair *pair);
 
 struct tree;
 

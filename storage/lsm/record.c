@@ -12,6 +12,11 @@ struct tree_totals lsm_pair_totals(const struct pair *pair)
     return (struct tree_totals){1, (uint64_t)pair->key_bytes + pair->value_bytes, XXH3_64bits(pair, pair_bytes(pair))};
 }
 
+__attribute__((flatten)) uint64_t lsm_key_hash(uint64_t seed, struct lockstep_bytes key)
+{
+    return XXH3_64bits_withSeed(key.at, key.count, seed);
+}
+
 struct sstable_hash sstable_key_hash(uint64_t seed, struct lsm_key key)
 {
     const uint64_t hash = XXH3_64bits_withSeed(key.at, key.bytes, seed + key.space);

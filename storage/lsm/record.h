@@ -89,6 +89,9 @@ static inline int lsm_key_compare(struct lsm_key a, struct lsm_key b)
     return order != 0 ? order : (a.bytes > b.bytes) - (a.bytes < b.bytes);
 }
 
+/* For hash tables in memory. */
+uint64_t lsm_key_hash(uint64_t seed, struct lockstep_bytes key);
+
 /* A copy of a key or a bound. When zeroed, it comes before all keys. */
 struct lsm_bound {
     uint32_t bytes, space;

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_layers.c - fuzzes the layered map and the LSM tree below it against plain trees. A memtable of a few KiB is
- * flushed to tiny SSTables, across rollbacks, dropped flushes, compactions, transfers, restarts and flipped bits. */
+ * flushed to tiny SSTables, across rollbacks, dropped flushes, compactions, transfers, restarts and flipped bits.
+ * Scans come in phases, so that keys move between the hash tables and the trees of a memtable. */
 #include <stdio.h>
 #include <stdlib.h>
 
@@ -37,6 +38,9 @@ static struct world {
     bool is_sealed;
     struct lsm_sums sealed_sums;
     struct lsm_totals sealed_state;
+
+    bool has_tiny_hash_tables;
+    bool skips_scans; /* so that keys collect in the hash tables */
 
     unsigned read_space, read_number; /* of the last get */
 } w;
@@ -198,7 +202,7 @@ static void random_reads(unsigned space)
     range.to = random_bound();
     range.key = random_bound();
 
-    OK(compare_range(space, range, below(20) == 0 ? KEYS : 3));
+    if (!w.skips_scans) OK(compare_range(space, range, below(20) == 0 ? KEYS : 3));
     OK(compare_get(space, key_of(below(KEYS))));
     OK(compare_get(space, random_bound()));
 }
@@ -206,6 +210,7 @@ static void random_reads(unsigned space)
 /* A change resumes the search of a get, which a rollback, a flush or a compaction in between must prevent. */
 static void random_call(void)
 {
+    if (below(10) == 0) w.skips_scans = !w.skips_scans;
     change(w.read_space, w.read_number, below(2));
 
     const unsigned space = spaces[below(sizeof spaces / sizeof *spaces)];
@@ -340,6 +345,7 @@ static int restart(void)
     const struct lsm_tables tables = tables_from(0);
     layers_close(w.layers);
     w.layers = layers_open();
+    if (w.has_tiny_hash_tables) layers_use_tiny_hash_tables(w.layers, random_u64(&w.random));
     return layers_restore(w.layers, &tables, &w.stored);
 }
 
@@ -428,6 +434,8 @@ static void random_history(unsigned calls)
 TEST_LOOP(every_answer_count_and_hash_equals_that_of_a_plain_tree, 0, 4)
 {
     random_seed(&w.random, unit_seed(1) * 4 + (uint64_t)_i);
+    w.has_tiny_hash_tables = _i > 0;
+    if (w.has_tiny_hash_tables) layers_use_tiny_hash_tables(w.layers, random_u64(&w.random));
     random_history((unsigned)unit_rounds(1000));
 
     /* A shortened history may not have come to a compaction yet. */
@@ -474,15 +482,21 @@ TEST_LOOP(a_long_run_of_tombstones_is_skipped_and_then_remembered, 0, 2)
     ck_assert_uint_le(record_reads, 2);
 }
 
-TEST_LOOP(a_stray_write_into_the_memtable_is_not_flushed_unnoticed, 0, 2)
+TEST_LOOP(a_stray_write_into_the_memtable_is_not_flushed_unnoticed, 0, 8)
 {
-    const bool follows_dropped_flush = _i;
+    enum { FIRST_MEMTABLE, HASH_TABLE, TREE, MOVED_TO_TREE };
+    const int place = _i / 2;
+    const bool follows_dropped_flush = _i % 2;
+
+    if (place != FIRST_MEMTABLE) flush_all();
     if (follows_dropped_flush) seal();
+    if (place == TREE) OK(compare_range(0, (struct lockstep_range){0}, 0));
 
     change(0, 2, true);
     struct pair *pair = w.changes[0].added;
     end_call();
     pair->bytes[pair->key_bytes + pair->value_bytes - 1] ^= 1;
+    if (place == MOVED_TO_TREE) OK(compare_range(0, (struct lockstep_range){0}, 0));
 
     seal();
     ck_assert(!flush_sealed());

@@ -186,3 +186,127 @@ TEST(a_lack_of_memory_at_any_point_is_reported_or_harmless_and_leaks_nothing)
         ck_assert_int_eq(heap_bytes, before_bytes);
     }
 }
+
+/* --- order --- */
+
+static uint64_t keys_in_trees(void)
+{
+    return tree_totals(memtable_tree(layers->active, 0, LSM_ADDED))->count;
+}
+
+static uint64_t count_keys(struct lockstep_range range)
+{
+    uint64_t count;
+    ck_assert_int_eq(layers_count(layers, 0, &range, &count), 0);
+    return count;
+}
+
+TEST(the_first_scan_after_many_writes_sorts_only_the_last_run)
+{
+    enum { COUNT = 2 * HASHED_RUN_KEYS_MAX + 100 };
+    const struct hashed *hashed = &layers->active->hashed[0];
+
+    change_keys(PUT, 0, COUNT, 0);
+    ck_assert_uint_eq(keys_in_trees(), 0);
+    ck_assert_uint_eq(hashed->entry_count - hashed->sorted_count, 100);
+
+    ck_assert_uint_eq(count_keys((struct lockstep_range){0}), COUNT);
+    ck_assert_uint_le(keys_in_trees(), 2);
+}
+
+TEST(a_keyspace_is_ordered_while_it_is_scanned_and_hashed_again_afterwards)
+{
+    change_keys(PUT, 0, 100, 0);
+    for (uint32_t count = 100; count < 200; count++) {
+        ck_assert_uint_eq(count_keys((struct lockstep_range){0}), count);
+        change_keys(PUT, count, 1, 0);
+    }
+    ck_assert_uint_eq(keys_in_trees(), 200);
+    ck_assert_ptr_null(layers->active->hashed[0].slots);
+
+    /* A flush does not end that. */
+    seal();
+    change_keys(PUT, 200, 100, 0);
+    ck_assert_uint_eq(keys_in_trees(), 100);
+
+    change_keys(PUT, 200, HASHED_RUN_KEYS_MAX, 0);
+    change_keys(PUT, 200, HASHED_RUN_KEYS_MAX, 0);
+    ck_assert_uint_eq(keys_in_trees(), 0);
+}
+
+TEST(keys_that_come_and_go_count_in_the_size_until_the_flush)
+{
+    const int64_t before_bytes = heap_bytes;
+    change_keys(PUT_AND_UNDO, 0, 10000, 0);
+
+    ck_assert_int_le(heap_bytes - before_bytes, 2 * (int64_t)layers_memtable_bytes(layers));
+}
+
+TEST(a_client_who_knows_the_seed_still_cannot_make_a_search_long)
+{
+    enum { COUNT = 2 * HASHED_PROBES_MAX, SLOTS = 2 * COUNT };
+    const struct hashed *hashed = &layers->active->hashed[0];
+    const uint64_t seed = hashed->options.seed;
+
+    for (uint32_t number = 0, count = 0; count < COUNT; number++) {
+        if (lsm_key_hash(seed, key_of(number)) % SLOTS != 0) continue;
+
+        const struct pair *pair;
+        change_keys(PUT, number, 1, 0);
+        ck_assert_int_eq(layers_get(layers, 0, key_of(number), &pair), 0);
+        ck_assert_ptr_nonnull(pair);
+        count++;
+    }
+    ck_assert_uint_le(hashed->longest_probes, HASHED_PROBES_MAX);
+    ck_assert_uint_eq(count_keys((struct lockstep_range){0}), COUNT);
+
+    close_map();
+    open_flushed_map();
+    ck_assert_uint_ne(layers->active->hashed[0].options.seed, seed);
+}
+
+struct comparison {
+    struct tree *model;
+    uint64_t count;
+};
+
+static int compare_with_model(void *context, struct lsm_record record, const struct pair *pair)
+{
+    struct comparison *comparison = context;
+    const struct pair *expected = tree_at(comparison->model, comparison->count++);
+
+    return record.weight != LSM_ADDED || expected == NULL || tree_compare_keys(pair_key(pair), pair_key(expected)) != 0;
+}
+
+/* The keys share prefixes of any length, differ in trailing zeros, and some are too long for the hash table. */
+TEST_LOOP(runs_of_similar_keys_are_sorted_and_merged_as_a_tree_orders_them, 0, 2)
+{
+    struct random random;
+    struct tree *model = tree_open();
+    random_seed(&random, unit_seed(1));
+
+    /* With runs of 50 keys, the table fills up. */
+    layers->hashed_options.run_keys = _i == 0 ? 50 : 1500;
+    seal();
+
+    for (unsigned i = 0; i < 6000; i++) {
+        static const uint8_t bytes[] = {0, 1, UINT8_MAX};
+        struct pair *pair = pair_allocate(1 + random_below(&random, HASHED_KEY_BYTES_MAX + 10), 0);
+        memset(pair->bytes, i % 2 == 0 ? 0 : UINT8_MAX, pair->key_bytes);
+        for (unsigned changes = 0; changes < 3; changes++)
+            pair->bytes[random_below(&random, pair->key_bytes)] = bytes[random_below(&random, sizeof bytes)];
+
+        struct pair *old;
+        ck_assert(try_change(PUT, pair_key(pair), 0) == 0 && tree_put(model, pair, &old));
+        free(old);
+    }
+
+    seal();
+    struct comparison comparison = {model, 0};
+    ck_assert_int_eq(layers_sealed_each(layers, compare_with_model, &comparison), 0);
+    ck_assert_uint_eq(comparison.count, tree_totals(model)->count);
+
+    for (uint64_t rank = 0; rank < comparison.count; rank += 97)
+        ck_assert_uint_eq(count_keys((struct lockstep_range){.to = pair_key(tree_at(model, rank))}), rank);
+    tree_close(model);
+}
