@@ -37,7 +37,7 @@ enum {
     FORMAT(JOURNAL, 200, 200),       /* storage/log/journal.h */
     FORMAT(FRAME, 200, 200),         /* storage/log/frame.h */
     FORMAT(SNAPSHOT_FILE, 200, 200), /* storage/snapshot/file.h */
-    FORMAT(SSTABLE, 400, 400),       /* storage/lsm/format.h */
+    FORMAT(SSTABLE, 500, 400),       /* storage/lsm/format.h */
     FORMAT(HASHES, 200, 200),        /* server/node/apply/replays.c */
 
     /* The files of a backup. */

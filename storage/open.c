@@ -1102,6 +1102,7 @@ static int open_steps(struct opening *o)
     if (rc != 0) return rc;
 
     s->boot = o->boot;
+    s->tables.format_level = o->boot.format_level;
     s->promise_ns = options->promise_ns;
     counters_start(o);
 
@@ -1249,6 +1250,8 @@ void storage_format_level_raise(struct storage *s, uint32_t level)
     s->boot.format_level = level;
     (void)boot_write(s->disk, s->directory, &s->boot); /* after an error, a start finds the level in the log */
     pthread_mutex_unlock(&s->boot_lock);
+
+    s->tables.format_level = level;
 }
 
 bool storage_knows_start(const struct storage *s, uint64_t start)

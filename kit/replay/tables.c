@@ -13,6 +13,7 @@
 #include <unistd.h>
 
 #include "base/crc32c.h"
+#include "base/formats.h"
 #include "base/text.h"
 #include "lockstep/errors.h"
 
@@ -87,8 +88,11 @@ void replay_tables_close(struct replay_tables *tables)
 
 struct sstable_target replay_tables_target(struct replay_tables *tables)
 {
-    struct sstable_target target = {
-        .disk = disk_posix(), .directory = tables->directory, .id = ++tables->last_id, .is_temporary = true};
+    struct sstable_target target = {.disk = disk_posix(),
+                                    .directory = tables->directory,
+                                    .id = ++tables->last_id,
+                                    .is_temporary = true,
+                                    .format_level = FORMAT_LEVEL};
 
     (void)!getrandom(&target.seed, sizeof target.seed, 0);
     return target;

@@ -7,7 +7,8 @@
  *   block        crc u32, then cells. Blocks form a B+tree. Above the leaves, a cell has the first key of a child,
  *                and a struct sstable_child as its value
  *   large pair   a struct pair, checked by the hash in its stub
- *   hash index   an array of struct sstable_line, for the cells of consecutive leaves
+ *   hash index   an array of struct sstable_line, for the cells of consecutive leaves. From version 500, a Bloom
+ *                filter for the same cells follows, as an array of struct sstable_filter_line
  *   their list   a block with a cell for each: its first key, and a struct sstable_index
  *
  * Only the cells of leaves use their crc, because only those are read without their block. */
@@ -38,6 +39,11 @@ enum {
     /* Blocks of one level are written in groups, so that the upper levels take few pages of the cache. */
     SSTABLE_GROUP_BYTES = 128 << 10,
     SSTABLE_LINE_SLOTS = 10,
+
+    /* A filter has 11 bits for each key, and lets less than 1 % of the absent keys pass. */
+    SSTABLE_LINES_PER_FILTER_LINE = 6,
+    SSTABLE_FILTER_BITS_PER_KEY = 6,
+    SSTABLE_FILTER_VERSION = 500, /* the first with filters */
 };
 
 struct sstable_stub {
@@ -62,6 +68,14 @@ struct sstable_line {
 };
 static_assert(sizeof(struct sstable_line) == 64, "a cache line");
 
+/* One CPU cache line, which has all bits of its keys.
+ * Source: Putze et al., "Cache-, hash- and space-efficient Bloom filters" (2007). */
+struct sstable_filter_line {
+    uint32_t crc;
+    uint8_t bits[60];
+};
+static_assert(sizeof(struct sstable_filter_line) == sizeof(struct sstable_line), "both are checked and read alike");
+
 struct sstable_footer {
     uint32_t crc;
     uint32_t height; /* 0 = no records */
@@ -83,6 +97,25 @@ struct sstable_hash sstable_key_hash(uint64_t seed, struct lsm_key key);
 static inline uint64_t sstable_home_line(struct sstable_hash hash, uint64_t line_count)
 {
     return hash.line * line_count >> 32;
+}
+
+/* The size of the filter that follows a hash index with this many lines; 0 = there is none. */
+static inline uint64_t sstable_filter_line_count(const struct sstable_footer *file, uint64_t line_count)
+{
+    return file->version >= SSTABLE_FILTER_VERSION ? line_count / SSTABLE_LINES_PER_FILTER_LINE + 1 : 0;
+}
+
+/* One of the bits that a key sets in its line of the filter. number < SSTABLE_FILTER_BITS_PER_KEY */
+static inline unsigned sstable_filter_bit(struct sstable_hash hash, unsigned number)
+{
+    enum { FRACTION_BITS = 10, LINE_BITS = 8 * sizeof((struct sstable_filter_line){0}.bits) };
+
+    /* The keys of one line have similar hashes, so mix them again. */
+    const uint64_t golden_ratio = 0x9e3779b97f4a7c15;
+    const uint64_t mixed = ((uint64_t)hash.line << 16 | hash.tag) * golden_ratio;
+    const uint64_t fraction = mixed << number * FRACTION_BITS >> (64 - FRACTION_BITS);
+
+    return (unsigned)(fraction * LINE_BITS >> FRACTION_BITS);
 }
 
 /* The checksum of a cell, block, line or footer, each of which begins with its crc. It depends on the file and the

@@ -34,7 +34,8 @@ struct reader_index {
 struct reader_probe {
     const struct sstable_index *index; /* NULL = the key comes before all records */
     uint32_t line;
-    uint16_t tag;
+    struct sstable_hash hash;
+    const struct sstable_filter_line *filter; /* NULL = the file has no filters */
 };
 
 /* Bytes of a buffered table. */
@@ -192,7 +193,45 @@ static inline struct reader_probe reader_probe_of(const struct sstable *table, s
 
     const struct sstable_index *index = &table->indexes[low - 1].place;
     const struct sstable_hash hash = sstable_key_hash(table->footer.seed, key);
-    return (struct reader_probe){index, (uint32_t)sstable_home_line(hash, index->line_count), hash.tag};
+    struct reader_probe probe = {index, (uint32_t)sstable_home_line(hash, index->line_count), hash, NULL};
+
+    const uint64_t filter_line_count = sstable_filter_line_count(&table->footer, index->line_count);
+    const uint64_t filter_line = index->line_count + sstable_home_line(hash, filter_line_count);
+    if (filter_line_count > 0) probe.filter = (const void *)reader_line(table, index, filter_line);
+    return probe;
+}
+
+/* The lines of a hash index and of its filter. */
+static uint64_t reader_all_line_count(const struct sstable *table, const struct sstable_index *index)
+{
+    return index->line_count + sstable_filter_line_count(&table->footer, index->line_count);
+}
+
+/* The first address that a lookup reads. */
+static const void *reader_probe_start(const struct sstable *table, const struct reader_probe *probe)
+{
+    if (probe->filter != NULL) return probe->filter;
+    return reader_line(table, probe->index, probe->line);
+}
+
+/* Returns ENOTFOUND if the filter proves that the table lacks the key, ECORRUPT, or 0. */
+static int reader_ask_filter(const struct sstable *table, const struct reader_probe *probe)
+{
+    const struct sstable_filter_line *line = probe->filter;
+    if (line == NULL) return 0;
+
+    unsigned has_all_bits = 1;
+#pragma GCC unroll 8
+    for (unsigned number = 0; number < SSTABLE_FILTER_BITS_PER_KEY; number++) {
+        const unsigned bit = sstable_filter_bit(probe->hash, number);
+        has_all_bits &= (unsigned)line->bits[bit / 8] >> bit % 8;
+    }
+
+    /* A wrong "maybe" only costs time, so only a "no" needs the checksum. */
+    if (has_all_bits) return 0;
+
+    const uint64_t offset = (uint64_t)((const uint8_t *)line - table->mapping);
+    return reader_is_intact(table, offset, line, sizeof *line) ? LOCKSTEP_ENOTFOUND : LOCKSTEP_ECORRUPT;
 }
 
 const void *sstable_find_begin(struct sstable *table, struct lsm_key key)
@@ -200,7 +239,7 @@ const void *sstable_find_begin(struct sstable *table, struct lsm_key key)
     table->probe = reader_probe_of(table, key);
     if (table->probe.index == NULL) return table;
 
-    return reader_line(table, table->probe.index, table->probe.line);
+    return reader_probe_start(table, &table->probe);
 }
 
 int sstable_find(struct sstable *table, struct lsm_key key, struct sstable_entry *ret)
@@ -209,6 +248,9 @@ int sstable_find(struct sstable *table, struct lsm_key key, struct sstable_entry
     *ret = (struct sstable_entry){0};
     if (index == NULL) return 0;
 
+    const int filtered = reader_ask_filter(table, &table->probe);
+    if (filtered != 0) return filtered == LOCKSTEP_ENOTFOUND ? 0 : filtered;
+
     uint64_t number = table->probe.line;
     for (uint64_t probes = 0; probes < index->line_count; probes++) {
         const uint64_t line_offset = reader_line_offset(index, number);
@@ -216,7 +258,7 @@ int sstable_find(struct sstable *table, struct lsm_key key, struct sstable_entry
         if (!reader_is_intact(table, line_offset, line, sizeof *line)) return LOCKSTEP_ECORRUPT;
 
         for (unsigned slot = 0; slot < SSTABLE_LINE_SLOTS; slot++) {
-            if (line->tags[slot] != table->probe.tag) continue;
+            if (line->tags[slot] != table->probe.hash.tag) continue;
 
             struct sstable_entry entry = {.offset = index->base + line->places[slot]};
             int rc = reader_mapped_cell(table, entry.offset, &entry.record);
@@ -240,7 +282,7 @@ static bool reader_prefetch_cell(const struct sstable *table, struct reader_prob
         const struct sstable_line *line = reader_line(table, probe.index, number);
 
         for (unsigned slot = 0; slot < SSTABLE_LINE_SLOTS; slot++) {
-            if (line->tags[slot] != probe.tag) continue;
+            if (line->tags[slot] != probe.hash.tag) continue;
 
             /* The place is unchecked, but a prefetch never faults. */
             const uintptr_t cell = (uintptr_t)table->mapping + probe.index->base + line->places[slot];
@@ -264,6 +306,15 @@ void sstable_prefetch(const struct sstable *table, const struct lsm_key *keys, s
         probes[i] = is_likely[i] ? (struct reader_probe){0} : reader_probe_of(table, keys[i]);
 
     for (size_t i = 0; i < count; i++)
+        if (probes[i].filter != NULL) __builtin_prefetch(probes[i].filter);
+
+    for (size_t i = 0; i < count; i++) {
+        const int filtered = reader_ask_filter(table, &probes[i]);
+        if (filtered != 0) probes[i].index = NULL;
+        if (filtered == LOCKSTEP_ECORRUPT) is_likely[i] = true;
+    }
+
+    for (size_t i = 0; i < count; i++)
         if (probes[i].index != NULL) __builtin_prefetch(reader_line(table, probes[i].index, probes[i].line));
 
     for (size_t i = 0; i < count; i++)
@@ -275,7 +326,7 @@ bool sstable_index_extent(const struct sstable *table, size_t number, uint64_t *
     if (number >= table->footer.index_count) return false;
 
     *ret_offset = table->indexes[number].place.offset;
-    *ret_bytes = table->indexes[number].place.line_count * sizeof(struct sstable_line);
+    *ret_bytes = reader_all_line_count(table, &table->indexes[number].place) * sizeof(struct sstable_line);
     return true;
 }
 
@@ -478,12 +529,13 @@ static int reader_check_record(struct sstable *table, uint64_t index, uint64_t *
 
 static int reader_check_index(struct sstable *table, const struct sstable_index *index, uint64_t *checked_bytes)
 {
+    const uint64_t line_count = reader_all_line_count(table, index);
     struct sstable_line line;
     int rc = 0;
 
-    for (uint64_t number = 0; rc == 0 && number < index->line_count; number++)
+    for (uint64_t number = 0; rc == 0 && number < line_count; number++)
         rc = reader_copy(table, &table->others, reader_line_offset(index, number), sizeof line, &line);
-    *checked_bytes += index->line_count * sizeof line;
+    *checked_bytes += line_count * sizeof line;
     return rc;
 }
 
@@ -519,7 +571,7 @@ static int reader_load_footer(struct sstable *table, const struct sstable_info *
     rc = reader_copy(table, &table->others, file_bytes - sizeof *footer, sizeof *footer, footer);
     if (rc != 0) return rc;
     if (footer->magic != SSTABLE_MAGIC || memcmp(&footer->info, info, sizeof *info) != 0) return LOCKSTEP_ECORRUPT;
-    if (footer->version != SSTABLE_VERSION) return LOCKSTEP_EVERSION;
+    if (!FORMAT_IS_READ(SSTABLE, footer->version)) return LOCKSTEP_EVERSION;
 
     const bool is_empty = info->records.count == 0;
     if (footer->height > SSTABLE_HEIGHT_MAX || (footer->height == 0) != is_empty) return LOCKSTEP_ECORRUPT;
@@ -554,7 +606,7 @@ static int reader_load_list(struct sstable *table)
         table->indexes[i].first_key = lsm_record_key(record);
         reader_unpack(record, index, sizeof *index);
 
-        const uint64_t index_bytes = index->line_count * sizeof(struct sstable_line);
+        const uint64_t index_bytes = reader_all_line_count(table, index) * sizeof(struct sstable_line);
         if (index->line_count > UINT32_MAX || !reader_has_range(table, index->offset, index_bytes))
             return LOCKSTEP_ECORRUPT;
         at += bytes;

@@ -17,7 +17,7 @@ __attribute__((flatten)) uint64_t lsm_key_hash(uint64_t seed, struct lockstep_by
     return XXH3_64bits_withSeed(key.at, key.count, seed);
 }
 
-struct sstable_hash sstable_key_hash(uint64_t seed, struct lsm_key key)
+__attribute__((flatten)) struct sstable_hash sstable_key_hash(uint64_t seed, struct lsm_key key)
 {
     const uint64_t hash = XXH3_64bits_withSeed(key.at, key.bytes, seed + key.space);
     const uint16_t tag = (uint16_t)hash;

@@ -37,6 +37,7 @@ struct sstable_target {
     uint64_t seed;         /* of the hash index, and stored in the file. Clients must not be able to guess it */
     bool is_temporary;     /* the file need not survive a power cut, and is never flushed */
     bool is_tiny;          /* for tests: a few records already give several tree levels and hash indexes */
+    uint32_t format_level; /* the level in force (U9), or 0. Below 500, the file gets no Bloom filters */
 };
 
 struct sstable_writer;
@@ -89,7 +90,7 @@ struct sstable_entry {
     uint64_t offset;
 };
 
-/* Look a key up in the hash index of a mapped table. The lookup has two steps, so that the cache misses of several
+/* Look a key up in the Bloom filter and the hash index of a mapped table. The lookup has two steps, so that the cache misses of several
  * tables overlap: sstable_find() must follow sstable_find_begin() with the same key. The first step returns an address
  * that the caller should prefetch. */
 const void *sstable_find_begin(struct sstable *table, struct lsm_key key);
@@ -123,7 +124,7 @@ int sstable_entry_pair(struct sstable *table, struct sstable_entry entry, const 
 /* Whether the address is in the table's mapping. Async-signal-safe. */
 bool sstable_contains(const struct sstable *table, const void *address);
 
-/* The place of hash index `number` in the file, for reading ahead. false = there are not that many. */
+/* The place of hash index `number` with its filter, for reading ahead. false = there are not that many. */
 bool sstable_index_extent(const struct sstable *table, size_t number, uint64_t *ret_offset, uint64_t *ret_bytes);
 
 /* Check everything in a table that a read could touch, in steps of about `budget_bytes`.

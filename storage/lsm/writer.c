@@ -219,6 +219,35 @@ static void writer_fill_lines(const struct sstable_writer *writer, struct sstabl
     }
 }
 
+/* Write the Bloom filter of the open hash index. */
+static void writer_write_filter(struct sstable_writer *writer, size_t line_count)
+{
+    const struct writer_slot *slots = (const void *)writer->slots.memory;
+    const size_t count = writer_slot_count(writer);
+    if (line_count == 0) return;
+
+    struct sstable_filter_line *lines = calloc(line_count, sizeof *lines);
+    if (lines == NULL) {
+        writer_fail(writer, LOCKSTEP_ENOMEM);
+        return;
+    }
+
+    for (size_t i = 0; i < count; i++) {
+        struct sstable_filter_line *line = &lines[sstable_home_line(slots[i].hash, line_count)];
+#pragma GCC unroll 8
+        for (unsigned number = 0; number < SSTABLE_FILTER_BITS_PER_KEY; number++) {
+            const unsigned bit = sstable_filter_bit(slots[i].hash, number);
+            line->bits[bit / 8] |= (uint8_t)(1u << bit % 8);
+        }
+    }
+
+    for (size_t i = 0; i < line_count; i++) {
+        writer_set_crc(writer, writer->end, &lines[i], sizeof *lines);
+        writer_output(writer, &lines[i], sizeof *lines);
+    }
+    free(lines);
+}
+
 static void writer_close_index(struct sstable_writer *writer)
 {
     if (writer->error != 0 || writer_slot_count(writer) == 0) return;
@@ -231,7 +260,6 @@ static void writer_close_index(struct sstable_writer *writer)
     }
 
     writer_fill_lines(writer, lines, line_count);
-    buffer_clear(&writer->slots);
 
     writer_align(writer, sizeof *lines);
     const struct sstable_index index = {writer->end, line_count, writer->index_base};
@@ -240,6 +268,9 @@ static void writer_close_index(struct sstable_writer *writer)
         writer_output(writer, &lines[i], sizeof *lines);
     }
     free(lines);
+
+    writer_write_filter(writer, sstable_filter_line_count(&writer->footer, line_count));
+    buffer_clear(&writer->slots);
 
     const struct writer_cell cell = {lsm_bound_key(&writer->index_key), LSM_CHANGED, sizeof index, &index};
     writer_append_cell(writer, &writer->list, &cell);
@@ -435,8 +466,10 @@ int sstable_writer_open(const struct sstable_target *target, struct sstable_writ
     writer->target = *target;
     writer->target.directory = strcpy(writer->directory, target->directory);
     writer->limits = target->is_tiny ? tiny_limits : normal_limits;
-    writer->footer = (struct sstable_footer){
-        .info.id = target->id, .seed = target->seed, .version = SSTABLE_VERSION, .magic = SSTABLE_MAGIC};
+    writer->footer = (struct sstable_footer){.info.id = target->id,
+                                             .seed = target->seed,
+                                             .version = FORMAT_WRITTEN(SSTABLE, target->format_level),
+                                             .magic = SSTABLE_MAGIC};
     writer_each_buffer(writer, writer_open_buffer);
     writer_extend(writer, &writer->list, SSTABLE_CRC_BYTES);
 

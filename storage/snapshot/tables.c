@@ -107,7 +107,8 @@ int storage_table_new(struct storage *s, struct sstable_target *ret)
                                    .directory = s->tables.directory,
                                    .id = id,
                                    .seed = s->tables.seed,
-                                   .is_tiny = s->chunk_bytes < SNAPSHOT_CHUNK_BYTES};
+                                   .is_tiny = s->chunk_bytes < SNAPSHOT_CHUNK_BYTES,
+                                   .format_level = s->tables.format_level};
     return 0;
 }
 

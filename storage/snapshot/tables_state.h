@@ -39,6 +39,7 @@ struct storage_tables {
     char directory[STORAGE_PATH_BYTES_MAX + sizeof MANIFEST_DIRECTORY];
     uint64_t seed;
     uint64_t member_id;
+    _Atomic uint32_t format_level; /* a copy of boot.format_level, which any thread may read */
     bool is_closing;
     _Atomic uint64_t last_id; /* of files and generations */
     _Atomic bool is_used;     /* a file has existed since the start; until then, the status needs no lock */

@@ -4,6 +4,7 @@
 #include <stdlib.h>
 
 #include "base/assert.h"
+#include "base/formats.h"
 #include "kit/sim/host/sim_disk.h"
 #include "storage/lsm/batch.h"
 
@@ -33,7 +34,8 @@ static void patch(uint8_t *bytes, size_t count, const uint8_t *data, size_t size
 
 static struct sstable_info write_table(const struct disk *disk)
 {
-    const struct sstable_target target = {.disk = disk, .directory = "state", .id = 1, .is_tiny = true};
+    const struct sstable_target target = {
+        .disk = disk, .directory = "state", .id = 1, .is_tiny = true, .format_level = FORMAT_LEVEL};
     struct pair *pair = calloc(1, sizeof *pair + 1 + LARGE_BYTES);
     struct sstable_writer *writer;
     struct sstable_info info;

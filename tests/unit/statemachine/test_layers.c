@@ -5,6 +5,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/formats.h"
 #include "base/random.h"
 #include "kit/sim/host/sim_disk.h"
 #include "lockstep/errors.h"
@@ -243,7 +244,11 @@ static struct lsm_tables tables_from(size_t first)
 static struct sstable_target new_target(void)
 {
     const uint64_t seed = random_u64(&w.random);
-    return (struct sstable_target){sim_disk(w.disk), "state", ++w.last_id, seed, .is_tiny = below(4) > 0};
+    const bool is_tiny = below(4) > 0;
+    const uint32_t level = below(4) > 0 ? FORMAT_LEVEL : FORMAT_LEVEL_OLDEST; /* with or without Bloom filters */
+
+    return (struct sstable_target){sim_disk(w.disk),     "state", ++w.last_id, seed, .is_tiny = is_tiny,
+                                   .format_level = level};
 }
 
 /* Replace the tables from `first` on. */

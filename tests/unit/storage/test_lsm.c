@@ -8,6 +8,7 @@
 #include "kit/sim/host/sim_disk.h"
 #include "lockstep/errors.h"
 #include "storage/lsm/batch.h"
+#include "storage/lsm/format.h"
 #include "tests/support/unit.h"
 
 #define OK(call) ck_assert_int_eq((call), 0)
@@ -18,12 +19,14 @@ static struct pair *pair;
 static struct sstable_info infos[LSM_TABLES_MAX];
 static struct lsm_tables tables;
 static struct lsm_totals written; /* of the newest table */
+static uint32_t format_level;
 
 static void setup(void)
 {
     sim = sim_disk_open(1);
     pair = calloc(1, LSM_RECORD_BYTES_MAX);
     tables = (struct lsm_tables){sim_disk(sim), "state", infos, 0};
+    format_level = FORMAT_LEVEL;
 }
 
 static void teardown(void)
@@ -38,7 +41,8 @@ TEST_FIXTURE(setup, teardown);
 
 static struct sstable_target next_target(void)
 {
-    return (struct sstable_target){.disk = tables.disk, .directory = "state", .id = tables.count + 1, .seed = 7};
+    return (struct sstable_target){
+        .disk = tables.disk, .directory = "state", .id = tables.count + 1, .seed = 7, .format_level = format_level};
 }
 
 static const struct pair *pair_of(uint32_t number, uint32_t key_bytes, uint32_t value_bytes)
@@ -159,6 +163,84 @@ TEST_LOOP(lookups_of_large_values_read_ahead_only_if_they_are_consecutive, 0, 3)
         ck_assert_uint_eq(ahead_end, 0);
     else
         ck_assert_uint_gt(announced, COUNT * 9 / 10);
+}
+
+enum { FILTERED_KEYS = 2000 };
+
+/* Look up as many keys as the first table has, and return how many lookups have met corruption. */
+static unsigned count_corrupt_lookups(uint32_t first_key)
+{
+    struct sstable *table;
+    unsigned count = 0;
+    OK(sstable_open(tables.disk, "state", infos, SSTABLE_MAPPED, &table));
+
+    for (uint32_t i = first_key; i < first_key + FILTERED_KEYS; i++) {
+        const struct lsm_key key = {pair_of(i, 8, 0)->bytes, 8, 0};
+        struct sstable_entry entry;
+        bool is_likely = false;
+
+        sstable_prefetch(table, &key, 1, &is_likely);
+        sstable_find_begin(table, key);
+        const int rc = sstable_find(table, key, &entry);
+        ck_assert(rc == LOCKSTEP_ECORRUPT || (rc == 0 && (entry.record != NULL) == (i < FILTERED_KEYS)));
+        ck_assert(is_likely || (rc == 0 && entry.record == NULL));
+        count += rc != 0;
+    }
+
+    sstable_close(table);
+    return count;
+}
+
+/* Zero either the hash index of the first table, or its Bloom filter. */
+static void erase_lines(bool of_filter)
+{
+    struct sstable *table;
+    uint64_t offset, bytes, file_bytes;
+    OK(sstable_open(tables.disk, "state", infos, SSTABLE_BUFFERED, &table));
+    ck_assert(sstable_index_extent(table, 0, &offset, &bytes));
+    sstable_close(table);
+
+    const uint64_t index_bytes = bytes / sizeof(struct sstable_line) * SSTABLE_LINES_PER_FILTER_LINE /
+                                 (SSTABLE_LINES_PER_FILTER_LINE + 1) * sizeof(struct sstable_line);
+    uint8_t *index = sim_disk_bytes(sim, FIRST, &file_bytes) + offset;
+    if (of_filter)
+        memset(index + index_bytes, 0, bytes - index_bytes);
+    else
+        memset(index, 0, index_bytes);
+}
+
+TEST(the_bloom_filter_keeps_most_absent_keys_from_the_hash_index)
+{
+    OK(write_table(FILTERED_KEYS, 8, 0, LSM_ADDED));
+    ck_assert_uint_eq(count_corrupt_lookups(0), 0);
+
+    erase_lines(false);
+    ck_assert_uint_eq(count_corrupt_lookups(0), FILTERED_KEYS);
+    ck_assert_uint_lt(count_corrupt_lookups(FILTERED_KEYS), FILTERED_KEYS / 50);
+}
+
+TEST(a_corrupt_bloom_filter_hides_no_key_and_fails_the_check)
+{
+    OK(write_table(FILTERED_KEYS, 8, 0, LSM_ADDED));
+    erase_lines(true);
+    ck_assert_uint_eq(count_corrupt_lookups(0), FILTERED_KEYS);
+
+    struct sstable *table;
+    OK(sstable_open(tables.disk, "state", infos, SSTABLE_BUFFERED, &table));
+    ck_assert_int_eq(sstable_check(table, &(uint64_t){0}, SIZE_MAX), LOCKSTEP_ECORRUPT);
+    sstable_close(table);
+}
+
+TEST(below_level_500_a_table_has_the_layout_of_release_0_4)
+{
+    format_level = 400;
+    OK(write_table(FILTERED_KEYS, 8, 0, LSM_ADDED));
+    ck_assert_uint_eq(count_corrupt_lookups(0), 0);
+
+    /* The checksum of the same table as the writer of 0.4.0 produces it. */
+    uint64_t bytes;
+    const uint8_t *file = sim_disk_bytes(sim, FIRST, &bytes);
+    ck_assert_uint_eq(crc32c(file, bytes), 0x60a38624);
 }
 
 TEST(an_import_with_other_totals_fails)

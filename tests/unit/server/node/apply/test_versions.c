@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_versions.c - U1 to U16 on whole simulated nodes. cluster_check() demands one version at each position. */
 #include "server/node/layers.h"
+#include "storage/snapshot/tables.h"
 #include "storage/directory/boot.h"
 #include "storage/directory/record_file.h"
 #include "tests/unit/server/node/machines.h"
@@ -692,6 +693,17 @@ static void expect_start_refused(unsigned i, const char *words)
     ck_assert_mem_eq(cluster_file(cluster, i, "boot", &bytes), before, sizeof before);
 }
 
+/* The level at which a node would write its next SSTable. */
+static uint32_t sstable_level_of(unsigned i)
+{
+    struct storage *storage = cluster_node(cluster, i)->storage;
+    struct sstable_target target;
+    ck_assert_int_eq(storage_table_new(storage, &target), 0);
+
+    storage_table_release(storage, target.id);
+    return target.format_level;
+}
+
 TEST(level_is_raised_only_when_all_members_answer_and_read_it) /* U10 */
 {
     const struct node_change_request add = {
@@ -717,9 +729,11 @@ TEST(level_is_raised_only_when_all_members_answer_and_read_it) /* U10 */
                         (struct node_machine_request){.action = NODE_MACHINE_FINALIZE_UPGRADE, .is_dry_run = true}));
     cluster_run(cluster, SECOND);
     ck_assert_uint_eq(status_of(cluster, follower).format_level, FORMAT_LEVEL);
+    ck_assert_uint_eq(sstable_level_of(follower), FORMAT_LEVEL);
 
     expect_done(raise_level());
     ck_assert_str_eq(warnings_of(leader), "");
+    ck_assert_uint_eq(sstable_level_of(leader), NEXT_LEVEL);
     expect_done(upgrade(CLUSTER_V2));
     fill_log();
     power_cut_everywhere();
