@@ -61,6 +61,13 @@ pub struct lockstep_page {
 }
 
 #[repr(C)]
+pub struct lockstep_prefetch {
+    pub size: u32,
+    pub reserved: u32,
+    pub add_key: unsafe extern "C" fn(*mut lockstep_prefetch, lockstep_bytes),
+}
+
+#[repr(C)]
 pub struct lockstep_check {
     pub size: u32,
     pub reserved: u32,
@@ -157,6 +164,7 @@ pub struct lockstep_managed {
     pub tables: Option<unsafe extern "C" fn(*mut lockstep_state, *mut lockstep_page) -> c_int>,
     pub check: Option<unsafe extern "C" fn(*mut lockstep_state, &mut lockstep_check) -> c_int>,
     pub import_database: Option<unsafe extern "C" fn(*mut lockstep_state, lockstep_bytes) -> c_int>,
+    pub prefetch: Option<unsafe extern "C" fn(*mut lockstep_prefetch, lockstep_bytes)>,
 }
 
 #[repr(C)]

@@ -477,6 +477,9 @@ pub struct Machine {
     /// Check that this version can read the next 1,000 or so rows. The dry run of an upgrade repeats this call after
     /// `convert`, while the old version keeps serving. A rejection stops the upgrade, and a reply becomes a warning.
     pub check: Option<for<'call> fn(&'call View, &mut Check<'call>) -> Result>,
+    /// Call `add_key` for each key that `apply` will probably use for this command. This only affects the speed of a
+    /// large state. Each replica calls it for other commands, and also for invalid ones, so it must have no other effect.
+    pub prefetch: Option<fn(add_key: &mut dyn FnMut(&[u8]), command: &[u8])>,
 }
 
 /// Export a state machine. Write this once, outside any function.

@@ -33,6 +33,7 @@ pub const EMPTY: Machine = Machine {
     queries_ignore_time: None,
     tables: None,
     check: None,
+    prefetch: None,
 };
 
 /// The beginning of `struct lockstep_machine`. The runtime fills in the rest.
@@ -93,6 +94,7 @@ unsafe extern "C" fn load<D: Definition>(
         tables: machine.tables.and(Some(tables::<D>)),
         check: machine.check.and(Some(check::<D>)),
         import_database: None,
+        prefetch: machine.prefetch.and(Some(prefetch::<D>)),
     };
 
     lockstep_managed_load(Box::leak(Box::new(managed)), ret, why, why_capacity)
@@ -191,6 +193,12 @@ unsafe extern "C" fn check<D: Definition>(raw: *mut lockstep_state, position: &m
         position.total = check.total;
         Ok(())
     })
+}
+
+/// A panic only ends the hint.
+unsafe extern "C" fn prefetch<D: Definition>(raw: *mut ffi::lockstep_prefetch, command: lockstep_bytes) {
+    let mut add_key = |key: &[u8]| ((*raw).add_key)(raw, lend(key));
+    let _ = catch_panic(|| D::MACHINE.prefetch.unwrap()(&mut add_key, borrow(command)));
 }
 
 /// After a panic the work counts as unknown, and so is kept as a dead letter.

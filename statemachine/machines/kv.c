@@ -489,4 +489,15 @@ static int kv_query(struct lockstep_state *state, struct lockstep_bytes query)
     return kv_run(state, query, true);
 }
 
-LOCKSTEP_MANAGED("kv", "1", .apply = kv_apply, .query = kv_query, .queries_ignore_time = true);
+/* The key is the second word of every command. A quoted key is rare, and is not decoded here. */
+static void kv_prefetch(struct lockstep_prefetch *prefetch, struct lockstep_bytes command)
+{
+    if (command.count == 0) return;
+
+    struct text text = {command.at, (const uint8_t *)command.at + command.count, NULL};
+    (void)read_bare(&text);
+    skip_spaces(&text);
+    lockstep_prefetch_key(prefetch, read_bare(&text));
+}
+
+LOCKSTEP_MANAGED("kv", "1", .apply = kv_apply, .query = kv_query, .queries_ignore_time = true, .prefetch = kv_prefetch);

@@ -113,6 +113,13 @@ struct lockstep_check {
     uint64_t done, total; /* rows, for the operator. They start at 0, and keep their values between calls */
 };
 
+/* Collects the keys that commands will use, for `prefetch` in struct lockstep_managed. Valid until the call returns. */
+struct lockstep_prefetch {
+    uint32_t size, reserved;
+    /* For lockstep_prefetch_key(). */
+    void (*add_key)(struct lockstep_prefetch *prefetch, struct lockstep_bytes key);
+};
+
 struct lockstep_state;
 
 /* The functions that the inline functions below call. */
@@ -225,6 +232,12 @@ struct lockstep_managed {
     /* Set by LOCKSTEP_SQL; leave it NULL. Serves a step of `lockstep import sql`, like a command whose request and
      * reply are the messages of lockstep.v1.State/ImportSql. */
     int (*import_database)(struct lockstep_state *state, struct lockstep_bytes request) LOCKSTEP_OPTIONAL;
+
+    /* Name the keys that apply() will probably use for this command, in that order, with lockstep_prefetch_key(). In a
+     * large state, lockstep then loads the keys of several commands into the CPU cache together. This only affects
+     * speed. Each replica calls it for other commands, and also for invalid ones, so it must accept any bytes, and must
+     * have no other effect. */
+    void (*prefetch)(struct lockstep_prefetch *prefetch, struct lockstep_bytes command) LOCKSTEP_OPTIONAL;
 };
 
 /* Export the state machine, outside any namespace: LOCKSTEP_MANAGED("bank", "1", .apply = bank_apply, .query =
@@ -270,6 +283,13 @@ static inline bool lockstep_next(struct lockstep_state *state, struct lockstep_r
 static inline uint64_t lockstep_count(struct lockstep_state *state, const struct lockstep_range *range)
 {
     return state->calls->count(state, range);
+}
+
+/* Name a key in `prefetch` of struct lockstep_managed. The key is copied, and need not exist. Keys after a command's
+ * first 16 are ignored. */
+static inline void lockstep_prefetch_key(struct lockstep_prefetch *prefetch, struct lockstep_bytes key)
+{
+    prefetch->add_key(prefetch, key);
 }
 
 /* Return the size of the state, including this call's changes, and the quota. Use it to free space before lockstep

@@ -104,6 +104,10 @@ static int managed_apply(void *machine, struct lockstep_batch *batch, struct loc
     struct managed *managed = machine;
     managed->events = replies->event != NULL ? replies : NULL;
 
+    struct prefetch_batch wrapper;
+    if (managed->call.totals[MANAGED_PAIRS]->count > MANAGED_CACHED_PAIRS_MAX)
+        batch = managed_prefetch_wrap(managed, batch, &wrapper);
+
     for (const struct lockstep_command *command; (command = batch->next(batch)) != NULL;) {
         const uint64_t old_ns = managed->time_ns;
         managed->time_ns = command->time_ns;

@@ -231,4 +231,20 @@ int managed_snapshot_write(void *machine, void *snapshot, struct lockstep_writer
 void managed_snapshot_end(void *machine, void *snapshot);
 int managed_restore(void *machine, struct lockstep_reader *reader);
 
+/* --- prefetch.c --- */
+
+/* A smaller map stays in the CPU cache, where prefetching would only repeat each search. */
+enum { MANAGED_CACHED_PAIRS_MAX = 1 << 15 };
+
+struct prefetch_batch {
+    struct lockstep_batch face; /* must be first */
+    struct lockstep_batch *inner;
+    const struct managed *managed;
+    size_t announced_count; /* of the commands after the current one */
+};
+
+/* A batch with the same commands, which prefetches their keys if the author names them. Lives as long as `wrapper`. */
+struct lockstep_batch *managed_prefetch_wrap(const struct managed *managed, struct lockstep_batch *batch,
+                                             struct prefetch_batch *wrapper);
+
 #endif

@@ -5,6 +5,7 @@ managed_sources = files(
   'managed.c',
   'migration.c',
   'operator.c',
+  'prefetch.c',
   'quota.c',
   'row_json.c',
   'rows.c',

@@ -1238,3 +1238,94 @@ TEST(the_write_limit_counts_neither_deleted_values_nor_convert) /* MS17 */
 
     says("count key, drain", 0, "20");
 }
+
+/* --- prefetching --- */
+
+/* A batch of scripts, and the keys that the map was told about, with a semicolon after each announcement. */
+static struct scripted_batch {
+    struct lockstep_batch face;
+    const char *const *scripts; /* ends with NULL */
+    bool has_suspect;
+    struct lockstep_command command;
+    unsigned hint_count;
+    char announced[256];
+} scripted_batch;
+
+static const struct lockstep_command *scripted_batch_next(struct lockstep_batch *face)
+{
+    const char *script = *scripted_batch.scripts;
+    (void)face;
+    if (script == NULL) return NULL;
+
+    scripted_batch.scripts++;
+    scripted_batch.command = machine.command;
+    scripted_batch.command.payload = (const void *)script;
+    scripted_batch.command.payload_bytes = (uint32_t)strlen(script);
+    machine.answered = 0;
+    return &scripted_batch.command;
+}
+
+static size_t scripted_batch_peek(struct lockstep_batch *face, struct lockstep_payload *ret, size_t capacity)
+{
+    const char *const *scripts = scripted_batch.scripts;
+    size_t count = 0;
+    (void)face;
+
+    for (; !scripted_batch.has_suspect && count < capacity && scripts[count] != NULL; count++)
+        ret[count] = (struct lockstep_payload){(const void *)scripts[count], (uint32_t)strlen(scripts[count])};
+    return count;
+}
+
+static void note_announcement(struct lockstep_map *map, uint32_t keyspace, const struct lockstep_bytes *keys,
+                              size_t count)
+{
+    char *end = strchr(scripted_batch.announced, 0);
+    (void)map;
+    ck_assert_uint_eq(keyspace, MANAGED_PAIRS);
+
+    for (size_t i = 0; i < count; i++) end = mempcpy(end, keys[i].at, keys[i].count);
+    strcpy(end, ";");
+}
+
+/* Each capital letter of a script is a key. */
+static void script_prefetch(struct lockstep_prefetch *prefetch, struct lockstep_bytes command)
+{
+    scripted_batch.hint_count++;
+    lockstep_prefetch_key(prefetch, (struct lockstep_bytes){NULL, 0});
+
+    for (size_t i = 0; i < command.count; i++) {
+        const char key = ((const char *)command.at)[i];
+        if (isupper(key)) lockstep_prefetch_key(prefetch, (struct lockstep_bytes){&key, 1});
+    }
+}
+
+static void apply_scripts(const char *const *scripts, bool has_suspect)
+{
+    scripted_batch = (struct scripted_batch){
+        {sizeof scripted_batch.face, 0, scripted_batch_next, scripted_batch_peek}, scripts, .has_suspect = has_suspect};
+    ck_assert_int_eq(table.apply(machine.machine, &scripted_batch.face, &machine.replies), 0);
+}
+
+TEST(a_large_state_announces_the_keys_of_whole_commands_but_never_those_of_a_suspect)
+{
+    static const char *const scripts[] = {"put A B", "put C DEFGHIJKL", "put M NOPQRSTUVWXYZABCD",
+                                          "put E F", "get G",           NULL};
+    struct lockstep_managed definition = least;
+    definition.prefetch = script_prefetch;
+    direct_close(&machine);
+    open_as(&definition);
+    machine.host.map->prefetch = note_announcement;
+
+    says("fill 10 v", 0, "");
+    apply_scripts(scripts, false);
+    ck_assert_uint_eq(scripted_batch.hint_count, 0);
+
+    says("fill 33000 v", 0, "");
+    apply_scripts(scripts, true);
+    ck_assert_uint_eq(scripted_batch.hint_count, 0);
+
+    says("delete A, delete E", 0, "");
+    apply_scripts(scripts, false);
+    ck_assert_str_eq(scripted_batch.announced, "ABCDEFGHIJKL;MNOPQRSTUVWXYZAB;EFG;");
+    says("list A, list E", 0, "A=B E=F ");
+}
