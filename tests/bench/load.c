@@ -7,10 +7,12 @@
  *   put, get  a unary call. The commands of kv have sessions, and reads are linearizable by default.
  *   batch     many puts: a message of ProposeStream for kv, and a transaction for etcd
  * For sql, put and get are those of kv, with the INSERT and the SELECT of sql_workload.h.
+ * With `transfers`, a put of kv is a command of ledger.c instead, and `keys` is the number of accounts.
  * With LOCKSTEP_CA, LOCKSTEP_CERTIFICATE and LOCKSTEP_KEY in the environment, all connections use mutual TLS.
  * The program prints a line when it begins, and its figures as JSON when it has ended. SIGTERM ends it early.
  * A failed call ends the program with an error. */
 #include <arpa/inet.h>
+#include <endian.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <inttypes.h>
@@ -27,6 +29,7 @@
 #include "lockstep/wire.h"
 #include "proto/grpc/client.h"
 #include "proto/tls/socket.h"
+#include "tests/bench/ledger.h"
 #include "tests/bench/sql_workload.h"
 
 enum { PORTS_MAX = 8, STREAMS_PER_CONNECTION = 100, EVENTS_MAX = 256, SECOND_NS = 1000000000, SILENCE_MS_MAX = 60000 };
@@ -45,7 +48,7 @@ static const struct {
 static const char *prefix = "small";
 static uint64_t key_count = 10000, value_bytes = 64, width = 1, batch = 1, connections_per_port = 1, stride = 1;
 static uint64_t requests_max = UINT64_MAX, duration_ms = 3600000, rate, victim, victim_signal;
-static uint64_t first_key, watchers, event_count, consistency;
+static uint64_t first_key, watchers, event_count, consistency, transfers;
 
 static const struct {
     const char *name;
@@ -56,7 +59,8 @@ static const struct {
     {"stride", &stride}, /* from one key to the next; a large prime scatters the keys */
     {"bytes", &value_bytes},
     {"width", &width},
-    {"batch", &batch}, /* puts in a request of the mode `batch` */
+    {"batch", &batch},         /* puts in a request of the mode `batch` */
+    {"transfers", &transfers}, /* in a command of ledger.c; their ids begin at `first` */
     {"connections", &connections_per_port},
     {"watchers", &watchers},       /* kv only: so many streams get all events, and the run ends with the last event */
     {"consistency", &consistency}, /* of the reads of sql, as a number of the enum Consistency */
@@ -151,9 +155,24 @@ static uint8_t *sql_request_put(uint8_t *to, struct connection *connection)
     return mode == MODE_GET ? lockstep_wire_put_uint(to, 3, consistency) : session_put(to, connection);
 }
 
+static uint8_t *ledger_request_put(uint8_t *to, struct connection *connection)
+{
+    to = lockstep_wire_put_head(to, 1, transfers * sizeof(struct ledger_transfer));
+
+    for (uint64_t i = 0; i < transfers; i++) {
+        struct ledger_transfer transfer = {.id = htobe64(first_key + key_number++), .amount = 1 + i};
+        transfer.accounts[LEDGER_DEBIT] = (uint64_t)random() % key_count;
+        transfer.accounts[LEDGER_CREDIT] = (uint64_t)random() % key_count;
+        memcpy(transfer.details, value_next(), sizeof(uint64_t));
+        to = mempcpy(to, &transfer, sizeof transfer);
+    }
+    return session_put(to, connection);
+}
+
 static uint8_t *kv_request_put(uint8_t *to, struct connection *connection)
 {
     if (is_sql) return sql_request_put(to, connection);
+    if (transfers > 0) return ledger_request_put(to, connection);
     if (mode == MODE_GET) return key_put(mempcpy(lockstep_wire_put_head(to, 1, 4 + key_bytes), "get ", 4));
     size_t command_bytes = 4 + key_bytes + 1 + value_bytes;
     if (mode == MODE_BATCH)
@@ -185,8 +204,11 @@ static void connection_list(struct connection *connection)
 
 static struct grpc_client_call *call_start(struct connection *connection, const char *path, struct flight *flight)
 {
+    /* On a busy host, a queue of large commands can take longer than the server's default deadline. */
+    const uint64_t timeout_ns = transfers > 0 ? (uint64_t)SILENCE_MS_MAX * 1000000 : 0;
+
     struct grpc_client_call *call;
-    need_success(grpc_client_start(connection->codec, path, 0, NULL, 0, flight, &call));
+    need_success(grpc_client_start(connection->codec, path, timeout_ns, NULL, 0, flight, &call));
     connection_list(connection);
     return call;
 }
@@ -474,6 +496,9 @@ int main(int argc, char **argv)
     need(key_count > 0 && width > 0 && connections_per_port > 0 && value_bytes <= VALUE_BYTES_MAX &&
              strlen(prefix) <= PREFIX_BYTES_MAX && (batch == 1 || mode == MODE_BATCH) && (watchers == 0 || is_kv),
          "a setting is out of range");
+    need(transfers == 0 || (is_kv && mode == MODE_PUT && transfers <= VALUE_BYTES_MAX / sizeof(struct ledger_transfer)),
+         "transfers need `kv put`, and must fit into 1 MiB");
+    if (transfers > 0) value_bytes = transfers * sizeof(struct ledger_transfer);
     key_bytes = strlen(prefix) + 1 + KEY_DIGITS;
     values = malloc(2 * VALUE_BYTES_MAX);
     flights = calloc(width, sizeof *flights);

@@ -56,6 +56,7 @@ class Benchmarks(Case):
         out = self.bench("state", options, "--old-build", settings.BUILD, "--dir", self.directory)
         self.check_rows(out, "random gets", "restart", "adding a member", "etcd-api", "a scattered turn")
         self.check_rows(out, "for a seek", "overwriting 10 memtables")
+        self.check_rows(out, "transfers: per second", "first scan", "kv, batches")
 
     def test_migration_upgrades_each_runtime_under_load(self):
         out = self.bench("migration", "--rows 2000 --nodes 1")
