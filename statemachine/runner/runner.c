@@ -777,18 +777,29 @@ static const struct lockstep_command *apply_next(struct lockstep_batch *batch)
     return run->command.kind == COMMAND_CALL ? &run->call : &run->command;
 }
 
-/* Implements lockstep_batch.peek, within the current entry. An entry that contains a suspect is hidden (X3).
- * Otherwise a payload that crashes the state machine when peeked at would be blamed on each command before it. */
+/* Whether peek() must show nothing, because looking at a payload may be what crashed the previous process (X3). That
+ * crash would otherwise be blamed on an earlier command. */
+static bool peek_is_hidden(const struct run *run)
+{
+    const struct runner_setup *setup = &run->runner->setup;
+
+    /* A bug in an author's code can affect many entries. If only the latest were hidden, each replay would crash at
+     * another one, and none would get past them all. */
+    if (run->runner->runtime->kind != RUNTIME_ENTITIES) return setup->suspects_last != 0;
+
+    /* Entities look ahead without the author's code, and need it to replay quickly. */
+    const log_position first = run->header.first_position;
+    return first <= setup->suspects_last && first + run->header.count > setup->suspects_first;
+}
+
+/* Implements lockstep_batch.peek, within the current entry. */
 static size_t apply_peek(struct lockstep_batch *batch, struct lockstep_payload *ret, size_t capacity)
 {
     const struct run *run = (const struct run *)(void *)batch;
     struct entry_cursor cursor = run->cursor;
     struct command_view view;
     size_t count = 0;
-    const struct runner_setup *setup = &run->runner->setup;
-    const log_position first = run->header.first_position;
-    const bool has_suspect = first <= setup->suspects_last && first + run->header.count > setup->suspects_first;
-    if (run->ended || has_suspect) return 0;
+    if (run->ended || peek_is_hidden(run)) return 0;
 
     while (count < capacity && entry_cursor_next(&cursor, &view))
         if (view.header.kind == COMMAND_MACHINE ||

@@ -62,7 +62,7 @@ static const struct lockstep_command *prefetch_batch_next(struct lockstep_batch 
         return command;
     }
 
-    /* After a crash, peek() shows nothing of that entry. Then the current command must not reach prefetch() either.
+    /* After a crash, peek() shows nothing. Then the current command must not reach prefetch() either.
      * Otherwise a bug in that function would crash again, and get the command skipped (X3). */
     struct lockstep_payload commands[MAP_PREFETCH_KEYS_MAX] = {{command->payload, command->payload_bytes}};
     const size_t later_count = batch->inner->peek(batch->inner, commands + 1, MAP_PREFETCH_KEYS_MAX - 1);
@@ -74,7 +74,7 @@ static const struct lockstep_command *prefetch_batch_next(struct lockstep_batch 
 struct lockstep_batch *managed_prefetch_wrap(const struct managed *managed, struct lockstep_batch *batch,
                                              struct prefetch_batch *wrapper)
 {
-    if (managed->definition->prefetch == NULL || batch->peek == NULL) return batch;
+    if (!LOCKSTEP_HAS(managed->definition, prefetch) || batch->peek == NULL) return batch;
 
     *wrapper = (struct prefetch_batch){
         .face = {.size = sizeof wrapper->face, .next = prefetch_batch_next}, .inner = batch, .managed = managed};

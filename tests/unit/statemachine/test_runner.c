@@ -938,11 +938,24 @@ static int apply_and_peek(void *machine, struct lockstep_batch *batch, struct lo
     return (int)batch->peek(batch, ahead, 2);
 }
 
-TEST(peek_shows_the_rest_of_an_entry_without_suspects_and_no_skipped_command)
+TEST_LOOP(peek_shows_the_rest_of_an_entry_without_skipped_commands_unless_it_may_have_caused_a_fault, 0, 3)
 {
+    static const struct lockstep_runtime entities = {.size = sizeof entities, .kind = RUNTIME_ENTITIES};
+    static const struct {
+        const struct lockstep_runtime *runtime;
+        log_position suspect;
+        const char *peeked;
+    } cases[] = {
+        {NULL, 0, " y:z z: a:bc b:c c: d:ef e:fg f:g g: h:"},
+        {NULL, 4, " y: z: a: b: c: d: e: f: g: h:"},
+        {&entities, 4, " y:z z: a: b: c: d:ef e:fg f:g g: h:"},
+    };
+
+    peeked[0] = 0;
     rig_open(&rig);
     rig.machine.apply = apply_and_peek;
-    rig.setup.suspects_first = rig.setup.suspects_last = 4;
+    rig.machine.runtime = cases[_i].runtime;
+    rig.setup.suspects_first = rig.setup.suspects_last = cases[_i].suspect;
     rig_start(&rig);
     entry(&rig, "y", "z");
     entry(&rig, "a", "b", "c");
@@ -950,7 +963,7 @@ TEST(peek_shows_the_rest_of_an_entry_without_suspects_and_no_skipped_command)
     entry(&rig, "h");
     rig_skip(&rig, 7, 0, 0);
     run();
-    ck_assert_str_eq(peeked, " y:z z: a: b: c: d:ef e:fg f:g g: h:");
+    ck_assert_str_eq(peeked, cases[_i].peeked);
     ck_assert(!rig_status(&rig).failed);
     rig_close(&rig);
 }
