@@ -291,8 +291,30 @@ static int guard_request(struct lockstep_state *state, const char *function, boo
     return returned;
 }
 
+/* Read the key as the runtime does, so that an invalid pointer crashes. */
+static void guard_prefetch_key(struct lockstep_prefetch *prefetch, struct lockstep_bytes key)
+{
+    const volatile uint8_t *bytes = key.at;
+    (void)prefetch;
+    if (key.count > LOCKSTEP_STATE_KEY_BYTES_MAX) return;
+
+    for (size_t i = 0; i < key.count; i++) (void)bytes[i];
+}
+
+/* The runtime calls prefetch() only in a large state, which a test rarely has. */
+static void guard_prefetch(struct lockstep_state *state, struct lockstep_bytes command)
+{
+    struct lockstep_prefetch prefetch = {.size = sizeof prefetch, .add_key = guard_prefetch_key};
+    if (!LOCKSTEP_HAS(guard.definition, prefetch)) return;
+
+    guard_begin(state, "prefetch", false);
+    guard.definition->prefetch(&prefetch, command);
+    (void)guard_end(state, 0);
+}
+
 static int guard_apply(struct lockstep_state *state, struct lockstep_bytes command)
 {
+    guard_prefetch(state, command);
     return guard_request(state, "apply", true, guard.definition->apply, command);
 }
 

@@ -143,5 +143,12 @@ static int mistaken_convert(struct lockstep_state *state, const char *from_versi
     return 0;
 }
 
+static void mistaken_prefetch(struct lockstep_prefetch *prefetch, struct lockstep_bytes command)
+{
+    if (makes("prefetch crash")) abort();
+    lockstep_prefetch_key(prefetch, command);
+}
+
 LOCKSTEP_MANAGED("mistaken", VERSION, .apply = mistaken_apply, .query = mistaken_query, .on_timer = mistaken_on_timer,
-                 .on_answer = mistaken_on_answer, .on_failure = mistaken_on_answer, .convert = mistaken_convert);
+                 .on_answer = mistaken_on_answer, .on_failure = mistaken_on_answer, .convert = mistaken_convert,
+                 .prefetch = mistaken_prefetch);

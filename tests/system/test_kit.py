@@ -368,6 +368,7 @@ class Mistakes(KitCase):
             ("query timer", "queries", "query() calls lockstep_timer_cancel()", 1),
             ("code", "crashes", "apply() has a fault: it returned 1000", 1),
             ("query code", "queries", "query() returns -1", 1),
+            ("prefetch crash", "crashes", "prefetch() ended with signal 6", 1),
             ("timer crash", "crashes", "on_timer() ended with signal 6", 2),
             ("timer refusal", "timers", "on_timer() is rejected with code 7: not now", 2),
             ("timer endless", "timers", "after 500 ticks", 3),
