@@ -3,8 +3,8 @@
  * mapped SSTables. The newest record of a key hides all others.
  *
  * Functions return 0, ENOMEM, or ECORRUPT for an SSTable. After an error, only layers_release(), layers_free_pair(),
- * layers_failed_table() and layers_close() may be called. A returned pair stays valid until its change is released, or until the next
- * layers_seal() or layers_adopt().
+ * layers_failed_table() and layers_close() may be called. A returned pair stays valid until its change is released,
+ * or until the next layers_seal() or layers_adopt().
  * Thread: the state machine thread, except where noted. Rules, defined in storage/lsm/README.md: DK7 weights. */
 #ifndef LOCKSTEP_STATEMACHINE_MAP_LAYERS_H
 #define LOCKSTEP_STATEMACHINE_MAP_LAYERS_H

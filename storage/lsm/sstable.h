@@ -90,9 +90,9 @@ struct sstable_entry {
     uint64_t offset;
 };
 
-/* Look a key up in the Bloom filter and the hash index of a mapped table. The lookup has two steps, so that the cache misses of several
- * tables overlap: sstable_find() must follow sstable_find_begin() with the same key. The first step returns an address
- * that the caller should prefetch. */
+/* Look a key up in the Bloom filter and the hash index of a mapped table. The lookup has two steps, so that the
+ * cache misses of several tables overlap: sstable_find() must follow sstable_find_begin() with the same key. The first
+ * step returns an address that the caller should prefetch. */
 const void *sstable_find_begin(struct sstable *table, struct lsm_key key);
 int sstable_find(struct sstable *table, struct lsm_key key, struct sstable_entry *ret);
 

@@ -333,6 +333,13 @@ TEST(a_writer_on_a_full_disk_fails_and_leaves_no_file)
     OK(write_table(4000, 16, 64, LSM_ADDED));
 }
 
+/* Compactions reserve space by this estimate. The index and its filter weigh most beside short, padded records. */
+TEST_LOOP(the_estimate_of_a_file_includes_its_filters, 0, 4)
+{
+    OK(write_table(20000, 4, (uint32_t)_i, LSM_ADDED));
+    ck_assert_uint_le(infos[0].file_bytes, sstable_estimate_bytes(infos[0].records));
+}
+
 TEST(a_full_compaction_must_give_the_totals_of_the_state)
 {
     OK(write_table(500, 16, 64, LSM_ADDED));
