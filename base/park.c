@@ -37,6 +37,11 @@ void park_wake(struct park *park)
         (void)syscall(SYS_futex, &park->state, FUTEX_WAKE, 1, NULL, NULL, 0);
 }
 
+bool park_is_woken(const struct park *park)
+{
+    return atomic_load_explicit(&park->state, memory_order_relaxed) == WOKEN;
+}
+
 int park_thread_start(pthread_t *ret, const char *name, void *(*body)(void *context), void *context)
 {
     sigset_t all, before;

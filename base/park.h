@@ -10,6 +10,7 @@
 
 #include <pthread.h>
 #include <stdatomic.h>
+#include <stdbool.h>
 #include <stdint.h>
 
 struct park {
@@ -19,6 +20,9 @@ struct park {
 /* Sleep until woken, or for at most ns. UINT64_MAX: no limit. */
 void park_sleep(struct park *park, uint64_t ns);
 void park_wake(struct park *park);
+
+/* Whether park_sleep() would return immediately. Only that call consumes the wake-up, and acquires the waker's writes. */
+bool park_is_woken(const struct park *park);
 
 /* Start a thread with this name. All signals are blocked in the thread, so that the loop's thread gets them. ret 0,
  * or an errno value. */

@@ -10,10 +10,15 @@
  * Journal writes. The journal is the write-ahead log. On a fast disk, the loop thread writes the journal between two
  * iterations, which saves two context switches. If the disk then hung, the node would stop answering peers and
  * clients. The journal thread therefore acts as a watchdog: after STAND_IN_NS it runs the loop as a "stand-in",
- * until the write returns. The mutex `running` ensures that only one thread at a time is inside the loop. */
+ * until the write returns. The mutex `running` ensures that only one thread at a time is inside the loop.
+ *
+ * Busy polling. With transport.busy_poll, the loop may poll between an iteration and its sleep. It has not announced a
+ * sleep by then, so nobody rings a doorbell. Whatever would end the sleep must therefore also end the polling. */
 #include "server/loop.h"
 
+#include <poll.h>
 #include <pthread.h>
+#include <sched.h>
 #include <signal.h>
 #include <stdatomic.h>
 #include <stdbool.h>
@@ -23,6 +28,7 @@
 #include "base/assert.h"
 #include "base/clock.h"
 #include "lockstep/errors.h"
+#include "server/busy_poll.h"
 #include "server/crashes.h"
 
 enum { SLEEP_MS_MAX = 3600 * 1000 };
@@ -47,6 +53,7 @@ struct loop {
     struct crashes *crashes;
     struct diagnostics *log;
     _Atomic bool asleep, woken;
+    struct busy_poll busy_poll;
 
     /* Held by the thread that currently runs the loop. Protects the three flags below. */
     pthread_mutex_t running;
@@ -249,18 +256,20 @@ static void loop_timer_fired(uv_timer_t *timer)
     (void)timer; /* the timer only wakes the loop */
 }
 
-/* Run one iteration of the node, and set the timer that limits libuv's following sleep. */
-static void before_sleep(uv_prepare_t *prepare)
+/* Run one iteration of the node. Returns the deadline for the next one. */
+static inline uint64_t loop_run_iteration(struct loop *loop)
 {
-    struct loop *loop = prepare->data;
-
     /* Clear the flag first, so that a wake-up during the iteration causes another iteration. */
     (void)atomic_exchange(&loop->woken, false);
     processes_awake(loop->processes);
     uint64_t deadline = loop->owner.iterate(loop->owner.context);
     journal_dispatch(loop);
-    if (loop->journal_due) return; /* uv_stop() was called, so libuv will not sleep */
+    return deadline;
+}
 
+/* Announce the sleep to other threads and to the state machine, and set the timer that limits it. */
+static inline void loop_prepare_sleep(struct loop *loop, uint64_t deadline)
+{
     /* Round up, or the loop would spin during the last millisecond. */
     uint64_t now = env_now_ns(loop), ms = 0;
     if (deadline > now) ms = (deadline - now + 999999) / 1000000;
@@ -271,6 +280,66 @@ static void before_sleep(uv_prepare_t *prepare)
     if (atomic_load(&loop->woken) || !processes_let_sleep(loop->processes)) ms = 0;
     uv_update_time(&loop->uv); /* without this, libuv would subtract the iteration's duration from the sleep */
     (void)uv_timer_start(&loop->timer, loop_timer_fired, ms, 0);
+}
+
+static void before_sleep(uv_prepare_t *prepare)
+{
+    struct loop *loop = prepare->data;
+
+    const uint64_t deadline = loop_run_iteration(loop);
+    if (loop->journal_due) return; /* uv_stop() was called, so libuv will not sleep */
+    loop_prepare_sleep(loop, deadline);
+}
+
+/* Whether anything has happened that would have ended a sleep. */
+static bool loop_has_work(struct loop *loop)
+{
+    if (loop->woken || processes_have_news(loop->processes)) return true;
+    if (loop->owner.polling.has_news(loop->owner.context)) return true;
+
+    /* This covers uv_stop(), timers, deferred callbacks, and sockets that libuv has yet to add to its epoll set. */
+    uv_update_time(&loop->uv);
+    if (uv_backend_timeout(&loop->uv) == 0) return true;
+
+    /* The epoll set has the sockets, and the pipe through which signals arrive. */
+    struct pollfd events = {.fd = uv_backend_fd(&loop->uv), .events = POLLIN};
+    return poll(&events, 1, 0) != 0;
+}
+
+/* Poll until `until_ns`. Returns true as soon as there is work, or the deadline for the next iteration has come. */
+static bool loop_poll(struct loop *loop, uint64_t until_ns, uint64_t deadline)
+{
+    (void)uv_timer_stop(&loop->timer); /* it still has the previous deadline */
+
+    for (uint64_t now = env_now_ns(loop); now < until_ns; now = env_now_ns(loop)) {
+        if (now >= deadline || loop_has_work(loop)) return true;
+
+        /* The thread for which the loop waits may need this CPU. */
+        (void)sched_yield();
+    }
+    return false;
+}
+
+/* Replaces before_sleep() if busy polling is enabled. */
+static void before_sleep_polling(uv_prepare_t *prepare)
+{
+    struct loop *loop = prepare->data;
+    const struct loop_owner *owner = &loop->owner;
+    const uint64_t deadline = loop_run_iteration(loop);
+
+    const uint64_t request_count = owner->polling.request_count(owner->context);
+    const uint64_t until_ns = busy_poll_until_ns(&loop->busy_poll, request_count, env_now_ns(loop));
+    processes_poll_until(loop->processes, until_ns);
+    if (loop->journal_due) return;
+
+    /* Even for work in shared memory, pass through libuv, so that sockets, timers and signals get their turn. */
+    if (until_ns != 0 && loop_poll(loop, until_ns, deadline)) {
+        (void)uv_timer_start(&loop->timer, loop_timer_fired, 0, 0);
+        return;
+    }
+
+    owner->polling.announce_sleep(owner->context);
+    loop_prepare_sleep(loop, deadline);
 }
 
 static void after_sleep(uv_check_t *check)
@@ -364,7 +433,8 @@ void loop_threads_close(struct loop *loop)
 void loop_run(struct loop *loop, const struct loop_owner *owner)
 {
     loop->owner = *owner;
-    (void)uv_prepare_start(&loop->prepare, before_sleep);
+    loop->busy_poll = (struct busy_poll){.limit_ns = owner->polling.limit_ns};
+    (void)uv_prepare_start(&loop->prepare, owner->polling.limit_ns != 0 ? before_sleep_polling : before_sleep);
     (void)uv_check_start(&loop->check, after_sleep);
     (void)uv_signal_start(&loop->terminate, loop_signal_received, SIGTERM);
     (void)uv_signal_start(&loop->interrupt, loop_signal_received, SIGINT);

@@ -21,6 +21,17 @@
 
 struct loop;
 
+/* Lets the loop and the state machine poll before they sleep; see busy_poll.h. The functions get the owner's context. */
+struct loop_polling {
+    uint64_t limit_ns; /* 0 = never poll, and call none of the functions */
+    /* A number that changes when a command or a query has arrived. */
+    uint64_t (*request_count)(void *context);
+    /* Whether there is work in shared memory, whose writer rings no doorbell until announce_sleep(). */
+    bool (*has_news)(void *context);
+    /* The loop is about to sleep. The function may prevent that by waking the loop. */
+    void (*announce_sleep)(void *context);
+};
+
 struct loop_owner {
     void *context;
     /* Run an iteration. Returns the latest time for the next iteration, on the env's clock (now_ns). */
@@ -29,6 +40,8 @@ struct loop_owner {
     void (*stop)(void *context, int number);
     /* An iteration has woken NODE_JOURNAL. True: the loop does that thread's work itself. NULL: never. */
     bool (*journal_is_quick)(void *context);
+
+    struct loop_polling polling;
 };
 
 /* Allocates. ENOMEM, EIO (no epoll, no eventfd). */

@@ -14,6 +14,7 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <limits.h>
+#include <sched.h>
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -26,6 +27,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/clock.h"
 #include "base/text.h"
 #include "lockstep/errors.h"
 #include "server/processes.h"
@@ -64,6 +66,16 @@ static void page_wait(void *context, enum runner_thread thread)
     if (thread == RUNNER_WRITER) reader_processes_allow_forks(&readers);
     park_sleep(&page->parks[thread], UINT64_MAX);
     if (thread == RUNNER_WRITER) reader_processes_hold_forks(&readers);
+}
+
+/* Poll for a wake-up for as long as the node's loop polls (busy_poll.h). This happens outside runner_work(), so the time
+ * counts neither as a call nor as time spent applying commands. */
+static void page_poll(void)
+{
+    const uint64_t until_ns = page->poll_until_ns;
+
+    while (!park_is_woken(&page->parks[RUNNER_MACHINE]) && clock_read_ns(CLOCK_BOOTTIME) < until_ns)
+        (void)sched_yield();
 }
 
 static uint64_t page_now_ns(void *context)
@@ -348,6 +360,7 @@ void machine_process_main(int argc, char **argv)
         log_mapping_drop_pages();
 
         const uint64_t sleep_ns = runner_has_readers(runner) ? reader_processes_poll_ns(&readers) : UINT64_MAX;
+        if (page->poll_until_ns != 0 && sleep_ns == UINT64_MAX) page_poll(); /* no wake-up tells of a reader's end */
         park_sleep(&page->parks[RUNNER_MACHINE], sleep_ns);
     }
 }

@@ -23,7 +23,8 @@ struct machine_page {
     struct park parks[RUNNER_THREADS];
     uint8_t gap[56];
     _Atomic uint32_t loop_asleep, loop_woken;
-    _Atomic uint64_t runner_bytes; /* data segment size before the state machine was opened; 0 = not known yet */
+    _Atomic uint64_t poll_until_ns; /* the state machine polls until this time of CLOCK_BOOTTIME; 0 = it sleeps */
+    _Atomic uint64_t runner_bytes;  /* data segment size before the state machine was opened; 0 = not known yet */
     bool dumps_no_core; /* for example, this version has crashed before, and a crash loop must not fill the disk */
 };
 

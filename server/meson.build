@@ -21,6 +21,7 @@ build_c = vcs_tag(
 lib_server = static_library(
   'server',
   build_c,
+  'busy_poll.c',
   'crashes.c',
   'credentials.c',
   'diagnostics.c',

@@ -156,6 +156,11 @@ static const struct setting settings[] = {
     {"transport.shared_memory", KIND_AUTO, FIELD(shared_memory), 0, 1, "auto",
      "With auto, members that run on the same host as the same user replicate through shared memory. With off, all "
      "members use TCP."},
+    {"transport.busy_poll", KIND_DURATION, FIELD(busy_poll_ns), 0, 100 * MS, "0s",
+     "While commands or queries arrive at most this far apart, the node and its state machine poll for the next one "
+     "instead of sleeping. A value such as 600us lowers latency if all members share an otherwise idle host and "
+     "durability is os. It keeps up to two CPUs per node busy, and raises latency on a busy host. A node with a single "
+     "CPU or a CPU quota logs a warning and does not poll. 0s disables polling."},
     {"runner.call_timeout", KIND_DURATION, FIELD(node.call_timeout_ns), 1000 * MS, 86400000 * MS, "30s",
      "The maximum duration of a single call into the state machine. When a call takes longer, the node kills and "
      "restarts the state machine process. Set this higher than the duration of your slowest command."},

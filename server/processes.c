@@ -37,6 +37,7 @@ struct process {
     size_t bytes;           /* size of the shared mapping at `page` */
     struct version_id file; /* the version of the plugin */
     bool may_dump_core;
+    bool may_poll;         /* no client waits for a dry run or a verifier */
     uint64_t cpu_ns;       /* counted so far */
     unsigned owners;       /* the node and each libuv handle; the last of them frees the struct */
     struct processes *all; /* NULL: the process is no longer in the list */
@@ -245,6 +246,7 @@ int processes_start(struct processes *all, const char *directory, const struct r
                                          .ask_backtrace = process_ask_backtrace,
                                          .close = process_close},
                                 .file = setup->file,
+                                .may_poll = !setup->is_dry_run && !setup->verifies,
                                 .owners = 1};
 
     int memory = memfd_create("lockstep-channel", MFD_CLOEXEC | MFD_ALLOW_SEALING);
@@ -277,6 +279,19 @@ bool processes_let_sleep(struct processes *all)
         if (process->page->loop_woken) return false;
     }
     return true;
+}
+
+void processes_poll_until(struct processes *all, uint64_t until_ns)
+{
+    for (struct process *process = LIST_FIRST(&all->list); process != NULL; process = LIST_NEXT(process, link))
+        if (process->may_poll) process->page->poll_until_ns = until_ns;
+}
+
+bool processes_have_news(const struct processes *all)
+{
+    for (const struct process *process = LIST_FIRST(&all->list); process != NULL; process = LIST_NEXT(process, link))
+        if (process->page->loop_woken) return true;
+    return false;
 }
 
 uint64_t processes_spent_ns(struct processes *all)

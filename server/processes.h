@@ -26,6 +26,12 @@ void processes_awake(struct processes *all);
 /* Call before the loop sleeps. Returns false if a process has requested a wake-up since processes_awake(). */
 bool processes_let_sleep(struct processes *all);
 
+/* Let the state machines poll for work until this time of the loop's clock; 0 = not at all. Wakes none of them. */
+void processes_poll_until(struct processes *all, uint64_t until_ns);
+
+/* Whether a process has requested a wake-up since processes_awake(). Announces no sleep. */
+bool processes_have_news(const struct processes *all);
+
 /* The CPU time that the running processes have used since the previous call. */
 uint64_t processes_spent_ns(struct processes *all);
 

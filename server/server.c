@@ -27,6 +27,7 @@
 #include "base/text.h"
 #include "lockstep/errors.h"
 #include "server/build.h"
+#include "server/busy_poll.h"
 #include "server/credentials.h"
 #include "server/digests.h"
 #include "server/folders.h"
@@ -301,6 +302,44 @@ static void server_stop_signal(void *context, int number)
 static bool server_journal_is_quick(void *context)
 {
     return node_journal_is_quick(((struct server *)context)->node);
+}
+
+static uint64_t server_request_count(void *context)
+{
+    return node_request_count(((struct server *)context)->node);
+}
+
+static bool server_has_news(void *context)
+{
+    const struct server *server = context;
+    return server->options.shared_memory && local_poll(server->transport);
+}
+
+static void server_announce_sleep(void *context)
+{
+    const struct server *server = context;
+    if (server->options.shared_memory) local_poll_end(server->transport);
+}
+
+/* Enable busy polling if it is configured. All nodes share one file, so a host that cannot poll is not an error. */
+static struct loop_polling server_polling_enable(struct server *server)
+{
+    const struct loop_polling off = {.limit_ns = 0};
+    if (server->options.busy_poll_ns == 0) return off;
+
+    const char *obstacle = busy_poll_obstacle();
+    if (obstacle != NULL) {
+        diagnostics_format(server->log, NODE_LOG_WARN, "server",
+                           "transport.busy_poll has no effect, because %s; lift that limit, or remove the setting",
+                           obstacle);
+        return off;
+    }
+
+    if (server->options.shared_memory) local_poll_enable(server->transport);
+    return (struct loop_polling){.limit_ns = server->options.busy_poll_ns,
+                                 .request_count = server_request_count,
+                                 .has_news = server_has_news,
+                                 .announce_sleep = server_announce_sleep};
 }
 
 static uint64_t server_thread_work(void *context, enum node_thread thread)
@@ -613,7 +652,8 @@ int server_run(const struct server_options *options)
     const struct loop_owner owner = {.context = server,
                                      .iterate = server_iterate,
                                      .stop = server_stop_signal,
-                                     .journal_is_quick = server_journal_is_quick};
+                                     .journal_is_quick = server_journal_is_quick,
+                                     .polling = server_polling_enable(server)};
     loop_run(server->loop, &owner);
 
     crash_loop_clear(&server->crash_loop);

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* system.c - finds the memory limit of this process, and describes the host for support bundles.
+/* system.c - finds the memory and CPU limits of this process, and describes the host for support bundles.
  *
  * In a container or under systemd, the effective limit is that of a control group (cgroup), and not the host's
  * memory. Any ancestor of the process's group may set a limit, in the files of cgroup version 1 or 2, and the lowest
@@ -30,16 +30,25 @@ static void system_add_file(char *text, const char *path)
     (void)fclose(file);
 }
 
-/* The files that limit a cgroup's memory. Above memory.high the kernel stalls the process, which is as bad as a
- * kill. */
-static const struct cgroup_limit {
+struct cgroup_limit {
     const char *controller; /* as in /proc/self/cgroup; "" = version 2 */
     const char *file, *key; /* the limit follows the key at the start of a line */
-} cgroup_limits[] = {
+};
+
+/* The files that limit a cgroup's memory. Above memory.high the kernel stalls the process, which is as bad as a
+ * kill. */
+static const struct cgroup_limit cgroup_memory_limits[] = {
     {"", "memory.max", ""},
     {"", "memory.high", ""},
     {"memory", "memory.limit_in_bytes", ""},
     {"memory", "memory.stat", "hierarchical_memory_limit "}, /* includes the ancestors that a container cannot see */
+};
+
+/* The files with a cgroup's CPU quota. Version 1 writes -1 for no quota, which is read as UINT64_MAX. */
+static const struct cgroup_limit cgroup_cpu_limits[] = {
+    {"", "cpu.max", ""},
+    {"cpu", "cpu.cfs_quota_us", ""},
+    {"cpu,cpuacct", "cpu.cfs_quota_us", ""},
 };
 
 static FILE *cgroup_file_open(const char *mounts, const char *controller, const char *group, const char *name)
@@ -89,7 +98,9 @@ static uint64_t cgroup_limit_find(const char *mounts, const struct cgroup_limit 
     return lowest;
 }
 
-uint64_t system_cgroup_bytes(const char *membership, const char *mounts)
+/* The lowest of these limits in all cgroups of a process. UINT64_MAX = none. */
+static uint64_t cgroup_limits_lowest(const char *membership, const char *mounts, const struct cgroup_limit *limits,
+                                     size_t count)
 {
     char line[PATH_MAX];
     uint64_t lowest = UINT64_MAX;
@@ -103,14 +114,26 @@ uint64_t system_cgroup_bytes(const char *membership, const char *mounts)
         const char *controller = strsep(&rest, ":");
         const char *path = strsep(&rest, "\n");
 
-        for (size_t i = 0; path != NULL && i < sizeof cgroup_limits / sizeof *cgroup_limits; i++) {
-            if (strcmp(controller, cgroup_limits[i].controller) != 0) continue;
-            const uint64_t bytes = cgroup_limit_find(mounts, &cgroup_limits[i], path);
-            lowest = MIN(lowest, bytes);
+        for (size_t i = 0; path != NULL && i < count; i++) {
+            if (strcmp(controller, limits[i].controller) != 0) continue;
+            const uint64_t value = cgroup_limit_find(mounts, &limits[i], path);
+            lowest = MIN(lowest, value);
         }
     }
     (void)fclose(file);
     return lowest;
+}
+
+uint64_t system_cgroup_bytes(const char *membership, const char *mounts)
+{
+    const size_t count = sizeof cgroup_memory_limits / sizeof *cgroup_memory_limits;
+    return cgroup_limits_lowest(membership, mounts, cgroup_memory_limits, count);
+}
+
+bool system_cgroup_has_cpu_quota(const char *membership, const char *mounts)
+{
+    const size_t count = sizeof cgroup_cpu_limits / sizeof *cgroup_cpu_limits;
+    return cgroup_limits_lowest(membership, mounts, cgroup_cpu_limits, count) != UINT64_MAX;
 }
 
 uint64_t system_memory_bytes(void)

@@ -4,6 +4,7 @@
 #ifndef LOCKSTEP_SERVER_SYSTEM_H
 #define LOCKSTEP_SERVER_SYSTEM_H
 
+#include <stdbool.h>
 #include <stdint.h>
 
 enum { SYSTEM_TEXT_BYTES_MAX = 65536 };
@@ -18,5 +19,8 @@ uint64_t system_memory_bytes(void);
  * membership  the path of its /proc/PID/cgroup
  * mounts      the path of /sys/fs/cgroup */
 uint64_t system_cgroup_bytes(const char *membership, const char *mounts);
+
+/* Whether any of those cgroups limits the CPU time. The arguments are the same. */
+bool system_cgroup_has_cpu_quota(const char *membership, const char *mounts);
 
 #endif

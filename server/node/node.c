@@ -435,6 +435,12 @@ bool node_journal_is_quick(const struct node *node)
     return storage_frame_mean_ns(node->storage) < (is_busy ? BUSY_NS_MAX : IDLE_NS_MAX);
 }
 
+uint64_t node_request_count(const struct node *node)
+{
+    if (!node_is_operational(node)) return 0;
+    return raft_last_index(node->raft) + node_machine_status(&node->apply)->queries;
+}
+
 /* The work of a thread that runs only after a wake-up. Records which wake-ups it has served, for delay.c. */
 static void node_serve_wakes(struct node *node, enum node_thread thread)
 {

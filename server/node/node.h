@@ -278,6 +278,9 @@ uint64_t node_work(struct node *node, enum node_thread thread);
 /* Whether the loop gains by calling node_work(NODE_JOURNAL) itself, instead of waking that thread. */
 bool node_journal_is_quick(const struct node *node);
 
+/* A number that changes when the log grows or the state machine answers a query, and never while the node is idle. */
+uint64_t node_request_count(const struct node *node);
+
 struct node_command {
     uint16_t kind; /* enum command_kind */
     uint64_t session, seq;

@@ -7,6 +7,7 @@ that die and pause.
 
 import contextlib
 import os
+import pathlib
 import re
 import socket
 import struct
@@ -21,6 +22,11 @@ SHARED, TCP = "shared memory", "tcp"
 
 def address(cluster_id, member_id):
     return f"\0lockstep/{cluster_id:016x}/{member_id:016x}"
+
+
+def main_thread(pid, field):
+    """The first word of a field in the kernel's status of a process's main thread."""
+    return re.search(rf"(?m)^{field}:\s+(\S+)", pathlib.Path(f"/proc/{pid}/status").read_text())[1]
 
 
 class SharedMemory(Case):
@@ -84,6 +90,36 @@ class OfOneHost(SharedMemory):
             load.wait_acknowledged(100)
         office.check_kept()
         self.judge(cluster, load)
+
+
+class BusyPolling(SharedMemory):
+    def test_nodes_and_state_machines_poll_during_writes_and_sleep_afterwards(self):
+        cluster = self.cluster(sections={"transport": {"busy_poll": "100ms"}})
+        leader = cluster.start_steady()
+        self.wait_shared(cluster)
+        machines = [pid for node in cluster.nodes for pid in process.machines(node.data)]
+
+        def wake_ups():
+            """The leader's doorbells, and how often each state machine has slept."""
+            doorbells = [value for name, value in leader.metrics().items() if name.startswith("peer_doorbells_total")]
+            return doorbells + [main_thread(pid, "voluntary_ctxt_switches") for pid in machines]
+
+        def writes_wake_nobody():
+            for _ in range(10):
+                leader.write(b"put a 1")
+            before = wake_ups()
+            for _ in range(10):
+                leader.write(b"put a 2")
+            return wake_ups() == before
+
+        # A host with one CPU or a CPU quota does not poll.
+        if "transport.busy_poll has no effect" not in leader.tail(100):
+            until(writes_wake_nobody, settings.timeout(60), "writes that need no wake-up")
+
+        leader.write(b"put a 3")
+        for pid in machines + [node.pid for node in cluster.nodes]:
+            until(lambda pid=pid: main_thread(pid, "State") == "S", settings.timeout(20), f"process {pid} sleeps")
+        cluster.wait_equal()
 
 
 class WhereNot(SharedMemory):

@@ -117,6 +117,10 @@ struct local {
     uint64_t beat_epoch, beat_round;
 
     uint8_t *buffer; /* ENTRY_BYTES_MAX bytes for the entries that next() returns */
+
+    /* Only after local_poll_enable(). */
+    struct transport_ops polling_ops;
+    bool has_read_all; /* the last iteration has left no message unread */
 };
 
 static struct local *local_of(struct transport *t)
@@ -989,4 +993,37 @@ int local_open(const struct local_options *options, struct transport **ret)
     local->link->ops->attach(local->link, &owner);
     *ret = &local->base;
     return 0;
+}
+
+/* --- for a loop that polls --- */
+
+/* As local_flush(), but leaves the announcement of the sleep to local_poll_end(). */
+static void local_flush_awake(struct transport *t)
+{
+    struct local *local = local_of(t);
+
+    local->has_read_all = local->exhausted && local_ring(local) != NULL;
+    local->exhausted = false;
+    local_flush(t);
+}
+
+void local_poll_enable(struct transport *t)
+{
+    struct local *local = local_of(t);
+
+    local->polling_ops = local_ops;
+    local->polling_ops.flush = local_flush_awake;
+    local->base.ops = &local->polling_ops;
+}
+
+bool local_poll(struct transport *t)
+{
+    /* A node that has left messages unread has no space for them yet, and returns when it has. */
+    return local_of(t)->has_read_all && local_has_news(local_of(t));
+}
+
+void local_poll_end(struct transport *t)
+{
+    struct local *local = local_of(t);
+    if (local->has_read_all) sleep_begin(local, local_ring(local));
 }

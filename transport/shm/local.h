@@ -28,4 +28,12 @@ struct local_options {
  * link still belong to the caller. */
 int local_open(const struct local_options *options, struct transport **ret);
 
+/* For a loop that polls between its iterations. `t` comes from local_open().
+ * local_poll_enable  from now on, flush() no longer tells the peers that this node sleeps, so they ring no doorbell
+ * local_poll         whether shared memory has something for next(). Makes no system call
+ * local_poll_end     must precede every sleep. Announces the sleep, and wakes the owner if something has arrived (S7) */
+void local_poll_enable(struct transport *t);
+bool local_poll(struct transport *t);
+void local_poll_end(struct transport *t);
+
 #endif

@@ -54,6 +54,29 @@ TEST_LOOP(lowest_cgroup_limit_is_found, 0, sizeof layouts / sizeof *layouts)
     unit_folder_remove(root);
 }
 
+static const struct {
+    const char *membership, *file, *unlimited, *limited;
+} quotas[] = {
+    {"0::/a\n", "cpu.max", "max 100000\n", "400000 100000\n"},
+    {"5:cpu:/\n0::/\n", "cpu/cpu.cfs_quota_us", "-1\n", "50000\n"},
+    {"5:cpu,cpuacct:/docker/1\n", "cpu,cpuacct/cpu.cfs_quota_us", "-1\n", "50000\n"},
+};
+
+TEST_LOOP(cgroup_cpu_quota_is_found, 0, sizeof quotas / sizeof *quotas)
+{
+    char root[] = "cgroups-XXXXXX", membership[64];
+    ck_assert_ptr_nonnull(mkdtemp(root));
+    snprintf(membership, sizeof membership, "%s/self", root);
+    layout_file_write(root, "self", quotas[_i].membership);
+
+    layout_file_write(root, quotas[_i].file, quotas[_i].unlimited);
+    ck_assert(!system_cgroup_has_cpu_quota(membership, root));
+
+    layout_file_write(root, quotas[_i].file, quotas[_i].limited);
+    ck_assert(system_cgroup_has_cpu_quota(membership, root));
+    unit_folder_remove(root);
+}
+
 static struct memory_plan plan_with_defaults(uint64_t limit_bytes)
 {
     static struct server_options options = {

@@ -99,6 +99,7 @@ TEST(defaults_are_as_documented)
     ck_assert_str_eq(options.listen_client, "127.0.0.1:7401");
     ck_assert_str_eq(options.listen_peer, "127.0.0.1:7501");
     ck_assert(options.shared_memory);
+    ck_assert_uint_eq(options.busy_poll_ns, 0);
     ck_assert_uint_eq(options.node.call_timeout_ns, UINT64_C(30000000000));
     ck_assert_uint_eq(options.node.memory_bytes, (uint64_t)64 << 40);
     ck_assert(!options.node.stops_on_fault);
@@ -146,7 +147,7 @@ TEST(all_keys_are_read)
             "[storage]\njournal_dir = \"fast\"\nsnapshot_after = \"8KiB\"\n"
             "snapshot_age = \"1h\"\n"
             "[runner]\ncall_timeout = \"2s\"\nmemory = \"5GiB\"\non_fault = \"stop\"\n"
-            "[transport]\nshared_memory = \"off\"\n") == 0,
+            "[transport]\nshared_memory = \"off\"\nbusy_poll = \"600us\"\n") == 0,
         "%s", why);
     ck_assert_uint_eq(options.node.election_timeout_ns, 1000000000);
     ck_assert_uint_eq(options.node.heartbeat_ns, 200000000);
@@ -165,6 +166,7 @@ TEST(all_keys_are_read)
     ck_assert_uint_eq(options.node.snapshot_after_bytes, 8 << 10);
     ck_assert_uint_eq(options.node.snapshot_age_ns, 3600 * UINT64_C(1000000000));
     ck_assert(!options.shared_memory);
+    ck_assert_uint_eq(options.busy_poll_ns, 600000);
     ck_assert_uint_eq(options.node.call_timeout_ns, 2000000000);
     ck_assert_uint_eq(options.node.memory_bytes, (uint64_t)5 << 30);
     ck_assert(options.node.stops_on_fault);

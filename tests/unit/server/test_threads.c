@@ -419,7 +419,9 @@ static void writes_run(struct writes *w)
     w->end_at = unit_rounds(2000);
     ck_assert_int_eq(loop_open(log, &w->loop), 0);
     ck_assert_int_eq(loop_threads_open(w->loop, writes_work, w), 0);
-    loop_run(w->loop, &(struct loop_owner){w, writes_iterate, writes_stop, writes_are_quick});
+    loop_run(w->loop,
+             &(struct loop_owner){
+                 .context = w, .iterate = writes_iterate, .stop = writes_stop, .journal_is_quick = writes_are_quick});
     loop_threads_close(w->loop);
     loop_close(w->loop);
     diagnostics_close(log);

@@ -774,6 +774,43 @@ TEST(what_comes_between_the_look_and_the_sleep_wakes)
     ck_assert_uint_eq(rig[0].wakes, 1);
 }
 
+TEST(a_node_that_polls_is_not_rung_until_it_announces_its_sleep) /* S7 */
+{
+    struct transport *follower = rig[1].transport;
+    rig_follow(3);
+    local_poll_enable(follower);
+    rig_step(1);
+    ck_assert(!local_poll(follower));
+
+    rig_publish(0, 1, 8);
+    rig_step(0);
+    ck_assert_uint_eq(doorbells_at(1), 0);
+    ck_assert(local_poll(follower));
+
+    local_poll_end(follower); /* as if the entry had come just after the last poll */
+    ck_assert_uint_eq(rig[1].wakes, 1);
+
+    rig_step(1);
+    local_poll_end(follower);
+    rig_publish(0, 1, 8);
+    rig_step(0);
+    ck_assert_uint_eq(doorbells_at(1), 1);
+}
+
+TEST(polling_does_not_report_messages_that_the_node_has_left_unread)
+{
+    struct transport *follower = rig[1].transport;
+    rig_follow(3);
+    local_poll_enable(follower);
+    rig_step(1);
+
+    rig_publish(0, 1, 8);
+    follower->ops->flush(follower);
+    ck_assert(!local_poll(follower));
+    local_poll_end(follower);
+    ck_assert_uint_eq(rig[1].wakes, 0);
+}
+
 /* When the core has no space, the node leaves messages unread and returns later. A wake-up would cause a busy loop. */
 TEST(a_node_that_leaves_messages_lying_is_not_woken_for_them)
 {

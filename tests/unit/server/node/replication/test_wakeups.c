@@ -77,3 +77,25 @@ TEST_LOOP(a_leader_flushes_on_its_loop_only_for_a_single_request, 0, 2)
     if (_i == 1) cluster_query(cluster, leader, NODE_LINEARIZABLE, false);
     ck_assert(!node_journal_is_quick(node));
 }
+
+/* Busy polling depends on this count, so an idle node must leave it alone. */
+TEST(only_commands_and_queries_count_as_requests)
+{
+    begin();
+    cluster_run(cluster, SECOND);
+    const struct node *leading = cluster_node(cluster, leader), *following = cluster_node(cluster, follower);
+    const uint64_t leader_count = node_request_count(leading), follower_count = node_request_count(following);
+
+    cluster_run(cluster, 10 * SECOND);
+    ck_assert_uint_eq(node_request_count(leading), leader_count);
+    ck_assert_uint_eq(node_request_count(following), follower_count);
+
+    cluster_propose(cluster, leader, false);
+    cluster_run(cluster, SECOND);
+    ck_assert_uint_eq(node_request_count(leading), leader_count + 1);
+    ck_assert_uint_eq(node_request_count(following), follower_count + 1);
+
+    cluster_query(cluster, follower, NODE_FOLLOWER, false);
+    cluster_run(cluster, SECOND);
+    ck_assert_uint_eq(node_request_count(following), follower_count + 2);
+}
