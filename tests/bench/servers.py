@@ -99,6 +99,7 @@ class Lockstep(Servers):
         flush_ms=0,
         tls=False,
         election_ms=ELECTION_MS,
+        durability="fsync",
         **sections,
     ):
         """delay_ms: None = the nodes replicate through shared memory; 0 = by TCP, without a delay."""
@@ -114,6 +115,7 @@ class Lockstep(Servers):
             file.write_text(re.sub(r'(?m)^peer = ".*(:\d+)"', rf'peer = "{host}\1"\nlisten_\g<0>', file.read_text()))
         for node in self.cluster.nodes:
             node.program = program
+            node.environment["LOCKSTEP_DURABILITY"] = durability
             node.wrapper = slow_flush(flush_ms)
         self.cluster.start().ready()
         self.members = self.cluster.members()

@@ -37,7 +37,8 @@ class Benchmarks(Case):
         )
         (tree / page).write_text(empty)
 
-        self.bench("run", "--compare --scale --minutes 0.01 --length 0.01 --rounds 1", "--dir", tree, "--tree", tree)
+        options = "--compare --ring --scale --minutes 0.01 --length 0.01 --rounds 1"
+        self.bench("run", options, "--dir", tree, "--tree", tree)
 
         filled = re.subn(r"(?s)(<!-- bench: (?!end)\w+ -->\n)[^<]*\d \|[^<]*", r"\1", (tree / page).read_text())
         self.assertEqual(filled, (empty, empty.count("<!-- bench: end")))
