@@ -3,6 +3,7 @@
  *
  * Rows come in the order of the key's index, so every page begins with a seek. One statement finds the keys, and
  * another reads each row, so that a row which cannot be read does not hide the others. */
+#include <limits.h>
 #include <sys/param.h>
 
 #include "sdk/sql/runtime.h"
@@ -18,6 +19,7 @@ struct sql_listing {
     struct sql_key key;
     struct sql_key_value *start; /* the values of page->id or page->after */
     sqlite3_stmt *lookup;        /* of a whole row, by its key */
+    int row_bytes_max;           /* SQLite's limit, which applies to the rows but not to their keys */
     bool is_full;
 };
 
@@ -99,11 +101,14 @@ static void sql_table_offer_row(struct sql_listing *listing, sqlite3_stmt *keys)
 
     /* A text that is not JSON is shown as the row's error. */
     sqlite3_str *json = sqlite3_str_new(NULL);
+    sqlite3 *db = sqlite3_db_handle(lookup);
+    sqlite3_limit(db, SQLITE_LIMIT_LENGTH, listing->row_bytes_max);
     if (sqlite3_step(lookup) == SQLITE_ROW)
         sql_json_append_row(json, lookup);
     else
-        sqlite3_str_appendf(json, "SQLite cannot read it: %s", sqlite3_errmsg(sqlite3_db_handle(lookup)));
+        sqlite3_str_appendf(json, "SQLite cannot read it: %s", sqlite3_errmsg(db));
     sqlite3_reset(lookup);
+    sqlite3_limit(db, SQLITE_LIMIT_LENGTH, INT_MAX);
 
     char buffer[HASH_TEXT_BYTES];
     sqlite3_str *id = sqlite3_str_new(NULL);
@@ -225,6 +230,9 @@ static int sql_table_list_rows(struct lockstep_state *state, struct lockstep_pag
     if (sqlite3_prepare_v2(lockstep_sql(state), sqlite3_str_finish(sql), -1, &listing.lookup, NULL) != SQLITE_OK)
         return lockstep_sql_error(state);
 
+    /* An imported row can exceed the limit, and the listing needs its key to get past it. */
+    listing.row_bytes_max = sqlite3_limit(lockstep_sql(state), SQLITE_LIMIT_LENGTH, INT_MAX);
+
     const struct lockstep_bytes id = page->id.count > 0 ? page->id : page->after;
     return id.count > 0 ? sql_table_list_from(&listing, id) : sql_table_offer_rows(&listing, 0, NULL);
 }
@@ -248,14 +256,16 @@ static size_t sql_name_plain_bytes(const uint8_t *text)
     return code >= least[bytes] && code <= 0x10ffff && (code < 0xd800 || code > 0xdfff) ? bytes : 0;
 }
 
-/* SQLite allows any name. Odd bytes are escaped as in a URL, and an empty or very long name ends with its hash. */
+/* SQLite allows any name. Odd bytes are escaped as in a URL, and so is a leading dot, which would make TABLE/ID look
+ * like an operator's command. An empty or very long name ends with its hash. */
 static const char *sql_name_show(const char *name)
 {
     sqlite3_str *shown = sqlite3_str_new(NULL);
     int kept_bytes = 0; /* the whole characters that leave space for a hash */
 
     for (const char *at = name; *at != 0;) {
-        const size_t bytes = sql_name_plain_bytes((const uint8_t *)at);
+        const bool is_leading_dot = at == name && *at == '.';
+        const size_t bytes = is_leading_dot ? 0 : sql_name_plain_bytes((const uint8_t *)at);
         if (bytes > 0)
             sqlite3_str_append(shown, at, (int)bytes);
         else

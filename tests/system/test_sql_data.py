@@ -459,6 +459,9 @@ class Listing(ImportCase):
         shown = [json.loads(line)["table"] for line in self.lockstep("list", "-o", "json").splitlines()]
         self.assertEqual(sorted(self.json("list", name)["row"]["n"] for name in shown), list(range(len(names))))
 
+        self.lockstep("propose", 'CREATE TABLE ".dot"(n PRIMARY KEY); INSERT INTO ".dot" VALUES(7)')
+        self.assertIn('{"n":7}', self.lockstep("show", "%2Edot/7"))
+
         self.lockstep(
             "propose",
             """CREATE TABLE hidden(rowid, oid, _rowid_); CREATE TABLE t(id INTEGER PRIMARY KEY, a);
@@ -466,6 +469,13 @@ class Listing(ImportCase):
         )
         self.assertRegex(self.lockstep("list", "t", code=1), r"t/1 .*\nt/3 .*\n.*t/2 .*malformed JSON")
         self.assertIn("hide the rowid", self.lockstep("list", "hidden", code=5))
+
+    def test_an_imported_key_above_the_size_limit_hides_no_other_row(self):
+        self.start()
+        rows = "('a'), (printf('b%.3000000c', 'x')), ('c')"
+        self.import_file(self.database("long.db", f"CREATE TABLE t(k PRIMARY KEY); INSERT INTO t VALUES {rows}"))
+
+        self.assertRegex(self.lockstep("list", "t", code=1), r"t/a .*\nt/c .*\n.*t/#.*too big")
 
 
 if __name__ == "__main__":
