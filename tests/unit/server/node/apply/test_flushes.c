@@ -331,6 +331,22 @@ TEST(a_leader_that_alone_stalls_for_its_disk_says_so_and_hands_over) /* DK9, X10
     ck_assert_uint_ne(leader_of(cluster), leader);
 }
 
+/* Under a sustained load, the members' compactions are in different phases, so they stall at different times. */
+TEST(a_leader_that_stalls_stays_if_its_followers_have_stalled_lately) /* DK9, X10 */
+{
+    begin_on_disk(3);
+    for (unsigned i = 0; i < node_count; i++) sim_host_block(host_of(i), NODE_SNAPSHOTS, 2 * SECOND);
+    write_some(150);
+    expect_healthy(CLUSTER_V1);
+
+    host_of(leader)->slow.table_bytes_per_second = 2 * MEMTABLE_BYTES;
+    for (unsigned round = 0; round < 30; round++) {
+        write_some(50);
+        ck_assert_uint_eq(leader_of(cluster), leader);
+    }
+    expect_words(warnings_of(leader), "flushes and compaction cannot keep up");
+}
+
 TEST_LOOP(a_leader_whose_flush_never_ends_hands_over_to_a_follower_that_has_stalled, 0, 2) /* DK9, X10 */
 {
     begin_on_disk(3);
