@@ -213,6 +213,7 @@ static void client_attempt(struct world *world, struct client *client)
 static void operation_take_key(struct world *world, struct operation *operation)
 {
     uint64_t *count = &world->counts[COUNT_KEYS];
+    if (world->plan.omits_keys) return;
     if (!world->plan.evicts_keys && *count == world->plan.sessions.keys_max) return;
 
     const struct key_id id = key_id_of(NULL, count, sizeof *count);
@@ -377,7 +378,14 @@ static void client_handle_answer(struct world *world, struct client *client)
 
     /* A full table of keys rejects new ones for up to a minute. Each retry is a new entry in the log, so a client
      * does not retry once the load is meant to have stopped. */
-    if (world->clients_rest && c->error == LOCKSTEP_EFULL && c->code == SESSIONS_CODE_KEY) late = true;
+    const bool lacks_key = c->error == LOCKSTEP_EFULL && c->code == SESSIONS_CODE_KEY;
+    if (world->clients_rest && lacks_key) late = true;
+
+    /* The slow phase needs commands that can succeed, so its clients then continue without keys. */
+    if (world->plan.has_large_state && lacks_key) {
+        world->plan.omits_keys = true;
+        late = true;
+    }
 
     /* Abandoned sessions can fill their table until they expire. The slow phase needs a steady load, so a client
      * continues without a session there. */
@@ -409,10 +417,6 @@ static void client_handle_answer(struct world *world, struct client *client)
         if (m->host.node != NULL && c->error == LOCKSTEP_ENOTLEADER) leader = world_leader(m);
         client_back_off(world, client, leader >= world->plan.nodes);
         if (leader < world->plan.nodes) client->node = leader;
-
-        /* A command that was rejected after the log counts as load, which the slow phase must control. */
-        if (world->plan.has_large_state && c->error == LOCKSTEP_EFULL && c->code == SESSIONS_CODE_KEY)
-            client->due_ns += world->plan.think_ns_max / 2;
     }
 }
 

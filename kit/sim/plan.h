@@ -121,6 +121,7 @@ struct sim_plan {
     struct session_limits sessions;
     bool has_service;   /* the witness has a service: half of the clients call it, and there are streams */
     bool evicts_keys;   /* sessions.keys_max is small, so clients do not rely on their idempotency keys */
+    bool omits_keys;    /* that table was full in the slow phase, so commands get no keys until its end */
     bool has_transfers; /* clients of the accounts ask for transfers, whose replies are deferred */
     bool has_keeper;    /* a client that only keeps its session alive */
     uint64_t client_timeout_ns;
