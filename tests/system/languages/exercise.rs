@@ -104,9 +104,9 @@ fn query(view: &View, query: &[u8]) -> Result {
             show(view, pairs.rev())
         }
         ["slow"] => {
-            // The pauses use up the time slice. Only a reader sees all pairs.
-            let pause = || std::thread::sleep(std::time::Duration::from_millis(1));
-            let count = view.pairs().rev().inspect(|_| pause()).count();
+            // Spinning uses up the time slice, and needs no clock. Only a reader sees all pairs.
+            let spin = || (0..100_000).for_each(|_| std::hint::spin_loop());
+            let count = view.pairs().rev().inspect(|_| spin()).count();
             assert!(view.should_return() || count == view.pairs().count());
             write!(view, "{count}")
         }
