@@ -56,7 +56,8 @@ class Benchmarks(Case):
         options = "--keys 10000 --rounds 1 --memtables 10 --bandwidth 500"
         out = self.bench("state", options, "--old-build", settings.BUILD, "--dir", self.directory)
         self.check_rows(out, "random gets", "restart", "adding a member", "etcd-api", "a scattered turn")
-        self.check_rows(out, "for a seek", "overwriting 10 memtables")
+        old_is_empty = r"[^|]*\| "  # these parts run only this build
+        self.check_rows(out, "for a seek" + old_is_empty, "overwriting 10 memtables" + old_is_empty)
         self.check_rows(out, "transfers: per second", "first scan", "kv, batches")
 
     def test_migration_upgrades_each_runtime_under_load(self):
