@@ -18,7 +18,7 @@ static void memtable_close(struct memtable *memtable)
 {
     if (memtable == NULL) return;
 
-    void (*close_tree)(struct tree * tree) = memtable->arena != NULL ? tree_close_without_pairs : tree_close;
+    void (*close_tree)(struct tree *) = memtable->arena != NULL ? tree_close_without_pairs : tree_close;
     for (unsigned space = 0; space < LSM_SPACES; space++)
         for (unsigned i = 0; i < LAYERS_WEIGHTS; i++) close_tree(memtable->trees[space][i]);
 
