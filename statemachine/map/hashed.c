@@ -7,7 +7,7 @@
  * A stray write into a key (MS5) can give two entries the same key, or leave a run unsorted. Everything here must then
  * still terminate. The totals reveal the write at the flush.
  *
- * Owns: the slots, the entries and the runs. The pairs belong to the arena.
+ * Owns: the slots and the runs. The pairs belong to the arena.
  * Source: Knuth, TAOCP volume 3, 5.2.5 (radix sort), 5.4.1 (tournament trees) and 6.4 (linear probing); Fenwick, "A new
  * data structure for cumulative frequency tables" (1994). */
 #include "statemachine/map/hashed.h"
@@ -30,25 +30,22 @@ enum {
     SORT_KEY_BYTES = 7,
     INSERTION_SORT_ITEMS_MAX = 32,
     PAIRS_PREFETCHED = 8,
+    SLOTS_PREFETCHED = 32,
 };
 
 static_assert(HASHED_RUN_KEYS_MAX <= INT16_MAX, "the weights of a run add up in 16 bits");
-
-struct hashed_slot {
-    uint32_t hash;
-    uint32_t entry; /* its number plus 1; 0 = the slot is free */
-};
+static_assert(sizeof(struct hashed_entry) == CACHE_LINE_BYTES / 4, "no entry spans two cache lines");
 
 /* A place in the order of a run. */
 struct hashed_position {
-    uint16_t entry;  /* its number, counted from the run's first */
+    uint32_t slot;   /* of the entry */
     int16_t weights; /* a node of the run's Fenwick tree */
 };
 
 struct hashed_sort_item {
     uint64_t sort_key;
     const struct pair *pair;
-    uint16_t entry;
+    uint32_t slot;
 };
 
 /* --- slots --- */
@@ -58,52 +55,57 @@ static uint32_t hashed_key_hash(const struct hashed *hashed, struct lockstep_byt
     return (uint32_t)lsm_key_hash(hashed->options.seed, key);
 }
 
-static struct hashed_slot *hashed_slot_at(const struct hashed *hashed, uint32_t hash, uint32_t probe)
+static struct hashed_entry *hashed_slot_at(const struct hashed *hashed, uint32_t hash, uint32_t probe)
 {
     return &hashed->slots[(hash + probe) & (hashed->slot_count - 1)];
 }
 
-/* Put a slot into the first free place. false = that would take more than probes_max. */
-static bool hashed_slot_insert(struct hashed *hashed, struct hashed_slot slot, uint32_t probes_max)
+static bool hashed_entry_is_sorted(const struct hashed *hashed, const struct hashed_entry *entry)
 {
-    for (uint32_t probe = 0; probe < probes_max; probe++) {
-        struct hashed_slot *place = hashed_slot_at(hashed, slot.hash, probe);
-        if (place->entry != 0) continue;
+    return entry->run < hashed->run_count;
+}
 
-        *place = slot;
+/* Put an entry into the first free slot, and note that in its position. false = that would take more than probes_max. */
+static bool hashed_slot_insert(struct hashed *hashed, struct hashed_entry entry, uint32_t probes_max)
+{
+    const uint32_t first =
+        hashed_entry_is_sorted(hashed, &entry) ? hashed->runs[entry.run].first : hashed->sorted_count;
+
+    for (uint32_t probe = 0; probe < probes_max; probe++) {
+        struct hashed_entry *slot = hashed_slot_at(hashed, entry.hash, probe);
+        if (slot->is_used) continue;
+
+        *slot = entry;
+        hashed->positions[first + entry.position].slot = (uint32_t)(slot - hashed->slots);
         hashed->longest_probes = MAX(hashed->longest_probes, probe + 1);
         return true;
     }
     return false;
 }
 
-static bool hashed_grow_slots(struct hashed *hashed)
+static bool hashed_grow_slots(struct hashed *hashed, uint32_t count)
 {
-    struct hashed_slot *old_slots = hashed->slots;
+    struct hashed_entry *old_slots = hashed->slots;
     const uint32_t old_count = hashed->slot_count;
-    const uint32_t count = MAX(2 * old_count, HASHED_SLOTS_MIN);
-    struct hashed_slot *slots = huge_pages_allocate(count * sizeof *slots);
+    struct hashed_entry *slots = huge_pages_allocate(count * sizeof *slots);
     if (slots == NULL) return false;
 
     hashed->slots = slots;
     hashed->slot_count = count;
     hashed->longest_probes = 0;
     for (uint32_t i = 0; i < old_count; i++)
-        if (old_slots[i].entry != 0) (void)hashed_slot_insert(hashed, old_slots[i], count);
+        if (old_slots[i].pair != NULL) (void)hashed_slot_insert(hashed, old_slots[i], count);
 
     huge_pages_free(old_slots, old_count * sizeof *slots);
     return true;
 }
 
-/* Double the capacity. After a failure, some arrays are merely larger than necessary. */
+/* At least double the capacity. After a failure, some arrays are merely larger than necessary. */
 static bool hashed_grow(struct hashed *hashed)
 {
-    const uint32_t capacity = MAX(2 * hashed->entry_capacity, HASHED_ENTRIES_MIN);
+    uint32_t capacity = MAX(2 * hashed->entry_capacity, HASHED_ENTRIES_MIN);
+    while (capacity < hashed->expected_count) capacity *= 2;
     hashed->found = NULL;
-
-    struct hashed_entry *entries = realloc(hashed->entries, capacity * sizeof *entries);
-    if (entries == NULL) return false;
-    hashed->entries = entries;
 
     struct hashed_position *positions = realloc(hashed->positions, capacity * sizeof *positions);
     if (positions == NULL) return false;
@@ -114,7 +116,7 @@ static bool hashed_grow(struct hashed *hashed)
     if (items == NULL) return false;
     hashed->sort_items = items;
 
-    if (!hashed_grow_slots(hashed)) return false;
+    if (!hashed_grow_slots(hashed, capacity / HASHED_ENTRIES_MIN * HASHED_SLOTS_MIN)) return false;
     hashed->entry_capacity = capacity;
     return true;
 }
@@ -142,11 +144,11 @@ struct hashed_entry *hashed_find(struct hashed *hashed, struct lockstep_bytes ke
 
     const uint32_t hash = hashed_key_hash(hashed, key);
     for (uint32_t probe = 0; probe < hashed->longest_probes; probe++) {
-        const struct hashed_slot *slot = hashed_slot_at(hashed, hash, probe);
-        if (slot->entry == 0) break;
-        if (slot->hash != hash || !hashed_entry_has_key(&hashed->entries[slot->entry - 1], key)) continue;
+        struct hashed_entry *slot = hashed_slot_at(hashed, hash, probe);
+        if (!slot->is_used) break;
+        if (slot->hash != hash || !hashed_entry_has_key(slot, key)) continue;
 
-        hashed->found = &hashed->entries[slot->entry - 1];
+        hashed->found = slot;
         break;
     }
     return hashed->found;
@@ -159,13 +161,13 @@ void hashed_prefetch_slot(const struct hashed *hashed, struct lockstep_bytes key
     __builtin_prefetch(hashed_slot_at(hashed, hashed_key_hash(hashed, key), 0));
 }
 
-/* The first entry with this hash, or NULL. Does not read it. */
-static const struct hashed_entry *hashed_guess(const struct hashed *hashed, uint32_t hash)
+/* The pair of the first entry with this hash, or NULL. Does not read it. */
+static const struct pair *hashed_guess(const struct hashed *hashed, uint32_t hash)
 {
     for (uint32_t probe = 0; probe < hashed->longest_probes; probe++) {
-        const struct hashed_slot *slot = hashed_slot_at(hashed, hash, probe);
-        if (slot->entry == 0) break;
-        if (slot->hash == hash) return &hashed->entries[slot->entry - 1];
+        const struct hashed_entry *slot = hashed_slot_at(hashed, hash, probe);
+        if (!slot->is_used) break;
+        if (slot->hash == hash) return slot->pair;
     }
     return NULL;
 }
@@ -176,11 +178,10 @@ static void hashed_prefetch_pair(const struct pair *pair)
     __builtin_prefetch((const void *)((uintptr_t)pair + CACHE_LINE_BYTES));
 }
 
-/* A search reads a slot, then an entry, and then a pair. All searches take each of these steps together. */
+/* A search reads a slot, and then a pair. All searches take each of these steps together. */
 void hashed_prefetch(const struct hashed *hashed, const struct lockstep_bytes *keys, size_t count, bool *is_likely)
 {
     uint32_t hashes[TREE_PREFETCH_KEYS_MAX];
-    const struct hashed_entry *entries[TREE_PREFETCH_KEYS_MAX];
     lk_assert(count <= TREE_PREFETCH_KEYS_MAX);
     if (hashed->entry_count == 0) return;
 
@@ -188,14 +189,10 @@ void hashed_prefetch(const struct hashed *hashed, const struct lockstep_bytes *k
     for (size_t i = 0; i < count; i++) __builtin_prefetch(hashed_slot_at(hashed, hashes[i], 0));
 
     for (size_t i = 0; i < count; i++) {
-        entries[i] = hashed_guess(hashed, hashes[i]);
-        if (entries[i] != NULL) __builtin_prefetch(entries[i]);
-    }
+        const struct pair *pair = hashed_guess(hashed, hashes[i]);
+        if (pair == NULL) continue;
 
-    for (size_t i = 0; i < count; i++) {
-        if (entries[i] == NULL || entries[i]->pair == NULL) continue;
-
-        hashed_prefetch_pair(entries[i]->pair);
+        hashed_prefetch_pair(pair);
         is_likely[i] = true;
     }
 }
@@ -227,10 +224,16 @@ bool hashed_add(struct hashed *hashed, struct pair *pair, int8_t weight)
     if (hashed->run_count == HASHED_RUNS_MAX || number == HASHED_ENTRIES_MAX) return false;
     if (number == hashed->entry_capacity && !hashed_grow(hashed)) return false;
 
-    const struct hashed_slot slot = {hashed_key_hash(hashed, pair_key(pair)), number + 1};
-    if (!hashed_slot_insert(hashed, slot, hashed->options.probes_max)) return false;
+    const struct hashed_entry entry = {
+        .pair = pair,
+        .hash = hashed_key_hash(hashed, pair_key(pair)),
+        .position = (uint16_t)(number - hashed->sorted_count),
+        .run = hashed->run_count % HASHED_RUNS_MAX,
+        .weight = weight,
+        .is_used = true,
+    };
+    if (!hashed_slot_insert(hashed, entry, hashed->options.probes_max)) return false;
 
-    hashed->entries[number] = (struct hashed_entry){.pair = pair, .weight = weight};
     hashed->entry_count++;
     tree_totals_add(&hashed->totals[weight - LSM_DELETED], pair);
 
@@ -265,7 +268,7 @@ bool hashed_replace(struct hashed *hashed, struct hashed_entry *entry, struct pa
         tree_totals_add(&hashed->totals[weight - LSM_DELETED], pair);
     }
 
-    const bool is_sorted = entry < hashed->entries + hashed->sorted_count;
+    const bool is_sorted = hashed_entry_is_sorted(hashed, entry);
     if (is_sorted && weight != entry->weight) hashed_entry_add_weight(hashed, entry, weight - entry->weight);
 
     *ret_old = hashed_entry_release(hashed, entry);
@@ -362,17 +365,21 @@ void hashed_sort(struct hashed *hashed)
     if (count == 0) return;
     lk_assert(hashed->run_count < HASHED_RUNS_MAX);
 
-    struct hashed_entry *entries = hashed->entries + first;
+    struct hashed_position *positions = hashed->positions + first;
     struct hashed_sort_item *items = hashed->sort_items;
-    for (uint16_t i = 0; i < count; i++) items[i] = (struct hashed_sort_item){.pair = entries[i].pair, .entry = i};
+    for (uint32_t i = 0; i < count; i++) {
+        if (i + SLOTS_PREFETCHED < count) __builtin_prefetch(&hashed->slots[positions[i + SLOTS_PREFETCHED].slot]);
+        items[i] = (struct hashed_sort_item){.pair = hashed->slots[positions[i].slot].pair, .slot = positions[i].slot};
+    }
+
     hashed_sort_items(items, items + count, count, 0);
 
-    struct hashed_position *positions = hashed->positions + first;
-    for (uint16_t i = 0; i < count; i++) {
-        struct hashed_entry *entry = &entries[items[i].entry];
-        entry->run = (uint8_t)hashed->run_count;
-        entry->position = i;
-        positions[i] = (struct hashed_position){items[i].entry, entry->weight};
+    for (uint32_t i = 0; i < count; i++) {
+        if (i + SLOTS_PREFETCHED < count) __builtin_prefetch(&hashed->slots[items[i + SLOTS_PREFETCHED].slot], 1);
+
+        struct hashed_entry *entry = &hashed->slots[items[i].slot];
+        entry->position = (uint16_t)i;
+        positions[i] = (struct hashed_position){items[i].slot, entry->weight};
     }
 
     /* Build the Fenwick tree in linear time: each node adds itself to its parent. */
@@ -390,7 +397,7 @@ void hashed_sort(struct hashed *hashed)
 static struct hashed_entry *hashed_run_entry(const struct hashed *hashed, const struct hashed_run *run,
                                              uint32_t position)
 {
-    return &hashed->entries[run->first + hashed->positions[run->first + position].entry];
+    return &hashed->slots[hashed->positions[run->first + position].slot];
 }
 
 const struct hashed_entry *hashed_run_at(const struct hashed *hashed, unsigned run, uint64_t position)
@@ -455,7 +462,7 @@ void hashed_drop_last(struct hashed *hashed)
 
     /* Start afresh, but keep the totals: what remains in them is the trace of a stray write (MS5). */
     struct hashed empty;
-    hashed_open(&empty, hashed->options, hashed->arena);
+    hashed_open(&empty, hashed->options, hashed->arena, 0);
     memcpy(empty.totals, hashed->totals, sizeof empty.totals);
     hashed_close(hashed);
     *hashed = empty;
@@ -533,18 +540,18 @@ const struct hashed_entry *hashed_cursor_next(struct hashed_cursor *cursor)
 
 /* --- open and close --- */
 
-void hashed_open(struct hashed *hashed, struct hashed_options options, struct pair_arena *arena)
+void hashed_open(struct hashed *hashed, struct hashed_options options, struct pair_arena *arena,
+                 uint32_t expected_count)
 {
     lk_assert(options.run_keys > 0);
     lk_assert(options.run_keys <= HASHED_RUN_KEYS_MAX);
 
-    *hashed = (struct hashed){.options = options, .arena = arena};
+    *hashed = (struct hashed){.options = options, .arena = arena, .expected_count = expected_count};
 }
 
 void hashed_close(struct hashed *hashed)
 {
     huge_pages_free(hashed->slots, hashed->slot_count * sizeof *hashed->slots);
-    free(hashed->entries);
     free(hashed->positions);
     free(hashed->sort_items);
 }

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* hashed.h - the records of a memtable's keyspace that are kept in a hash table, because nobody has read their order.
  *
- * Each key has an "entry", and entries are numbered in the order of their arrival. Consecutive entries are sorted in
- * bulk into a "run", which costs far less than inserting each into a tree. Only the entries after the last run are
+ * Each key has an "entry" in a slot of the table. Entries that have arrived together are sorted in bulk into a "run",
+ * which costs far less than inserting each into a tree. Only the entries that have arrived since the last run are
  * unsorted, so the work before a scan does not depend on the size of the memtable.
  *
  * An entry stays in its run when its record changes. If the record is removed, the entry becomes "vacant".
@@ -27,12 +27,15 @@ struct hashed_options {
     uint32_t probes_max; /* of a new key; up to HASHED_PROBES_MAX */
 };
 
+/* Four entries share a CPU cache line, so a search waits for memory once for the entry, and once for its pair. */
 struct hashed_entry {
-    struct pair *pair; /* in a vacant entry, only the key. NULL = the entry was dropped */
+    struct pair *pair; /* in a vacant entry, only the key. NULL = the entry was dropped, or the slot is free */
+    uint32_t hash;
+    uint16_t position; /* in its run. An unsorted entry has the next run, and its number of arrival */
     int8_t weight;     /* 0 in a vacant entry */
-    bool is_vacant;
-    uint8_t run; /* valid once the entry is sorted, like its position in that run */
-    uint16_t position;
+    unsigned run : 6;
+    bool is_vacant : 1;
+    bool is_used : 1; /* false = the slot is free */
 };
 
 struct hashed_run {
@@ -46,12 +49,12 @@ struct hashed {
     uint64_t idle_bytes;          /* about how much memory the vacant and the dropped entries take */
     struct hashed_options options;
     struct pair_arena *arena;
+    uint32_t expected_count; /* of entries; the first allocation has capacity for so many */
 
-    struct hashed_slot *slots;
+    struct hashed_entry *slots;
     uint32_t slot_count;     /* a power of two, or 0 */
     uint32_t longest_probes; /* no entry needs more */
 
-    struct hashed_entry *entries;
     struct hashed_position *positions;
     struct hashed_sort_item *sort_items; /* reserved, so that sorting cannot fail */
     uint32_t entry_count, entry_capacity, sorted_count;
@@ -61,8 +64,9 @@ struct hashed {
     struct hashed_run runs[HASHED_RUNS_MAX];
 };
 
-/* Begin with an empty table. The pairs belong to the arena. */
-void hashed_open(struct hashed *hashed, struct hashed_options options, struct pair_arena *arena);
+/* Begin with an empty table, which allocates nothing before its first entry. The pairs belong to the arena. */
+void hashed_open(struct hashed *hashed, struct hashed_options options, struct pair_arena *arena,
+                 uint32_t expected_count);
 void hashed_close(struct hashed *hashed); /* also accepts a zeroed table */
 
 /* --- keys --- */

@@ -234,6 +234,17 @@ TEST(a_keyspace_is_ordered_while_it_is_scanned_and_hashed_again_afterwards)
     ck_assert_uint_eq(keys_in_trees(), 0);
 }
 
+TEST(a_hash_table_begins_with_the_size_of_its_predecessor)
+{
+    change_keys(PUT, 0, 1000, 0);
+    const uint32_t slot_count = layers->active->hashed[0].slot_count;
+
+    seal();
+    ck_assert_ptr_null(layers->active->hashed[0].slots);
+    change_keys(PUT, 0, 1, 0);
+    ck_assert_uint_eq(layers->active->hashed[0].slot_count, slot_count);
+}
+
 TEST(keys_that_come_and_go_count_in_the_size_until_the_flush)
 {
     const int64_t before_bytes = heap_bytes;
