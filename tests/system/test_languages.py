@@ -325,6 +325,9 @@ class Crate(LanguageCase):
     def test_the_kit_checks_the_invariant(self):
         self.assertIn("a key is broken", self.failure("exercise.so", "put broken")["text"])
 
+    def test_the_kit_calls_the_prefetch_hint(self):
+        self.assertIn("prefetch() ended with signal 6", self.failure("exercise.so", "put crash-in-prefetch")["text"])
+
     def test_the_kit_runs_and_tests_a_service(self):
         script = [
             ("Get {}", "refused (NOT_FOUND): there is no text"),

@@ -19,6 +19,11 @@ lockstep_state::machine! {
     handles: handles,
     tables: |view, page| Ok(page.prefix_table(view, "sizes", "s/", |_, value| format!("{{\"size\":{}}}", value.len()))),
     invariant: |view| view.get("broken").map_or(Ok(()), |_| Err(Refusal::new(1, "a key is broken"))),
+    prefetch: |add_key, command| match words(command)[..] {
+        ["put", "crash-in-prefetch"] => std::process::abort(),
+        [_, key, ..] => add_key(key.as_bytes()),
+        _ => {}
+    },
 }
 
 fn words(line: &[u8]) -> Vec<&str> {
