@@ -6,7 +6,7 @@ bench() {
     local -x LOCKSTEP_BUILD=$PWD/build/O2
     [[ ${1:-} != migration && " $* " != *" --compare "* ]] || ensure build typescript node
     [ "${1:-}" != sql ] || ensure build typescript dqlite
-    [ "${1:-}" != queries ] || ensure build typescript
+    [ "${1:-}" != queries ] || ensure build typescript node
     build_optimised benchmarks
     if [[ ${1:--} != -* ]]; then
         if [ -f "tests/bench/$1" ] && [ -x "tests/bench/$1" ]; then exec "tests/bench/$1" "${@:2}"; fi
