@@ -121,8 +121,13 @@ static size_t nv_add_trailers(nghttp2_nv *nv, size_t count, enum grpc_status sta
     lk_assert((size_t)status < sizeof digits / sizeof digits[0]);
 
     nv[count++] = grpc_nv_static("grpc-status", digits[status]);
-    for (size_t i = 0; pairs != NULL && i < pairs->count; i++)
-        nv[count++] = grpc_nv_copied(pairs->pair[i].name, pairs->pair[i].value);
+    for (size_t i = 0; pairs != NULL && i < pairs->count; i++, count++) {
+        nv[count] = grpc_nv_copied(pairs->pair[i].name, pairs->pair[i].value);
+
+        /* Every command has another position. In HPACK's table, positions would evict the headers that repeat, and
+         * each would be compared with all earlier ones. */
+        if (grpc_text_equals(pairs->pair[i].name, "lockstep-position")) nv[count].flags |= NGHTTP2_NV_FLAG_NO_INDEX;
+    }
     return count;
 }
 

@@ -136,6 +136,30 @@ TEST(trailers_and_message_arrive_after_the_replies)
     pair_close(&pair);
 }
 
+TEST(positions_do_not_evict_the_headers_that_repeat)
+{
+    set_up();
+    pair.echo = false;
+    uint64_t response_bytes[200];
+
+    for (unsigned i = 0; i < 200; i++) {
+        pair_start(&pair, i, "/stream");
+        ck_assert(pair_run(&pair));
+        const uint64_t before_bytes = pair.to_client_bytes;
+
+        /* These digits all have Huffman codes of the same length. */
+        const char position[] = {(char)('3' + i / 49), (char)('3' + i / 7 % 7), (char)('3' + i % 7), '\0'};
+        const struct grpc_pair trailer = {grpc_text("lockstep-position"), grpc_text(position)};
+        grpc_call_finish(pair.at_server[i].served, GRPC_OK, grpc_text(""), &trailer, 1);
+        pair.at_server[i].served = NULL;
+        ck_assert(pair_run(&pair));
+
+        response_bytes[i] = pair.to_client_bytes - before_bytes;
+        if (i > 1) ck_assert_uint_eq(response_bytes[i], response_bytes[1]);
+    }
+    pair_close(&pair);
+}
+
 TEST(a_finish_after_the_replies_have_left_still_arrives)
 {
     set_up();
