@@ -76,6 +76,11 @@ class Servers(contextlib.ExitStack):
         lines = (line.split() for file in files for line in file.read_text().splitlines())
         return sum(int(words[1]) for words in lines if words[0][:-1] in fields) / 1024 / len(self.members)
 
+    def warm_cache(self):
+        """Read lockstep's SSTables or etcd's database. Some hosts evict idle pages between two turns."""
+        files = [*self.directory.glob("**/state/*"), *self.directory.glob("**/snap/db")]
+        subprocess.run(["cat", "/dev/null", *files], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, check=False)
+
     def disk_mib_per_member(self):
         return int(process.run(["du", "-sm", self.directory])[1].split()[0]) / len(self.members)
 
