@@ -104,7 +104,7 @@ if has_typescript
   musl_directory = subproject('musl').get_variable('directory')
 endif
 
-# The SQL runtime intercepts calls between SQLite's object files (sdk/sql/wrappers.c), so it needs a version whose
+# The SQL runtime intercepts calls between SQLite's object files (extensions/sql/runtime/wrappers.c), so it needs a version whose
 # signatures are known, and not the amalgamation.
 sql_option = get_option('sql').require(has_typescript, error_message: 'SQL needs the engine; add -Dtypescript=enabled')
 dep_sqlite = dependency('sqlite3', version: ['>=3.40', '<3.47'], method: 'pkg-config', required: sql_option)

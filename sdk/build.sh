@@ -348,7 +348,7 @@ link_sandbox() {
         echo '#define WASM2C_HAS_W2C_NAMES' >>sandbox/module.h
     fi
 
-    ln -s ../sandbox sdk/sandbox # includes are written from the root of lockstep's tree
+    ln -s ../sandbox extensions/entities/sandbox # includes are written from the root of lockstep's tree
 
     # With less optimisation, a frame may exceed the limit.
     if [ -n "$scratch" ] && link_module 2>/dev/null; then return; fi

@@ -140,7 +140,7 @@ def main():
             "server/node/node.c",
             "raft/raft.c",
             "clients/c/client.c",
-            "statemachine/runtime/entities/entities.c",
+            "extensions/entities/runtime/entities.c",
         )
     ), "nm shows no calls"
     for cycle in cycles(calls):

@@ -82,7 +82,7 @@ FOLDERS = {
     "statemachine/records": ["base/", "lockstep/", "proto/api/", "statemachine/runtime/background/reason.h"],
     "statemachine/runtime": ["base/", "lockstep/"],
     "statemachine/runtime/background": ["base/", "lockstep/", "proto/api/", "statemachine/runtime.h"],
-    "statemachine/runtime/entities": [
+    "extensions/entities/runtime": [
         "base/",
         "lockstep/",
         "proto/api/",
@@ -90,16 +90,16 @@ FOLDERS = {
         "statemachine/records/",
     ],
     **{
-        f"statemachine/runtime/entities/{layer}": [
+        f"extensions/entities/runtime/{layer}": [
             "base/",
             "lockstep/",
             "proto/api/",
             "statemachine/host_map.h",
             "statemachine/runtime/background/",
-            "statemachine/runtime/entities/entities.h",
+            "extensions/entities/runtime/entities.h",
             "statemachine/records/",
         ]
-        + [f"statemachine/runtime/entities/{lower}/" for lower in ENTITY_LAYERS[:height]]
+        + [f"extensions/entities/runtime/{lower}/" for lower in ENTITY_LAYERS[:height]]
         for height, layer in enumerate(ENTITY_LAYERS)
     },
     "statemachine/runner": [
@@ -126,9 +126,9 @@ FOLDERS = {
         "statemachine/host_map.h",
         "statemachine/runtime/background/",
     ],
-    "sdk/sandbox": ["lockstep/"],
-    "sdk/sql": ["lockstep/", "sdk/typescript/shared.h"],
-    "sdk/typescript": ["lockstep/"],
+    "extensions/entities/sandbox": ["lockstep/"],
+    "extensions/sql/runtime": ["lockstep/", "extensions/common/shared.h"],
+    "extensions/typescript": ["lockstep/"],
     "statemachine": [
         "base/",
         "lockstep/",
@@ -166,11 +166,11 @@ FOLDERS = {
         for subject, sql_headers in {
             "entities": [],
             "cluster": [],
-            "data": ["sdk/sql/import_file.h"],
+            "data": ["extensions/sql/runtime/import_file.h"],
         }.items()
     },
-    "cli/etcd": BELOW_CLI + ["cli/common/", "cli/data/"],
-    "cli/replay": BELOW_CLI + ["cli/common/", "cli/kit/", "cli/data/", "cli/shards/group_client.h", "sdk/sql/format.h"],
+    "extensions/etcd/cli": BELOW_CLI + ["cli/common/", "cli/data/"],
+    "cli/replay": BELOW_CLI + ["cli/common/", "cli/kit/", "cli/data/", "cli/shards/group_client.h", "extensions/sql/runtime/format.h"],
     **{f"cli/{subject}": BELOW_CLI + ["cli/common/"] for subject in ("client", "node", "help", "shards")},
     "cli": BELOW_CLI,
     "examples": ["lockstep/"],
@@ -190,8 +190,8 @@ HOMES = {
     "isa-l": ["base/crc32c.c"],
     "xxhash.h": ["statemachine/", "storage/lsm/record.c"],
     "zstd": ["storage/snapshot/compress.c"],
-    "quickjs.h": ["sdk/typescript/"],
-    "sqlite3.h": ["sdk/include/lockstep/sql.h", "cli/data/sql_source.c", "tests/bench/statements.c"],
+    "quickjs.h": ["extensions/typescript/"],
+    "sqlite3.h": ["extensions/sql/include/lockstep/sql.h", "extensions/sql/cli/sql_source.c", "extensions/sql/tests/bench/statements.c"],
     "seccomp.h": ["statemachine/runner/confinement.c"],
     "dlfcn.h": [
         "statemachine/runner/plugin.c",
@@ -234,7 +234,7 @@ CORE_SYSTEM = {
 NODE_NEVER = ("uv.h", "pthread.h", "nghttp2/")
 
 SOURCES = (".c", ".cc", ".h", ".proto", ".py", ".sh", ".js", ".mjs", ".ts", "meson.build", "meson_options.txt")
-NOT_TEXT = ("tests/fuzz/corpus/", "docs/page.png", "docs/tickets.png")  # inputs of parsers, and screenshots
+NOT_TEXT = ("tests/fuzz/corpus/", "docs/page.png", "extensions/entities/docs/tickets.png")  # inputs of parsers, and screenshots
 
 # Split up, so that this file does not find itself. A pattern is slow, so it is tried only on texts with one of its
 # words.
@@ -662,7 +662,7 @@ def self_test():
             ({**ruled, path: spdx + "/* R1 */\n"}, f"{path}:2: a user would meet the label R1")
             for path in (
                 "docs/a.md",
-                "dist/a.yml",
+                "tools/dist/a.yml",
                 "examples/a.c",
                 "sdk/include/lockstep/a.h",
                 "proto/a.proto",

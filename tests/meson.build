@@ -67,7 +67,7 @@ if get_option('b_sanitize') == 'none'
     depends: lockstep_exe,
     suite: 'unit',
   )
-  test('version', python3, args: files('../dist/version.py'), suite: 'unit')
+  test('version', python3, args: files('../tools/dist/version.py'), suite: 'unit')
   if get_option('unity') == 'off'
     test(
       'calls',

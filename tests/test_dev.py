@@ -130,7 +130,7 @@ class Dev(FakeHost):
             self.assertNotIn("download", self.calls())
         self.assertIn("-Dtypescript=enabled", self.options("build"))
 
-        library = self.tree / "build/sdk/typescript/quickjs/libquickjs.a"
+        library = self.tree / "build/extensions/typescript/runtime/quickjs/libquickjs.a"
         library.parent.mkdir(parents=True)
         library.touch()
         self.assertIn("-Dtypescript=enabled", self.options("test"))
@@ -379,7 +379,7 @@ class EquippedHost(FakeHost):
     def setUp(self):
         super().setUp()
         record = 'echo "${0##*/} $*${LOCKSTEP_MINUTES:+ for $LOCKSTEP_MINUTES minutes}" >>calls'
-        scripts = ("tests/arm64.sh", "tests/new_debian.sh", "tests/model/sim/same.sh", "dist/tarball.py")
+        scripts = ("tests/arm64.sh", "tests/new_debian.sh", "tests/model/sim/same.sh", "tools/dist/tarball.py")
         for program in (*scripts, "build/O2/kit/sim/lockstep-sim", "bin/system-python", "bin/micromamba"):
             (self.tree / program).parent.mkdir(parents=True, exist_ok=True)
             self.fake_tool(f"../{program}", record)

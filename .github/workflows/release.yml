@@ -32,7 +32,7 @@ jobs:
           persist-credentials: false
       - name: Check that the tag names this version
         run: |
-          version=$(dist/version.py)
+          version=$(tools/dist/version.py)
           if [ "$GITHUB_REF_NAME" != "v$version" ]; then
             echo "::error::the tag is $GITHUB_REF_NAME, but its commit has the version $version"
             exit 1

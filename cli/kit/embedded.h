@@ -12,8 +12,8 @@ struct embedded_file {
     const char *text; /* followed by a zero */
 };
 
-/* For `machine build`: the public headers, the runtimes, build.sh, the files of sdk/sandbox, and the engine of
- * sdk/typescript. */
+/* For `machine build`: the public headers, the runtimes, build.sh, the files of extensions/entities/sandbox, and the engine of
+ * extensions/typescript. */
 extern const struct embedded_file embedded_build_files[];
 /* For `machine new`: the files of examples/templates and examples/service. */
 extern const struct embedded_file embedded_templates[];

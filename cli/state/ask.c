@@ -2,7 +2,7 @@
 /* ask.c - `lockstep ask`: sends a message to an entity, and prints the phase and the answer. */
 #include <stdlib.h>
 
-#include "cli/entities/entity_client.h"
+#include "cli/state/entity_client.h"
 
 enum { OPERATOR, KEY };
 static const struct cli_flag flags[] = {

@@ -4,7 +4,7 @@
  * The client library routes a request for one entity or job to its shard. Commands that concern the whole
  * application instead loop over the shards with entity_client_visit(), which directs the following calls to one
  * shard. An unsharded cluster counts as a single shard, so the commands need no special case. */
-#include "cli/entities/entity_client.h"
+#include "cli/state/entity_client.h"
 
 #include <inttypes.h>
 #include <search.h>

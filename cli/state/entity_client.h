@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* entity_client.h - a connection to a cluster of entities, for commands that send a request and wait for its response.
  * Thread: main. Functions return EXIT_OK, or the exit code after printing the error. */
-#ifndef LOCKSTEP_CLI_ENTITIES_ENTITY_CLIENT_H
-#define LOCKSTEP_CLI_ENTITIES_ENTITY_CLIENT_H
+#ifndef LOCKSTEP_CLI_STATE_ENTITY_CLIENT_H
+#define LOCKSTEP_CLI_STATE_ENTITY_CLIENT_H
 
 #include "cli/common/cli.h"
 #include "cli/common/entity_text.h"

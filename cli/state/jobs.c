@@ -8,7 +8,7 @@
 #include <stdlib.h>
 
 #include "proto/api/shard_map.h"
-#include "cli/entities/entity_client.h"
+#include "cli/state/entity_client.h"
 #include "lockstep/entity.h"
 
 enum { FAILED, RETRY, DROP, CONFIRM, ATTEMPTS, BACKOFF, BACKOFF_MAX };

@@ -5,8 +5,8 @@
 #include <string.h>
 
 #include "base/text.h"
-#include "cli/entities/entity_client.h"
-#include "cli/entities/tables.h"
+#include "cli/state/entity_client.h"
+#include "cli/state/tables.h"
 #include "cli/common/prose.h"
 
 enum { PHASE, STOPPED, BY, EQUAL, FROM, BELOW, REVERSE, COUNT, EXPORT, TYPES };

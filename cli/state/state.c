@@ -6,7 +6,7 @@
 
 #include "base/text.h"
 #include "cli/common/admin.h"
-#include "cli/entities/entity_client.h"
+#include "cli/state/entity_client.h"
 #include "lockstep/state.h"
 #include "statemachine/records/pb_json.h"
 #include "statemachine/runtime.h"

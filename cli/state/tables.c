@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* tables.c - see tables.h. */
-#include "cli/entities/tables.h"
+#include "cli/state/tables.h"
 
 #include <sys/param.h>
 #include <unistd.h>

@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* tables.h - `lockstep list` and `lockstep show` for the tables of a managed state machine.
  * Thread: main. Functions return EXIT_OK, or the exit code after printing the error. */
-#ifndef LOCKSTEP_CLI_ENTITIES_TABLES_H
-#define LOCKSTEP_CLI_ENTITIES_TABLES_H
+#ifndef LOCKSTEP_CLI_STATE_TABLES_H
+#define LOCKSTEP_CLI_STATE_TABLES_H
 
-#include "cli/entities/entity_client.h"
+#include "cli/state/entity_client.h"
 
 struct row_listing {
     struct word table;

@@ -20,8 +20,8 @@
 
 #include "proto/api/shard_map.h"
 #include "base/text.h"
-#include "cli/entities/entity_client.h"
-#include "cli/entities/work_program.h"
+#include "cli/state/entity_client.h"
+#include "cli/state/work_program.h"
 #include "lockstep/entity.h"
 #include "lockstep/state.h"
 

@@ -4,7 +4,7 @@
  * The job is passed on standard input and in environment variables, never on the command line, so the shell does not
  * interpret its contents. The command runs in its own process group. A kill therefore reaches its children too, and
  * Ctrl-C at the terminal reaches only the worker, which lets the job finish. */
-#include "cli/entities/work_program.h"
+#include "cli/state/work_program.h"
 
 #include <errno.h>
 #include <fcntl.h>

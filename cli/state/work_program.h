@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* work_program.h - runs the user's program for a single job, and collects its answer.
  * Thread: main. Owns: the child, which leads a process group, so that Ctrl-C does not reach a job that is half done. */
-#ifndef LOCKSTEP_CLI_ENTITIES_WORK_PROGRAM_H
-#define LOCKSTEP_CLI_ENTITIES_WORK_PROGRAM_H
+#ifndef LOCKSTEP_CLI_STATE_WORK_PROGRAM_H
+#define LOCKSTEP_CLI_STATE_WORK_PROGRAM_H
 
 #include <sys/types.h>
 

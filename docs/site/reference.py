@@ -133,7 +133,7 @@ def metrics():
 def proto_files():
     with tempfile.NamedTemporaryFile() as descriptors:
         sources = sorted((ROOT / "proto/lockstep/v1").glob("*.proto"))
-        sql = ROOT / "statemachine/machines/sql/sql.proto"
+        sql = ROOT / "extensions/sql/machine/sql.proto"
         includes = [f"-I{ROOT}/proto", f"-I{sql.parent}"]
         output("protoc", *includes, "--include_source_info", f"-o{descriptors.name}", *sources, sql)
         return descriptor_pb2.FileDescriptorSet.FromString(descriptors.read()).file

@@ -5,8 +5,8 @@
  * `goto`, which makes each bytecode instruction a step too. The C library's loops are charged by the byte.
  *
  * Any step may end the call with longjmp(). Counted code must therefore own nothing outside the engine's heap. */
-#ifndef LOCKSTEP_SDK_TYPESCRIPT_COUNTED_H
-#define LOCKSTEP_SDK_TYPESCRIPT_COUNTED_H
+#ifndef LOCKSTEP_EXTENSIONS_COMMON_COUNTED_H
+#define LOCKSTEP_EXTENSIONS_COMMON_COUNTED_H
 #pragma GCC diagnostic ignored "-Wdangling-else"
 #pragma GCC system_header
 
@@ -15,7 +15,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "sdk/typescript/steps.h"
+#include "extensions/common/steps.h"
 
 /* The condition lets the compiler remove the charge for a small, constant size. */
 __attribute__((always_inline)) static inline size_t counted_bytes(size_t bytes)

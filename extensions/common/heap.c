@@ -14,7 +14,7 @@
 #include <sys/param.h>
 #include <unistd.h>
 
-#include "sdk/typescript/shared.h"
+#include "extensions/common/shared.h"
 
 enum {
     KEPT_BYTES = 4 << 20,         /* of a call's pages; the others go back to the system */

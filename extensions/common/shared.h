@@ -1,13 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* shared.h - the step counter and the restorable heap. They know nothing of QuickJS, and the SQL runtime uses them too.
  * Each plugin has one of each. Thread: the state machine's. */
-#ifndef LOCKSTEP_SDK_TYPESCRIPT_SHARED_H
-#define LOCKSTEP_SDK_TYPESCRIPT_SHARED_H
+#ifndef LOCKSTEP_EXTENSIONS_COMMON_SHARED_H
+#define LOCKSTEP_EXTENSIONS_COMMON_SHARED_H
 
 #include <stdbool.h>
 #include <stddef.h>
 
-#include "sdk/typescript/steps.h"
+#include "extensions/common/steps.h"
 
 enum { HEAP_BYTES = 64 << 20 };
 

@@ -2,7 +2,7 @@
 /* steps.c - the step counter. All counted code depends on this file, so it depends on no other. */
 #include <stdlib.h>
 
-#include "sdk/typescript/shared.h"
+#include "extensions/common/shared.h"
 
 int64_t engine_steps, engine_poll_steps;
 static void (*stop_call)(const char *why);

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* steps.h - the step counter, which the engine shares with QuickJS (TS2). Thread: the state machine's.
  * A step is a few nanoseconds of work: a loop iteration, a call of a C function, or a bytecode instruction. */
-#ifndef LOCKSTEP_SDK_TYPESCRIPT_STEPS_H
-#define LOCKSTEP_SDK_TYPESCRIPT_STEPS_H
+#ifndef LOCKSTEP_EXTENSIONS_COMMON_STEPS_H
+#define LOCKSTEP_EXTENSIONS_COMMON_STEPS_H
 
 #include <stdint.h>
 

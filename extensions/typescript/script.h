@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* script.h - a bundle of JavaScript as bundle.mjs writes it, and the engine that makes a managed state machine of the
  * bundle. */
-#ifndef LOCKSTEP_SDK_TYPESCRIPT_SCRIPT_H
-#define LOCKSTEP_SDK_TYPESCRIPT_SCRIPT_H
+#ifndef LOCKSTEP_EXTENSIONS_TYPESCRIPT_SCRIPT_H
+#define LOCKSTEP_EXTENSIONS_TYPESCRIPT_SCRIPT_H
 
 #include "lockstep/machine.h"
 

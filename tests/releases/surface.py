@@ -94,7 +94,7 @@ def generate(build):
         *command_line(build / "lockstep"),
         *metrics(),
         *protobuf("protobuf", sorted((TREE / "proto/lockstep/v1").glob("*.proto"))),
-        *protobuf("protobuf", [TREE / "statemachine/machines/sql/sql.proto"]),
+        *protobuf("protobuf", [TREE / "extensions/sql/machine/sql.proto"]),
         *protobuf("json", [TREE / "cli/output.proto"]),
         *c_symbols(),
     }

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 # For `promtool test rules`: which alerts fire in which situation. test_metrics.py runs this, and checks the texts.
-rule_files: [../../dist/alerts.yml]
+rule_files: [../../tools/dist/alerts.yml]
 evaluation_interval: 1m
 tests:
 - name: a cluster of one node is quiet until the node is gone, also beside another cluster

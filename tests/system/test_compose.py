@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""dist/compose without a container engine. Each service runs the image's command in a network namespace of its own,
+"""tools/dist/compose without a container engine. Each service runs the image's command in a network namespace of its own,
 with its environment, and with its volumes replaced by directories."""
 
 import json
@@ -14,7 +14,7 @@ from harness.case import Case, main
 from harness.guides import guide_blocks
 from harness.waiting import until
 
-PROJECT = settings.SOURCE / "dist/compose"
+PROJECT = settings.SOURCE / "tools/dist/compose"
 SERVICES = yaml.safe_load((PROJECT / "compose.yaml").read_text())["services"]
 
 

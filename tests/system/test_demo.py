@@ -109,7 +109,7 @@ class Bench(Case):
             self.assertLessEqual(report["commands"], 100 * report["seconds"] + 3)  # the first request is due at once
 
     def test_a_machine_of_entities_takes_commands_with_random_digits(self):
-        machine = build(settings.SOURCE / "tests/system/runners.c", f"{self.directory}/runners.so")
+        machine = build(settings.SOURCE / "extensions/entities/tests/system/runners.c", f"{self.directory}/runners.so")
         for mode in ([], ["--stream"]):  # the address has 35 bytes, which is also the code of #
             code, out, err = run(
                 "bench",

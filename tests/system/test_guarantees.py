@@ -281,7 +281,7 @@ class Entities(Case):
         self.shards[shard].start().ready()
 
     def test_messages_arrive_once_and_in_order_while_shards_are_killed_and_buckets_move(self):
-        plugin = build(settings.SOURCE / "tests/system/accounts.c", f"{self.directory}/accounts.so")
+        plugin = build(settings.SOURCE / "extensions/entities/tests/system/accounts.c", f"{self.directory}/accounts.so")
         self.shards = Shards(self, nodes=1, machine=plugin, sections={"storage": ON_DISK})
         self.cents = 0
         self.shards.add()

@@ -234,11 +234,11 @@ class Guide(GuideCase):
         self.stop_local()
 
     def test_the_guides_show_what_entities_do(self):
-        guide = steps("docs/entities.md")
+        guide = steps("extensions/entities/docs/entities.md")
         self.follow(guide + steps("docs/builtin-commands.md", "Entities"))
         self.stop_local()
         sources = "".join(source.read_text() for source in pathlib.Path(self.directory).glob("*.c"))
-        for quoted in code_blocks("docs/entities.md", "c"):
+        for quoted in code_blocks("extensions/entities/docs/entities.md", "c"):
             self.assertIn(quoted, sources)
 
     def test_the_guide_shows_what_curl_gets_from_entities(self):
@@ -254,10 +254,10 @@ class Guide(GuideCase):
         self.stop_local()
 
     def test_the_guide_shows_how_a_later_turn_replies(self):
-        self.follow(steps("docs/replies.md"))
+        self.follow(steps("extensions/entities/docs/replies.md"))
         self.stop_local()
-        for quoted in code_blocks("docs/replies.md", "c"):
-            self.assertIn(quoted, (settings.SOURCE / "examples/tickets/tickets.c").read_text())
+        for quoted in code_blocks("extensions/entities/docs/replies.md", "c"):
+            self.assertIn(quoted, (settings.SOURCE / "extensions/entities/examples/tickets/tickets.c").read_text())
 
     def test_the_guide_shows_what_happens_at_a_limit(self):
         self.follow(steps("docs/limits.md"))
@@ -332,7 +332,7 @@ class Data(GuideCase):
 
 
 class TypeScript(GuideCase):
-    document, varying = "docs/typescript.md", VARYING_WITH_UPGRADES
+    document, varying = "extensions/typescript/docs/typescript.md", VARYING_WITH_UPGRADES
 
     def run_code(self, folder):
         """Each block of TypeScript is the application, is a quotation from the template, or can be compiled after the
@@ -541,7 +541,7 @@ class ServiceWithGrpcurl(Service):
 
 class Etcd(GuideCase):
     def test_the_guide_shows_what_etcdctl_and_curl_get(self):
-        local, (export, _), *others = self.with_own_ports(steps("docs/etcd.md", "etcdctl and curl"))
+        local, (export, _), *others = self.with_own_ports(steps("extensions/etcd/docs/etcd.md", "etcdctl and curl"))
         self.follow([local, *((f"{export}; {command}", shown) for command, shown in others)])
         self.stop_local()
 

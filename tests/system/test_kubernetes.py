@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The chart dist/chart and the image of `./dev package`. `./dev test long packages` runs this file.
+"""The chart tools/dist/chart and the image of `./dev package`. `./dev test long packages` runs this file.
 The class Pods runs them on a real Kubernetes, with the commands and the values of docs/kubernetes.md."""
 
 import json
@@ -21,7 +21,7 @@ from harness.prometheus import promtool
 from harness.waiting import until
 from test_shard_operation import runners
 
-CHART = settings.SOURCE / "dist/chart"
+CHART = settings.SOURCE / "tools/dist/chart"
 IMAGE = settings.BUILD / "package/lockstep-image.tar"
 TAG = yaml.safe_load((CHART / "values.yaml").read_text())["image"]
 NEXT_IMAGE = programs.FOLDER / "next/build/package/lockstep-image.tar"

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The values of /metrics, and the alert rules and the dashboard of dist/ in a real Prometheus."""
+"""The values of /metrics, and the alert rules and the dashboard of tools/dist/ in a real Prometheus."""
 
 import json
 import os

@@ -136,7 +136,7 @@ class Release(Case):
         self.assertIn("the checkout has changes", succeed(tree / "dev", "release", code=2))
         (tree / "stray").unlink()
         say(programs.run(tree / "dev", "release").rpartition("\n\n")[2])
-        made, version = tree / "build/release", programs.run(tree / "dist/version.py").strip()
+        made, version = tree / "build/release", programs.run(tree / "tools/dist/version.py").strip()
         self.assertEqual(
             programs.run("sha256sum", "--check", "SHA256SUMS", directory=made).count(": OK"),
             len(list(made.iterdir())) - 1,
@@ -163,7 +163,7 @@ class Release(Case):
             directory=folder / f"lockstep-state-{version}",
             env={**ENVIRONMENT, "LOCKSTEP_LIBDIR": str(settings.BUILD / "sdk"), "CARGO_HOME": str(folder / "cargo")},
         )
-        self.assertEqual(programs.run("diff", "--recursive", folder / "lockstep", tree / "dist/chart"), "")
+        self.assertEqual(programs.run("diff", "--recursive", folder / "lockstep", tree / "tools/dist/chart"), "")
 
 
 class Installed(Case):
@@ -390,7 +390,7 @@ class Installed(Case):
         The relays run under the unit's restrictions.
         """
         self.sh("systemctl stop lockstep@solo")
-        shutil.copy(settings.SOURCE / "tests/system/runners.c", self.debian.root / "srv")
+        shutil.copy(settings.SOURCE / "extensions/entities/tests/system/runners.c", self.debian.root / "srv")
         self.sh(
             "cd /etc/lockstep; lockstep machine build --native /srv/runners.c; "
             "lockstep cert client relay; chown lockstep: tls/{relay,ops}.key"

@@ -41,7 +41,7 @@ def page_of(node):
 
 
 def shipments(directory):
-    return build(settings.SOURCE / "tests/system/shipments.c", f"{directory}/shipments.so")
+    return build(settings.SOURCE / "extensions/entities/tests/system/shipments.c", f"{directory}/shipments.so")
 
 
 def with_hostile_texts(value):

@@ -16,7 +16,7 @@ from harness.waiting import until
 from test_machine import build
 
 PACKAGE = settings.SOURCE / "clients/python"
-SHOP = settings.SOURCE / "examples/shop"
+SHOP = settings.SOURCE / "extensions/entities/examples/shop"
 
 MISTAKEN = """
 import lockstep

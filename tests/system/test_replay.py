@@ -352,7 +352,7 @@ class Sources(ReplayCase):
 class OtherKinds(ReplayCase):
     @full_length_only
     def test_an_entity_is_watched_and_debugged_when_another_entity_changes_it(self):
-        shop = self.build("shop", settings.SOURCE / "examples/shop/order.c", "--native")
+        shop = self.build("shop", settings.SOURCE / "extensions/entities/examples/shop/order.c", "--native")
         self.start(shop)
         for order in 1, 2:
             self.lockstep("ask", f"order/{order}", "place", "customer=7", "cents=5", "--to", self.source)
@@ -371,7 +371,7 @@ class OtherKinds(ReplayCase):
         self.assertIn("ship", change["command"]["payload"])
         out = self.replay("--until", change["command"]["position"], "--gdb", lines=["continue", "continue"])
         self.assertRegex(out, r"Breakpoint \d+, order_ship (.*\n)*.*Breakpoint \d+, customer_")
-        sandboxed = self.build("sandboxed", settings.SOURCE / "examples/shop/order.c")
+        sandboxed = self.build("sandboxed", settings.SOURCE / "extensions/entities/examples/shop/order.c")
         self.assertIn(
             "--native", self.replay("--until", change["command"]["position"], "--gdb", "--machine", sandboxed, code=2)
         )

@@ -14,7 +14,7 @@ from harness.shards import Shards
 from test_languages import CRATE, LanguageCase
 from test_machine import BANK
 
-RUNNERS = settings.SOURCE / "tests/system/runners.c"
+RUNNERS = settings.SOURCE / "extensions/entities/tests/system/runners.c"
 LOAD_PAUSE_SECONDS = settings.by_length(0.05, 0.05, 0)
 SHARD_NODES = settings.by_length(1, 1, 3)  # the managed state machine always has three replicas
 

@@ -16,7 +16,7 @@ from harness.guides import guide_blocks
 from harness.waiting import until
 
 CPU = platform.machine()
-VERSION = programs.run(settings.SOURCE / "dist/version.py").strip()
+VERSION = programs.run(settings.SOURCE / "tools/dist/version.py").strip()
 ARCHIVE = settings.SOURCE / f"build/package/lockstep-{VERSION}-linux-{CPU}.tar.xz"
 TOOLCHAIN = settings.SOURCE / "build/tarball/toolchain"
 OLD_GLIBC = TOOLCHAIN / f"{CPU}-conda-linux-gnu/sysroot/lib64"

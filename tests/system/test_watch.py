@@ -211,7 +211,7 @@ class Commands(WatchCase):
         self.assertIn("only entities have phases", self.lockstep("watch", "a", "--until", "paid", code=5))
 
     def test_until_waits_for_the_phase_of_one_entity(self):
-        self.begin(settings.SOURCE / "examples/shop/order.c", events="64KiB", nodes=1)
+        self.begin(settings.SOURCE / "extensions/entities/examples/shop/order.c", events="64KiB", nodes=1)
         self.leader.ask("order/420", "place", customer=7, cents=1)
         session = self.leader.client.lockstep.OpenSession(pb.OpenSessionRequest(), timeout=settings.timeout(30)).session
         self.flood(session=session, seq=1)  # the machine sees no repetition, so the position of Show leaves the history
@@ -233,7 +233,7 @@ class Commands(WatchCase):
             self.assertEqual(popen.wait(settings.timeout(30)), 3, output.read_text())
 
     def test_until_fails_at_a_signal_even_if_nobody_reads_its_output(self):
-        self.begin(settings.SOURCE / "examples/shop/order.c", nodes=1)
+        self.begin(settings.SOURCE / "extensions/entities/examples/shop/order.c", nodes=1)
         self.leader.ask("order/42", "place", customer=7, cents=1)
         unread, full = os.pipe()
         self.addCleanup(os.close, unread)
@@ -255,7 +255,7 @@ class Commands(WatchCase):
         self.assertEqual(popen.wait(settings.timeout(30)), 3)
 
     def test_until_ends_with_its_entity(self):
-        self.begin(settings.SOURCE / "tests/unit/sandbox/zoo.c", events="64KiB", nodes=1)
+        self.begin(settings.SOURCE / "extensions/entities/tests/unit/sandbox/zoo.c", events="64KiB", nodes=1)
         for last, code, words in (("end", 5, "has ended without becoming asleep"), ("sleep end", 0, "asleep")):
             self.leader.ask("cat/1", "act")
             popen, output = self.spawn(words, self.command("watch", "cat/1", "--until", "asleep"))
@@ -265,7 +265,7 @@ class Commands(WatchCase):
             self.assertEqual(popen.wait(settings.timeout(30)), code)
 
     def test_until_looks_again_after_a_gap(self):
-        self.begin(settings.SOURCE / "tests/unit/sandbox/zoo.c", events="64KiB", nodes=1)
+        self.begin(settings.SOURCE / "extensions/entities/tests/unit/sandbox/zoo.c", events="64KiB", nodes=1)
         self.leader.ask("cat/1", "act")
         popen, output = self.spawn("until", self.command("watch", "cat/1", "--until", "asleep"))
         self.wait_for("awake", output)

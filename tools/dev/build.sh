@@ -32,7 +32,7 @@ make() {
 }
 
 processors=$(nproc)
-quickjs=sdk/typescript/quickjs/libquickjs.a
+quickjs=extensions/typescript/runtime/quickjs/libquickjs.a
 
 # A warning of a newer compiler must not break a user's build, so only CI turns warnings into errors.
 common=(-Dwerror=false -Ddebug=false -Db_lto=false)

@@ -6,11 +6,11 @@ demo_tickets() {
     build
     ensure node
     mkdir -p build/tickets
-    cp -r --parents examples/tickets build/tickets
+    cp -r --parents extensions/entities/examples/tickets build/tickets
     demo_copy_client build/tickets
     mkdir -p build/tickets/node_modules
     ln -sfn ../clients/node build/tickets/node_modules/lockstep-client
-    PATH=$PWD/build:$PATH exec node build/tickets/examples/tickets/demo.js "$@"
+    PATH=$PWD/build:$PATH exec node build/tickets/extensions/entities/examples/tickets/demo.js "$@"
 }
 
 # demo_copy_client DIRECTORY: copy the Node.js client, generate its messages, and install its dependency.
@@ -24,10 +24,10 @@ demo_rooms() {
     ensure build typescript node
     build lockstep
     mkdir -p build/rooms
-    cp -r --parents examples/rooms sdk/typescript/lockstep-machine build/rooms
+    cp -r --parents extensions/typescript/examples/rooms extensions/typescript/lockstep-machine build/rooms
     demo_copy_client build/rooms
     PATH=$PWD/build:$PATH
-    cd build/rooms/examples/rooms
+    cd build/rooms/extensions/typescript/examples/rooms
     npm install --install-links=false --no-audit --no-fund --ignore-scripts --loglevel=error
     exec node --import tsx demo.ts "$@"
 }

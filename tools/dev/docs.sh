@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-# ./dev docs: builds the documentation site, which site/README.md describes.
+# ./dev docs: builds the documentation site, which docs/site/README.md describes.
 
-build_site() { /usr/bin/python3 -B site/build.py build; }
+build_site() { /usr/bin/python3 -B docs/site/build.py build; }
 
 # docs [serve]
 docs() {

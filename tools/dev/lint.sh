@@ -74,7 +74,7 @@ javascript_files() { sources '*.js' '*.mjs' '*.ts' '*.mts' '*.html'; }
 
 shell_files() {
     sources '*.sh'
-    printf '%s\n' dev .ci/run tests/timed dist/debian/lockstep.{postinst,prerm,postrm}
+    printf '%s\n' dev .ci/run tests/timed tools/dist/debian/lockstep.{postinst,prerm,postrm}
 }
 
 # by_mode CHECK_OPTION WRITE_OPTION: prints the formatter's option for $format_mode
@@ -129,7 +129,7 @@ format_go() {
 }
 
 # The gRPC clients in examples/ import generated stubs, so the system tests that generate those also vet the clients.
-lint_go() { sources '*.go' | grep -v -e ^examples/go/ -e ^examples/service/ | GOCACHE=$PWD/build/go-cache on_files -n 1 go vet; }
+lint_go() { sources '*.go' | grep -v -e ^extensions/entities/examples/go/ -e ^examples/service/ | GOCACHE=$PWD/build/go-cache on_files -n 1 go vet; }
 
 format_shell() { shell_files | on_files "$conda_bin/shfmt" --indent 4 "$(by_mode --diff --write)"; }
 

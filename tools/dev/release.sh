@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-# ./dev package, release and surface. The scripts in dist/ do the packaging itself.
+# ./dev package, release and surface. The scripts in tools/dist/ do the packaging itself.
 
 package() {
     case "$*" in
     tarball)
         ensure typescript tarball
-        step "build the archive" dist/tarball.py build/package || return
+        step "build the archive" tools/dist/tarball.py build/package || return
         du -h build/package/*.tar.xz
         return
         ;;
@@ -18,7 +18,7 @@ package() {
     esac
     [ -e .git ] || die "package: the version comes from the newest commit; run this in a git checkout"
     local status=0
-    dist/package.sh build/package "$@" || status=$?
+    tools/dist/package.sh build/package "$@" || status=$?
     # After `sudo ./dev package`, the user must still be able to build.
     if [ -n "${SUDO_UID:-}" ]; then chown "$SUDO_UID" build build/package build/package/* || true; fi
     return "$status"
@@ -28,7 +28,7 @@ release() {
     [ "$(id -u)" = 0 ] || die "release: the image needs root; run sudo ./dev release"
     [ -e .git ] || die "release: run this in a git checkout"
     ensure build typescript debs root image node release tarball
-    dist/release.sh build/release
+    tools/dist/release.sh build/release
     if [ -n "${SUDO_UID:-}" ]; then chown -R "$SUDO_UID" build/release && chown "$SUDO_UID" build; fi
 }
 

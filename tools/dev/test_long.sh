@@ -185,11 +185,11 @@ long_upgrade() {
 }
 
 check_beside_etcd() {
-    check "etcd-api beside etcd 3.4" system_python tests/system/test_etcd_compare.py Etcd34
-    check "etcd-api beside etcd 3.5" system_python tests/system/test_etcd_compare.py Etcd35
-    check "etcd-api under faults" system_python tests/system/test_etcd_faults.py ManyFaults
-    check "import from etcd 3.5" system_python tests/system/test_etcd_import.py Import
-    check "export to etcd 3.5" system_python tests/system/test_etcd_export.py
+    check "etcd-api beside etcd 3.4" system_python extensions/etcd/tests/system/test_etcd_compare.py Etcd34
+    check "etcd-api beside etcd 3.5" system_python extensions/etcd/tests/system/test_etcd_compare.py Etcd35
+    check "etcd-api under faults" system_python extensions/etcd/tests/system/test_etcd_faults.py ManyFaults
+    check "import from etcd 3.5" system_python extensions/etcd/tests/system/test_etcd_import.py Import
+    check "export to etcd 3.5" system_python extensions/etcd/tests/system/test_etcd_export.py
 }
 
 check_other_programs() {
@@ -199,12 +199,12 @@ check_other_programs() {
     has_micromamba "Kubernetes, Patroni, Traefik and grpcurl" || return 0
     ensure programs postgres
     check "Kubernetes, Traefik and grpcurl: from conda-forge" system_python -m harness.conda || return
-    check "grpcurl, Traefik and Patroni" system_python tests/system/test_etcd_programs.py
+    check "grpcurl, Traefik and Patroni" system_python extensions/etcd/tests/system/test_etcd_programs.py
     check "docs/service.md, with grpcurl" system_python tests/system/test_guide.py ServiceWithGrpcurl
-    check "Kubernetes and kubeadm" system_python tests/system/test_etcd_kubernetes.py
+    check "Kubernetes and kubeadm" system_python extensions/etcd/tests/system/test_etcd_kubernetes.py
 
     has_memory "$large" $((20 * 1024 * ${LOCKSTEP_OBJECTS_MB:-1500} / 1500)) || return 0
-    check "$large" system_python tests/system/test_etcd_large.py
+    check "$large" system_python extensions/etcd/tests/system/test_etcd_large.py
 }
 
 long_etcd() {
@@ -235,7 +235,7 @@ long_packages() {
     ensure build test typescript node tarball bare
     check_packages_and_chart
 
-    check "the archive: build" dist/tarball.py build/package || return
+    check "the archive: build" tools/dist/tarball.py build/package || return
     check "the archive: as an ordinary user in a bare root" system_python tests/system/test_tarball.py
 }
 

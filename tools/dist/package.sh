@@ -15,7 +15,7 @@ tree_git() { git -c "safe.directory=$tree" -C "$tree" "$@"; }
 
 # The packages are for the Debian release of this host, whose libraries they link.
 codename=$(sed -n 's/^VERSION_CODENAME=//p' /etc/os-release)
-release=$("$tree/dist/version.py")
+release=$("$tree/tools/dist/version.py")
 
 # apt sorts `~` before everything else. So a development build is newer than builds of earlier commits, but older than
 # the release that follows it.
@@ -36,7 +36,7 @@ build_debs() {
     if [ -d "$tree/subprojects/packagecache" ]; then cp -rL "$tree/subprojects/packagecache" "$source/subprojects"; fi
     meson subprojects download --sourcedir "$source"
 
-    mv "$source/dist/debian" "$source"
+    mv "$source/tools/dist/debian" "$source"
     cat >"$source/debian/changelog" <<END
 lockstep ($version) $codename; urgency=medium
 
@@ -76,7 +76,7 @@ build_image() {
 
     # Newer buildahs raise these limits unless they are given, and a container may not allow that.
     image_tool build --ulimit nofile=1024 --ulimit nproc=1024 --pull-never \
-        --build-arg BASE=localhost/base --file "$tree/dist/Containerfile" --tag "$tag" "$work/context"
+        --build-arg BASE=localhost/base --file "$tree/tools/dist/Containerfile" --tag "$tag" "$work/context"
     image_tool push --quiet "$tag" "docker-archive:$work/image.tar:$tag"
     mv "$work/image.tar" "$out/lockstep-image.tar"
 }

@@ -13,7 +13,7 @@ refuse() {
 }
 
 [ -z "$(tree_git status --porcelain)" ] || refuse "the checkout has changes; commit or remove them"
-version=$("$tree/dist/version.py")
+version=$("$tree/tools/dist/version.py")
 commit=$(tree_git rev-parse HEAD)
 if [[ $version != *-dev ]] && ! grep -q "^## $version " "$tree/CHANGELOG.md"; then
     refuse "CHANGELOG.md has no section '## $version (DATE)'"
@@ -42,7 +42,7 @@ tar -C "$work" -xf "$out/lockstep-$version-source.tar.gz"
 tar -C "$source/dist" --dereference --sort=name --owner=0 --group=0 --transform 's|^chart|lockstep|' \
     -czf "$out/lockstep-$version.tgz" chart
 
-for directory in clients/python clients/node sdk/rust sdk/typescript/lockstep-machine; do
+for directory in clients/python clients/node sdk/rust extensions/typescript/lockstep-machine; do
     cp "$source/LICENSE" "$source/$directory"
 done
 
@@ -54,7 +54,7 @@ for kind in sdist wheel; do
 done
 
 node "$source/clients/node/generate.js" # npm may be configured to run no scripts
-for directory in clients/node sdk/typescript/lockstep-machine; do
+for directory in clients/node extensions/typescript/lockstep-machine; do
     (cd "$source/$directory" && npm pack --offline --silent --cache "$work/npm" --pack-destination "$out" >/dev/null)
 done
 
@@ -64,8 +64,8 @@ done
     mv target/package/*.crate "$out"
 )
 
-"$source/dist/tarball.py" "$out" # this copy has no cached toolchain, so the bundled libraries are current
-"$tree/dist/package.sh" "$work/package"
+"$source/tools/dist/tarball.py" "$out" # this copy has no cached toolchain, so the bundled libraries are current
+"$tree/tools/dist/package.sh" "$work/package"
 mv "$work"/package/*.deb "$out"
 mv "$work/package/lockstep-image.tar" "$out/lockstep-$version-image.tar"
 

@@ -55,7 +55,7 @@ CONDA_PACKAGES = [
     "zstd",
 ]
 
-# The libraries that conda-forge lacks, protobuf-c (see bundle_libraries), and a static SQLite that sdk/sql can use.
+# The libraries that conda-forge lacks, protobuf-c (see bundle_libraries), and a static SQLite that extensions/sql/runtime can use.
 DEBIAN_RELEASE = "trixie"
 DEBIAN_PACKAGES = ["libllhttp9.2", "libllhttp-dev", "libprotobuf-c1", "libsqlite3-dev"]
 
@@ -71,9 +71,9 @@ EXTRA_FILES = {
     "include/lockstep/v1": ["proto/lockstep/v1/*.proto"],
     "share/doc/lockstep": ["README.md", "CHANGELOG.md", "SECURITY.md"],
     "share/doc/lockstep/docs": ["docs/*.*"],
-    "share/lockstep": ["dist/*.json", "dist/*.toml", "dist/*.yml", "dist/offsite.sh"],
-    "share/lockstep/etcd-api": ["statemachine/machines/etcd_api/*.proto"],
-    "share/lockstep/sql": ["statemachine/machines/sql/sql.proto"],
+    "share/lockstep": ["tools/dist/*.json", "tools/dist/*.toml", "tools/dist/*.yml", "tools/dist/offsite.sh"],
+    "share/lockstep/etcd-api": ["extensions/etcd/machine/*.proto"],
+    "share/lockstep/sql": ["extensions/sql/machine/sql.proto"],
 }
 
 
@@ -291,7 +291,7 @@ def copy_licences(root, bundled):
 
 
 def assemble(directory):
-    version = output(TREE / "dist/version.py").strip()
+    version = output(TREE / "tools/dist/version.py").strip()
     archive = directory / f"lockstep-{version}-linux-{CPU}.tar.xz"
     directory.mkdir(parents=True, exist_ok=True)
 

@@ -14,12 +14,12 @@ TREE = pathlib.Path(__file__).resolve().parent.parent
 # For each file, a pattern for the text that precedes the version.
 PLACES = {
     "meson.build": r"^  version: '",
-    "dist/chart/Chart.yaml": r"^(?:version|appVersion): ",
-    "dist/chart/values.yaml": r"^image: lockstep:",
+    "tools/dist/chart/Chart.yaml": r"^(?:version|appVersion): ",
+    "tools/dist/chart/values.yaml": r"^image: lockstep:",
     "clients/python/pyproject.toml": r'^version = "',
     "clients/node/package.json": r'^  "version": "',
     "clients/node/package-lock.json": r'"name": "lockstep-client",\s+"version": "',
-    "sdk/typescript/lockstep-machine/package.json": r'^  "version": "',
+    "extensions/typescript/lockstep-machine/package.json": r'^  "version": "',
     "sdk/rust/Cargo.toml": r'^version = "',
 }
 VERSION = r"\d+\.\d\d?\.\d+(?:-dev)?"
@@ -34,7 +34,7 @@ def read():
     expected = found["meson.build"]
     if len(expected) != 1 or any(versions != expected for versions in found.values()):
         listing = "\n".join(f"  {name}: {' '.join(versions)}" for name, versions in found.items())
-        sys.exit(f"the versions differ; run dist/version.py VERSION\n{listing}")
+        sys.exit(f"the versions differ; run tools/dist/version.py VERSION\n{listing}")
     return expected.pop()
 
 

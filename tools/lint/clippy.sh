@@ -17,7 +17,7 @@ clippy() {
 }
 
 clippy --crate-type lib --crate-name lockstep_state sdk/rust/lib.rs
-clippy --crate-type lib --target wasm32-unknown-unknown sdk/sandbox/lockstep.rs
+clippy --crate-type lib --target wasm32-unknown-unknown extensions/entities/sandbox/lockstep.rs
 clippy sdk/rust/build.rs
 
 find examples tests -name target -prune -o -name '*.rs' -print | while read -r source; do

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 // Typed calls to a TypeScript state machine. Its JSON has tags for bigint, Date and Uint8Array, which must match
-// sdk/typescript/lockstep-machine/json.ts.
+// extensions/typescript/lockstep-machine/json.ts.
 'use strict';
 
 const { name } = require('./client');

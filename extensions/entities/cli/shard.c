@@ -8,7 +8,7 @@
 
 #include "base/text.h"
 #include "cli/shards/group_client.h"
-#include "server/shards/relay.h"
+#include "extensions/entities/shards/relay.h"
 #include "cli/common/output.h"
 
 #define MOVE_TIMEOUT "10s for a request, 60s for a move"

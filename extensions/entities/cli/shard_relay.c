@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* shard_relay.c - `lockstep shard relay`: the connections and the clock for server/shards/relay.h.
+/* shard_relay.c - `lockstep shard relay`: the connections and the clock for extensions/entities/shards/relay.h.
  * Thread: main. Owns: a client for the home shard, and two for each other shard, of which only the first names a
  * cluster id.
  *
@@ -17,7 +17,7 @@
 
 #include "base/text.h"
 #include "cli/shards/group_client.h"
-#include "server/shards/relay.h"
+#include "extensions/entities/shards/relay.h"
 
 #define QUIET_NS       UINT64_C(60000000000) /* between two warnings about one shard */
 #define TROUBLE_NS     UINT64_C(3000000000)  /* before the first warning; longer than an election */

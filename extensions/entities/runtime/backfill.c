@@ -10,7 +10,7 @@
 #include <sys/param.h>
 
 #include "base/text.h"
-#include "statemachine/runtime/entities/internal.h"
+#include "extensions/entities/runtime/internal.h"
 
 enum { BACKFILL_STEP_ROWS = 1000, BACKFILL_STEP_BYTES = 1 << 20 };
 

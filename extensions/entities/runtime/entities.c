@@ -15,7 +15,7 @@
 
 #include "base/text.h"
 #include "lockstep/errors.h"
-#include "statemachine/runtime/entities/internal.h"
+#include "extensions/entities/runtime/internal.h"
 
 /* Handle a client's message (Y9). A rejection goes straight to the client, so there is no return and no dead letter. */
 static int32_t request_run(struct entities *e, const struct envelope *envelope, const void *record)

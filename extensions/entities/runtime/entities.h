@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* entities.h - the runtime of lockstep/entity.h. README.md has its rules, and docs/api.md its methods. */
-#ifndef LOCKSTEP_STATEMACHINE_RUNTIME_ENTITIES_ENTITIES_H
-#define LOCKSTEP_STATEMACHINE_RUNTIME_ENTITIES_ENTITIES_H
+#ifndef LOCKSTEP_EXTENSIONS_ENTITIES_RUNTIME_ENTITIES_H
+#define LOCKSTEP_EXTENSIONS_ENTITIES_RUNTIME_ENTITIES_H
 
 #include "lockstep/entity.h"
 #include "lockstep/machine.h"

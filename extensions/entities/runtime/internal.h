@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* internal.h - the top layer of the runtime: queries, snapshots, migrations and statistics. */
-#ifndef LOCKSTEP_STATEMACHINE_RUNTIME_ENTITIES_INTERNAL_H
-#define LOCKSTEP_STATEMACHINE_RUNTIME_ENTITIES_INTERNAL_H
+#ifndef LOCKSTEP_EXTENSIONS_ENTITIES_RUNTIME_INTERNAL_H
+#define LOCKSTEP_EXTENSIONS_ENTITIES_RUNTIME_INTERNAL_H
 
-#include "statemachine/runtime/entities/shards/shards.h"
+#include "extensions/entities/runtime/shards/shards.h"
 
 /* The message for a row. The result points into *address, and is valid as that of entity_describe(). */
 struct pb_entity queries_describe(struct entities *e, const struct row *row, struct address *address);

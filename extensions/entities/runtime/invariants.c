@@ -5,7 +5,7 @@
  * An invariant is a function of the plugin that checks a condition across entities, such as that all balances add
  * up. It gets copies, so that a mistake in the check cannot corrupt the rows. */
 #include "base/text.h"
-#include "statemachine/runtime/entities/internal.h"
+#include "extensions/entities/runtime/internal.h"
 
 struct inspection {
     struct lockstep_view face; /* must be first: the invariant gets a pointer to this member */

@@ -15,8 +15,8 @@
 #include <xxhash.h>
 
 #include "base/text.h"
-#include "statemachine/runtime/entities/internal.h"
-#include "statemachine/runtime/entities/store/index_entry.h"
+#include "extensions/entities/runtime/internal.h"
+#include "extensions/entities/runtime/store/index_entry.h"
 
 enum {
     LIST_ROWS_MAX = 4096,

@@ -14,7 +14,7 @@
 #include <sys/param.h>
 
 #include "base/text.h"
-#include "statemachine/runtime/entities/internal.h"
+#include "extensions/entities/runtime/internal.h"
 
 /* Take the lowest id that is not in the set. */
 static uint8_t migration_take_id(uint64_t *used)

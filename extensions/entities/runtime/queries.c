@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* queries.c - shows entities and types. Nothing here changes the state. */
-#include "statemachine/runtime/entities/internal.h"
+#include "extensions/entities/runtime/internal.h"
 
 struct pb_entity queries_describe(struct entities *e, const struct row *row, struct address *address)
 {

@@ -12,7 +12,7 @@
 #include <stdarg.h>
 #include <stdio.h>
 
-#include "statemachine/runtime/entities/internal.h"
+#include "extensions/entities/runtime/internal.h"
 
 #define REFERENCE(section, name) "{'$ref':'#/components/" section "/" name "'}"
 #define SCHEMA(name)             REFERENCE("schemas", name)

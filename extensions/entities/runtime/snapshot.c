@@ -10,7 +10,7 @@
 #include <stdlib.h>
 
 #include "lockstep/errors.h"
-#include "statemachine/runtime/entities/internal.h"
+#include "extensions/entities/runtime/internal.h"
 
 enum { STATE_MAGIC = 0x4e45534c /* "LSEN" */ };
 #define STATE_CORRUPT "the state is corrupt"

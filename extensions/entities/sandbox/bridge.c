@@ -14,7 +14,7 @@
 #include <stdlib.h>
 
 #include "lockstep/entity.h"
-#include "sdk/sandbox/runtime.h"
+#include "extensions/entities/sandbox/runtime.h"
 
 enum { RULES_MAX = 16384, CALL_STEPS = 20, LAYOUT_CHAINS = 251 };
 

@@ -8,11 +8,11 @@
  *
  * This file replaces wabt's runtime, which detects faults with a signal handler. The guest's code is compiled as a
  * part of this file, so that the compiler inlines the checks. */
-#include "sdk/sandbox/runtime.h"
+#include "extensions/entities/sandbox/runtime.h"
 
 #include <stdlib.h>
 
-#include "sdk/sandbox/module.c" /* made by wasm2c */
+#include "extensions/entities/sandbox/module.c" /* made by wasm2c */
 
 enum { FUNCTIONS_SHOWN = 3, NAME_BYTES_SHOWN = 40, WIDEN_BYTES = 128 };
 
@@ -22,7 +22,7 @@ _Alignas(64) uint8_t sandbox_memory[MEMORY_BYTES];
 /* --- faults --- */
 
 static const char *const function_names[] = {
-#include "sdk/sandbox/names.inc" /* made by checks.awk */
+#include "extensions/entities/sandbox/names.inc" /* made by checks.awk */
 };
 
 static void fault_append(const char *text, size_t bytes_max)
@@ -101,7 +101,7 @@ void sandbox_start(void)
 {
     GUEST_INSTANTIATE(&sandbox.guest);
 #define DATA(address, bytes) memcpy(sandbox_memory + address, bytes, sizeof bytes - 1)
-#include "sdk/sandbox/data.inc" /* made by checks.awk */
+#include "extensions/entities/sandbox/data.inc" /* made by checks.awk */
     sandbox.errno_at = *EXPORTED(errno);
 
     /* Constructors may write static data, so nothing is constant yet. */

@@ -10,14 +10,14 @@
  * Zeroing that range gives each turn the same memory (Y15).
  * Thread: a single thread at a time. All state machines of a loaded plugin share the sandbox, which has no state
  * between turns. */
-#ifndef LOCKSTEP_SDK_SANDBOX_RUNTIME_H
-#define LOCKSTEP_SDK_SANDBOX_RUNTIME_H
+#ifndef LOCKSTEP_EXTENSIONS_ENTITIES_SANDBOX_RUNTIME_H
+#define LOCKSTEP_EXTENSIONS_ENTITIES_SANDBOX_RUNTIME_H
 
 #include <setjmp.h>
 #include <stdint.h>
 #include <string.h>
 
-#include "sdk/sandbox/wasm2c.h"
+#include "extensions/entities/sandbox/wasm2c.h"
 
 enum {
     NULL_BYTES = 64 << 10, /* build.sh gives the linker these three sizes, too */

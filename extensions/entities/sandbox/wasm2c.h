@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* wasm2c.h - the names that wasm2c gives to the guest's exports and imports. wabt 1.0.33 changed their spelling;
  * build.sh detects which one the generated code has. */
-#ifndef LOCKSTEP_SDK_SANDBOX_WASM2C_H
-#define LOCKSTEP_SDK_SANDBOX_WASM2C_H
+#ifndef LOCKSTEP_EXTENSIONS_ENTITIES_SANDBOX_WASM2C_H
+#define LOCKSTEP_EXTENSIONS_ENTITIES_SANDBOX_WASM2C_H
 
-#include "sdk/sandbox/module.h" /* made by wasm2c */
+#include "extensions/entities/sandbox/module.h" /* made by wasm2c */
 
 #ifdef WASM2C_HAS_W2C_NAMES
 #define GUEST_INSTANCE           w2c_guest

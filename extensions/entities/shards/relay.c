@@ -9,7 +9,7 @@
  * sends ReadOutbox to the home shard, Deliver to the remote shard, and Confirm to the home shard. The relay normally
  * forwards these requests without decoding them. If a step fails, the slot drops the task: the home shard still has
  * the work, and lists the task again. */
-#include "server/shards/relay.h"
+#include "extensions/entities/shards/relay.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -4,8 +4,8 @@
  *
  * A relay has no durable state, and every request may be lost, delayed or repeated. Any number of relays may
  * therefore run for one shard (SH5). The caller must send queries as linearizable reads. */
-#ifndef LOCKSTEP_SERVER_SHARDS_RELAY_H
-#define LOCKSTEP_SERVER_SHARDS_RELAY_H
+#ifndef LOCKSTEP_EXTENSIONS_ENTITIES_SHARDS_RELAY_H
+#define LOCKSTEP_EXTENSIONS_ENTITIES_SHARDS_RELAY_H
 
 #include "clients/c/call.h"
 

@@ -7,7 +7,7 @@
  *
  * The format is version 2 of go.etcd.io/bbolt, in the host's byte order. The file has two meta pages, then each
  * bucket's tree, and then the root, which is the tree of the buckets' names. */
-#include "cli/etcd/bolt.h"
+#include "extensions/etcd/cli/bolt.h"
 
 #include <errno.h>
 #include <fcntl.h>

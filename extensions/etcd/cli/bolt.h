@@ -2,8 +2,8 @@
 /* bolt.h - writes a new database file of bbolt, which is the format of etcd's snapshots: one B+tree for each bucket.
  * Thread: main. Owns: the keys in memory, and the values in a temporary file, because a tree needs its keys in
  * order. */
-#ifndef LOCKSTEP_CLI_ETCD_BOLT_H
-#define LOCKSTEP_CLI_ETCD_BOLT_H
+#ifndef LOCKSTEP_EXTENSIONS_ETCD_CLI_BOLT_H
+#define LOCKSTEP_EXTENSIONS_ETCD_CLI_BOLT_H
 
 #include <stdio.h>
 

@@ -7,7 +7,7 @@
  *
  * Only a few fields of each message matter here, so they are accessed by number, and the rest passes through
  * unchanged. */
-#include "cli/etcd/etcd_client.h"
+#include "extensions/etcd/cli/etcd_client.h"
 
 #include <inttypes.h>
 #include <stdlib.h>

@@ -5,8 +5,8 @@
  * 1  All keys are read at one revision.
  * 2  Leases have no revisions. They are read after the keys, so that their remaining time is fresh.
  * 3  Every request may be repeated, so the client continues through elections and the loss of a member. */
-#ifndef LOCKSTEP_CLI_ETCD_ETCD_CLIENT_H
-#define LOCKSTEP_CLI_ETCD_ETCD_CLIENT_H
+#ifndef LOCKSTEP_EXTENSIONS_ETCD_CLI_ETCD_CLIENT_H
+#define LOCKSTEP_EXTENSIONS_ETCD_CLI_ETCD_CLIENT_H
 
 #include "base/word.h"
 #include "cli/common/cli.h"

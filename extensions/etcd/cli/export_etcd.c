@@ -15,8 +15,8 @@
 #include "base/text.h"
 #include "cli/common/output.h"
 #include "cli/data/backup_client.h"
-#include "cli/etcd/bolt.h"
-#include "cli/etcd/etcd_client.h"
+#include "extensions/etcd/cli/bolt.h"
+#include "extensions/etcd/cli/etcd_client.h"
 #include "cli/data/offline.h"
 #include "clients/c/call.h"
 

@@ -2,7 +2,7 @@
 /* import_etcd.c - `lockstep import etcd`: copies the keys and leases of a running etcd into the etcd-api state
  * machine.
  *
- * The data travels in *steps*, which are calls of the Import service in statemachine/machines/etcd_api/etcd.proto:
+ * The data travels in *steps*, which are calls of the Import service in extensions/etcd/machine/etcd.proto:
  * begin, batches of keys, batches of leases, and finish. etcd's messages for keys and leases are passed on
  * unchanged. Between the first and the last step the cluster rejects clients, so nobody sees a partial import. Every
  * step carries a random *run* id, which distinguishes it from the steps of another import.
@@ -15,7 +15,7 @@
 
 #include "base/text.h"
 #include "cli/common/output.h"
-#include "cli/etcd/etcd_client.h"
+#include "extensions/etcd/cli/etcd_client.h"
 #include "clients/c/call.h"
 
 enum { IMPORT_FROM, IMPORT_FROM_CA, IMPORT_FROM_CERTIFICATE, IMPORT_FROM_KEY, IMPORT_ALLOW_WRITES };

@@ -1,11 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* export_sql.c - writes the database of a replayed state as a file for SQLite.
- * The map has the file's pages (sdk/sql/format.h), so this needs no SQLite, and no help from the state machine. */
+ * The map has the file's pages (extensions/sql/runtime/format.h), so this needs no SQLite, and no help from the state machine. */
 #include <inttypes.h>
 
 #include "cli/data/offline.h"
 #include "cli/replay/past.h"
-#include "sdk/sql/format.h"
+#include "extensions/sql/runtime/format.h"
 
 /* Read a page by watching its key. A watch reports only changes, so `page` must still have the previous page.
  * Returns the exit code. */

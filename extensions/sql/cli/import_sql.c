@@ -2,7 +2,7 @@
 /* import_sql.c - `lockstep import sql`: verifies a database file, and sends its pages to the SQL runtime.
  *
  * Each response says how many pages the cluster has, and the next request begins there. So the same loop resumes an
- * import, and cooperates with another client that sends the same file. sdk/sql/import.c is the other side.
+ * import, and cooperates with another client that sends the same file. extensions/sql/runtime/import.c is the other side.
  * Thread: main. */
 #include <stdio.h>
 #include <sys/param.h>
@@ -11,9 +11,9 @@
 #include "base/text.h"
 #include "cli/common/cli.h"
 #include "cli/common/output.h"
-#include "cli/data/sql_source.h"
+#include "extensions/sql/cli/sql_source.h"
 #include "clients/c/call.h"
-#include "sdk/sql/import_file.h"
+#include "extensions/sql/runtime/import_file.h"
 
 enum {
     CHUNK_PAGES_MAX = 256, /* fits into the default of limits.command */

@@ -3,7 +3,7 @@
  *
  * Closing any descriptor of a file releases the process's locks on it. So once SQLite holds its lock, the pages are
  * read through SQLite's own descriptor. */
-#include "cli/data/sql_source.h"
+#include "extensions/sql/cli/sql_source.h"
 
 #ifdef LOCKSTEP_HAS_SQL
 
@@ -15,7 +15,7 @@
 #include <sys/stat.h>
 
 #include "base/text.h"
-#include "sdk/sql/import_file.h"
+#include "extensions/sql/runtime/import_file.h"
 
 enum { LOCK_TIMEOUT_MS = 5000, ADVICE_BYTES = 2 * PATH_MAX, REASON_BYTES = 400 };
 

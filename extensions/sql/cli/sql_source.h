@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* sql_source.h - the database file that `import sql` reads. Thread: main.
  * Functions return EXIT_OK, or the exit code after printing the error. */
-#ifndef LOCKSTEP_CLI_DATA_SQL_SOURCE_H
-#define LOCKSTEP_CLI_DATA_SQL_SOURCE_H
+#ifndef LOCKSTEP_EXTENSIONS_SQL_CLI_SQL_SOURCE_H
+#define LOCKSTEP_EXTENSIONS_SQL_CLI_SQL_SOURCE_H
 
 #include "cli/common/cli.h"
 

@@ -4,7 +4,7 @@
  * The called node has validated the request's wire format. Responses are built in SQLite's heap, where running out of
  * memory rejects the call, so no append needs a check. */
 #include "lockstep/wire.h"
-#include "statemachine/machines/sql/handlers.h"
+#include "extensions/sql/machine/handlers.h"
 
 /* Field numbers of sql.proto. Those of Value equal SQLite's type codes. */
 enum { BATCH_STATEMENTS = 1, RESULTS_RESULTS = 1, ROW_VALUES = 1 };

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* handlers.h - declarations that the files of the state machine `sql` share. Each function returns 0, or rejects the
  * call. The runtime makes a query read-only, so commands and queries have the same handlers. */
-#ifndef LOCKSTEP_STATEMACHINE_MACHINES_SQL_HANDLERS_H
-#define LOCKSTEP_STATEMACHINE_MACHINES_SQL_HANDLERS_H
+#ifndef LOCKSTEP_EXTENSIONS_SQL_MACHINE_HANDLERS_H
+#define LOCKSTEP_EXTENSIONS_SQL_MACHINE_HANDLERS_H
 
 #include "lockstep/service.h"
 #include "lockstep/sql.h"

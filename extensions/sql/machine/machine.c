@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* machine.c - the state machine `sql`: a replicated SQLite database, whose clients send the statements. */
-#include "statemachine/machines/sql/handlers.h"
-#include "statemachine/machines/sql/sql_descriptors.h"
+#include "extensions/sql/machine/handlers.h"
+#include "extensions/sql/machine/sql_descriptors.h"
 
 static const struct lockstep_method methods[] = {
     {.path = "/sql.v1.Sql/Execute", .kind = LOCKSTEP_METHOD_COMMAND, .handler = sql_batch_run},

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* text.c - SQL as text, for `lockstep propose` and `lockstep query`. Rows look as in the sqlite3 shell. */
-#include "statemachine/machines/sql/handlers.h"
+#include "extensions/sql/machine/handlers.h"
 
 struct text_reply {
     size_t bytes;

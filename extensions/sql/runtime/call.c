@@ -3,7 +3,7 @@
 #include <stdio.h>
 
 #include "lockstep/service.h"
-#include "sdk/sql/runtime.h"
+#include "extensions/sql/runtime/runtime.h"
 
 static struct {
     const struct lockstep_managed *author;

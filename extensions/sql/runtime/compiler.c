@@ -6,7 +6,7 @@
  * includes the expanded views and triggers, times the length of its longest list. */
 #include <sys/param.h>
 
-#include "sdk/sql/runtime.h"
+#include "extensions/sql/runtime/runtime.h"
 
 #pragma GCC diagnostic ignored "-Wmissing-prototypes"
 

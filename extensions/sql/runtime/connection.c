@@ -8,7 +8,7 @@
 #include <sys/param.h>
 
 #include "lockstep/service.h"
-#include "sdk/sql/runtime.h"
+#include "extensions/sql/runtime/runtime.h"
 
 enum {
     INSTRUCTIONS_PER_POLL = 100,

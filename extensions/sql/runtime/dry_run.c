@@ -3,7 +3,7 @@
 #include <stdio.h>
 
 #include "lockstep/errors.h"
-#include "sdk/sql/runtime.h"
+#include "extensions/sql/runtime/runtime.h"
 
 /* Returns false if the table cannot be read, as happens to a full-text index that has lost its content table. */
 static bool sql_count_rows(sqlite3 *db, const char *table, uint64_t *ret)

@@ -3,8 +3,8 @@
  *
  * Each page of SQLite's file is one pair. A page that was never written is absent, and reads as zeros.
  * Source: https://www.sqlite.org/fileformat2.html, 1.3 "The Database Header". */
-#ifndef LOCKSTEP_SDK_SQL_FORMAT_H
-#define LOCKSTEP_SDK_SQL_FORMAT_H
+#ifndef LOCKSTEP_EXTENSIONS_SQL_RUNTIME_FORMAT_H
+#define LOCKSTEP_EXTENSIONS_SQL_RUNTIME_FORMAT_H
 
 #include <endian.h>
 #include <stdint.h>

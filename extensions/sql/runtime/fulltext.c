@@ -3,7 +3,7 @@
  *
  * Their loops call nothing that wrappers.c could count, and take quadratic time. An application's users supply both the
  * documents and the search terms, so they could otherwise stall a node through harmless SQL. */
-#include "sdk/sql/runtime.h"
+#include "extensions/sql/runtime/runtime.h"
 
 enum { COMPARISON_STEPS = 2 };
 

@@ -12,8 +12,8 @@
 #include <sys/param.h>
 
 #include "lockstep/wire.h"
-#include "sdk/sql/import_file.h"
-#include "sdk/sql/runtime.h"
+#include "extensions/sql/runtime/import_file.h"
+#include "extensions/sql/runtime/runtime.h"
 
 /* The numbers of proto/lockstep/v1/entities.proto. */
 enum { REQUEST_STEP = 1, REQUEST_CHECKSUM, REQUEST_PAGE_COUNT, REQUEST_SCHEMA, REQUEST_OFFSET, REQUEST_PAGES };

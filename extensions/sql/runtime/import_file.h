@@ -1,13 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* import_file.h - what `lockstep import sql` and the runtime both compute from a database file.
  * The binary and a plugin may be from different releases, so the two hashes can never change. Pure functions. */
-#ifndef LOCKSTEP_SDK_SQL_IMPORT_FILE_H
-#define LOCKSTEP_SDK_SQL_IMPORT_FILE_H
+#ifndef LOCKSTEP_EXTENSIONS_SQL_RUNTIME_IMPORT_FILE_H
+#define LOCKSTEP_EXTENSIONS_SQL_RUNTIME_IMPORT_FILE_H
 
 #include <stdbool.h>
 #include <stddef.h>
 
-#include "sdk/sql/format.h"
+#include "extensions/sql/runtime/format.h"
 
 #define SQL_FILE_MAGIC "SQLite format 3"
 

@@ -2,7 +2,7 @@
 /* json.c - charges for the JSON functions that take many paths, before they run (SQ3).
  *
  * wrappers.c charges once for each argument, but these functions may scan the whole document for every path. */
-#include "sdk/sql/runtime.h"
+#include "extensions/sql/runtime/runtime.h"
 
 #pragma GCC diagnostic ignored "-Wmissing-prototypes"
 

@@ -9,7 +9,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "sdk/sql/runtime.h"
+#include "extensions/sql/runtime/runtime.h"
 
 enum { REAL_DIGITS_MIN = 15, REAL_DIGITS_MAX = 17, NUMBER_STEPS = 200 };
 

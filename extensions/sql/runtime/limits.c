@@ -8,7 +8,7 @@
 #include <sys/param.h>
 #include <sys/resource.h>
 
-#include "sdk/sql/runtime.h"
+#include "extensions/sql/runtime/runtime.h"
 
 enum {
     CALL_STEPS = 1000000000,

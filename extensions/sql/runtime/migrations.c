@@ -4,7 +4,7 @@
 #include <stdio.h>
 #include <sys/param.h>
 
-#include "sdk/sql/runtime.h"
+#include "extensions/sql/runtime/runtime.h"
 
 size_t sql_later_migration_count;
 

@@ -5,7 +5,7 @@
  * This file also notices when the saved connection is out of date (SQ2). */
 #include <sys/param.h>
 
-#include "sdk/sql/runtime.h"
+#include "extensions/sql/runtime/runtime.h"
 
 enum { PAGE_STEPS = SQL_PAGE_BYTES / BYTES_PER_STEP, FILTER_BITS = 1 << 19 };
 

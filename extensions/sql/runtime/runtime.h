@@ -1,14 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* runtime.h - declarations that the files of the SQL runtime share, lowest layer first. Thread: the state machine's.
  * A process has one runtime per plugin, which serves any number of instances, one call at a time. */
-#ifndef LOCKSTEP_SDK_SQL_RUNTIME_H
-#define LOCKSTEP_SDK_SQL_RUNTIME_H
+#ifndef LOCKSTEP_EXTENSIONS_SQL_RUNTIME_RUNTIME_H
+#define LOCKSTEP_EXTENSIONS_SQL_RUNTIME_RUNTIME_H
 
 #include <setjmp.h>
 
 #include "lockstep/sql.h"
-#include "sdk/sql/format.h"
-#include "sdk/typescript/shared.h"
+#include "extensions/sql/runtime/format.h"
+#include "extensions/common/shared.h"
 
 /* FNV-1a. The results are stored in the state, so this function can never change. */
 static inline uint64_t sql_hash(struct lockstep_bytes bytes)

@@ -3,7 +3,7 @@
  *
  * Scripts for plain SQLite assume that foreign keys are off, and that the connection outlasts a statement. Neither holds
  * here. The authorizer shows this file every statement while it is compiled. */
-#include "sdk/sql/runtime.h"
+#include "extensions/sql/runtime/runtime.h"
 
 /* The pragmas that change the connection, and whether each call begins with the setting turned on. */
 static const struct {

@@ -3,8 +3,8 @@
  *
  * Their work is bounded by the size of the database. That of other statements is not, so the further steps are
  * available only while such a statement runs. CREATE TABLE is not among them, because it can have any SELECT. */
-#include "sdk/sql/import_file.h"
-#include "sdk/sql/runtime.h"
+#include "extensions/sql/runtime/import_file.h"
+#include "extensions/sql/runtime/runtime.h"
 
 #pragma GCC diagnostic ignored "-Wmissing-prototypes"
 

@@ -6,7 +6,7 @@
 #include <limits.h>
 #include <sys/param.h>
 
-#include "sdk/sql/runtime.h"
+#include "extensions/sql/runtime/runtime.h"
 
 /* The limits of lockstep_table() and lockstep_row(). */
 enum { NAME_BYTES_MAX = 255, ID_BYTES_MAX = 8192 };

@@ -3,7 +3,7 @@
  * They are in the call's scratch memory, so SQLite's heap does not limit the size of an index or of a transaction. */
 #include <sys/param.h>
 
-#include "sdk/sql/runtime.h"
+#include "extensions/sql/runtime/runtime.h"
 
 enum { BLOCK_BYTES = SQL_PAGE_BYTES };
 

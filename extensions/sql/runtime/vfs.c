@@ -3,7 +3,7 @@
  * The Raft log makes changes durable, and there is only one connection, so nothing is synced or locked. */
 #include <sys/param.h>
 
-#include "sdk/sql/runtime.h"
+#include "extensions/sql/runtime/runtime.h"
 
 #pragma GCC diagnostic ignored "-Wunused-parameter"
 

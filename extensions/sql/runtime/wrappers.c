@@ -10,7 +10,7 @@
 #include <sys/param.h>
 #include <time.h>
 
-#include "sdk/sql/runtime.h"
+#include "extensions/sql/runtime/runtime.h"
 
 #pragma GCC diagnostic ignored "-Wmissing-prototypes"
 #pragma GCC diagnostic ignored "-Wunused-parameter"

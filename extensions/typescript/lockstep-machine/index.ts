@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// The public API for writing a state machine. docs/typescript.md is the guide.
+// The public API for writing a state machine. extensions/typescript/docs/typescript.md is the guide.
 //
 // A state machine is a module. Its tables, timers, queues, commands and queries are named after their exports. It may
 // also export:

@@ -5,10 +5,10 @@
  * The TypeScript files define the formats, and the results must be identical. Rare values are left to those files.
  * Unlike engine.c, these functions free their values, because a migration calls them for every row. Allocation never
  * fails (heap.c). */
-#ifndef LOCKSTEP_SDK_TYPESCRIPT_CODEC_H
-#define LOCKSTEP_SDK_TYPESCRIPT_CODEC_H
+#ifndef LOCKSTEP_EXTENSIONS_TYPESCRIPT_RUNTIME_CODEC_H
+#define LOCKSTEP_EXTENSIONS_TYPESCRIPT_RUNTIME_CODEC_H
 
-#include "sdk/typescript/engine.h"
+#include "extensions/typescript/runtime/engine.h"
 
 enum {
     CODEC_DEPTH_MAX = 1000, /* of arrays and objects; DEPTH_MAX in json.ts */

@@ -9,10 +9,10 @@
 #include <sys/time.h>
 #include <time.h>
 
-#include "sdk/typescript/engine.h"
+#include "extensions/typescript/runtime/engine.h"
 
 /* The last include, because it redefines loops. */
-#include "sdk/typescript/counted.h"
+#include "extensions/common/counted.h"
 
 #define DATE_MS_MAX 8.64e15
 

@@ -3,9 +3,9 @@
  *
  * The text may come from a client, and has no terminating zero. This file parses the structure, and the common forms of
  * strings, integers and tags. Any other token goes to QuickJS's own parser, which also validates it. */
-#include "sdk/typescript/codec.h"
+#include "extensions/typescript/runtime/codec.h"
 
-#include "sdk/typescript/counted.h"
+#include "extensions/common/counted.h"
 
 enum { SAFE_DIGITS_MAX = 15, BIGINT_DIGITS_MAX = 18, END = -1 };
 

@@ -3,12 +3,12 @@
  *
  * A getter or a proxy can run a script in the middle of a value, and that script can encode too. So each encoding has
  * its own buffer. A function that returns false leaves an exception pending. */
-#include "sdk/typescript/codec.h"
+#include "extensions/typescript/runtime/codec.h"
 
 #include <math.h>
 #include <sys/param.h>
 
-#include "sdk/typescript/counted.h"
+#include "extensions/common/counted.h"
 
 #define YEAR_10000_MS    253402300800000.0
 #define SAFE_INTEGER_MAX 9007199254740991.0

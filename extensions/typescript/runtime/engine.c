@@ -8,13 +8,13 @@
  * The heap is restored after each call (TS1), so this file frees no JavaScript values, and may leave QuickJS by
  * longjmp(). Calls are limited by step counts, which are equal on all replicas (TS2). An exception or a limit fails
  * only the current call (TS4). */
-#include "sdk/typescript/engine.h"
+#include "extensions/typescript/runtime/engine.h"
 
 #include <setjmp.h>
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "sdk/typescript/script.h"
+#include "extensions/typescript/script.h"
 
 #define BUNDLE   "bundle"
 #define BACKFILL ".backfill" /* as in lockstep-machine/backfill.ts */

@@ -2,13 +2,13 @@
 /* engine.h - declarations that the engine's files share. Thread: the state machine's.
  * A process has one engine per plugin. That serves any number of instances, because no call leaves state in the
  * engine. */
-#ifndef LOCKSTEP_SDK_TYPESCRIPT_ENGINE_H
-#define LOCKSTEP_SDK_TYPESCRIPT_ENGINE_H
+#ifndef LOCKSTEP_EXTENSIONS_TYPESCRIPT_RUNTIME_ENGINE_H
+#define LOCKSTEP_EXTENSIONS_TYPESCRIPT_RUNTIME_ENGINE_H
 
 #include <quickjs.h>
 
 #include "lockstep/state.h"
-#include "sdk/typescript/shared.h"
+#include "extensions/common/shared.h"
 
 enum { STEPS_OF_A_CALL = 100000000 };
 

@@ -4,10 +4,10 @@
 #include <math.h>
 #include <sys/param.h>
 
-#include "sdk/typescript/codec.h"
-#include "sdk/typescript/engine.h"
+#include "extensions/typescript/runtime/codec.h"
+#include "extensions/typescript/runtime/engine.h"
 
-#include "sdk/typescript/counted.h"
+#include "extensions/common/counted.h"
 
 enum {
     STEPS_OF_THE_MAP = 500,

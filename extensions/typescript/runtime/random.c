@@ -8,10 +8,10 @@
  * construction". */
 #include <sys/param.h>
 
-#include "sdk/typescript/engine.h"
+#include "extensions/typescript/runtime/engine.h"
 
 /* The last include, because it redefines loops. */
-#include "sdk/typescript/counted.h"
+#include "extensions/common/counted.h"
 
 enum { INPUT_BYTES = 16, OUTPUT_WORDS = 16 };
 

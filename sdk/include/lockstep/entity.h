@@ -3,7 +3,7 @@
  *
  * You write records (layout.h), handlers and rules. lockstep stores the records, runs the timers, delivers the
  * messages, and converts the records at an upgrade. `lockstep machine build` links that runtime into the plugin.
- * docs/entities.md is the guide.
+ * extensions/entities/docs/entities.md is the guide.
  *
  * A turn is the handling of a single message. The handler works on a copy of the entity's record. The copy, and all
  * that the handler has asked for, take effect together when the handler returns 0. Otherwise nothing takes effect.

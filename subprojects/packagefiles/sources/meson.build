@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-# A subproject only provides its unchanged sources. sdk/typescript/quickjs patches and compiles them.
+# A subproject only provides its unchanged sources. extensions/typescript/runtime/quickjs patches and compiles them.
 project('sources')
 
 directory = meson.current_source_dir()

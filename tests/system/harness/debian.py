@@ -62,7 +62,7 @@ def download(folder, packages, release):
     return list(folder.glob("*.deb"))
 
 
-if __name__ == "__main__":  # PACKAGE RELEASE FOLDER, for dist/tarball.py
+if __name__ == "__main__":  # PACKAGE RELEASE FOLDER, for tools/dist/tarball.py
     target = pathlib.Path(sys.argv[3])
     shutil.rmtree(target, ignore_errors=True)
     target.mkdir(parents=True)

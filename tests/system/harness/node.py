@@ -44,11 +44,11 @@ def browser():
 
 
 def etcd_client():
-    return installed("tests/system/etcd_client")
+    return installed("extensions/etcd/tests/system/etcd_client")
 
 
 def openapi():
-    return installed("tests/system/openapi")
+    return installed("extensions/entities/tests/system/openapi")
 
 
 def published():
@@ -60,9 +60,9 @@ def typescript():
 
     Their node_modules has all that a project needs, with both packages of lockstep.
     """
-    machine = "sdk/typescript/lockstep-machine"
+    machine = "extensions/typescript/lockstep-machine"
     package()
-    tree = installed("tests/system/typescript", machine)
+    tree = installed("extensions/typescript/tests/system/typescript", machine)
     for name, folder in (("lockstep-client", "clients/node"), ("lockstep-machine", machine)):
         with contextlib.suppress(FileExistsError):
             (tree / "node_modules" / name).symlink_to(f"../../../../{folder}")

@@ -133,7 +133,7 @@ def raise_level(tree):
     old = TODAY.facts["format_level"]
     major, minor, _ = TODAY.facts["version"].split(".")
     new = 10000 * int(major) + 100 * (int(minor) + 1)
-    run(tree / "dist/version.py", f"{major}.{int(minor) + 1}.0")
+    run(tree / "tools/dist/version.py", f"{major}.{int(minor) + 1}.0")
 
     formats = tree / "base/formats.h"
     formats.write_text(re.sub(r"FORMAT\((\w+), (\d+), \d+\)", r"FORMAT(\1, \2, \2)", formats.read_text()))
@@ -193,9 +193,9 @@ def next_level():
 
 
 def next_level_packages(*what):
-    """The folder with the packages of the next level. what: as for dist/package.sh."""
+    """The folder with the packages of the next level. what: as for tools/dist/package.sh."""
     source = next_level_source()
-    run(source / "dist/package.sh", source / "build/package", *what)
+    run(source / "tools/dist/package.sh", source / "build/package", *what)
     return source / "build/package"
 
 

@@ -26,7 +26,7 @@ def promtool(*words, stdin=""):
 
 
 class Prometheus:
-    """Scrapes a cluster with the configuration and the rules of dist/."""
+    """Scrapes a cluster with the configuration and the rules of tools/dist/."""
 
     def __init__(self, cluster, interval):
         folder = cluster.directory

@@ -619,7 +619,7 @@ TEST(init_makes_the_state_of_a_new_cluster_only)
     ck_assert_str_eq(logged, "init() has failed with code 4: no start\n");
 }
 
-/* --- MS14: jobs. tests/unit/entities/ has the attempts, the leases and the back-off. --- */
+/* --- MS14: jobs. extensions/entities/tests/unit/runtime/ has the attempts, the leases and the back-off. --- */
 
 static const char *finish(const char *id, struct word answer)
 {

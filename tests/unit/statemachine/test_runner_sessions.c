@@ -7,7 +7,7 @@
 
 #include "lockstep/errors.h"
 #include "proto/api/pb.h"
-#include "statemachine/runtime/entities/entities.h"
+#include "extensions/entities/runtime/entities.h"
 
 static struct runner_rig rig;
 

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* basket.c - a record with a list of structs, for "Records" in docs/entities.md. */
+/* basket.c - a record with a list of structs, for "Records" in extensions/entities/docs/entities.md. */
 #include <lockstep/entity.h>
 
 /* clang-format off */

@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* actors.h - turns, and the work that they leave: replies, waiting messages, dead letters, jobs and the outbox. Each
  * module calls only those before it in this header. The functions named _on_ are members of struct background_hooks. */
-#ifndef LOCKSTEP_STATEMACHINE_RUNTIME_ENTITIES_ACTORS_ACTORS_H
-#define LOCKSTEP_STATEMACHINE_RUNTIME_ENTITIES_ACTORS_ACTORS_H
+#ifndef LOCKSTEP_EXTENSIONS_ENTITIES_RUNTIME_ACTORS_ACTORS_H
+#define LOCKSTEP_EXTENSIONS_ENTITIES_RUNTIME_ACTORS_ACTORS_H
 
-#include "statemachine/runtime/entities/actors/message.h"
+#include "extensions/entities/runtime/actors/message.h"
 
 /* --- kept.c --- */
 

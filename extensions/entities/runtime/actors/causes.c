@@ -11,7 +11,7 @@
  * Rules, defined in ../README.md: Y39 cycles-end; Y41 runaway-cause. */
 #include <sys/param.h>
 
-#include "statemachine/runtime/entities/actors/message.h"
+#include "extensions/entities/runtime/actors/message.h"
 
 void cause_match_cascade(struct entities *e, struct cause *cause)
 {

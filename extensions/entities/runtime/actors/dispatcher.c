@@ -12,7 +12,7 @@
  * A "kept" message is one that was stored as text, and must be parsed again. The rules are defined in ../README.md. */
 #include <inttypes.h>
 
-#include "statemachine/runtime/entities/actors/actors.h"
+#include "extensions/entities/runtime/actors/actors.h"
 
 /* Build the envelope that returns a failed message to its sender. Returns false if the sender has no rule for the
  * return, or has ended or restarted. A return is never returned itself, or it could bounce forever (Y8). */

@@ -10,7 +10,7 @@
 #include <sys/param.h>
 
 #include "base/text.h"
-#include "statemachine/runtime/entities/actors/actors.h"
+#include "extensions/entities/runtime/actors/actors.h"
 
 enum { ANSWER_BYTES_KEPT = LOCKSTEP_WORD_BYTES + RECORD_TEXT_BYTES_MAX };
 

@@ -9,7 +9,7 @@
 #include <sys/param.h>
 #include <xxhash.h>
 
-#include "statemachine/runtime/entities/actors/actors.h"
+#include "extensions/entities/runtime/actors/actors.h"
 
 #define KEPT_NS      LOCKSTEP_HOURS(1)
 #define KEPT_NS_MIN  LOCKSTEP_MINUTES(1)

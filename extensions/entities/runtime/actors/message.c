@@ -6,7 +6,7 @@
  * fields). A message that outlives its command is "kept" as text, with its fields in JSON. The plugin may be
  * upgraded before the delivery, and text can still be matched by field names after the struct has changed (Y24). */
 #include "base/text.h"
-#include "statemachine/runtime/entities/actors/message.h"
+#include "extensions/entities/runtime/actors/message.h"
 
 #define PLAIN_FIELD(s, f) LOCKSTEP_FIELD(s, f, PLAIN, none, false)
 

@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* message.h - messages: their envelopes and texts, the queue of a command's messages, and their cause. */
-#ifndef LOCKSTEP_STATEMACHINE_RUNTIME_ENTITIES_ACTORS_MESSAGE_H
-#define LOCKSTEP_STATEMACHINE_RUNTIME_ENTITIES_ACTORS_MESSAGE_H
+#ifndef LOCKSTEP_EXTENSIONS_ENTITIES_RUNTIME_ACTORS_MESSAGE_H
+#define LOCKSTEP_EXTENSIONS_ENTITIES_RUNTIME_ACTORS_MESSAGE_H
 
-#include "statemachine/runtime/entities/store/buckets.h"
+#include "extensions/entities/runtime/store/buckets.h"
 
 /* The kinds of envelopes after those of enum lockstep_rule_kind. */
 enum { ENVELOPE_CONTROL = LOCKSTEP_QUERY + 1, ENVELOPE_REPLY, ENVELOPE_ANSWER, ENVELOPE_JOB };

@@ -15,7 +15,7 @@
  * Rules, defined in ../README.md: SH3 exactly-once-in-order; SH4 local-is-immediate; SH6 full-shard. */
 #include <sys/param.h>
 
-#include "statemachine/runtime/entities/actors/actors.h"
+#include "extensions/entities/runtime/actors/actors.h"
 
 enum {
     BATCH_BYTES = 128 << 10,                       /* a batch of this size takes no further message */

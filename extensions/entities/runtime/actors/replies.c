@@ -20,7 +20,7 @@
 #include <sys/param.h>
 #include <xxhash.h>
 
-#include "statemachine/runtime/entities/actors/actors.h"
+#include "extensions/entities/runtime/actors/actors.h"
 
 static_assert(sizeof(struct pending) == 40, "no padding is stored");
 static_assert(LOCKSTEP_PENDING_REPLIES_MAX * sizeof(struct pending) <= LINE_BYTES_MAX, "a restore takes the row");

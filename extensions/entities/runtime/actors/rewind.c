@@ -5,7 +5,7 @@
  * of their times. It takes one step per tick, so the memtable can be flushed in between, and commands continue.
  *
  * Rules, defined in statemachine/runtime/background/README.md: Y28 rewind; Y42 rewind-in-steps. */
-#include "statemachine/runtime/entities/actors/actors.h"
+#include "extensions/entities/runtime/actors/actors.h"
 
 #define REWIND_PASS_KEY lockstep_text("pass")
 

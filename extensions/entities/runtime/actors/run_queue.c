@@ -15,7 +15,7 @@
  * Y26 quota; Y27 work-is-conserved. */
 #include <xxhash.h>
 
-#include "statemachine/runtime/entities/actors/message.h"
+#include "extensions/entities/runtime/actors/message.h"
 
 enum {
     MIX_WINDOW = 64,

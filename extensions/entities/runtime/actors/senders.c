@@ -7,7 +7,7 @@
  * A job, or a message that can come back, names the incarnation of its sender: a number that the address gets with
  * its first such work, and loses with the last, or when the entity ends or restarts. No number is used twice.
  * Rules, defined in ../README.md: Y7 order-of-a-pair; Y25 address-is-no-identity. */
-#include "statemachine/runtime/entities/actors/message.h"
+#include "extensions/entities/runtime/actors/message.h"
 
 struct sender {
     uint64_t incarnation, references; /* of the current entity; both are 0, or neither */

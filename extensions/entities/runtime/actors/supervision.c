@@ -9,7 +9,7 @@
  * Rules, defined in ../README.md: Y13 same-key-supervises; Y14 no-retry. */
 #include <stdio.h>
 
-#include "statemachine/runtime/entities/actors/actors.h"
+#include "extensions/entities/runtime/actors/actors.h"
 
 /* Reset an entity to an empty record in its first phase. Its pending replies fail, and answers to its earlier jobs
  * no longer reach it. */

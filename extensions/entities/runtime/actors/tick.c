@@ -11,7 +11,7 @@
  * crashes again is "blamed": its handler is not run a third time (Y12). */
 #include <xxhash.h>
 
-#include "statemachine/runtime/entities/actors/actors.h"
+#include "extensions/entities/runtime/actors/actors.h"
 
 /* The oldest work. */
 struct work {

@@ -15,7 +15,7 @@
 #include <stdlib.h>
 
 #include "statemachine/records/conversion.h"
-#include "statemachine/runtime/entities/actors/actors.h"
+#include "extensions/entities/runtime/actors/actors.h"
 
 enum { LAYOUTS_REMEMBERED = 61 };
 

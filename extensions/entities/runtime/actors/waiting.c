@@ -8,7 +8,7 @@
  * Rules, defined in ../README.md: Y5 the-rest-waits; Y7 order-of-a-pair; Y12 bounded-ticks. */
 #include <stdio.h>
 
-#include "statemachine/runtime/entities/actors/actors.h"
+#include "extensions/entities/runtime/actors/actors.h"
 
 struct waiting_head {
     struct links links;

@@ -12,7 +12,7 @@
  * Rules, defined in ../README.md: SH1 bucket-is-the-unit; SH7 move. */
 #include <xxhash.h>
 
-#include "statemachine/runtime/entities/shards/shards.h"
+#include "extensions/entities/runtime/shards/shards.h"
 
 enum { STEP_ROWS = 4096, STEP_CHUNKS = 8, STEP_LINKS = 4 * STEP_ROWS, STEP_CHUNKS_DROPPED = 256 };
 /* The stages of packing, in order. Waiting messages come first, because removing one updates its sender's system

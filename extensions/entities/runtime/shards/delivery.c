@@ -7,7 +7,7 @@
  * whatever is not confirmed, and sends it again.
  *
  * Rules, defined in ../README.md: SH3 exactly-once-in-order; SH6 full-shard. */
-#include "statemachine/runtime/entities/shards/shards.h"
+#include "extensions/entities/runtime/shards/shards.h"
 
 struct shard_delivery {
     struct word text; /* of message_format_carried() */

@@ -10,7 +10,7 @@
  * Rule, defined in ../README.md: SH11 lists-across-shards. */
 #include <sys/param.h>
 
-#include "statemachine/runtime/entities/shards/shards.h"
+#include "extensions/entities/runtime/shards/shards.h"
 
 bool gather_begin(struct entities *e, struct gather *gather, const struct pb_list_request *request)
 {

@@ -19,7 +19,7 @@
 #include <sys/param.h>
 #include <xxhash.h>
 
-#include "statemachine/runtime/entities/shards/shards.h"
+#include "extensions/entities/runtime/shards/shards.h"
 
 #define CLOCK_GAP_NS_MAX LOCKSTEP_SECONDS(5)
 

@@ -18,7 +18,7 @@
 #include <sys/param.h>
 #include <xxhash.h>
 
-#include "statemachine/runtime/entities/shards/shards.h"
+#include "extensions/entities/runtime/shards/shards.h"
 
 /* Persist e->shards->map: the row of every known shard, and the hints that are newer than the stored ones. */
 static void shards_store_map(struct entities *e)

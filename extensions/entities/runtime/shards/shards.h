@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* shards.h - the commands and queries by which clusters become shards, exchange messages and move buckets. */
-#ifndef LOCKSTEP_STATEMACHINE_RUNTIME_ENTITIES_SHARDS_SHARDS_H
-#define LOCKSTEP_STATEMACHINE_RUNTIME_ENTITIES_SHARDS_SHARDS_H
+#ifndef LOCKSTEP_EXTENSIONS_ENTITIES_RUNTIME_SHARDS_SHARDS_H
+#define LOCKSTEP_EXTENSIONS_ENTITIES_RUNTIME_SHARDS_SHARDS_H
 
-#include "statemachine/runtime/entities/actors/actors.h"
+#include "extensions/entities/runtime/actors/actors.h"
 
 /* --- shards.c --- */
 

@@ -16,7 +16,7 @@
  *     position before it learned of the mark (SH10).
  *
  * Owns: e->shards. The SH rules are defined in ../README.md. */
-#include "statemachine/runtime/entities/store/buckets.h"
+#include "extensions/entities/runtime/store/buckets.h"
 
 #include <inttypes.h>
 #include <stdio.h>

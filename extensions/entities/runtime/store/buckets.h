@@ -2,11 +2,11 @@
 /* buckets.h - a shard's view of the buckets and of the other shards, and the checks that redirect or reject
  * requests.
  * Unless noted otherwise, these functions require a sharded cluster (e->shards != NULL). */
-#ifndef LOCKSTEP_STATEMACHINE_RUNTIME_ENTITIES_STORE_BUCKETS_H
-#define LOCKSTEP_STATEMACHINE_RUNTIME_ENTITIES_STORE_BUCKETS_H
+#ifndef LOCKSTEP_EXTENSIONS_ENTITIES_RUNTIME_STORE_BUCKETS_H
+#define LOCKSTEP_EXTENSIONS_ENTITIES_RUNTIME_STORE_BUCKETS_H
 
 #include "proto/api/shard_map.h"
-#include "statemachine/runtime/entities/store/store.h"
+#include "extensions/entities/runtime/store/store.h"
 
 /* A shard's record of a bucket, which is a system row (SH2). */
 struct bucket {

@@ -8,7 +8,7 @@
  * The map has ids and old layouts (state.h). This file translates, so the layers above know a single version. */
 #include <inttypes.h>
 
-#include "statemachine/runtime/entities/store/buckets.h"
+#include "extensions/entities/runtime/store/buckets.h"
 
 enum { ENTITIES_MAX_DEFAULT = 100000000 };
 

@@ -4,7 +4,7 @@
  *   a number   0x80 + n, or 0x7f - n if the number is negative · its last n bytes, the highest first
  *   a text     its bytes · 0
  *   a key      its bytes, with 0 and the count of digits before each part that is a number. A key itself has no 0. */
-#include "statemachine/runtime/entities/store/index_entry.h"
+#include "extensions/entities/runtime/store/index_entry.h"
 
 enum { NUMBER_ZERO = 0x80, KEY_NUMBER_MARK = 0, KEY_DIGITS_MAX = 20 };
 

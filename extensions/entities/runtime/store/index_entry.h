@@ -8,8 +8,8 @@
  * on the width or the sign of its field, so a cursor outlives an upgrade that widens the field. Writers return the
  * end of their bytes.
  * Rule, defined in ../README.md: Y38 order-of-an-index. Source: the tuple layer of FoundationDB. */
-#ifndef LOCKSTEP_STATEMACHINE_RUNTIME_ENTITIES_STORE_INDEX_ENTRY_H
-#define LOCKSTEP_STATEMACHINE_RUNTIME_ENTITIES_STORE_INDEX_ENTRY_H
+#ifndef LOCKSTEP_EXTENSIONS_ENTITIES_RUNTIME_STORE_INDEX_ENTRY_H
+#define LOCKSTEP_EXTENSIONS_ENTITIES_RUNTIME_STORE_INDEX_ENTRY_H
 
 #include "base/word.h"
 #include "lockstep/entity.h"

@@ -9,8 +9,8 @@
 #include <endian.h>
 
 #include "base/text.h"
-#include "statemachine/runtime/entities/store/store.h"
-#include "statemachine/runtime/entities/store/index_entry.h"
+#include "extensions/entities/runtime/store/store.h"
+#include "extensions/entities/runtime/store/index_entry.h"
 
 /* --- declarations --- */
 

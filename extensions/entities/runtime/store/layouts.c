@@ -10,7 +10,7 @@
  * Owns: the old layouts of each type. */
 #include <stdlib.h>
 
-#include "statemachine/runtime/entities/store/store.h"
+#include "extensions/entities/runtime/store/store.h"
 
 bool layouts_plan(struct old_layouts *layouts, const struct lockstep_layout *current, char *why)
 {

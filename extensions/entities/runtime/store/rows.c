@@ -8,7 +8,7 @@
  *
  * A turn works on a copy, and needs no rollback (Y3). So each change is committed immediately, except in a dry run,
  * and a command with many turns holds no replaced pairs. */
-#include "statemachine/runtime/entities/store/rows.h"
+#include "extensions/entities/runtime/store/rows.h"
 
 #include <endian.h>
 #include <stdlib.h>

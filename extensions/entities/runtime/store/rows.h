@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* rows.h - rows in the host's map, each with a type, a key, a timer and a record.
  * Thread: the state machine thread. Rule, defined in ../README.md: DK16 entities-on-the-map. */
-#ifndef LOCKSTEP_STATEMACHINE_RUNTIME_ENTITIES_STORE_ROWS_H
-#define LOCKSTEP_STATEMACHINE_RUNTIME_ENTITIES_STORE_ROWS_H
+#ifndef LOCKSTEP_EXTENSIONS_ENTITIES_RUNTIME_STORE_ROWS_H
+#define LOCKSTEP_EXTENSIONS_ENTITIES_RUNTIME_STORE_ROWS_H
 
 #include "statemachine/host_map.h"
 #include "statemachine/runtime/background/background.h"

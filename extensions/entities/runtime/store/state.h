@@ -2,15 +2,15 @@
 /* state.h - the state of the entity runtime, and the command that is being applied. Every layer takes this struct.
  * Thread: the state machine thread. A function that returns int32_t returns 0, or a rejection code with the reason
  * in `why`. */
-#ifndef LOCKSTEP_STATEMACHINE_RUNTIME_ENTITIES_STORE_STATE_H
-#define LOCKSTEP_STATEMACHINE_RUNTIME_ENTITIES_STORE_STATE_H
+#ifndef LOCKSTEP_EXTENSIONS_ENTITIES_RUNTIME_STORE_STATE_H
+#define LOCKSTEP_EXTENSIONS_ENTITIES_RUNTIME_STORE_STATE_H
 
 #include "statemachine/runtime/background/background.h"
-#include "statemachine/runtime/entities/entities.h"
+#include "extensions/entities/runtime/entities.h"
 #include "statemachine/records/address.h"
 #include "statemachine/records/conversion.h"
 #include "statemachine/records/json.h"
-#include "statemachine/runtime/entities/store/rows.h"
+#include "extensions/entities/runtime/store/rows.h"
 
 enum {
     INDEXES_MAX = 8,                  /* of a type */

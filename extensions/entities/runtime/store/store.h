@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* store.h - the rows of entities and of the state machine's own data, with their types, indexes and size. This layer
  * runs no handler. */
-#ifndef LOCKSTEP_STATEMACHINE_RUNTIME_ENTITIES_STORE_STORE_H
-#define LOCKSTEP_STATEMACHINE_RUNTIME_ENTITIES_STORE_STORE_H
+#ifndef LOCKSTEP_EXTENSIONS_ENTITIES_RUNTIME_STORE_STORE_H
+#define LOCKSTEP_EXTENSIONS_ENTITIES_RUNTIME_STORE_STORE_H
 
-#include "statemachine/runtime/entities/store/state.h"
+#include "extensions/entities/runtime/store/state.h"
 
 /* --- types.c --- */
 

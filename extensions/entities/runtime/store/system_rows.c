@@ -5,7 +5,7 @@
  * these like entities gives them hashing, snapshots, timers and undo without further code. */
 #include <sys/param.h>
 
-#include "statemachine/runtime/entities/store/store.h"
+#include "extensions/entities/runtime/store/store.h"
 
 uint64_t system_row_new_number(struct entities *e, uint8_t type)
 {

@@ -9,7 +9,7 @@
 #include <xxhash.h>
 
 #include "base/text.h"
-#include "statemachine/runtime/entities/store/store.h"
+#include "extensions/entities/runtime/store/store.h"
 
 /* Count the phases. The result is LOCKSTEP_PHASES_MAX + 1 if the list is too long. */
 static uint32_t behaviour_phase_count(const struct lockstep_behaviour *behaviour)

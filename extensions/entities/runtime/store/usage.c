@@ -12,7 +12,7 @@
 #include <inttypes.h>
 #include <sys/param.h>
 
-#include "statemachine/runtime/entities/store/store.h"
+#include "extensions/entities/runtime/store/store.h"
 
 enum { BYTES_SMALL = 1 << 20 }; /* every state machine has this much to spare, whatever its quota */
 

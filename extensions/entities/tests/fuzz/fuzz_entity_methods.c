@@ -7,7 +7,7 @@
 
 #include "base/assert.h"
 #include "tests/fuzz/input.h"
-#include "tests/model/shards/rig.h"
+#include "extensions/entities/tests/model/shards/rig.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);
 

@@ -5,8 +5,8 @@
 #include <string.h>
 
 #include "base/assert.h"
-#include "statemachine/runtime/entities/store/store.h"
-#include "tests/unit/entities/zoo.h"
+#include "extensions/entities/runtime/store/store.h"
+#include "extensions/entities/tests/unit/runtime/zoo.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);
 

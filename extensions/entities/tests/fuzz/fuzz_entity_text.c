@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* fuzz_entity_text.c - the input is a transcript (tests/unit/entities/README.md). No text may break the machine, a refusal or a
+/* fuzz_entity_text.c - the input is a transcript (extensions/entities/tests/unit/runtime/README.md). No text may break the machine, a refusal or a
  * query must change nothing, and the final state must survive a snapshot. */
-#include "tests/unit/entities/zoo.h"
+#include "extensions/entities/tests/unit/runtime/zoo.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);
 

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Entities with real processes: the program's commands, and the faults that only a cluster can show.
 
-The entities are those of pumps.c. tests/unit/entities has the rules of a single machine.
+The entities are those of pumps.c. extensions/entities/tests/unit/runtime has the rules of a single machine.
 """
 
 import json
@@ -26,7 +26,7 @@ NO_RULE, FAULTED, ABSENT, OVER_QUOTA = 1000, 1002, 1004, 1007  # error codes of 
 
 
 def pumps(directory, version):
-    return build(settings.SOURCE / "tests/system/pumps.c", f"{directory}/pumps-{version}.so", f"-DVERSION={version}")
+    return build(settings.SOURCE / "extensions/entities/tests/system/pumps.c", f"{directory}/pumps-{version}.so", f"-DVERSION={version}")
 
 
 class EntityCase(MachineCase):

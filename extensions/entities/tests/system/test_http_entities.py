@@ -15,7 +15,7 @@ from harness.cluster import STEADY
 from harness.waiting import until
 from test_machine import build
 
-SOURCE = settings.SOURCE / "tests/system/openapi"
+SOURCE = settings.SOURCE / "extensions/entities/tests/system/openapi"
 SECONDS = settings.timeout(60)
 
 

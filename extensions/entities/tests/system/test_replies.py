@@ -15,7 +15,7 @@ from test_entities import EntityCase
 from test_kit import KitCase
 from test_machine import build, metric
 
-GATES = settings.SOURCE / "tests/system/gates.c"
+GATES = settings.SOURCE / "extensions/entities/tests/system/gates.c"
 LONG = settings.timeout(60)
 
 
@@ -155,11 +155,11 @@ class Kit(KitCase):
             self.assertRegex(self.run_machine_test("faulty.so --rounds 50", 1)["failure"]["lines"][-1], line)
 
     def test_the_ticket_shop_passes_all_checks(self):
-        build(settings.SOURCE / "examples/tickets/tickets.c", self.file("tickets.so"))
+        build(settings.SOURCE / "extensions/entities/examples/tickets/tickets.c", self.file("tickets.so"))
         self.run_machine_test("tickets.so --rounds 2", 0)
 
     def test_the_ticket_shop_takes_no_second_payment_while_the_first_may_have_been_made(self):
-        build(settings.SOURCE / "examples/tickets/tickets.c", self.file("tickets.so"))
+        build(settings.SOURCE / "extensions/entities/examples/tickets/tickets.c", self.file("tickets.so"))
         out = self.machine(
             "run tickets.so",
             lines='! .configure payments {"attempts":1}\nticket/a1 stock cents=5 hold_seconds=600\n'

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`lockstep machine build`, and its result on real nodes. tests/unit/sandbox has the behaviour of single turns."""
+"""`lockstep machine build`, and its result on real nodes. extensions/entities/tests/unit/sandbox has the behaviour of single turns."""
 
 import json
 import os
@@ -99,7 +99,7 @@ class Build(MachineCase):
             "one.c": "int other(void);\n" + source(result="other()"),
             "an other.c": "int other(void) { return N; }\n",
         }
-        rust = {"one.rs": (settings.SOURCE / "examples/languages/seat.rs").read_text()}
+        rust = {"one.rs": (settings.SOURCE / "extensions/entities/examples/languages/seat.rs").read_text()}
         builds = [(two_files, "--flags=-DN=1"), (two_files, "--flags=-DN=1", "--native"), (rust,)]
         for files, *words in builds:
             first, second = (
@@ -128,7 +128,7 @@ class Build(MachineCase):
             ("one.c", "int one;", 2, "one.so: it exports no table"),
             (
                 "one.c",
-                f'#include "{settings.SOURCE}/examples/shop/order.c"',
+                f'#include "{settings.SOURCE}/extensions/entities/examples/shop/order.c"',
                 2,
                 "LOCKSTEP_ENTITIES is in an included file",
             ),
@@ -154,7 +154,7 @@ class Build(MachineCase):
 
     def test_faults_end_no_process_and_leave_the_replicas_equal(self):  # Y15
         self.nodes = self.cluster(machine="./vandal.so")
-        self.build({}, settings.SOURCE / "tests/unit/sandbox/vandal.c", "--out", self.nodes.directory / "vandal.so")
+        self.build({}, settings.SOURCE / "extensions/entities/tests/unit/sandbox/vandal.c", "--out", self.nodes.directory / "vandal.so")
         self.nodes.start()
         self.wait_level()
         before = [machines_of(node) for node in self.nodes.nodes]

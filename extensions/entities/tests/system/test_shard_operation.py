@@ -29,7 +29,7 @@ SOON_STUCK = {"runner": {"stuck_after": "1s"}}
 
 
 def runners(directory):
-    return build(settings.SOURCE / "tests/system/runners.c", f"{directory}/runners.so")
+    return build(settings.SOURCE / "extensions/entities/tests/system/runners.c", f"{directory}/runners.so")
 
 
 def wait(condition, what):

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Shards with real processes: the ticket shop under kill -9, the program's commands, HTTP, and backups.
-tests/model/shards has the rules. How long commands wait is measured and printed, not asserted."""
+extensions/entities/tests/model/shards has the rules. How long commands wait is measured and printed, not asserted."""
 
 import collections
 import concurrent.futures
@@ -35,12 +35,12 @@ from test_machine import MachineCase, build
 
 SEATS, CYCLES = settings.by_length((20000, 1), (20000, 1), (400000, 10))
 VISITORS = 8
-BANK, ACCOUNTS, RESTORES = settings.SOURCE / "tests/system/accounts.c", 6, settings.by_length(2, 2, 20)
+BANK, ACCOUNTS, RESTORES = settings.SOURCE / "extensions/entities/tests/system/accounts.c", 6, settings.by_length(2, 2, 20)
 STEADY = {
     "raft": {"election_timeout": f"{settings.timeout(5)}s"},
     "testing": {"heartbeat": "200ms"},
 }  # a leader outlasts a stall of the host
-BOXES, TICKETS = settings.SOURCE / "tests/system/clients/machine.c", settings.SOURCE / "examples/tickets/tickets.c"
+BOXES, TICKETS = settings.SOURCE / "tests/system/clients/machine.c", settings.SOURCE / "extensions/entities/examples/tickets/tickets.c"
 # The payment's number is the seat's price, which no other seat has.
 PAY = 'echo "$JOB_ID $JOB_ENTITY $FIELD_cents" >>payments; echo charged payment=$FIELD_cents'
 
@@ -848,10 +848,10 @@ class Backups(ShardsCase):
 
 
 class Go(ShardsCase):
-    """examples/go. Only the full length has the compiler."""
+    """extensions/entities/examples/go. Only the full length has the compiler."""
 
     def build_program(self):
-        lines = (settings.SOURCE / "examples/go/README.md").read_text().split("```")[1]
+        lines = (settings.SOURCE / "extensions/entities/examples/go/README.md").read_text().split("```")[1]
         cache = settings.BUILD / "tests/system/go-cache"
         subprocess.run(
             ["sh", "-ec", lines],

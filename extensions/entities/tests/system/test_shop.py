@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""examples/shop, copied as its README says: a campaign of orders while nodes and workers are killed."""
+"""extensions/entities/examples/shop, copied as its README says: a campaign of orders while nodes and workers are killed."""
 
 import collections
 import pathlib

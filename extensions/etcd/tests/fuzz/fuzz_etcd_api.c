@@ -7,7 +7,7 @@
 
 #include "base/assert.h"
 #include "lockstep/wire.h"
-#include "tests/support/etcd_inside.h"
+#include "extensions/etcd/tests/support/etcd_inside.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);
 

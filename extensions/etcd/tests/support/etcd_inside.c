@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-#include "tests/support/etcd_inside.h"
+#include "extensions/etcd/tests/support/etcd_inside.h"
 
 #include <inttypes.h>
 #include <stdio.h>

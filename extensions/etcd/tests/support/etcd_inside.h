@@ -4,8 +4,8 @@
  * A request is written as text, by the numbers of etcd.proto:
  *     3:-7  a number      1:'key'  bytes, in which ~ is a zero byte      2:*100  so many times x      1:{...}  a message
  * Blanks are left out, and any other character is copied as it is. */
-#ifndef LOCKSTEP_TESTS_SUPPORT_ETCD_INSIDE_H
-#define LOCKSTEP_TESTS_SUPPORT_ETCD_INSIDE_H
+#ifndef LOCKSTEP_EXTENSIONS_ETCD_TESTS_SUPPORT_ETCD_INSIDE_H
+#define LOCKSTEP_EXTENSIONS_ETCD_TESTS_SUPPORT_ETCD_INSIDE_H
 
 #include "base/buffer.h"
 #include "lockstep/service.h"

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The machine etcd-api beside a real etcd: both get the same random calls, by gRPC and by JSON, and must give the same
 answers, errors and events. The function `comparable` and the comments that begin with "Differs:" hold the exceptions.
-docs/etcd.md names them, and also the differences that these calls avoid."""
+extensions/etcd/docs/etcd.md names them, and also the differences that these calls avoid."""
 
 import base64
 import collections

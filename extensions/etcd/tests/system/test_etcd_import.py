@@ -305,7 +305,7 @@ class Guide(GuideCase):
                 shown,
             )
             for heading in ("Moving from etcd", "Moving back to etcd")
-            for command, shown in steps("docs/etcd.md", heading)
+            for command, shown in steps("extensions/etcd/docs/etcd.md", heading)
         )
         self.stop_local()
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The Kubernetes API server and kubeadm, unchanged, on a cluster of etcd-api that is set up as docs/etcd.md says: with
+"""The Kubernetes API server and kubeadm, unchanged, on a cluster of etcd-api that is set up as extensions/etcd/docs/etcd.md says: with
 TLS and client certificates. `./dev test long etcd` runs these tests."""
 
 import base64
@@ -22,7 +22,7 @@ from harness.waiting import until
 from test_guide import code_blocks
 
 SECONDS = settings.timeout(450)  # on a busy host, an API server needs minutes to load 1.5 GB
-GUIDE = "docs/etcd.md"
+GUIDE = "extensions/etcd/docs/etcd.md"
 TOKEN = "token-of-the-test"
 MAPS, SECRETS, EVENTS, PODS, ACCOUNTS = (
     f"/api/v1/namespaces/default/{kind}" for kind in ("configmaps", "secrets", "events", "pods", "serviceaccounts")

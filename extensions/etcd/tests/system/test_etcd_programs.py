@@ -162,7 +162,7 @@ class Database:
         self.name, self.port, self.api = name, free_port(), f"127.0.0.1:{free_port()}"
         self.programs = pathlib.Path(max(glob.glob("/usr/lib/postgresql/*/bin")))
         address = f"127.0.0.1:{self.port}"
-        config = yaml.safe_load(code_blocks("docs/etcd.md", "yaml")[0])
+        config = yaml.safe_load(code_blocks("extensions/etcd/docs/etcd.md", "yaml")[0])
         config["etcd3"]["hosts"] = ",".join(case.nodes.endpoints())
         config.update(
             scope="shop",

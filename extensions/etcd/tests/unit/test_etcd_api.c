@@ -7,7 +7,7 @@
 
 #include "base/random.h"
 #include "lockstep/wire.h"
-#include "tests/support/etcd_inside.h"
+#include "extensions/etcd/tests/support/etcd_inside.h"
 #include "tests/support/unit.h"
 
 #define SECOND_NS UINT64_C(1000000000)

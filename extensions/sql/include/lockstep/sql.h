@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* sql.h - an SQLite database inside a managed state machine. C11 and C++20. docs/sql.md is the guide.
+/* sql.h - an SQLite database inside a managed state machine. C11 and C++20. extensions/sql/docs/sql.md is the guide.
  *
  * Export the state machine with LOCKSTEP_SQL, and use SQLite's own API on lockstep_sql(). Each call of lockstep/state.h
  * is one transaction: its SQL takes effect together with its pairs, timers, jobs and events, or not at all. Queries are

@@ -105,8 +105,8 @@ class SqlCase(MachineCase):
 class Runtime(SqlCase):
     def probe(self):
         flags = ["--globalize-symbol=engine_steps", "--globalize-symbol=heap_used_bytes"]
-        subprocess.run(["objcopy", *flags, settings.BUILD / "sdk/sql/sql.o", self.file("sql.o")], check=True)
-        source = settings.SOURCE / "tests/system/sql_probe.c"
+        subprocess.run(["objcopy", *flags, settings.BUILD / "extensions/sql/runtime/sql.o", self.file("sql.o")], check=True)
+        source = settings.SOURCE / "extensions/sql/tests/system/sql_probe.c"
         return build(source, self.file("probe.so"), self.file("sql.o"), "-Wl,-Bsymbolic,--no-as-needed", "-lm")
 
     def random_commands(self, count):
@@ -488,13 +488,13 @@ class Projects(SqlCase):
         answers = self.answers(["hold 7 for ada", "hold 7 for bob", "+ 10s", "hold 7 for bob"], "./seats.so")
         self.assertEqual([code for code, _ in answers], [0, CONSTRAINT, 0])
 
-        example = settings.SOURCE / "examples/inventory"
+        example = settings.SOURCE / "extensions/sql/examples/inventory"
         self.kit("machine", "build", example / "inventory.c")
         self.kit("machine", "test", "inventory.so", example / "inventory.txt", "--rounds", "2", "--length", "60")
 
 
 class Guide(GuideCase):
-    document, varying = "docs/sql.md", VARYING_WITH_UPGRADES
+    document, varying = "extensions/sql/docs/sql.md", VARYING_WITH_UPGRADES
 
     def test_the_guide_shows_what_sql_does(self):
         self.environment["no_proxy"] = "*"

@@ -22,7 +22,7 @@ WORD = 2**64
 
 
 def checksum(content):
-    """sql_checksum_extend() of sdk/sql/import_file.h."""
+    """sql_checksum_extend() of extensions/sql/runtime/import_file.h."""
     value = 0
     for (word,) in struct.iter_unpack("<Q", content):
         value = ((value ^ word) * 0x9E3779B97F4A7C15 + 1) % WORD

@@ -68,7 +68,7 @@ class Requests(SqlCase):
 
 class Upgrades(SqlCase):
     def version(self, text, *scripts):
-        shutil.copy(settings.SOURCE / "tests/system/sql_app.c", self.directory)
+        shutil.copy(settings.SOURCE / "extensions/sql/tests/system/sql_app.c", self.directory)
         literals = "".join(f"{json.dumps(script)}, " for script in scripts)
         self.file("app.h").write_text(f'#define VERSION "{text}"\n#define SCRIPTS {literals}\n')
         self.kit("machine", "build", "sql_app.c", "--out", f"{text}.so", "--flags", "-O0 -include app.h")

@@ -64,7 +64,7 @@ else
     quickjs_sources,
     include_directories: inc,
     c_args: [
-      ['-include', 'sdk/typescript/counted.h'],
+      ['-include', 'extensions/common/counted.h'],
       ['-O2', '-g0', '-w', '-fno-lto', '-fno-sanitize=all', '-ffunction-sections', '-fdata-sections'],
       ['-ffp-contract=off', '-fno-math-errno', '-funsigned-char', '-fwrapv'],
       ['-DNDEBUG', '-D__STDC_NO_ATOMICS__', '-Dhidden='],

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""examples/rooms, started by its demo.ts, with two visitors in Chromium and a crowd.
+"""extensions/typescript/examples/rooms, started by its demo.ts, with two visitors in Chromium and a crowd.
 
 At full length, leaves screenshots in build/screenshots.
 """
@@ -33,7 +33,7 @@ LONG_AGO = datetime.datetime(2020, 1, 6)  # reminders of these bookings are due 
 class Rooms(Case):
     def setUp(self):
         super().setUp()
-        self.project = shutil.copytree(settings.SOURCE / "examples/rooms", pathlib.Path(self.directory, "rooms"))
+        self.project = shutil.copytree(settings.SOURCE / "extensions/typescript/examples/rooms", pathlib.Path(self.directory, "rooms"))
         node.npm_install(self.project)
 
     def start_demo(self):

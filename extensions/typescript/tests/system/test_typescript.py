@@ -24,7 +24,7 @@ class Project(Case):
 
     def setUp(self):
         super().setUp()
-        shutil.copytree(settings.SOURCE / "tests/system/typescript", self.directory, dirs_exist_ok=True)
+        shutil.copytree(settings.SOURCE / "extensions/typescript/tests/system/typescript", self.directory, dirs_exist_ok=True)
         node.npm_install(self.directory)
 
     def run_here(self, *command, stdin="", **environment):
@@ -166,7 +166,7 @@ class Library(Project):
 
     def test_projects_ask_for_the_versions_that_are_tested(self):
         tested = json.loads(pathlib.Path(self.directory, "package.json").read_text())["dependencies"]
-        for folder in ("examples/rooms", "examples/templates/typescript"):
+        for folder in ("extensions/typescript/examples/rooms", "extensions/typescript/templates"):
             project = json.loads((settings.SOURCE / folder / "package.json").read_text())
             for name, version in {**project["dependencies"], **project["devDependencies"]}.items():
                 self.assertTrue(version.startswith("file:") or version == tested[name], f"{folder}: {name}")

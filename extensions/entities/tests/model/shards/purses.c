@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* purses.c - entities that send each other money in every way that an entity can wait, and count what arrives out of order. */
-#include "tests/model/shards/purses.h"
+#include "extensions/entities/tests/model/shards/purses.h"
 
 #include <stdio.h>
 #include <stdlib.h>

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* purses.h - the entities of the tests for shards: purse/0 to purse/15, their escrows, and pads that only take space. */
-#ifndef LOCKSTEP_TESTS_MODEL_SHARDS_PURSES_H
-#define LOCKSTEP_TESTS_MODEL_SHARDS_PURSES_H
+#ifndef LOCKSTEP_EXTENSIONS_ENTITIES_TESTS_MODEL_SHARDS_PURSES_H
+#define LOCKSTEP_EXTENSIONS_ENTITIES_TESTS_MODEL_SHARDS_PURSES_H
 
 #include "lockstep/entity.h"
 

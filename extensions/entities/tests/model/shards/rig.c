@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* rig.c - see rig.h. */
-#include "tests/model/shards/rig.h"
+#include "extensions/entities/tests/model/shards/rig.h"
 
 #include <inttypes.h>
 #include <stdarg.h>
@@ -11,7 +11,7 @@
 #include "base/assert.h"
 #include "base/text.h"
 #include "statemachine/records/pb_json.h"
-#include "statemachine/runtime/entities/store/state.h"
+#include "extensions/entities/runtime/store/state.h"
 
 struct rig rig;
 static struct lockstep_machine tables[PURSES_VERSIONS];

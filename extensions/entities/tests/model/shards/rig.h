@@ -2,14 +2,14 @@
 /* rig.h - shards without Raft: real machines of entities, real relays and a network that loses, delays and repeats.
  * Each shard has two replicas, which must agree; the second one is restored from a snapshot now and then. The endpoints of
  * the cluster with the index I are "cI" at first. All randomness comes from rig.random. */
-#ifndef LOCKSTEP_TESTS_MODEL_SHARDS_RIG_H
-#define LOCKSTEP_TESTS_MODEL_SHARDS_RIG_H
+#ifndef LOCKSTEP_EXTENSIONS_ENTITIES_TESTS_MODEL_SHARDS_RIG_H
+#define LOCKSTEP_EXTENSIONS_ENTITIES_TESTS_MODEL_SHARDS_RIG_H
 
 #include "base/random.h"
 #include "server/shards/group.h"
-#include "server/shards/relay.h"
-#include "statemachine/runtime/entities/entities.h"
-#include "tests/model/shards/purses.h"
+#include "extensions/entities/shards/relay.h"
+#include "extensions/entities/runtime/entities.h"
+#include "extensions/entities/tests/model/shards/purses.h"
 #include "tests/support/direct.h"
 
 enum { RIG_CLUSTERS = 4, RIG_RELAYS = 2, RIG_PACKETS = 64, RIG_OLD_PACKETS = 32 };

@@ -5,7 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "tests/model/shards/rig.h"
+#include "extensions/entities/tests/model/shards/rig.h"
 #include "tests/support/unit.h"
 
 #define OK(code)           ck_assert_msg((code) == 0, "%s", rig_reply())

@@ -8,7 +8,7 @@
 #include <string.h>
 
 #include "base/assert.h"
-#include "tests/model/shards/rig.h"
+#include "extensions/entities/tests/model/shards/rig.h"
 #include "tests/support/unit.h"
 
 enum { PAYMENTS_MAX = 3000, JOBS_MAX = 64, PADS = 4500 };

@@ -6,7 +6,7 @@
 
 #include "base/assert.h"
 #include "statemachine/records/json.h"
-#include "tests/unit/entities/zoo.h"
+#include "extensions/entities/tests/unit/runtime/zoo.h"
 
 static struct direct machines[2], *machine, *twin;
 static struct lockstep_machine tables[ZOO_VERSIONS];

@@ -6,7 +6,7 @@
 #include <string.h>
 
 #include "base/random.h"
-#include "tests/unit/entities/zoo.h"
+#include "extensions/entities/tests/unit/runtime/zoo.h"
 #include "tests/support/unit.h"
 
 enum { SEATS = 40, STEP = 4 };

@@ -6,7 +6,7 @@
 #include "statemachine/host_map.h"
 #include "statemachine/records/json.h"
 #include "tests/support/unit.h"
-#include "tests/unit/entities/zoo.h"
+#include "extensions/entities/tests/unit/runtime/zoo.h"
 
 static struct lockstep_machine table;
 static struct direct machine;

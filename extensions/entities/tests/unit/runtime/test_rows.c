@@ -7,7 +7,7 @@
 #include "base/assert.h"
 #include "base/random.h"
 #include "statemachine/map/map.h"
-#include "statemachine/runtime/entities/store/rows.h"
+#include "extensions/entities/runtime/store/rows.h"
 #include "tests/support/unit.h"
 
 enum { KEYS = 3000 };

@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The method GetSchema. tests/system/test_http_entities.py gives a whole document to a generator. */
+/* The method GetSchema. extensions/entities/tests/system/test_http_entities.py gives a whole document to a generator. */
 #include <stdio.h>
 #include <string.h>
 
-#include "tests/unit/entities/zoo.h"
+#include "extensions/entities/tests/unit/runtime/zoo.h"
 #include "tests/support/unit.h"
 
 enum { MESSAGES_MAX = 100 };

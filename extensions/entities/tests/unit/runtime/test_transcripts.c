@@ -4,7 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "tests/unit/entities/zoo.h"
+#include "extensions/entities/tests/unit/runtime/zoo.h"
 #include "tests/support/unit.h"
 
 static const char *const names[] = {"text",        "records",     "turns",    "messages", "timers",

@@ -4,7 +4,7 @@
 #include <string.h>
 
 #include "statemachine/records/conversion.h"
-#include "tests/unit/entities/zoo.h"
+#include "extensions/entities/tests/unit/runtime/zoo.h"
 #include "tests/support/unit.h"
 
 /* clang-format off */

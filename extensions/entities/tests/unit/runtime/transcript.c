@@ -3,7 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "tests/unit/entities/zoo.h"
+#include "extensions/entities/tests/unit/runtime/zoo.h"
 #include "tests/support/unit.h"
 
 void transcript_check(const struct lockstep_machine *table, const char *folder, const char *name)

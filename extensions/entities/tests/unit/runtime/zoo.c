@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* zoo.c - animals do whatever a message says, and differ in their supervision. A box has flat fields,
  * and a nest has nested ones. */
-#include "tests/unit/entities/zoo.h"
+#include "extensions/entities/tests/unit/runtime/zoo.h"
 
 #include <string.h>
 

@@ -1,11 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* zoo.h - entities for tests, and a rig that runs them without a runner. */
-#ifndef LOCKSTEP_TESTS_UNIT_ENTITIES_ZOO_H
-#define LOCKSTEP_TESTS_UNIT_ENTITIES_ZOO_H
+#ifndef LOCKSTEP_EXTENSIONS_ENTITIES_TESTS_UNIT_RUNTIME_ZOO_H
+#define LOCKSTEP_EXTENSIONS_ENTITIES_TESTS_UNIT_RUNTIME_ZOO_H
 
 #include <stdio.h>
 
-#include "statemachine/runtime/entities/entities.h"
+#include "extensions/entities/runtime/entities.h"
 #ifndef __wasm__ /* zoo.c is also built for the sandbox, without the generated headers */
 #include "tests/support/direct.h"
 #endif

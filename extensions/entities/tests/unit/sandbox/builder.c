@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-#include "tests/unit/sandbox/builder.h"
+#include "extensions/entities/tests/unit/sandbox/builder.h"
 
 #include <stdio.h>
 #include <stdlib.h>

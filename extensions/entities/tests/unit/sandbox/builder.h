@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* builder.h - builds entities with `lockstep machine build`, and loads them into the test's process. */
-#ifndef LOCKSTEP_TESTS_UNIT_SANDBOX_BUILDER_H
-#define LOCKSTEP_TESTS_UNIT_SANDBOX_BUILDER_H
+#ifndef LOCKSTEP_EXTENSIONS_ENTITIES_TESTS_UNIT_SANDBOX_BUILDER_H
+#define LOCKSTEP_EXTENSIONS_ENTITIES_TESTS_UNIT_SANDBOX_BUILDER_H
 
 #include "lockstep/machine.h"
 

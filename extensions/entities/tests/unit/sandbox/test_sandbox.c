@@ -6,8 +6,8 @@
 #include <string.h>
 
 #include "base/random.h"
-#include "tests/unit/entities/zoo.h"
-#include "tests/unit/sandbox/builder.h"
+#include "extensions/entities/tests/unit/runtime/zoo.h"
+#include "extensions/entities/tests/unit/sandbox/builder.h"
 #include "tests/support/unit.h"
 
 TEST(each_bad_behaviour_costs_one_message_and_no_signal)
@@ -16,9 +16,9 @@ TEST(each_bad_behaviour_costs_one_message_and_no_signal)
     sigemptyset(&blocked);
     sigaddset(&blocked, SIGSEGV);
     sigaddset(&blocked, SIGFPE);
-    struct lockstep_machine vandals = build_and_load("tests/unit/sandbox/vandal.c");
+    struct lockstep_machine vandals = build_and_load("extensions/entities/tests/unit/sandbox/vandal.c");
     sigprocmask(SIG_BLOCK, &blocked, &before);
-    transcript_check(&vandals, SOURCE "/tests/unit/sandbox", "vandal");
+    transcript_check(&vandals, SOURCE "/extensions/entities/tests/unit/sandbox", "vandal");
     sigprocmask(SIG_SETMASK, &before, NULL);
 }
 
@@ -41,8 +41,8 @@ static void misbehave_at_random(struct direct *machine, struct random *random, u
 TEST(restored_replica_sees_the_same_memory_as_one_that_has_misbehaved)
 {
     static struct direct old, restored;
-    struct lockstep_machine old_table = build_and_load("tests/unit/sandbox/vandal.c");
-    struct lockstep_machine restored_table = build_and_load("tests/unit/sandbox/vandal.c");
+    struct lockstep_machine old_table = build_and_load("extensions/entities/tests/unit/sandbox/vandal.c");
+    struct lockstep_machine restored_table = build_and_load("extensions/entities/tests/unit/sandbox/vandal.c");
     struct random random;
     random_seed(&random, unit_seed(15));
     direct_open(&old, &old_table);
@@ -66,5 +66,5 @@ TEST(restored_replica_sees_the_same_memory_as_one_that_has_misbehaved)
 
 int main(void)
 {
-    return builder_run("tests/unit/sandbox/vandal.c");
+    return builder_run("extensions/entities/tests/unit/sandbox/vandal.c");
 }

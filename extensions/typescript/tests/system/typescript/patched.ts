@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// What QuickJS gets wrong without the patches in sdk/typescript/quickjs.
+// What QuickJS gets wrong without the patches in extensions/typescript/runtime/quickjs.
 import { command, query } from 'lockstep-machine';
 import * as v from 'valibot';
 
