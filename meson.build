@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-# All external dependencies are resolved here. Each subdirectory defines one library, and a dep_<directory> for it.
+# The core's dependencies are resolved here. Each subdirectory defines one library, and a dep_<directory> for it.
 project(
   'lockstep',
   'c',
@@ -96,27 +96,6 @@ dep_crypto = dependency('libcrypto', version: '>=3.0', include_type: 'system')
 dep_ssl = dependency('libssl', version: '>=3.0', include_type: 'system')
 dep_seccomp = dependency('libseccomp', version: '>=2.5', include_type: 'system')
 
-# The TypeScript engine needs two downloads and takes long to compile, so it is built only on request. The SQL runtime
-# shares its heap and math, so a request for SQL counts, too.
-has_typescript = get_option('typescript').disable_auto_if(not get_option('sql').enabled()).allowed()
-if has_typescript
-  quickjs_directory = subproject('quickjs').get_variable('directory')
-  musl_directory = subproject('musl').get_variable('directory')
-endif
-
-# The SQL runtime intercepts calls between SQLite's object files (extensions/sql/runtime/wrappers.c), so it needs a version whose
-# signatures are known, and not the amalgamation.
-sql_option = get_option('sql').require(has_typescript, error_message: 'SQL needs the engine; add -Dtypescript=enabled')
-dep_sqlite = dependency('sqlite3', version: ['>=3.40', '<3.47'], method: 'pkg-config', required: sql_option)
-has_sql = dep_sqlite.found()
-if has_sql
-  sqlite_archive = dep_sqlite.get_variable('libdir') / 'libsqlite3.a'
-  has_sql = sql_option.require(
-    run_command('ar', 't', sqlite_archive, check: false).stdout().contains('os_unix.o'),
-    error_message: 'SQL needs a libsqlite3.a that was configured with --disable-amalgamation, as in Debian',
-  ).allowed()
-endif
-
 dep_check = dependency('check', version: '>=0.15', include_type: 'system', required: get_option('tests'))
 
 protoc = find_program('protoc')
@@ -137,6 +116,30 @@ assert(has_python_protobuf, 'the protobuf module for Python is missing; install 
 # The binaries print their own manual pages, so the build must be able to run them.
 writes_manuals = not meson.is_cross_build() and get_option('b_sanitize') == 'none'
 
+# An extension adds itself to four lists, which extensions/README.md describes.
+# 1. The commands of the binary.
+extension_commands = []
+# 2. The files that the binary embeds: for `machine build`, and the templates and the package of `machine new`.
+extension_build_files = []
+extension_template_files = []
+extension_package_files = []
+# 3. The runtimes of liblockstep-machine.a, each with the libraries that it needs beyond those of the core.
+runtimes = {'managed': []}
+# 4. The bundled state machines, each with its `sources`, and optionally its `dependencies`.
+machines = {}
+
+# For sdk/prelink.sh, which makes one object of a runtime.
+prelink = find_program('sdk/prelink.sh')
+prelink_args = get_option('b_lto') ? ['-flto'] + cc.get_supported_arguments('-flinker-output=nolto-rel') : []
+
+known_extensions = ['common', 'entities', 'typescript', 'etcd', 'sql']
+extensions = []
+foreach name : known_extensions
+  if fs.is_file('extensions' / name / 'meson.build')
+    extensions += name
+  endif
+endforeach
+
 subdir('base')
 subdir('raft')
 subdir('proto')
@@ -145,24 +148,29 @@ subdir('transport')
 subdir('statemachine')
 subdir('clients/c')
 subdir('server')
+foreach extension : extensions
+  subdir('extensions' / extension)
+endforeach
 subdir('sdk')
 subdir('kit')
 subdir('cli')
 
-# The bundled state machines, next to the binary: build/kv.so. statemachine/machines lists their sources. They are
-# compiled like a user's plugin, and see only the public headers and their own directory.
-foreach name, sources : machine_sources
-  machine = shared_module(
+# The bundled state machines, next to the binary: build/kv.so. They are compiled like a user's plugin, and see only the
+# public headers and their own directory.
+machine_modules = []
+foreach name, machine : machines
+  module = shared_module(
     name,
-    sources,
+    machine['sources'],
     name_prefix: '',
-    dependencies: name == 'sql' ? dep_sql : dep_machine,
+    dependencies: [machine.get('dependencies', []), dep_machine],
     gnu_symbol_visibility: 'hidden',
     override_options: separate_objects,
     install: true,
     install_dir: machines_directory,
   )
-  set_variable('machine_' + name.underscorify(), machine)
+  machine_modules += module
+  set_variable('machine_' + name.underscorify(), module)
 endforeach
 
 # The binary loads this module on the first JSON call (proto/transcode.h), from its own directory or the installed one.
@@ -202,11 +210,23 @@ if writes_manuals
 endif
 
 subdir('tests')
+if dep_check.found()
+  extension_tests = []
+  foreach extension : extensions
+    if fs.is_dir('extensions' / extension / 'tests')
+      subdir('extensions' / extension / 'tests')
+    endif
+  endforeach
 
-summary(
-  {
-    'TypeScript': has_typescript ? 'yes' : 'no; add -Dtypescript=enabled',
-    'SQL': has_sql ? 'yes' : 'no; add -Dsql=enabled',
-  },
-  section: 'Optional features',
-)
+  # These directories also declare what the extensions have added to extension_tests.
+  if not threads_alone
+    subdir('tests/fuzz')
+    subdir('tests/mutants')
+  endif
+  subdir('tests/system')
+  if get_option('b_sanitize') == 'none'
+    subdir('tests/bench')
+  endif
+endif
+
+summary('Present', extensions.length() > 0 ? extensions : 'none', list_sep: ', ', section: 'Extensions')

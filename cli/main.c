@@ -195,6 +195,9 @@ static int read_flag(struct cli *cli, char **argv, int argc, int *at)
 
     int flag = find_flag(command->flags, word);
     bool is_override = command->overrides && memchr(word.text, '.', word.bytes) != NULL;
+    if (flag >= 0 && command->flags[flag].text == NULL)
+        return cli_fail(cli, EXIT_USAGE, command->name, "use a released lockstep, or build it with extensions/",
+                        "this lockstep was built without the extension for %.60s", given);
     if (!is_override && find_flag(help_flags(command), word) < 0) return no_such_flag(cli, given);
 
     if (flag >= 0 && command->flags[flag].value == NULL) {

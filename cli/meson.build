@@ -1,6 +1,24 @@
 # SPDX-License-Identifier: Apache-2.0
 subdir('kit')
 
+command_rows = []
+extension_command_sources = []
+extension_command_dependencies = []
+foreach commands : extension_commands
+  foreach name : commands['names']
+    command_rows += f'X(command_@name@)'
+  endforeach
+  extension_command_sources += commands['sources']
+  extension_command_dependencies += commands.get('dependencies', [])
+endforeach
+
+# common/cli.h describes these macros.
+extension_macros = {'EXTENSION_COMMANDS(X)': ' '.join(command_rows)}
+foreach name : known_extensions
+  extension_macros += {'WITH_' + name.to_upper() + '(present, absent)': name in extensions ? 'present' : 'absent'}
+endforeach
+configure_file(output: 'extensions.h', configuration: extension_macros)
+
 output_pb = custom_target(
   input: 'output.proto',
   output: ['output.pb-c.h', 'output.pb-c.c', 'output.pb'],
@@ -56,16 +74,15 @@ lib_cli = static_library(
   'client/query.c',
   'client/tail.c',
   'client/watch.c',
-  'entities/ask.c',
-  'entities/dead_letters.c',
-  'entities/entity_client.c',
-  'entities/jobs.c',
-  'entities/list.c',
-  'entities/schema.c',
-  'entities/state.c',
-  'entities/tables.c',
-  'entities/work.c',
-  'entities/work_program.c',
+  'state/ask.c',
+  'state/dead_letters.c',
+  'state/entity_client.c',
+  'state/jobs.c',
+  'state/list.c',
+  'state/state.c',
+  'state/tables.c',
+  'state/work.c',
+  'state/work_program.c',
   'cluster/backfills.c',
   'cluster/init.c',
   'cluster/machine.c',
@@ -74,9 +91,6 @@ lib_cli = static_library(
   'cluster/status.c',
   'cluster/status_application.c',
   'cluster/support.c',
-  'shards/shard.c',
-  'shards/shard_list.c',
-  'shards/shard_relay.c',
   'node/cert.c',
   'node/config.c',
   'node/serve.c',
@@ -84,16 +98,9 @@ lib_cli = static_library(
   'data/backup_client.c',
   'data/backup_continuous.c',
   'data/backup_points.c',
-  'etcd/bolt.c',
-  'etcd/etcd_client.c',
-  'etcd/export_etcd.c',
-  'etcd/import_etcd.c',
-  'data/import_sql.c',
   'data/inspect.c',
   'data/offline.c',
   'data/recover.c',
-  'data/sql_source.c',
-  'replay/export_sql.c',
   'replay/past.c',
   'replay/replay.c',
   'replay/search.c',
@@ -101,8 +108,9 @@ lib_cli = static_library(
   'help/complete.c',
   'help/help.c',
   'help/manual.c',
+  extension_command_sources,
   c_args: '-DLOCKSTEP_VERSION="' + meson.project_version() + '"',
-  dependencies: [dep_server, dep_client, dep_shards, dep_kit, dep_plain_sqlite],
+  dependencies: [dep_server, dep_client, dep_shards, dep_kit, extension_command_dependencies],
   include_directories: inc,
   c_pch: get_option('unity') == 'on' ? 'pch/commands.h' : [],
   override_options: tool_code + separate_objects, # each command's file has its own `flags` and enumerators

@@ -2,9 +2,9 @@
 # SPDX-License-Identifier: Apache-2.0
 # build.sh WORK auto|native FLAGS SOURCE... - runs the compilers for `lockstep machine build`.
 #
-# The directory WORK has the headers in lockstep/, and the runtimes in sdk/, sandbox/, sql/ and typescript/. The result is
-# WORK/machine.so, or an error message for the user in WORK/why. Builds must be reproducible, so neither WORK nor the
-# current directory may appear in the result.
+# The directory WORK has the headers in lockstep/, the runtimes in sdk/, and a directory for each extension. The
+# result is WORK/machine.so, or an error message for the user in WORK/why. Builds must be reproducible, so neither
+# WORK nor the current directory may appear in the result.
 #
 # `lockstep local --watch` names a directory in LOCKSTEP_BUILD_SCRATCH, which lasts as long as FLAGS stay the same. It
 # gets the objects that later builds can reuse, and the file `inputs`, with a line for each file that this build reads.
@@ -15,8 +15,7 @@ shift 3
 exec >&2
 scratch=${LOCKSTEP_BUILD_SCRATCH:-}
 
-rustc=/usr/bin/rustc # Debian's linker cannot read the objects of a newer rustc, such as rustup's
-wasm=--target=wasm32-wasi
+preprocessor=cc
 shared='-O2 -fPIC -fvisibility=hidden -ffp-contract=off'
 [ -z "$scratch" ] || shared="$shared -Og" # the optimiser would take most of the time after a save
 # Without these flags, the server's libraries would replace the plugin's own symbols. lockstep-machine.pc has them, too.
@@ -43,6 +42,14 @@ language_of() {
     esac
 }
 
+# load_extension NAME WHAT - define the functions of extensions/NAME/build.sh. WHAT is the feature that needs them.
+load_extension() {
+    [ -f "$work/$1/build.sh" ] || refuse "this lockstep was built without $2;" \
+        "use a released lockstep, or build it with extensions/$1"
+    # shellcheck source=/dev/null
+    . "$work/$1/build.sh"
+}
+
 # ---- tools ----
 
 uses() {
@@ -60,30 +67,21 @@ prints_a_path() {
     path=$("$@") && [ -e "$path" ]
 }
 
+check_native_tools() {
+    if uses typescript; then check_typescript_tools; fi
+    if uses cxx; then need g++ c++ --version; fi
+    if uses proto; then need protobuf-compiler protoc --version; fi
+    if uses protobuf_c; then
+        need protobuf-c-compiler command -v protoc-gen-c
+        need libprotobuf-c-dev cc $flags -E -include protobuf-c/protobuf-c.h -xc /dev/null
+    fi
+    if uses protobuf_cxx; then need libprotobuf-dev prints_a_path cc -print-file-name=libprotobuf.so; fi
+}
+
 check_tools() {
     missing=
     need gcc cc --version
-    if [ "$mode" = native ]; then
-        if uses typescript; then need nodejs node --version; fi
-        if uses cxx; then need g++ c++ --version; fi
-        if uses proto; then need protobuf-compiler protoc --version; fi
-        if uses protobuf_c; then
-            need protobuf-c-compiler command -v protoc-gen-c
-            need libprotobuf-c-dev cc $flags -E -include protobuf-c/protobuf-c.h -xc /dev/null
-        fi
-        if uses protobuf_cxx; then need libprotobuf-dev prints_a_path cc -print-file-name=libprotobuf.so; fi
-    else
-        need clang command -v clang
-        need lld clang $wasm -nostdlib -Wl,--version
-        need wabt wasm2c --version
-        need wasi-libc prints_a_path clang $wasm -print-file-name=libc.a
-        need libclang-rt-dev-wasm32 prints_a_path clang $wasm -print-libgcc-file-name
-        if uses cxx; then need libc++-dev-wasm32 prints_a_path clang $wasm -print-file-name=libc++.a; fi
-        if uses rust; then
-            need rustc $rustc --version
-            need libstd-rust-dev-wasm32 prints_a_path $rustc --target wasm32-unknown-unknown --print target-libdir
-        fi
-    fi
+    "check_${mode}_tools"
     [ -z "$missing" ] || refuse "tools for a $mode build are missing; install them with: sudo apt install$missing"
 }
 
@@ -134,12 +132,17 @@ precompile_headers() {
 # Print the headers that the sources include, directly or indirectly, even if those headers are not generated yet.
 list_headers() {
     for source; do
-        case $mode-$source in
+        case $source in
         *.proto | *.a | *.rs | *ts) ;;
-        sandbox-*) clang $wasm -MM -MG -I"$work" $flags "$source" 2>/dev/null || true ;;
-        *) cc -MM -MG -I"$work" $flags "$source" 2>/dev/null || true ;;
+        *) $preprocessor -MM -MG -I"$work" $flags "$source" 2>/dev/null || true ;;
         esac
     done
+}
+
+# Whether the sources include lockstep/sql.h. list_headers omits a header in angle brackets that does not exist.
+includes_sql() {
+    grep -q 'lockstep/sql\.h' "$work/headers.d" ||
+        { [ ! -f "$work/lockstep/sql.h" ] && grep -Iq '^#include <lockstep/sql\.h>' -- "$@"; }
 }
 
 # protoc needs its include path before it can write descriptors, so the next two functions must read the sources.
@@ -240,15 +243,6 @@ compile() {
         -I"$work" -ffile-prefix-map="$PWD"=. -ffile-prefix-map="$work"=. $flags
 }
 
-# The optimiser must not remove an infinite loop or a NULL dereference, because the sandbox reports both as faults.
-# A clang that knows -fstrict-flex-arrays would otherwise not check an array at the end of a struct.
-compile_guest() {
-    arrays=-fstrict-flex-arrays=1
-    clang $arrays -E - </dev/null >/dev/null 2>&1 || arrays=
-    compile clang $wasm -O2 -fno-finite-loops -fno-delete-null-pointer-checks $arrays \
-        -fsanitize=array-bounds,integer-divide-by-zero -fsanitize-minimal-runtime -fno-sanitize-recover=all "$@"
-}
-
 compile_native_c() { compile cc $shared -g $strict_c "$@"; }
 compile_cxx() { compile c++ $shared -g -std=gnu++20 "$@"; }
 compile_native_cxx() {
@@ -261,36 +255,21 @@ compile_native_rust() {
         "next to a Cargo.toml like that of examples/bank/rust, and use target/release/libNAME.so"
 
 }
-compile_native_typescript() {
-    node "$work/typescript/bundle.mjs" "$work" "$1"
-    (cd "$work" && cc $shared -I. -c script.c -o "$3")
-    mv "$work/typescript/engine.o" "$work/999.o"
-}
 compile_native_archive() {
     ar t "$1" >/dev/null || refuse "$1 is not a static library; create it with: ar rcs $1 OBJECT..."
     # The path goes into a response file, in which a backslash protects any character.
     realpath -- "$1" | sed 's/[^A-Za-z0-9/]/\\&/g' >>"$work/archives"
     if nm -u "$1" 2>/dev/null | grep -Eq ' (_Z|__gxx_|__cxa_guard)'; then languages="$languages cxx"; fi
 }
-compile_sandbox_archive() { refuse "the sandbox cannot run the native code in $1; name its sources, or add --native"; }
 compile_native_proto() { :; }
-compile_sandbox_proto() { refuse "entities have no service of their own; leave out $1"; }
-compile_sandbox_c() { compile_guest $strict_c "$@"; }
-compile_sandbox_cxx() { compile_guest --driver-mode=g++ -std=gnu++20 -fno-exceptions -fno-c++-static-destructors "$@"; }
-
-compile_sandbox_rust() {
-    rust='--edition 2021 --target wasm32-unknown-unknown -O -C overflow-checks -C codegen-units=1'
-    $rustc $rust --remap-path-prefix "$PWD"=. --remap-path-prefix "$work"=. --crate-type rlib \
-        "$work/sandbox/lockstep.rs" --out-dir "$work"
-    $rustc $rust --remap-path-prefix "$PWD"=. --remap-path-prefix "$work"=. --crate-type staticlib -C lto \
-        --extern lockstep="$work/liblockstep.rlib" --emit "link,dep-info=$work/$count.d" $flags "$@"
-}
 
 # ---- link_MODE ----
 
 link_native() {
-    if [ "$wanted" = auto ] && nm "$work"/*.o | grep -q ' U lockstep_entities_load$'; then
-        refuse "LOCKSTEP_ENTITIES is in an included file; for the sandbox, move it to a source, or else add --native"
+    if nm "$work"/*.o | grep -q ' U lockstep_entities_load$'; then
+        load_extension entities entities
+        [ "$wanted" = native ] || refuse "LOCKSTEP_ENTITIES is in an included file;" \
+            "for the sandbox, move it to a source, or else add --native"
     fi
 
     if uses cxx; then linker=c++; else linker=cc; fi
@@ -299,66 +278,10 @@ link_native() {
 
     # Within a group, the order of the static libraries does not matter.
     touch "$work/archives"
-    if uses sql; then compile_native_archive "$work/sql/liblockstep-sql.a"; fi
+    if uses sql; then add_sql_library; fi
     $linker -shared $bind_locally "$work"/*.o -o "$work/machine.so" \
         -Wl,--start-group "@$work/archives" "$work/sdk/liblockstep-machine.a" -Wl,--end-group \
         -Wl,--as-needed $flags $libraries -lm
-}
-
-# The sizes must match runtime.h. The default snprintf() prints an error for long double, which would need a file.
-link_guest() {
-    if uses cxx; then libraries='-lc++ -lc++abi'; else libraries=; fi
-    clang $wasm -O2 -mbulk-memory -mmutable-globals -fno-builtin -I. -c sandbox/guest.c -o 100.o
-    clang $wasm -nostartfiles ./*.o $libraries -lc-printscan-long-double -o guest.wasm \
-        -Wl,--no-entry,--fatal-warnings,--global-base=$((64 << 10)) \
-        -Wl,-z,stack-size=$((1 << 20)),--max-memory=$((16 << 20)) \
-        -Wl,--export=lockstep_guest_turn,--export=lockstep_guest_calls,--export=lockstep_guest_invariant \
-        -Wl,--export-if-defined=lockstep_entities \
-        -Wl,--export=__wasm_call_ctors,--export=__heap_base,--export=__stack_pointer,--export=errno
-}
-
-check_guest() {
-    grep -q '^ *(export "lockstep_entities"' guest.wat ||
-        refuse "a source mentions LOCKSTEP_ENTITIES, but defines no entities; for another kind of machine, add --native"
-    outside=$(awk -F '"' '/^ *\(import / && $2 != "lockstep" { print $4 }' guest.wat | sort | paste -sd ' ')
-    [ -z "$outside" ] || refuse "the code needs the operating system ($outside);" \
-        "a handler has no clock, files, printf()," \
-        "environment or exit(): use turn->time_ns for the time, lockstep_log() for output," \
-        "and a job for the world outside"
-}
-
-add_checks() {
-    wasm2wat guest.wasm -o named.wat
-    awk -f sandbox/checks.awk named.wat guest.wat >checked.wat
-    wat2wasm checked.wat -o checked.wasm ||
-        refuse "the code has an instruction that the sandbox cannot check; leave out flags such as -msimd128"
-}
-
-link_sandbox() {
-    cd "$work"
-    export LC_ALL=C
-    link_guest
-    wasm2wat guest.wasm --no-debug-names --generate-names -o guest.wat
-    check_guest
-
-    add_checks
-    wasm2c checked.wasm -n guest -o sandbox/module.c
-    # wabt's headers have no version, so the generated names themselves tell sandbox/wasm2c.h how to spell them.
-    if grep -q wasm2c_guest_instantiate sandbox/module.h; then
-        echo '#define WASM2C_HAS_W2C_NAMES' >>sandbox/module.h
-    fi
-
-    ln -s ../sandbox extensions/entities/sandbox # includes are written from the root of lockstep's tree
-
-    # With less optimisation, a frame may exceed the limit.
-    if [ -n "$scratch" ] && link_module 2>/dev/null; then return; fi
-    link_module -O2
-}
-
-link_module() {
-    cc $shared "$@" -shared $bind_locally -I. -DNDEBUG -fno-math-errno -fno-strict-aliasing -Wno-trigraphs \
-        -Werror=frame-larger-than=4096 -ffunction-sections -Wl,--gc-sections,--as-needed \
-        sandbox/runtime.c sandbox/bridge.c sdk/liblockstep-machine.a -lm -o machine.so
 }
 
 # ---- main ----
@@ -371,16 +294,16 @@ done
 case $1 in *.a) refuse "$1 is a library; name the source that defines the state machine first" ;; esac
 
 if uses typescript; then
-    [ -f "$work/typescript/engine.o" ] || refuse "this lockstep was built without TypeScript; run './dev build' in its" \
-        "source directory, or configure meson with -Dtypescript=enabled"
-    [ $# = 1 ] || refuse "name only the state machine's main file; that file imports the others"
-    [ -z "$flags" ] || refuse "--flags are for C, C++ and Rust; TypeScript has its tsconfig.json"
-    wanted=native
+    load_extension typescript TypeScript
+    prepare_typescript "$@"
 fi
 
 # Only entities can run in the sandbox.
 mode=native
-if [ "$wanted" = auto ] && grep -EIiq '\<lockstep_entities\>|\<entities! *[({]' -- "$@"; then mode=sandbox; fi
+if [ "$wanted" = auto ] && grep -EIiq '\<lockstep_entities\>|\<entities! *[({]' -- "$@"; then
+    load_extension entities entities
+    prepare_sandbox
+fi
 
 [ -z "$scratch" ] || trap list_inputs EXIT
 list_headers "$@" >"$work/headers.d"
@@ -399,11 +322,9 @@ if [ -z "$scratch" ] || [ ! -f "$scratch/tools for $mode $languages" ]; then che
 [ -z "$scratch" ] || touch "$scratch/tools for $mode $languages"
 
 # Only a state machine that includes lockstep/sql.h gets our SQLite; any other may bring its own.
-if [ "$mode" = native ] && grep -q 'lockstep/sql\.h' "$work/headers.d"; then
-    [ -f "$work/sql/liblockstep-sql.a" ] || refuse "this lockstep was built without SQL; run './dev build' in its" \
-        "source directory, or configure meson with -Dsql=enabled; both need Debian's libsqlite3-dev"
-    mv "$work/include/sqlite3.h" "$work"
-    languages="$languages sql"
+if [ "$mode" = native ] && includes_sql "$@"; then
+    load_extension sql SQL
+    prepare_sql
 fi
 
 if uses proto; then generate_descriptors "$@"; fi

@@ -3,19 +3,11 @@
 subdir('include')
 
 runtime_objects = []
-prelink_args = get_option('b_lto') ? ['-flto'] + cc.get_supported_arguments('-flinker-output=nolto-rel') : []
-foreach name : ['managed', 'entities']
+foreach name, libraries : runtimes
   runtime_objects += custom_target(
-    input: [runtime_libraries, lib_pb, lib_base],
+    input: [libraries, runtime_libraries, lib_pb, lib_base],
     output: name + '.o',
-    command: [
-      find_program('prelink.sh'),
-      '@OUTPUT@',
-      'lockstep_' + name + '_load',
-      cc.cmd_array(),
-      prelink_args,
-      '@INPUT@',
-    ],
+    command: [prelink, '@OUTPUT@', 'lockstep_' + name + '_load', cc.cmd_array(), prelink_args, '@INPUT@'],
   )
 endforeach
 lib_machine = static_library('lockstep-machine', runtime_objects, include_directories: 'include', install: true)
@@ -49,6 +41,3 @@ import('pkgconfig').generate(
 )
 
 subdir('rust')
-subdir('sandbox')
-subdir('typescript')
-subdir('sql')

@@ -5,16 +5,22 @@ machines_directory = get_option('prefix') / get_option('libdir') / 'lockstep' / 
 # server/node/common/common.h.
 embedding_args = ['-fms-extensions'] + cc.get_supported_arguments('-Wno-microsoft-anon-tag')
 
+# The flags and headers with which every runtime is compiled.
+runtime_args = [
+  '-DLOCKSTEP_VERSION="' + meson.project_version() + '"',
+  '-DXXH_NAMESPACE=runtime_',
+  '-ffunction-sections',
+] + embedding_args
+runtime_dependencies = [dep_xxhash.partial_dependency(compile_args: true), dep_pb.partial_dependency(sources: true)]
+
 subdir('records')
 subdir('runtime/background')
-subdir('runtime/entities')
 subdir('runtime/managed')
 # sdk/ builds the state machine runtimes from these libraries, each of which calls only those after it. The server uses
 # only records/. The files of the last one configure xxHash or the instruction set, so each needs its own object.
 # test_runtimes.py edits the managed runtime's format in a plugin, so the compiler must not copy that constant into code.
 runtime_libraries = []
 foreach name, sources : {
-  'entities': entities_sources,
   'managed': managed_sources,
   'background': background_sources,
   'records': records_sources,
@@ -23,14 +29,10 @@ foreach name, sources : {
   runtime_libraries += static_library(
     name,
     sources,
-    c_args: [
-      '-DLOCKSTEP_VERSION="' + meson.project_version() + '"',
-      '-DXXH_NAMESPACE=runtime_',
-      '-ffunction-sections',
-    ] + embedding_args,
+    c_args: runtime_args,
     gnu_symbol_visibility: 'hidden',
     include_directories: inc,
-    dependencies: [dep_xxhash.partial_dependency(compile_args: true), dep_pb.partial_dependency(sources: true)],
+    dependencies: runtime_dependencies,
     override_options: name in ['managed', 'tree'] ? separate_objects : [],
   )
 endforeach

@@ -49,24 +49,28 @@ has_grpc = (
 )
 without_grpc = 'this test needs grpc_python_plugin, and the Python modules grpcio and protobuf'
 
+has_every_extension = extensions == known_extensions
+
 subdir('unit')
 if not threads_alone
-  foreach folder : ['model/shards', 'model/explore', 'model/sim', 'mutants', 'fuzz']
+  foreach folder : ['model/explore', 'model/sim']
     subdir(folder)
   endforeach
 endif
 subdir('model/powercut')
-subdir('system')
+
+# The top meson.build enters fuzz/, mutants/, system/ and bench/, after the tests of the extensions.
 if get_option('b_sanitize') == 'none'
-  subdir('bench')
   test('dev', python3, args: files('test_dev.py'), suite: ['unit', 'slow'], timeout: 120)
-  test(
-    'surface',
-    python3,
-    args: [files('releases/surface.py'), meson.project_build_root()],
-    depends: lockstep_exe,
-    suite: 'unit',
-  )
+  if has_every_extension # the list has their commands and headers, too
+    test(
+      'surface',
+      python3,
+      args: [files('releases/surface.py'), meson.project_build_root()],
+      depends: lockstep_exe,
+      suite: 'unit',
+    )
+  endif
   test('version', python3, args: files('../tools/dist/version.py'), suite: 'unit')
   if get_option('unity') == 'off'
     test(

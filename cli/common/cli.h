@@ -12,6 +12,7 @@
 #include <sys/socket.h>
 
 #include "base/buffer.h"
+#include "cli/extensions.h"
 #include "lockstep/client.h"
 
 enum {
@@ -31,7 +32,7 @@ enum { CLI_REPLY_TIMEOUT_MS = 600000 }; /* for a deferred reply, without --timeo
 struct cli_flag {
     const char *name;  /* without the dashes; NULL ends a list of flags */
     const char *value; /* the value's name in help, which ends in "..." for a list; NULL = the flag takes no value */
-    const char *text;
+    const char *text;  /* NULL = the flag needs a missing extension: help omits it, and the parser rejects it */
 };
 
 /* A setting of the configuration file, given on the command line as --TABLE.KEY VALUE. */
@@ -72,7 +73,9 @@ struct command {
     int (*run)(struct cli *cli);  /* returns the exit code */
 };
 
-/* All commands, in the order of help. Each is a `const struct command` in a directory of cli/. */
+/* All commands, in the order of help. Each is a `const struct command` in a directory of cli/, or of an extension.
+ * meson generates cli/extensions.h, with EXTENSION_COMMANDS, and a macro such as WITH_SQL(present, absent) for each
+ * extension. That macro selects one of two help texts, so that help offers only what this binary has. */
 #define CLI_COMMANDS(X)                                                                                                \
     X(command_local)                                                                                                   \
     X(command_bench)                                                                                                   \
@@ -96,7 +99,6 @@ struct command {
     X(command_machine_check)                                                                                           \
     X(command_machine_test)                                                                                            \
     X(command_machine_replay)                                                                                          \
-    X(command_machine_schema)                                                                                          \
     X(command_machine_upgrade)                                                                                         \
     X(command_machine_store)                                                                                           \
     X(command_machine_calls)                                                                                           \
@@ -111,13 +113,6 @@ struct command {
     X(command_member_replace)                                                                                          \
     X(command_member_move)                                                                                             \
     X(command_member_set_priority)                                                                                     \
-    X(command_shard_list)                                                                                              \
-    X(command_shard_add)                                                                                               \
-    X(command_shard_rebalance)                                                                                         \
-    X(command_shard_move)                                                                                              \
-    X(command_shard_remove)                                                                                            \
-    X(command_shard_rejoin)                                                                                            \
-    X(command_shard_relay)                                                                                             \
     X(command_cluster_init)                                                                                            \
     X(command_cluster_finalize_upgrade)                                                                                \
     X(command_cert_ca)                                                                                                 \
@@ -133,11 +128,8 @@ struct command {
     X(command_backup_follow)                                                                                           \
     X(command_backup_verify)                                                                                           \
     X(command_backup_restore)                                                                                          \
-    X(command_import_etcd)                                                                                             \
-    X(command_export_etcd)                                                                                             \
-    X(command_import_sql)                                                                                              \
-    X(command_export_sql)                                                                                              \
     X(command_recover)                                                                                                 \
+    EXTENSION_COMMANDS(X)                                                                                              \
     X(command_explain)                                                                                                 \
     X(command_help)                                                                                                    \
     X(command_complete)                                                                                                \

@@ -86,7 +86,8 @@ const struct cli_flag *help_flags(const struct command *command)
     snprintf(timeout, sizeof timeout, "give up after this long, such as 500ms; default: %s",
              command->timeout != NULL ? command->timeout : "10s");
 
-    for (; command->flags != NULL && command->flags[count].name != NULL; count++) flags[count] = command->flags[count];
+    for (const struct cli_flag *flag = command->flags; flag != NULL && flag->name != NULL; flag++)
+        if (flag->text != NULL) flags[count++] = *flag;
     if (command->takes_shard) flags[count++] = (struct cli_flag){"shard", "N", "apply the command only to this shard"};
 
     for (size_t i = 0, own_count = count; command->talks && i < sizeof talking / sizeof talking[0]; i++) {

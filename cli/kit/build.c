@@ -192,7 +192,9 @@ static int machine_build_run(struct cli *cli)
 }
 
 static const struct cli_flag build_flags[] = {
-    [FLAG_NATIVE] = {"native", NULL, "build entities without the sandbox, as for a debugger"},
+    [FLAG_NATIVE] = {"native", NULL,
+                     WITH_ENTITIES("build entities without the sandbox, as for a debugger",
+                                   "the default; has no effect")},
     [FLAG_OUT] = {"out", "FILE.so", "the output file (default: the first source's name with .so)"},
     [FLAG_FLAGS] = {"flags", "FLAG...", "more flags for the compiler, such as \"-Iinclude -DLIMIT=5\""},
     {0},
@@ -202,18 +204,22 @@ const struct command command_machine_build = {
     .name = "machine build",
     .words = "SOURCE...",
     .words_max = SOURCES_MAX,
-    .text = "compile a state machine or entities to a .so file",
+    /* clang-format off */
+    .text = "compile a state machine" WITH_ENTITIES(" or entities", "") " to a .so file",
     .details =
-        "Sources are C (.c) or C++ (.cpp, .cc); entities may also be in Rust (.rs). lockstep's headers are part\n"
+        "Sources are C (.c) or C++ (.cpp, .cc)" WITH_ENTITIES("; entities may also be in Rust (.rs)", "")
+        ". lockstep's headers are part\n"
         "of this binary. A managed or plain state machine is built natively, and needs only cc or c++.\n"
         "Static libraries (.a) may follow the sources, in any order. Their symbols are bound within the result.\n"
-        "A state machine in TypeScript is one .ts file with its imports, and also needs Node.js and its npm project.\n"
+        WITH_TYPESCRIPT(
+        "A state machine in TypeScript is one .ts file with its imports, and also needs Node.js and its npm project.\n",
+        "")
         "For a service, also name its .proto files: the sources can then include descriptors.inc, and NAME.pb-c.h\n"
         "for protobuf-c or NAME.pb.h for protobuf's C++ library. A -IDIR in --flags also counts for imports.\n"
-        "Entities are built for the sandbox, in which a wild pointer or an endless loop costs only one "
-        "message.\n"
-        "Builds are reproducible with the same sources and compilers. Nodes need no compiler to run the "
-        "result.\n",
+        WITH_ENTITIES(
+        "Entities are built for the sandbox, in which a wild pointer or an endless loop costs only one message.\n", "")
+        "Builds are reproducible with the same sources and compilers. Nodes need no compiler to run the result.\n",
+    /* clang-format on */
     .flags = build_flags,
     .run = machine_build_run,
 };

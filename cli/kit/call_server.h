@@ -3,7 +3,7 @@
  *
  *   lockstep --call-server FILE.so
  *
- * The parent process (extensions/typescript/lockstep-machine/plugin.ts) owns the state, and undoes failed calls. A project has
+ * The parent process (lockstep-machine/plugin.ts) owns the state, and undoes failed calls. A project has
  * its own copy of that file, so this protocol only grows.
  *
  * A message on standard input or output is a count of fields, followed by the length and the text of each field. Counts

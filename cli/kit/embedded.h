@@ -12,14 +12,13 @@ struct embedded_file {
     const char *text; /* followed by a zero */
 };
 
-/* For `machine build`: the public headers, the runtimes, build.sh, the files of extensions/entities/sandbox, and the engine of
- * extensions/typescript. */
+/* For `machine build`: the public headers, the runtimes, build.sh, and the extensions' parts of the build. */
 extern const struct embedded_file embedded_build_files[];
-/* For `machine new`: the files of examples/templates and examples/service. */
+/* For `machine new`: the files of examples/templates and examples/service, and the extensions' templates. */
 extern const struct embedded_file embedded_templates[];
 /* For `machine new --service`: the channel configuration of examples/service, in each language. */
 extern const struct embedded_file embedded_channels[];
-/* For `machine new --typescript`: the npm package lockstep-machine. */
+/* For `machine new --typescript`: the npm package lockstep-machine. Empty without that extension. */
 extern const struct embedded_file embedded_package[];
 
 #endif

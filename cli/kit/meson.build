@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 templates = '../../examples/templates'
 service = '../../examples/service'
-typescript = templates / 'typescript'
 template_files = files(
   templates / 'managed.c',
   templates / 'managed.cpp',
@@ -13,20 +12,11 @@ template_files = files(
   templates / 'plain-service.cpp',
   templates / 'plain-service.txt',
   templates / 'plain-service.proto',
-  templates / 'sql.c',
-  templates / 'sql.cpp',
-  templates / 'entities.c',
-  templates / 'entities.cpp',
   service / 'bank.c',
   service / 'bank.cpp',
   service / 'bank.txt',
   service / 'bank.proto',
   service / 'Makefile',
-  typescript / 'machine.ts',
-  typescript / 'machine.test.ts',
-  typescript / 'machine.txt',
-  typescript / 'package.json',
-  typescript / 'tsconfig.json',
 )
 channel_files = files(
   service / 'Channel.java',
@@ -48,28 +38,18 @@ kit_sources = [
     'simulate.c',
     'test.c',
   ),
-  custom_target(
-    input: template_files,
-    output: 'embedded_templates.c',
-    command: [find_program('embed.sh'), 'embedded_templates', '@INPUT@'],
-    capture: true,
-  ),
-  custom_target(
-    input: channel_files,
-    output: 'embedded_channels.c',
-    command: [find_program('embed.sh'), 'embedded_channels', '@INPUT@'],
-    capture: true,
-  ),
-  custom_target(
-    input: typescript_package,
-    output: 'embedded_package.c',
-    command: [find_program('embed.sh'), 'embedded_package', '@INPUT@'],
-    capture: true,
-  ),
-  custom_target(
-    input: [machine_headers, sandbox_files, typescript_files, sql_files, lib_machine],
-    output: 'embedded_build_files.c',
-    command: [find_program('embed.sh'), 'embedded_build_files', '@INPUT@'],
-    capture: true,
-  ),
 ]
+
+embed = find_program('embed.sh')
+foreach name, embedded : {
+  'templates': [template_files, extension_template_files],
+  'channels': channel_files,
+  'package': extension_package_files,
+  'build_files': [machine_headers, files('../../sdk/build.sh'), lib_machine, extension_build_files],
+}
+  kit_sources += custom_target(
+    output: f'embedded_@name@.c',
+    command: [embed, 'embedded_' + name, embedded],
+    capture: true,
+  )
+endforeach

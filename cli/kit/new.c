@@ -32,7 +32,8 @@ static const struct starter_directory package_directory = {"lockstep-machine", "
 static const struct starter_directory channel_directory = {"channel", "the gRPC channel for your clients",
                                                            embedded_channels};
 
-/* A kind of project. Every template that ends in .c has a counterpart that ends in .cpp. */
+/* A kind of project. Every template that ends in .c has a counterpart that ends in .cpp. An extension brings its own
+ * templates; without them, the parser rejects its flag. */
 struct starter {
     bool flags[FLAG_CPP];
     const char *templates[STARTER_FILES_MAX + 1]; /* ends with NULL */
@@ -145,6 +146,14 @@ static const struct starter starters[] = {
         },
     },
 };
+/* clang-format on */
+
+/* clang-format off */
+#define VALID_COMBINATIONS                         \
+    "use any of --plain, --service and --cpp"      \
+    WITH_ENTITIES("; or --entities [--cpp]", "")   \
+    WITH_SQL("; or --sql [--cpp]", "")             \
+    WITH_TYPESCRIPT("; or --typescript alone", "")
 /* clang-format on */
 
 /* Returns NULL if no starter has this combination of flags. */
@@ -328,10 +337,7 @@ static int starter_run(struct cli *cli)
 {
     const struct starter *starter = starter_find(cli);
     if (starter == NULL)
-        return cli_fail(
-            cli, EXIT_USAGE, "machine new",
-            "use any of --plain, --service and --cpp; or --entities [--cpp]; or --sql [--cpp]; or --typescript alone",
-            "these flags exclude each other");
+        return cli_fail(cli, EXIT_USAGE, "machine new", VALID_COMBINATIONS, "these flags exclude each other");
 
     const char *name = cli->words[0];
     if (!name_is_valid(name) || strpbrk(name, "ABCDEFGHIJKLMNOPQRSTUVWXYZ") != NULL)
@@ -355,22 +361,28 @@ static int starter_run(struct cli *cli)
 }
 
 static const struct cli_flag starter_flags[] = {
-    [FLAG_ENTITIES] = {"entities", NULL, "create an entity type: records with phases, messages and timers"},
+    [FLAG_ENTITIES] = {"entities", NULL,
+                       WITH_ENTITIES("create an entity type: records with phases, messages and timers", NULL)},
     [FLAG_PLAIN] = {"plain", NULL, "create a plain state machine, with its own memory and snapshots"},
     [FLAG_SERVICE] = {"service", NULL, "give the state machine its own gRPC service, in NAME.proto"},
-    [FLAG_SQL] = {"sql", NULL, "create a managed state machine that keeps its data in SQLite"},
-    [FLAG_TYPESCRIPT] = {"typescript", NULL, "create an npm project with a managed state machine in NAME.ts"},
+    [FLAG_SQL] = {"sql", NULL, WITH_SQL("create a managed state machine that keeps its data in SQLite", NULL)},
+    [FLAG_TYPESCRIPT] = {"typescript", NULL,
+                         WITH_TYPESCRIPT("create an npm project with a managed state machine in NAME.ts", NULL)},
     [FLAG_CPP] = {"cpp", NULL, "use C++20 instead of C"},
     {0},
 };
 
+#define CPP_COMBINATIONS                                                                                               \
+    WITH_ENTITIES(", and --entities" WITH_SQL(" or --sql", "") " with --cpp", WITH_SQL(", and --sql with --cpp", ""))
+
 const struct command command_machine_new = {
     .name = "machine new",
     .words = "NAME",
-    .text = "create a state machine in C, C++ or TypeScript from a template",
+    .text = WITH_TYPESCRIPT("create a state machine in C, C++ or TypeScript from a template",
+                            "create a state machine in C or C++ from a template"),
     .details = "By default, NAME.c is a managed state machine: you write apply(), and lockstep stores the data.\n"
                "NAME.txt is its test script. Every template runs as it is, and no file is overwritten.\n"
-               "You can combine --plain, --service and --cpp freely, and --entities or --sql with --cpp.\n",
+               "You can combine --plain, --service and --cpp freely" CPP_COMBINATIONS ".\n",
     .flags = starter_flags,
     .run = starter_run,
 };

@@ -55,10 +55,14 @@ int search_key(struct past *past, const char *key);
  * answer wrong. */
 int search_query(struct past *past, const char *query, const char *expected);
 
-/* --- export_sql.c --- */
+/* --- replay.c --- */
 
-/* Write the SQL database as it is at past->until into a new file. */
-int export_sql_write(struct past *past, const char *path);
+/* Initialise a zeroed `past`. Afterwards the caller must close its script runner, its replay and its plan. */
+void replay_prepare(struct past *past, struct cli *cli);
+/* Open the backup or cluster that the command's argument, --from and cli->shard name. Set past->first, past->end and
+ * past->until, and tell the user which commands can be reached.
+ * until  the value of --until; NULL = the end */
+int replay_open_source(struct past *past, struct cli *cli, const char *until);
 
 /* --- steps.c --- */
 

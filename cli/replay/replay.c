@@ -86,11 +86,9 @@ static int source_fetch(struct cli *cli, struct archive_path *ret)
 static int source_find(struct cli *cli, struct archive_path *ret)
 {
     const char *source = cli->word_count > 0 ? cli->words[0] : NULL;
-    uint64_t shard = 0;
-    if (cli_number(cli, FLAG_SHARD, 1, SHARDS_MAX, &shard) != EXIT_OK) return EXIT_USAGE;
+    const uint32_t shard = cli->shard;
     if (source != NULL && cli->to != NULL)
         return cli_fail(cli, EXIT_USAGE, "--from", "omit one of them", "both this flag and SOURCE name a source");
-    cli->shard = (uint32_t)shard;
 
     /* SOURCE may also be HOST:PORT. An existing file of that name takes precedence. */
     const bool looks_like_address = source != NULL && strchr(source, ':') != NULL && strchr(source, '/') == NULL;
@@ -101,10 +99,10 @@ static int source_find(struct cli *cli, struct archive_path *ret)
         return cli_fail(cli, EXIT_USAGE, source, "name a backup or a cluster, and give this file to --machine",
                         "this is a state machine");
 
-    *ret = points_shard_folder(source, (uint32_t)shard);
+    *ret = points_shard_folder(source, shard);
     if (shard > 1 && access(ret->text, F_OK) != 0)
         return cli_fail(cli, EXIT_USAGE, source, "'lockstep backup verify --list' shows its shards",
-                        "has no shard %" PRIu64, shard);
+                        "has no shard %" PRIu32, shard);
 
     char points[STORAGE_PATH_BYTES_MAX];
     if (shard == 0 && storage_path(points, source, "points") == 0 && access(points, F_OK) == 0)
@@ -136,14 +134,12 @@ static int source_choose_range(struct past *past, const char *path, struct backu
     return 0;
 }
 
-/* Open the source, set past->first, past->end and past->until, and tell the user which commands can be reached. */
-static int source_open(struct past *past, struct cli *cli)
+int replay_open_source(struct past *past, struct cli *cli, const char *until)
 {
     struct backup_until point = {BACKUP_UNTIL_END, 0};
     struct archive_path path;
     char why[BACKUP_WHY_BYTES];
-    int code =
-        cli->values[FLAG_UNTIL] != NULL ? past_point_read(cli, "--until", cli->values[FLAG_UNTIL], &point) : EXIT_OK;
+    int code = until != NULL ? past_point_read(cli, "--until", until, &point) : EXIT_OK;
     if (code == EXIT_OK) code = source_find(cli, &path);
     if (code != EXIT_OK) return code;
 
@@ -249,7 +245,7 @@ static int replay_dispatch(struct past *past)
     return code != EXIT_OK || watches ? code : compared;
 }
 
-static void replay_prepare(struct past *past, struct cli *cli)
+void replay_prepare(struct past *past, struct cli *cli)
 {
     past->prompt.cli = cli;
     steps_init(past);
@@ -279,7 +275,11 @@ static int replay_run(struct cli *cli)
         r->substitute = &substitute;
     }
 
-    if (code == EXIT_OK) code = source_open(&past, cli);
+    uint64_t shard = 0;
+    if (code == EXIT_OK) code = cli_number(cli, FLAG_SHARD, 1, SHARDS_MAX, &shard);
+    cli->shard = (uint32_t)shard;
+
+    if (code == EXIT_OK) code = replay_open_source(&past, cli, cli->values[FLAG_UNTIL]);
     if (code == EXIT_OK && cli->values[FLAG_SINCE] != NULL) code = source_apply_since(&past, cli->values[FLAG_SINCE]);
     r->substitute_position = past.until;
     if (code == EXIT_OK) code = replay_dispatch(&past);
@@ -333,54 +333,4 @@ const struct command command_machine_replay = {
     .timeout = "10s for each request",
     .flags = replay_flags,
     .run = replay_run,
-};
-
-/* --- `export sql`, which has the same sources --- */
-
-enum { FLAG_EXPORT_TO };
-
-static int export_sql_run(struct cli *cli)
-{
-    static struct past past;
-    const char *path = cli->values[FLAG_EXPORT_TO];
-
-    int code = backup_path_check(cli, path);
-    if (code != EXIT_OK) return code;
-    if (strcmp(path, "-") == 0)
-        return cli_fail(cli, EXIT_USAGE, "export sql", "name a file", "a database cannot go to standard output");
-
-    replay_prepare(&past, cli);
-    code = source_open(&past, cli);
-    if (code == EXIT_OK) code = export_sql_write(&past, path);
-
-    script_runner_close(&past.prompt.runner);
-    replay_close(&past.replay);
-    backup_plan_close(&past.plan);
-    return code;
-}
-
-static const struct cli_flag export_sql_flags[] = {
-    [FLAG_EXPORT_TO] = {"to", "FILE", "the new database file; it must not exist"},
-    [FLAG_UNTIL] = {"until", "POSITION|TIME", "export the state just before that command; default: the end"},
-    {0},
-};
-
-const struct command command_export_sql = {
-    .name = "export sql",
-    .words = "[SOURCE]",
-    .text = "export the SQL database of a backup or a cluster for sqlite3",
-    .details =
-        "Writes the database at one log position as an ordinary SQLite file. This works for the sql state machine, "
-        "and for your own with lockstep/sql.h.\n"
-        "  lockstep export sql monday.backup --to shop.db\n"
-        "  sqlite3 shop.db .dump\n"
-        "SOURCE is a backup file, the directory of a continuous backup, or the address of a running cluster; the "
-        "default is the cluster of --from. Reading from a cluster needs the permission \"backup\", and clients may "
-        "keep writing. The state is restored in $TMPDIR or /var/tmp, and the file appears only when it is complete.\n"
-        "Exit status: 5 if the file exists, or the state has no database; 7 if the backup is corrupt.\n",
-    .talks = true,
-    .reads_from = true,
-    .timeout = "10s for each request",
-    .flags = export_sql_flags,
-    .run = export_sql_run,
 };

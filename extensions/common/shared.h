@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* shared.h - the step counter and the restorable heap. They know nothing of QuickJS, and the SQL runtime uses them too.
+/* shared.h - the step counter and the restorable heap. The TypeScript engine and the SQL runtime use them.
  * Each plugin has one of each. Thread: the state machine's. */
 #ifndef LOCKSTEP_EXTENSIONS_COMMON_SHARED_H
 #define LOCKSTEP_EXTENSIONS_COMMON_SHARED_H

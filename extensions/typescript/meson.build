@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-# These files are embedded in the binary: the package for `machine new`, and the others for `machine build`.
-typescript_package = []
+assert('common' in extensions, 'extensions/typescript needs extensions/common')
+
+foreach name : ['machine.ts', 'machine.test.ts', 'machine.txt', 'package.json', 'tsconfig.json']
+  extension_template_files += files('templates' / name)
+endforeach
 foreach name : [
   'package.json',
   'backfill.ts',
@@ -18,38 +21,28 @@ foreach name : [
   'testing.ts',
   'upgrade.ts',
 ]
-  typescript_package += files('lockstep-machine' / name)
+  extension_package_files += files('lockstep-machine' / name)
 endforeach
 
-typescript_files = []
-if has_typescript
-  subdir('quickjs')
-  lib_typescript = static_library(
-    'typescript',
-    'date.c',
-    'decode.c',
-    'encode.c',
-    'engine.c',
-    'heap.c',
-    'host.c',
-    'random.c',
-    'steps.c',
-    include_directories: inc,
-    dependencies: dep_quickjs_header,
-    override_options: ['optimization=2'] + separate_objects,
-    pic: true,
-    gnu_symbol_visibility: 'hidden',
-  )
-  typescript_files = files('bundle.mjs', 'globals.js', 'script.h') + custom_target(
-    input: [lib_typescript, lib_quickjs],
-    output: 'engine.o',
-    command: [
-      find_program('../prelink.sh'),
-      '@OUTPUT@',
-      'lockstep_typescript_load',
-      cc.cmd_array(),
-      prelink_args,
-      ['-Wl,--start-group', '@INPUT@', '-Wl,--end-group'],
-    ],
-  )
+# Without the engine, build.sh says how to get it.
+extension_build_files += files('build.sh')
+
+has_typescript = wants_typescript
+summary('TypeScript', has_typescript ? 'yes' : 'no; add -Dtypescript=enabled', section: 'Extensions')
+if not has_typescript
+  subdir_done()
 endif
+
+subdir('runtime')
+extension_build_files += files('bundle.mjs', 'globals.js', 'script.h') + custom_target(
+  input: [lib_typescript, lib_heap, lib_quickjs, lib_math],
+  output: 'engine.o',
+  command: [
+    prelink,
+    '@OUTPUT@',
+    'lockstep_typescript_load',
+    cc.cmd_array(),
+    prelink_args,
+    ['-Wl,--start-group', '@INPUT@', '-Wl,--end-group'],
+  ],
+)

@@ -2,7 +2,7 @@
 # Because this file exists, meson creates sdk/include in the build directory. The uninstalled .pc files name that
 # directory, and CMake rejects an include directory that is missing.
 machine_headers = []
-foreach name : ['machine', 'entity', 'layout', 'state', 'service', 'sql', 'wire', 'errors']
+foreach name : ['machine', 'entity', 'layout', 'state', 'service', 'wire', 'errors']
   machine_headers += files('lockstep' / name + '.h')
 endforeach
 install_headers(machine_headers, subdir: 'lockstep')

@@ -139,16 +139,7 @@ int group_read_marks(struct group *group, const char *endpoints);
  * Returns EGONE if another backup or a new shard interfered; start a new round. */
 int group_raise_marks(struct group *group);
 
-/* Record the new endpoints of a restored shard. The string must stay valid. Call this for each shard that has moved,
- * and then call group_rejoin(). */
-int group_locate(struct group *group, const char *endpoints);
-
-/* Let the restored shards serve again. ECLOSED: the operator has not accepted the differences, and nothing has changed.
- * lost        a shard that does not answer, and is given up; 0 = none
- * ret_differ  the operator has accepted differences */
-int group_rejoin(struct group *group, uint32_t lost, bool *ret_differ);
-
-/* --- internal to this directory --- */
+/* --- for the operations themselves, here and in extensions/entities/shards --- */
 
 /* Write group->why, and return `error`. */
 int group_fail(struct group *group, int error, const char *format, ...) __attribute__((format(printf, 3, 4)));

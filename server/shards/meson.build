@@ -3,8 +3,6 @@ lib_shards = static_library(
   'shards',
   'group.c',
   'marks.c',
-  'rejoin.c',
-  'relay.c',
   dependencies: dep_base,
   include_directories: inc,
 )

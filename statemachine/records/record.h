@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* record.h - checks layouts, and cleans and trims the records that they describe. Pure functions; any thread.
  * Records need no alignment.
- * Rules, defined in ../runtime/entities/README.md: Y20 plain-records; Y21 lists-with-a-limit. */
+ * Rules, defined in extensions/entities/runtime/README.md: Y20 plain-records; Y21 lists-with-a-limit. */
 #ifndef LOCKSTEP_STATEMACHINE_RECORDS_RECORD_H
 #define LOCKSTEP_STATEMACHINE_RECORDS_RECORD_H
 

@@ -624,7 +624,7 @@ int plugin_find(const char *machine, const char *base_directory, char *ret_path,
         text_append(tried, sizeof tried, "%s%s", tried[0] != 0 ? ", " : "", places[i]);
     }
 
-    /* Of the built-in state machines, only this one is optional. */
+    /* Of the released state machines, only this one needs a build option. */
     const char *advice = strcmp(machine, "sql") == 0
                              ? "for SQL, build lockstep with './dev build' or with meson's -Dsql=enabled"
                              : "name a .so file from 'lockstep machine build', or set LOCKSTEP_MACHINES";

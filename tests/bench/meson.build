@@ -1,11 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 # Only the targets `benchmarks` and `cost` build these programs. system/test_benchmarks.py keeps them working.
-benchmarks = [lockstep_exe, lockstep_faults, transcode_module, machine_kv, machine_etcd_api, in_flight, dump_log]
+benchmarks = [lockstep_exe, lockstep_faults, transcode_module, machine_modules, in_flight, dump_log]
+foreach extension : extension_tests
+  benchmarks += extension.get('benchmarks', [])
+endforeach
 bench_programs = {'delay': [dep_base, dep_threads], 'load': [dep_base, dep_proto], 'slow_flush': dep_threads}
-if has_sql
-  benchmarks += machine_sql
-  bench_programs += {'dqlite_load': dep_base, 'statements': [dep_direct, dep_sqlite]}
-endif
 foreach name, dependencies : bench_programs
   set_variable(
     'bench_' + name,
@@ -14,16 +13,14 @@ foreach name, dependencies : bench_programs
   benchmarks += get_variable('bench_' + name)
 endforeach
 benchmarks += shared_module('count_machine', 'count_machine.c', name_prefix: '', build_by_default: false)
-foreach name, source : {'meters': 'meters.c', 'poisoned_kv': '../system/poisoned_kv.c'}
-  benchmarks += shared_module(
-    name,
-    source,
-    name_prefix: '',
-    include_directories: inc,
-    dependencies: dep_machine,
-    build_by_default: false,
-  )
-endforeach
+benchmarks += shared_module(
+  'poisoned_kv',
+  '../system/poisoned_kv.c',
+  name_prefix: '',
+  include_directories: inc,
+  dependencies: dep_machine,
+  build_by_default: false,
+)
 benchmarks += shared_module('slow_disk', 'slow_disk.c', name_prefix: '', dependencies: dep_dl, build_by_default: false)
 if not has_grpc
   subdir_done()

@@ -19,12 +19,8 @@ fuzz_targets = {
   'archive': [dep_storage, dep_sim],
   'lsm': [dep_storage, dep_sim],
   'kv_text': [dep_kv_inside, dep_direct],
-  'etcd_api': [dep_etcd_inside],
   'managed': [dep_statemachine, dep_direct, dep_heap],
   'managed_restore': [dep_kv_inside, dep_direct, dep_heap],
-  'entity_text': [dep_zoo],
-  'entity_state': [dep_zoo],
-  'entity_methods': [dep_rig],
   'raft': [dep_raft],
   'channel': [dep_statemachine],
   'sessions': [dep_statemachine],
@@ -44,10 +40,6 @@ fuzz_link_args = {
 # These targets allocate so much for each input that filling the memory with a pattern would dominate their run time.
 # An input of tail or observer costs many system calls, so these two run all their mutations only with LOCKSTEP_FULL.
 fuzz_env = {
-  'entity_text': {'MALLOC_PERTURB_': '0'},
-  'entity_state': {'MALLOC_PERTURB_': '0'},
-  'entity_methods': {'MALLOC_PERTURB_': '0'},
-  'etcd_api': {'MALLOC_PERTURB_': '0'},
   'managed': {'MALLOC_PERTURB_': '0'},
   'managed_restore': {'MALLOC_PERTURB_': '0'},
   'tail': {'MALLOC_PERTURB_': '0', 'LOCKSTEP_SHORT': '1'},
@@ -56,15 +48,21 @@ fuzz_env = {
 
 # Each input of these targets runs for a long time, so their number of mutations is divided by the given factor.
 fuzz_thinning = {
-  'entity_methods': '80',
-  'entity_state': '2',
-  'entity_text': '4',
-  'etcd_api': '4',
   'tail': '4',
   'http_calls': '10',
   'lsm': '10',
   'managed': '40',
 }
+
+fuzz_directories = {}
+foreach extension : extension_tests
+  foreach name, target : extension.get('fuzz', {})
+    fuzz_directories += {name: extension['directory'] / 'fuzz'}
+    fuzz_targets += {name: target['dependencies']}
+    fuzz_env += {name: target.get('env', test_env)}
+    fuzz_thinning += {name: target.get('thinning', '1')}
+  endforeach
+endforeach
 
 dep_driver = declare_dependency(
   dependencies: dep_base,
@@ -72,10 +70,8 @@ dep_driver = declare_dependency(
   link_whole: static_library('driver', 'driver.c', dependencies: dep_base),
 )
 foreach name, deps : fuzz_targets
-  source = 'fuzz_' + name + '.c'
-  if not fs.exists(source)
-    continue
-  endif
+  directory = fuzz_directories.get(name, meson.current_source_dir())
+  source = directory / 'fuzz_' + name + '.c'
   link_args = fuzz_link_args.get(name, [])
   if get_option('fuzz')
     executable('fuzz_' + name, source, dependencies: deps, link_args: link_args + ['-fsanitize=fuzzer'])
@@ -84,7 +80,7 @@ foreach name, deps : fuzz_targets
     test(
       'fuzz_' + name,
       executable('fuzz_' + name, source, dependencies: [dep_driver, one_thread] + deps, link_args: link_args),
-      args: [meson.current_source_dir() / 'corpus' / name, fuzz_thinning.get(name, '1')],
+      args: [directory / 'corpus' / name, fuzz_thinning.get(name, '1')],
       suite: 'fuzz',
       env: fuzz_env.get(name, test_env) + cpu_limit['120s'],
       timeout: blocked_timeout,

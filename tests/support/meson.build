@@ -59,7 +59,7 @@ dep_kv_inside = declare_dependency(
   dependencies: dep_statemachine,
   link_with: static_library(
     'kv_inside',
-    machine_sources['kv'],
+    machines['kv']['sources'],
     c_args: '-Dlockstep_machine=kv_exported',
     include_directories: inc,
   ),
@@ -68,18 +68,6 @@ dep_direct = declare_dependency(
   include_directories: inc,
   dependencies: dep_statemachine,
   link_with: static_library('direct', 'direct.c', dependencies: dep_statemachine, include_directories: inc),
-)
-dep_etcd_inside = declare_dependency(
-  include_directories: inc,
-  dependencies: [dep_statemachine, dep_direct],
-  link_with: static_library(
-    'etcd_inside',
-    'etcd_inside.c',
-    machine_sources['etcd-api'],
-    dependencies: dep_pb,
-    include_directories: inc,
-    override_options: separate_objects,
-  ),
 )
 dep_heap = declare_dependency(
   include_directories: inc,

@@ -51,24 +51,8 @@ system_tests = {
   'disk_full': ['disk', 'FullDisks'],
   'disk_small': ['disk', 'SmallDisks'],
   'disk_sstables': ['disk', 'SstablesOnSmallDisks'],
-  'entities_commands': ['entities', 'Commands'],
-  'entities_faults': ['entities', 'Faults'],
   'entities_guide': ['guide', 'Guide'],
-  'entities_http': ['http_entities', 'Paths'],
-  'entities_limits': ['entity_limits'],
-  'entities_migrations': ['entity_migrations'],
-  'entities_openapi': ['http_entities', 'Generated'],
-  'entities_replies': ['replies'],
-  'entities_shop': ['shop'],
-  'entities_status': ['entities', 'Status'],
-  'etcd_clients': ['etcd_clients', 'Etcdctl'],
-  'etcd_compare': ['etcd_compare', 'Short'],
-  'etcd_export': ['etcd_export', 'Export'],
-  'etcd_export_disturbed': ['etcd_export', 'Disturbed'],
-  'etcd_faults': ['etcd_faults', 'Faults'],
   'etcd_guide': ['guide', 'Etcd'],
-  'etcd_import': ['etcd_import', 'Import', 'Guide'],
-  'etcd_libraries': ['etcd_clients', 'Libraries'],
   'example_c_client': ['examples', 'CClient'],
   'example_orderbook': ['examples', 'OrderBook'],
   'exit_codes': ['exit_codes'],
@@ -129,22 +113,15 @@ system_tests = {
   'quotas': ['quotas'],
   'readers': ['readers', 'Failures'],
   'readers_reports': ['readers', 'Reports'],
-  'records': ['records'],
   'replay': ['replay'],
   'replay_guide': ['guide', 'FindingABug'],
   'restart': ['restart'],
   'retries': ['retries'],
-  'rooms': ['rooms'],
   'runtimes': ['runtimes', 'Runtimes'],
-  'sandbox': ['sandbox'],
   'service': ['service'],
   'service_guide': ['guide', 'Service'],
   'service_stubs': ['stubs'],
   'sessions': ['sessions'],
-  'shard_clients': ['shard_clients'],
-  'shard_operation': ['shard_operation'],
-  'shards': ['shards', 'Commands', 'Draining', 'AnyNode', 'Outages', 'Backups'],
-  'shards_tickets': ['shards', 'TicketShop', 'Go'],
   'shared_memory': ['shared_memory'],
   'shell': ['shell'],
   'snapshot': ['snapshot'],
@@ -155,45 +132,22 @@ system_tests = {
   'support': ['support'],
   'tail': ['tail', 'Following', 'Ends'],
   'tail_hostile': ['tail', 'NoEffect'],
-  'tickets': ['tickets'],
   'tls_clients': ['tls_clients', 'Refusals', 'Renewal', 'Commands'],
   'tls_library': ['tls_clients', 'Library'],
   'toolchain': ['toolchain', 'BuildSystems', 'Libraries', 'Sanitizers'],
-  'typescript_cluster': ['typescript', 'InACluster'],
-  'typescript_engine': ['typescript', 'Engine'],
   'typescript_guide': ['guide', 'TypeScript', 'Data'],
-  'typescript_library': ['typescript', 'Library', 'Builds'],
-  'typescript_steps': ['typescript_steps'],
   'verifier': ['verifier'],
   'watch': ['watch', 'LargeAndSkipped'],
   'watch_clients': ['watch', 'Clients', 'Commands', 'OtherHost'],
 }
-if has_sql
-  # SQLite itself is not instrumented, so the sanitizers get only the tests that cover most of our own code.
-  sql_runtime_tests = get_option('b_sanitize') == 'none' ? ['Runtime'] : [
-    'Runtime.test_a_batch_has_typed_parameters_and_rows',
-    'Runtime.test_errors_and_limits_have_the_code_of_sqlite_and_change_nothing',
-    'Runtime.test_random_statements_and_rollbacks_have_the_results_of_plain_sqlite',
-  ]
-  system_tests += {
-    'sql_cluster': ['sql', 'InACluster'],
-    'sql_data': ['sql_data', 'LargeIndexes', 'Listing'],
-    'sql_guide': ['sql', 'Guide', 'Projects'],
-    'sql_import': ['sql_data', 'Import'],
-    'sql_migrations': ['sql_migrations'],
-    'sql_runtime': ['sql'] + sql_runtime_tests,
-  }
-endif
 # `./dev test` runs these, as the suite smoke. They are short, and need neither root nor npm nor a browser.
-smoke_tests = ['kill_3', 'entities_commands']
+smoke_tests = ['kill_3']
 # CI leaves these out. They form the suite extended, which `./dev test long soak` and `stalls` run. README.md says which
 # tests must stay in CI.
 extended_tests = [
   'backups_guide',
   'disk_as_root',
   'entities_guide',
-  'entities_openapi',
-  'etcd_libraries',
   'example_orderbook',
   'http_clients',
   'kit_cpp',
@@ -204,18 +158,13 @@ extended_tests = [
   'metrics_rules',
   'page_views',
   'plain_guide',
-  'records',
   'replay_guide',
-  'rooms',
   'service_guide',
-  'shards_tickets',
-  'sql_guide',
-  'tickets',
   'toolchain',
   'typescript_guide',
 ]
 # CI runs these with ASan, at the same length, so it does not repeat them without.
-extended_tests += ['entities_http', 'etcd_export', 'grpc', 'hostile', 'status_output', 'tail_hostile', 'tls_library']
+extended_tests += ['grpc', 'hostile', 'status_output', 'tail_hostile', 'tls_library']
 # These start first, so that no long test runs alone at the end.
 longest_tests = [
   'builds_kv',
@@ -229,21 +178,17 @@ longest_tests = [
   'page_views',
   'peer_tls',
   'sessions',
-  'shard_clients',
-  'shards',
-  'shards_tickets',
   'snapshot',
 ]
 
 # A sanitizer build has only the following tests. CI runs the first list, and `./dev test long sanitizers` runs both.
 selected_tests = system_tests.keys()
+sanitizer = ''
 if get_option('b_sanitize').contains('address')
+  sanitizer = 'asan'
   # Together, these feed every parser, and run each kind of state machine until its node shuts down cleanly.
   selected_tests = [
     'backups',
-    'entities_commands',
-    'entities_http',
-    'etcd_export',
     'grpc',
     'hostile',
     'json',
@@ -252,22 +197,17 @@ if get_option('b_sanitize').contains('address')
     'status_output',
     'tail_hostile',
     'tls_library',
-    'typescript_engine',
-  ] + (has_sql ? ['sql_runtime'] : [])
+  ]
   extended_tests = [
     'backups_on_disk',
     'calls',
     'confinement',
-    'entities_replies',
-    'entities_status',
-    'etcd_compare',
     'kit',
     'managed',
     'readers',
     'readers_reports',
     'replay',
     'restart',
-    'shards',
     'shared_memory',
     'support',
     'watch',
@@ -282,11 +222,32 @@ if get_option('b_sanitize').contains('address')
     ],
   }
 elif threads_alone
+  sanitizer = 'tsan'
   # Together, these exercise every thread of a node and its state machine, including during startup and shutdown.
   selected_tests = ['backups', 'json', 'kill_3', 'machine_crash', 'snapshot', 'support', 'watch']
   extended_tests = ['calls', 'readers', 'readers_reports', 'restart']
   selected_tests += extended_tests
 endif
+
+# Each extension has the same lists; see extensions/README.md.
+system_directories = {}
+foreach extension : extension_tests
+  own_tests = extension.get('system', {})
+  system_tests += own_tests
+  foreach name : own_tests.keys()
+    system_directories += {name: extension['directory'] / 'system'}
+  endforeach
+
+  smoke_tests += extension.get('smoke', [])
+  longest_tests += extension.get('longest', [])
+  if sanitizer == ''
+    selected_tests += own_tests.keys()
+    extended_tests += extension.get('extended', [])
+  else
+    selected_tests += extension.get(sanitizer, []) + extension.get(sanitizer + '_extended', [])
+    extended_tests += extension.get(sanitizer + '_extended', [])
+  endif
+endforeach
 
 system_variables = {
   'LOCKSTEP_BUILD': meson.project_build_root(),
@@ -314,14 +275,14 @@ system_depends = [
   transcode_module,
   machine_counter,
   machine_kv,
-  has_sql ? machine_sql : [],
   service_machines,
   threads_alone ? [] : lockstep_sim,
 ]
 foreach name : selected_tests
+  directory = system_directories.get(name, meson.current_source_dir())
   arguments = []
   foreach word : system_tests[name]
-    arguments += arguments.length() == 0 ? files('test_' + word + '.py') : word
+    arguments += arguments.length() == 0 ? files(directory / 'test_' + word + '.py') : word
   endforeach
 
   suite = 'system'
@@ -339,7 +300,7 @@ foreach name : selected_tests
     env: system_variables + (
       name in smoke_tests ? {'MALLOC_PERTURB_': '165'} : {}
     ),
-    depends: system_depends + (name in smoke_tests ? [] : [machine_etcd_api]),
+    depends: system_depends + (name in smoke_tests ? [] : machine_modules),
     timeout: 600,
     priority: name in longest_tests ? 2 : 1,
   )

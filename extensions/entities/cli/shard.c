@@ -8,6 +8,7 @@
 
 #include "base/text.h"
 #include "cli/shards/group_client.h"
+#include "extensions/entities/shards/rejoin.h"
 #include "extensions/entities/shards/relay.h"
 #include "cli/common/output.h"
 

@@ -2,7 +2,6 @@
 # These files are embedded in the binary, and compiled by `lockstep machine build`.
 sandbox_files = files(
   'bridge.c',
-  '../build.sh',
   'checks.awk',
   'guest.c',
   'lockstep.rs',

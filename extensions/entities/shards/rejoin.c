@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* rejoin.c - see group.h: lets restored shards serve again.
+/* rejoin.c - see rejoin.h: lets restored shards serve again.
  *
  *   compare ─> the operator accepts ─> hold all shards ─> compare again ─> all reject the old cluster ids
  *       ─> one owner for each bucket ─> counts of messages that fit ─> release
@@ -19,7 +19,7 @@
 #include <sys/param.h>
 
 #include "base/text.h"
-#include "server/shards/group.h"
+#include "extensions/entities/shards/rejoin.h"
 #include "lockstep/errors.h"
 
 int group_locate(struct group *group, const char *endpoints)

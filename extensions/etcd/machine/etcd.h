@@ -2,8 +2,8 @@
 /* etcd.h - declarations shared by the files of the etcd-api state machine. README.md has the rules and the layout of
  * the map.
  * Thread: the state machine thread. Only the map persists between calls. */
-#ifndef LOCKSTEP_MACHINES_ETCD_API_ETCD_H
-#define LOCKSTEP_MACHINES_ETCD_API_ETCD_H
+#ifndef LOCKSTEP_EXTENSIONS_ETCD_MACHINE_ETCD_H
+#define LOCKSTEP_EXTENSIONS_ETCD_MACHINE_ETCD_H
 
 #include "lockstep/service.h"
 #include "lockstep/wire.h"

@@ -17,21 +17,19 @@ etcd_descriptors = custom_target(
   capture: true,
   command: [python, '@INPUT0@', '@INPUT1@', 'etcd_descriptors'],
 )
-machine_sources += {
-  'etcd-api': [
-    etcd_descriptors,
-    files(
-      'head.c',
-      'import.c',
-      'kv.c',
-      'lease.c',
-      'message.c',
-      'node.c',
-      'range.c',
-      'service.c',
-      'store.c',
-      'txn.c',
-      'watch.c',
-    ),
-  ],
-}
+etcd_api_sources = [
+  etcd_descriptors,
+  files(
+    'head.c',
+    'import.c',
+    'kv.c',
+    'lease.c',
+    'message.c',
+    'node.c',
+    'range.c',
+    'service.c',
+    'store.c',
+    'txn.c',
+    'watch.c',
+  ),
+]

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* export_sql.c - writes the database of a replayed state as a file for SQLite.
- * The map has the file's pages (extensions/sql/runtime/format.h), so this needs no SQLite, and no help from the state machine. */
+/* export_sql.c - `lockstep export sql`: writes the database of a replayed state as a file for SQLite.
+ * The map has the file's pages (runtime/format.h), so this needs no SQLite, and no help from the state machine. */
 #include <inttypes.h>
 
 #include "cli/data/offline.h"
@@ -51,7 +51,8 @@ static int export_sql_copy(struct past *past, struct backup_writer *file)
     return code;
 }
 
-int export_sql_write(struct past *past, const char *path)
+/* Write the database as it is at past->until into a new file. */
+static int export_sql_write(struct past *past, const char *path)
 {
     const struct cli *cli = past->prompt.cli;
     struct backup_writer file;
@@ -74,3 +75,51 @@ int export_sql_write(struct past *past, const char *path)
                past->until - 1);
     return EXIT_OK;
 }
+
+enum { FLAG_TO, FLAG_UNTIL };
+
+static int export_sql_run(struct cli *cli)
+{
+    static struct past past;
+    const char *path = cli->values[FLAG_TO];
+
+    int code = backup_path_check(cli, path);
+    if (code != EXIT_OK) return code;
+    if (strcmp(path, "-") == 0)
+        return cli_fail(cli, EXIT_USAGE, "export sql", "name a file", "a database cannot go to standard output");
+
+    replay_prepare(&past, cli);
+    code = replay_open_source(&past, cli, cli->values[FLAG_UNTIL]);
+    if (code == EXIT_OK) code = export_sql_write(&past, path);
+
+    script_runner_close(&past.prompt.runner);
+    replay_close(&past.replay);
+    backup_plan_close(&past.plan);
+    return code;
+}
+
+static const struct cli_flag export_sql_flags[] = {
+    [FLAG_TO] = {"to", "FILE", "the new database file; it must not exist"},
+    [FLAG_UNTIL] = {"until", "POSITION|TIME", "export the state just before that command; default: the end"},
+    {0},
+};
+
+const struct command command_export_sql = {
+    .name = "export sql",
+    .words = "[SOURCE]",
+    .text = "export the SQL database of a backup or a cluster for sqlite3",
+    .details =
+        "Writes the database at one log position as an ordinary SQLite file. This works for the sql state machine, "
+        "and for your own with lockstep/sql.h.\n"
+        "  lockstep export sql monday.backup --to shop.db\n"
+        "  sqlite3 shop.db .dump\n"
+        "SOURCE is a backup file, the directory of a continuous backup, or the address of a running cluster; the "
+        "default is the cluster of --from. Reading from a cluster needs the permission \"backup\", and clients may "
+        "keep writing. The state is restored in $TMPDIR or /var/tmp, and the file appears only when it is complete.\n"
+        "Exit status: 5 if the file exists, or the state has no database; 7 if the backup is corrupt.\n",
+    .talks = true,
+    .reads_from = true,
+    .timeout = "10s for each request",
+    .flags = export_sql_flags,
+    .run = export_sql_run,
+};

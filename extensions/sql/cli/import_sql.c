@@ -2,7 +2,7 @@
 /* import_sql.c - `lockstep import sql`: verifies a database file, and sends its pages to the SQL runtime.
  *
  * Each response says how many pages the cluster has, and the next request begins there. So the same loop resumes an
- * import, and cooperates with another client that sends the same file. extensions/sql/runtime/import.c is the other side.
+ * import, and cooperates with another client that sends the same file. runtime/import.c is the other side.
  * Thread: main. */
 #include <stdio.h>
 #include <sys/param.h>

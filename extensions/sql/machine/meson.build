@@ -10,4 +10,4 @@ sql_descriptors = custom_target(
   capture: true,
   command: [python, '@INPUT0@', '@INPUT1@', 'sql_descriptors'],
 )
-machine_sources += {'sql': [sql_descriptors, files('batch.c', 'machine.c', 'text.c')]}
+machines += {'sql': {'sources': [sql_descriptors, files('batch.c', 'machine.c', 'text.c')], 'dependencies': dep_sql}}

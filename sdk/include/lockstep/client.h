@@ -40,7 +40,7 @@
  * backup, or recovered from a surviving node, has a new cluster_id and may have lost acknowledged commands. It
  * rejects older sessions and indexes with ENOTFOUND.
  *
- * Shards. Entities may be spread over several clusters (extensions/entities/docs/shards.md), and you can list endpoints of any of them.
+ * Shards. Entities may be spread over several clusters (see shards.md), and you can list endpoints of any of them.
  * The library routes each proposal and query for an entity or a job to the right shard, and waits while the entity
  * moves. A stream preserves the order of commands per partition key, and a watch follows all shards. Other requests,
  * and proposals in a session that you manage, go to a listed node. The limits in the options apply per shard.

@@ -1,4 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
+explore_intern = files('intern.c')
 explore_exe = executable('explore', 'explore.c', 'local.c', 'intern.c', dependencies: [dep_raft, dep_show])
 test('explore_short', explore_exe, args: '--short', suite: 'explore', env: cpu_limit['120s'], timeout: blocked_timeout)
 # The search must find planted bugs: a disk that loses votes, and a disk that loses flushed entries.
@@ -61,26 +62,6 @@ if get_option('b_sanitize') == 'none' # the model runs no code of the product
     'skip_short',
     skip_exe,
     args: '--short',
-    suite: ['explore', 'extended'],
-    env: cpu_limit['120s'],
-    timeout: blocked_timeout,
-  )
-endif
-
-# A model of the shards' messages and moves. The same run shows that each planted bug is found.
-shards_model_exe = executable('shards', 'shards.c', 'intern.c', dependencies: dep_base)
-if get_option('b_sanitize') == 'none'
-  test(
-    'shards_model_short',
-    shards_model_exe,
-    args: '--short',
-    suite: ['explore', 'extended'],
-    env: cpu_limit['120s'],
-    timeout: blocked_timeout,
-  )
-  test(
-    'marks_model',
-    executable('marks', 'marks.c', 'intern.c', dependencies: dep_base),
     suite: ['explore', 'extended'],
     env: cpu_limit['120s'],
     timeout: blocked_timeout,

@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 foreach name, dependencies : {
   'confinement': dep_unit,
-  'etcd_api': [dep_etcd_inside, dep_unit],
   'keys': dep_unit,
   'mailbox': dep_unit_threads,
   'managed': [dep_direct, dep_heap, dep_unit],
@@ -17,7 +16,7 @@ foreach name, dependencies : {
   test(
     'statemachine_' + name,
     executable('test_statemachine_' + name, 'test_' + name + '.c', dependencies: [dep_statemachine, dependencies]),
-    suite: name == 'etcd_api' ? ['unit', 'slow'] : 'unit',
+    suite: 'unit',
     env: test_env,
     timeout: 120,
   )
@@ -63,7 +62,7 @@ foreach name : [
     executable(
       'test_statemachine_' + name,
       'test_' + name + '.c',
-      link_with: lib_runner_rig,
+      link_with: [lib_runner_rig, name == 'runner_sessions' ? runtimes.get('entities', []) : []],
       dependencies: [
         dep_statemachine,
         dep_kv_inside,

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* fuzz_entity_text.c - the input is a transcript (extensions/entities/tests/unit/runtime/README.md). No text may break the machine, a refusal or a
+/* fuzz_entity_text.c - the input is a transcript (tests/unit/runtime/README.md). No text may break the machine, a refusal or a
  * query must change nothing, and the final state must survive a snapshot. */
 #include "extensions/entities/tests/unit/runtime/zoo.h"
 

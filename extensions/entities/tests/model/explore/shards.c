@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* shards.c - explores a model of SH2 to SH5 and SH7: three shards, and two buckets that move and send each other messages.
  * Each command that a relay could ever have read may arrive at any later time, any number of times, or never.
- * This is not the real code. Each function names the code in extensions/entities/runtime that it stands for; change both together.
+ * This is not the real code. Each function names the code in runtime that it stands for; change both together.
  * README.md lists the rules and the model's simplifications. */
 #include <stdio.h>
 #include <stdlib.h>
@@ -348,7 +348,7 @@ static void model_learn(struct world *w, unsigned b, unsigned shard, unsigned ep
             model_take_hint(&w->buckets[b].at[shard], (struct hint){owner, (uint8_t)epoch});
 }
 
-/* --- extensions/entities/shards/relay.c: a task from its first query to its end, without a failure ---------------------------------- */
+/* --- shards/relay.c: a task from its first query to its end, without a failure ---------------------------------- */
 
 static void model_relay_bucket(struct world *w, unsigned b, unsigned shard, unsigned unused)
 {

@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 dep_rig = declare_dependency(
-  dependencies: [dep_statemachine, dep_direct, dep_shards],
+  dependencies: [dep_entities, dep_direct, dep_relay],
   link_with: static_library(
     'shards_rig',
     'purses.c',
     'rig.c',
-    dependencies: [dep_statemachine, dep_direct, dep_shards],
+    dependencies: [dep_entities, dep_direct, dep_relay],
   ),
 )
 foreach name : ['rules', 'simulation']

@@ -7,6 +7,7 @@
 
 #include "base/random.h"
 #include "server/shards/group.h"
+#include "extensions/entities/shards/rejoin.h"
 #include "extensions/entities/shards/relay.h"
 #include "extensions/entities/runtime/entities.h"
 #include "extensions/entities/tests/model/shards/purses.h"

@@ -1,12 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 dep_zoo = declare_dependency(
-  dependencies: [dep_statemachine, dep_direct],
+  dependencies: [dep_entities, dep_direct],
   link_with: static_library(
     'zoo',
     'zoo.c',
     'play.c',
     'transcript.c',
-    dependencies: [dep_statemachine, dep_direct, dep_check.partial_dependency(compile_args: true)],
+    dependencies: [dep_entities, dep_direct, dep_check.partial_dependency(compile_args: true)],
     override_options: separate_objects, # the fuzz targets do not link check, which transcript.c needs
   ),
 )

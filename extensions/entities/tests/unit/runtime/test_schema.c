@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The method GetSchema. extensions/entities/tests/system/test_http_entities.py gives a whole document to a generator. */
+/* The method GetSchema. tests/system/test_http_entities.py gives a whole document to a generator. */
 #include <stdio.h>
 #include <string.h>
 

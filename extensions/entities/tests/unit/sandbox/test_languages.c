@@ -34,7 +34,8 @@ TEST_LOOP(entities_work_in_other_languages, 0, sizeof languages / sizeof languag
 TEST_LOOP(a_turn_knows_the_name_of_its_client, 0, 2)
 {
     static struct direct direct;
-    struct lockstep_machine family = build_and_load("extensions/entities/tests/unit/sandbox/family.rs --flags -Dwarnings");
+    struct lockstep_machine family =
+        build_and_load("extensions/entities/tests/unit/sandbox/family.rs --flags -Dwarnings");
     direct_open(&direct, &family);
     direct.client = _i == 0 ? "billing" : "";
     ck_assert_int_eq(direct_say(&direct, "parent/1 wake"), 0);
@@ -48,7 +49,8 @@ TEST(an_invariant_in_rust_reads_entities)
 {
     static struct direct direct;
     char why[256];
-    struct lockstep_machine family = build_and_load("extensions/entities/tests/unit/sandbox/family.rs --flags -Dwarnings");
+    struct lockstep_machine family =
+        build_and_load("extensions/entities/tests/unit/sandbox/family.rs --flags -Dwarnings");
     direct_open(&direct, &family);
     ck_assert_int_eq(direct_say(&direct, "parent/1 poke {\"at\":1}"), 0);
     ck_assert_int_eq(direct_say(&direct, "child/2 poke {\"at\":1}"), 0);
@@ -59,5 +61,6 @@ TEST(an_invariant_in_rust_reads_entities)
 
 int main(void)
 {
-    return builder_run("extensions/entities/tests/unit/sandbox/siblings.cpp extensions/entities/tests/unit/sandbox/family.rs");
+    return builder_run(
+        "extensions/entities/tests/unit/sandbox/siblings.cpp extensions/entities/tests/unit/sandbox/family.rs");
 }

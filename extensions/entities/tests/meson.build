@@ -1,0 +1,45 @@
+# SPDX-License-Identifier: Apache-2.0
+dep_entities = declare_dependency(link_with: lib_entities, dependencies: dep_statemachine)
+
+subdir('unit/runtime')
+subdir('model/shards')
+if not threads_alone
+  subdir('unit/sandbox')
+  subdir('model/explore')
+endif
+subdir('bench')
+
+# The fuzz targets allocate so much that filling the memory with a pattern would dominate their run time.
+unfilled = {'MALLOC_PERTURB_': '0'}
+extension_tests += {
+  'directory': meson.current_source_dir(),
+  'fuzz': {
+    'entity_methods': {'dependencies': [dep_rig], 'env': unfilled, 'thinning': '80'},
+    'entity_state': {'dependencies': [dep_zoo], 'env': unfilled, 'thinning': '2'},
+    'entity_text': {'dependencies': [dep_zoo], 'env': unfilled, 'thinning': '4'},
+  },
+  'system': {
+    'entities_commands': ['entities', 'Commands'],
+    'entities_faults': ['entities', 'Faults'],
+    'entities_http': ['http_entities', 'Paths'],
+    'entities_limits': ['entity_limits'],
+    'entities_migrations': ['entity_migrations'],
+    'entities_openapi': ['http_entities', 'Generated'],
+    'entities_replies': ['replies'],
+    'entities_shop': ['shop'],
+    'entities_status': ['entities', 'Status'],
+    'records': ['records'],
+    'sandbox': ['sandbox'],
+    'shard_clients': ['shard_clients'],
+    'shard_operation': ['shard_operation'],
+    'shards': ['shards', 'Commands', 'Draining', 'AnyNode', 'Outages', 'Backups'],
+    'shards_tickets': ['shards', 'TicketShop', 'Go'],
+    'tickets': ['tickets'],
+  },
+  'smoke': ['entities_commands'],
+  'extended': ['entities_openapi', 'records', 'shards_tickets', 'tickets', 'entities_http'],
+  'longest': ['shard_clients', 'shards', 'shards_tickets'],
+  'asan': ['entities_commands', 'entities_http'],
+  'asan_extended': ['entities_replies', 'entities_status', 'shards'],
+  'benchmarks': meters,
+}

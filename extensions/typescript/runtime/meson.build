@@ -1,0 +1,16 @@
+# SPDX-License-Identifier: Apache-2.0
+subdir('quickjs')
+lib_typescript = static_library(
+  'typescript',
+  'date.c',
+  'decode.c',
+  'encode.c',
+  'engine.c',
+  'host.c',
+  'random.c',
+  include_directories: inc,
+  dependencies: dep_quickjs_header,
+  override_options: ['optimization=2'] + separate_objects,
+  pic: true,
+  gnu_symbol_visibility: 'hidden',
+)
