@@ -35,7 +35,7 @@ def read_objects(build):
     return {
         path: file
         for path, file in found.items()
-        if ".a.p/" in path and os.path.exists(path) and not os.path.relpath(path, build).startswith("tests/")
+        if ".a.p/" in path and os.path.exists(path) and "tests" not in os.path.relpath(path, build).split("/")
     }
 
 
@@ -140,7 +140,7 @@ def main():
             "server/node/node.c",
             "raft/raft.c",
             "clients/c/client.c",
-            "extensions/entities/runtime/entities.c",
+            "statemachine/runtime/managed/managed.c",
         )
     ), "nm shows no calls"
     for cycle in cycles(calls):

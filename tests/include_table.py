@@ -16,6 +16,7 @@
       product or a README cites has a rule.
   11. A user meets no rule's label: neither in USER_FILES nor in a string of the product.
   12. No file uses a word of RETIRED where the field has a standard term.
+  13. The core and its tests include no extension, and an extension includes no other but extensions/common.
 
 Prints `file:line: what; what instead` for each violation and exits 1. First it shows itself that each rule still bites.
 """
@@ -64,6 +65,21 @@ BELOW_KIT = [
 BELOW_CLI = BELOW_KIT + ["kit/harness/", "kit/testing/", "kit/replay/"]
 # Outside cli/, only these tests of the command line and its load generator may include cli/.
 CLI_TESTS = ("tests/unit/cli/", "tests/system/demo/", "tests/system/in_flight.c")
+
+EXTENSIONS = ["common", "entities", "typescript", "sql", "etcd"]
+EXTENSION_HEADERS = {"lockstep/sql.h": "sql"}  # the installed headers that are not the core's
+# These tests of the core still use an extension as a fixture.
+NOT_PORTED = ("tests/unit/statemachine/test_runner_sessions.c",)
+# The directories of an extension that follow the rules for a directory of the core.
+COUNTERPARTS = {
+    "docs": "docs",
+    "examples": "examples",
+    "include": "sdk/include",
+    "machine": "statemachine/machines",
+    "templates": "examples/templates",
+    "tests": "tests",
+}
+
 FOLDERS = {
     "sdk/include/lockstep": [],
     "base": ["lockstep/"],
@@ -128,7 +144,16 @@ FOLDERS = {
     ],
     "extensions/entities/sandbox": ["lockstep/"],
     "extensions/sql/runtime": ["lockstep/", "extensions/common/shared.h"],
-    "extensions/typescript": ["lockstep/"],
+    "extensions/typescript": ["lockstep/", "extensions/common/"],
+    "extensions/common": [],
+    "extensions/entities/shards": [
+        "lockstep/",
+        "base/",
+        "proto/",
+        "statemachine/records/",
+        "clients/c/",
+        "server/shards/",
+    ],
     "statemachine": [
         "base/",
         "lockstep/",
@@ -158,19 +183,25 @@ FOLDERS = {
     "kit/replay": BELOW_KIT + ["kit/harness/"],
     "kit/sim/host": BELOW_KIT,
     "kit/sim": BELOW_KIT,
-    "cli/common": BELOW_CLI + ["cli/output.pb-c.h", "cli/output_types.h"],
+    "cli/common": BELOW_CLI + ["cli/extensions.h", "cli/output.pb-c.h", "cli/output_types.h"],
     "cli/local": BELOW_CLI + ["cli/common/", "cli/shards/group_client.h"],
     "cli/kit": BELOW_CLI + ["cli/common/", "cli/local/local_cluster.h"],
     **{
-        f"cli/{subject}": BELOW_CLI + ["cli/common/", "cli/kit/", "cli/shards/group_client.h"] + sql_headers
-        for subject, sql_headers in {
-            "entities": [],
-            "cluster": [],
-            "data": ["extensions/sql/runtime/import_file.h"],
-        }.items()
+        f"cli/{subject}": BELOW_CLI + ["cli/common/", "cli/kit/", "cli/shards/group_client.h"]
+        for subject in ("state", "cluster", "data")
     },
+    "cli/replay": BELOW_CLI + ["cli/common/", "cli/kit/", "cli/data/", "cli/shards/group_client.h"],
+    "extensions/entities/cli": BELOW_CLI
+    + ["cli/common/", "cli/kit/", "cli/shards/", "cli/state/", "extensions/entities/shards/"],
     "extensions/etcd/cli": BELOW_CLI + ["cli/common/", "cli/data/"],
-    "cli/replay": BELOW_CLI + ["cli/common/", "cli/kit/", "cli/data/", "cli/shards/group_client.h", "extensions/sql/runtime/format.h"],
+    "extensions/sql/cli": BELOW_CLI
+    + [
+        "cli/common/",
+        "cli/data/",
+        "cli/replay/",
+        "extensions/sql/runtime/format.h",
+        "extensions/sql/runtime/import_file.h",
+    ],
     **{f"cli/{subject}": BELOW_CLI + ["cli/common/"] for subject in ("client", "node", "help", "shards")},
     "cli": BELOW_CLI,
     "examples": ["lockstep/"],
@@ -188,10 +219,14 @@ HOMES = {
     "absl/": ["proto/transcode.cc"],
     "openssl/": ["proto/tls/internal.h", "storage/directory/version_file.c"],
     "isa-l": ["base/crc32c.c"],
-    "xxhash.h": ["statemachine/", "storage/lsm/record.c"],
+    "xxhash.h": ["statemachine/", "extensions/entities/runtime/", "storage/lsm/record.c"],
     "zstd": ["storage/snapshot/compress.c"],
     "quickjs.h": ["extensions/typescript/"],
-    "sqlite3.h": ["extensions/sql/include/lockstep/sql.h", "extensions/sql/cli/sql_source.c", "extensions/sql/tests/bench/statements.c"],
+    "sqlite3.h": [
+        "extensions/sql/include/lockstep/sql.h",
+        "extensions/sql/cli/sql_source.c",
+        "extensions/sql/tests/bench/statements.c",
+    ],
     "seccomp.h": ["statemachine/runner/confinement.c"],
     "dlfcn.h": [
         "statemachine/runner/plugin.c",
@@ -234,7 +269,13 @@ CORE_SYSTEM = {
 NODE_NEVER = ("uv.h", "pthread.h", "nghttp2/")
 
 SOURCES = (".c", ".cc", ".h", ".proto", ".py", ".sh", ".js", ".mjs", ".ts", "meson.build", "meson_options.txt")
-NOT_TEXT = ("tests/fuzz/corpus/", "docs/page.png", "extensions/entities/docs/tickets.png")  # inputs of parsers, and screenshots
+# Inputs of parsers, and screenshots.
+NOT_TEXT = (
+    "tests/fuzz/corpus/",
+    *(f"extensions/{name}/tests/fuzz/corpus/" for name in EXTENSIONS),
+    "docs/page.png",
+    "extensions/entities/docs/tickets.png",
+)
 
 # Split up, so that this file does not find itself. A pattern is slow, so it is tried only on texts with one of its
 # words.
@@ -255,14 +296,42 @@ FORBIDDEN = [
 INCLUDE = re.compile(r'^\s*#\s*include\s*([<"])([^>"]+)[>"]')
 
 
+def extension_of(path):
+    """The name of the extension that a file or a header belongs to, or None."""
+    return path.split("/")[1] if path.startswith("extensions/") else EXTENSION_HEADERS.get(path)
+
+
+def counterpart(path):
+    """The path whose rules apply: tests/a.c for extensions/sql/tests/a.c. Most paths are their own counterparts."""
+    match = re.fullmatch(r"extensions/\w+/(\w+)/(.*)", path)
+    return f"{COUNTERPARTS[match[1]]}/{match[2]}" if match and match[1] in COUNTERPARTS else path
+
+
+def removed_extensions(files):
+    return [name for name in EXTENSIONS if f"extensions/{name}/README.md" not in files]
+
+
+def may_include_extension(path, extension):
+    own = extension_of(path)
+    return extension == own or (extension == "common" and own is not None) or path in NOT_PORTED
+
+
 def folder_of(path):
     """The longest folder of the table that path lies in, or None."""
     return max((f for f in FOLDERS if path.startswith(f + "/")), key=len, default=None)
 
 
+def own_prefix(path, folder):
+    """How a file includes the headers of its own folder."""
+    if folder == "sdk/include/lockstep":
+        return "lockstep/"
+    return folder + "/" if counterpart(path) == path else os.path.dirname(path) + "/"
+
+
 def includes(path, text, known):
-    """Checks 1 to 3: yields (line number, what)."""
-    folder = folder_of(path)
+    """Checks 1 to 3, and 13: yields (line number, what)."""
+    role = counterpart(path)
+    folder = folder_of(role)
     for number, line in enumerate(text.splitlines(), 1):
         match = INCLUDE.match(line)
         if not match:
@@ -270,13 +339,16 @@ def includes(path, text, known):
         quote, header = match.groups()
         home = next((homes for library, homes in HOMES.items() if header.startswith(library)), None)
         system = header.endswith(".h") and (header[:-2] in SYSTEM or header.startswith(SYSTEM_FOLDERS))
-        if folder is None:
+        extension = extension_of(header)
+        if extension is not None and not may_include_extension(path, extension):
+            yield number, f"{header} belongs to extensions/{extension}, which must stay removable; do without it"
+        elif folder is None:
             yield (
                 number,
                 f"{path} lies in no folder of the table; move it, or name its folder in tests/include_table.py",
             )
         elif home is not None:
-            if not path.startswith(tuple(home)):
+            if not path.startswith(tuple(home)) and not role.startswith(tuple(home)):
                 yield number, f"<{header}> lives in {', '.join(home)}; go through what is there"
         elif quote == "<" and header.startswith("lockstep/") and folder == "examples":
             pass  # a user's project sees installed headers
@@ -285,19 +357,19 @@ def includes(path, text, known):
         elif quote == '"' and "/" not in header and folder not in ("examples", "statemachine/machines"):
             yield number, f'"{header}" is not written from the root; write "{folder}/{header}"'
         elif quote == '"' and "/" in header:
-            own = "lockstep/" if folder == "sdk/include/lockstep" else folder + "/"
+            own = own_prefix(path, folder)
             allowed = FOLDERS[folder] + FOR_ALL + [own]
             if not header.startswith(tuple(allowed)):
                 yield number, f'{folder}/ may not include "{header}"; it may: {" ".join(allowed)}'
-            elif header.startswith("cli/") and not path.startswith(("cli/", *CLI_TESTS)):
+            elif header.startswith("cli/") and "cli" not in folder.split("/") and not path.startswith(CLI_TESTS):
                 yield number, f'only tests of the command line may include "{header}"; move the library out of cli/'
-            elif folder == "tests" and header.split("/")[0] not in known:
+            elif folder == "tests" and header.split("/")[0] not in known | {"extensions"}:
                 yield number, f'"{header}" is not written from the root'
         if path.startswith("raft/") and quote == "<" and header not in CORE_SYSTEM:
             yield number, f"raft/ computes and nothing else, <{header}> reaches outside; hand it in as an event"
         if path.startswith("server/node/") and header.startswith(NODE_NEVER):
             yield number, f"server/node/ is run by the simulator too, without <{header}>; put it beside the node"
-        if path.startswith("statemachine/machines/") and quote == "<" and header[:-2] not in C_LIBRARY:
+        if role.startswith("statemachine/machines/") and quote == "<" and header[:-2] not in C_LIBRARY:
             yield number, f"a machine is deterministic: <{header}> is not of the C library; take it from the host"
 
 
@@ -334,7 +406,7 @@ FUNCTION = re.compile(r"^(?!static const )[a-z][^;={}()#]*?\b(\w+)\([^;{]*\)\s*\
 def product_code(files):
     """Yields (path, text) of the C files outside tests/ and examples/."""
     for path in sorted(files):
-        if path.endswith((".c", ".h")) and not path.startswith(("tests/", "examples/")):
+        if path.endswith((".c", ".h")) and not counterpart(path).startswith(("tests/", "examples/")):
             yield path, files[path].decode("utf-8", "replace")
 
 
@@ -354,7 +426,7 @@ def tour(files):
     code = b"\n".join(files[path] for path in files if path.endswith((".c", ".h"))).decode("utf-8", "replace")
     for number, line in enumerate(files.get("docs/tour.md", b"").decode("utf-8", "replace").splitlines(), 1):
         for path in re.findall(r"`([\w./-]+/[\w.-]+\.\w+)`", line):
-            if path not in files:
+            if path not in files and extension_of(path) not in removed_extensions(files):
                 yield number, f"there is no {path}; name what took its place"
         for name in re.findall(r"`(\w+)\(\)`", line):
             if not re.search(rf"{name}\((?<!\w{name}\()", code):
@@ -408,7 +480,7 @@ WORDINGS = {
 WRAPPED_LABEL = re.compile(r"(\*\*[A-Z]{1,2}\d+)\n *([\w-]+\*\*)")
 RULE = re.compile(r"^- \*\*([A-Z]{1,2}\d+) [^*]+\*\*(.*\n(?:  .*\n)*)", re.MULTILINE)
 RULE_WORDS_MAX = 60
-USER_FILES = re.compile(r"(docs|dist|examples|sdk/include|cli/completion)/|[^/]*\.md$|.*\.(proto|html|rs)$")
+USER_FILES = re.compile(r"(docs|tools/dist|examples|sdk/include|cli/completion)/|[^/]*\.md$|.*\.(proto|html|rs)$")
 COMMENT_OR_LITERAL = re.compile(r"""/\*.*?\*/|'(?:\\.|[^'\\\n])+'|"(?:\\.|[^"\\\n])*\"""", re.DOTALL)
 
 
@@ -431,7 +503,7 @@ def rule_labels(files):
                         f"{places[label]} words rule {label}, too; cite that rule, or take another label",
                     )
                 places[label] = path
-        for match in RULE.finditer(text) if path.endswith(".md") and not path.startswith("tests/") else []:
+        for match in RULE.finditer(text) if path.endswith(".md") and not counterpart(path).startswith("tests/") else []:
             if len(match[2].split()) > RULE_WORDS_MAX:
                 yield (
                     path,
@@ -442,17 +514,18 @@ def rule_labels(files):
                     ),
                 )
     series = {label.rstrip("0123456789") for label in places}
+    has_every_rule = not removed_extensions(files)  # the core cites some rules of the extensions
 
     def labels(text, start, end):
         return [(text.count("\n", 0, m.start()) + 1, m[0]) for m in LABEL.finditer(text, start, end) if m[1] in series]
 
     for path, text in texts.items():
         seen, cited = [], []  # by a user; by a reader of the code
-        if USER_FILES.match(path):
+        if USER_FILES.match(counterpart(path)):
             seen = labels(text, 0, len(text))
         elif path.endswith("README.md"):
             cited = labels(text, 0, len(text))
-        elif path.endswith((".c", ".h")) and not path.startswith("tests/"):
+        elif path.endswith((".c", ".h")) and not counterpart(path).startswith("tests/"):
             for match in COMMENT_OR_LITERAL.finditer(text):
                 # The simulator identifies a failed check by its label, which must therefore exist.
                 is_citation = match[0].startswith("/*") or path.startswith("kit/sim/")
@@ -460,7 +533,7 @@ def rule_labels(files):
         for number, label in seen:
             yield path, number, f"a user would meet the label {label}; say in plain words what the rule means here"
         for number, label in cited:
-            if label not in places:
+            if label not in places and has_every_rule:
                 yield path, number, f"no README words a rule {label}; cite a rule that exists"
 
 
@@ -514,6 +587,7 @@ def check(files):
     found += [f"{path}:{number}: {what}" for path, number, what in rule_labels(files)]
     found += [f"{path}:{number}: {what}" for path, number, what in retired_words(files)]
     present = {folder.split("/")[0] for folder in FOLDERS} & known - {"clients"}
+    present |= {f"extensions/{name}" for name in EXTENSIONS if f"extensions/{name}/meson.build" in files}
     for folder in sorted(present):
         if f"{folder}/README.md" not in files:
             found.append(
@@ -559,7 +633,11 @@ def self_test():
     """A clean small tree passes; each violation put into it is found, and nothing else."""
     spdx = "/* SPDX-License-Identifier: Apache-2.0 */\n"
     clean = {f"{folder.split('/')[0]}/README.md": "what lives here\n" for folder in FOLDERS}
+    clean |= {f"extensions/{name}/README.md": "what lives here\n" for name in EXTENSIONS}
     for path, lines in {
+        "extensions/sql/runtime/call.c": '#include "extensions/common/shared.h"\n#include "lockstep/sql.h"\n',
+        "extensions/sql/cli/import.c": '#include "cli/common/cli.h"\n',
+        "extensions/sql/tests/test_a.c": '#include "extensions/sql/runtime/format.h"\n#include <check.h>\n',
         "raft/raft.c": (
             '#include "raft/raft.h"\n#include "base/ids.h"\n#include "lockstep/errors.h"\n#include <stdint.h>\n'
         ),
@@ -618,6 +696,15 @@ def self_test():
         ("proto/a.c", "#include <zlib.h>", "a library without a home"),
         ("examples/a/a.c", '#include "base/ids.h"', "examples/ may not include"),
         ("tests/unit/a.c", '#include "unit/b.h"', "not written from the root"),
+        ("cli/a.c", '#include "extensions/etcd/cli/bolt.h"', "must stay removable"),
+        ("cli/data/a.c", '#include "extensions/common/shared.h"', "must stay removable"),
+        ("tests/unit/a.c", '#include "extensions/entities/runtime/entities.h"', "must stay removable"),
+        ("examples/a/a.c", "#include <lockstep/sql.h>", "must stay removable"),
+        ("extensions/sql/runtime/a.c", '#include "extensions/typescript/script.h"', "must stay removable"),
+        ("extensions/etcd/tests/a.c", '#include "extensions/sql/runtime/format.h"', "must stay removable"),
+        ("extensions/common/a.c", '#include "extensions/sql/runtime/format.h"', "must stay removable"),
+        ("extensions/etcd/machine/a.c", "#include <pthread.h>", "a machine is deterministic"),
+        ("extensions/sql/templates/a.c", '#include "base/ids.h"', "examples/ may not include"),
         ("elsewhere/a.c", "#include <stdint.h>", "lies in no folder of the table"),
         ("base/a.c", "int a; /* TO" + "DO */", "work left for later"),
         ("base/README.md", "see /ho" + "me/me/x", "a path of one machine"),
@@ -663,6 +750,7 @@ def self_test():
             for path in (
                 "docs/a.md",
                 "tools/dist/a.yml",
+                "extensions/sql/docs/a.md",
                 "examples/a.c",
                 "sdk/include/lockstep/a.h",
                 "proto/a.proto",

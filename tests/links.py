@@ -3,7 +3,8 @@
 """Checks the Markdown files of the tree.
 
   1. Each relative link leads to a file or a folder, and its anchor to a heading.
-  2. docs/README.md links to every guide in docs/.
+     A link into an extension that was removed is not checked.
+  2. docs/README.md links to every guide in docs/ and in extensions/NAME/docs/.
   3. README.md has at most README_LINES_MAX lines.
   4. The C code in README.md is a verbatim part of EXAMPLE, which the tests build and run.
   5. A link such as [`part_of_a_name`](test_file.py) names a test in that file.
@@ -21,6 +22,8 @@ ROOT = pathlib.Path(__file__).resolve().parents[1]
 INDEX = "docs/README.md"
 EXAMPLE = "examples/seats/seats.c"
 README_LINES_MAX = 130
+GUIDE = re.compile(r"(extensions/\w+/)?docs/[^/]+")
+EXTENSION = re.compile(r"extensions/(common|entities|typescript|sql|etcd)(?=/|$)|extensions(?=/README.md$)")
 
 FENCED = re.compile(r"^```.*?^```", re.MULTILINE | re.DOTALL)
 CODE = re.compile(r"`[^`\n]*`")
@@ -50,6 +53,12 @@ def links(path, text):
             )
 
 
+def is_removed(target, tree):
+    """Whether the target is in an extension that the tree does not have."""
+    extension = EXTENSION.match(target)
+    return extension is not None and f"{extension[0]}/README.md" not in tree
+
+
 def check(tree):
     """tree: {path: text} of all files and folders; only Markdown files, Python files and EXAMPLE need their text.
 
@@ -58,16 +67,18 @@ def check(tree):
     indexed = {target for _, target, _ in links(INDEX, tree[INDEX])}
     for path in sorted(path for path in tree if path.endswith(".md")):
         for number, target, anchor in links(path, tree[path]):
+            if is_removed(target, tree):
+                continue
             if target not in tree:
                 yield f"{path}:{number}: there is no {target}"
             elif anchor and anchor not in anchors(tree[target]):
                 yield f"{path}:{number}: {target} has no heading #{anchor}"
         for number, line in enumerate(tree[path].splitlines(), 1):
             for name, target in TEST_LINK.findall(line):
-                source = tree.get(posixpath.normpath(posixpath.join(posixpath.dirname(path), target)), "")
-                if not re.search(rf"def test_\w*{name}", source):
+                file = posixpath.normpath(posixpath.join(posixpath.dirname(path), target))
+                if not is_removed(file, tree) and not re.search(rf"def test_\w*{name}", tree.get(file, "")):
                     yield f"{path}:{number}: {target} has no test {name}"
-        if path.startswith("docs/") and path != INDEX and path not in indexed:
+        if GUIDE.fullmatch(path) and path != INDEX and path not in indexed:
             yield f"{path}:1: {INDEX} does not link to this guide"
     readme = tree["README.md"]
     if readme.count("\n") > README_LINES_MAX:
@@ -98,7 +109,8 @@ def self_test():
     """A small clean tree passes, and each planted violation is the only finding."""
     clean = {
         "README.md": "[a](docs/a.md#one-two) [site](https://example.org) `[code](none)`\n```c\nf[0](x);\n```\n",
-        INDEX: "[a](a.md) [`works`](../test_a.py)\n",
+        INDEX: "[a](a.md) [`works`](../test_a.py) [removed](../extensions/sql/docs/sql.md)\n",
+        "extensions/etcd/README.md": "",
         "test_a.py": "def test_it_works():",
         "docs/a.md": "# One, `two`\n[up](../README.md) [here](#one-two)\n```\n# comment\n```\n",
         EXAMPLE: "int x;\nf[0](x);\n",
@@ -108,6 +120,8 @@ def self_test():
         (INDEX, "[a](a.md#comment)\n", "has no heading #comment"),
         ("test_a.py", "def test_renamed():", "has no test works"),
         ("docs/b.md", "text\n", "does not link to this guide"),
+        ("extensions/etcd/docs/b.md", "text\n", "does not link to this guide"),
+        ("extensions/sql/README.md", "", "there is no extensions/sql/docs/sql.md"),
         ("README.md", clean["README.md"] + "\n" * README_LINES_MAX, "more than"),
         ("README.md", "no code\n", "must be a copy"),
         (EXAMPLE, "f[1](x);\n", "must be a copy"),

@@ -60,6 +60,10 @@ class FakeHost(unittest.TestCase):
 
         shutil.copy(DEV, self.tree)
         shutil.copytree(DEV.parent / "tools", self.tree / "tools")
+        for script in DEV.parent.glob("extensions/*/dev.sh"):
+            copy = self.tree / script.relative_to(DEV.parent)
+            copy.parent.mkdir(parents=True)
+            shutil.copy(script, copy)
 
         # These two absolute paths must not lead to the real host.
         for script in self.tree.glob("tools/dev/*.sh"):
@@ -395,6 +399,7 @@ class EquippedHost(FakeHost):
         self.fake_tool(
             "python3", f'case $* in *budget.py*) {record}; {results} ;; *) exec {sys.executable} "$@" ;; esac'
         )
+        (self.tree / "tests/fuzz_one.c").touch()
         (self.tree / "tests/mutants").mkdir()
         (self.tree / "tests/mutants/run.py").touch()
 
@@ -404,7 +409,7 @@ class EquippedHost(FakeHost):
 
         # A suite runs other commands of ./dev as programs.
         (self.tree / "dev").rename(self.tree / "real-dev")
-        self.fake_tool("../dev", f'[ "$1" != test ] || exec {self.tree}/real-dev "$@"; {record}')
+        self.fake_tool("../dev", f'case $1 in test | help) exec {self.tree}/real-dev "$@" ;; esac; {record}')
 
 
 class PartsOfCi(EquippedHost):
@@ -448,7 +453,7 @@ class ExtendedSuites(EquippedHost):
         workflow = (DEV.parent / ".github/workflows/test.yml").read_text()
 
         self.assertEqual(re.search(r"suite: \[(.*)\]", workflow)[1].split(", "), suites)
-        self.assertEqual(re.findall(r"(?m)^ {6}(\w+)", (MODULES / "help.txt").read_text()), suites)
+        self.assertEqual(re.findall(r"(?m)^ {6}(\w+)", self.dev("help")[1]), suites)
         self.assertNotIn("command not found", self.long(CI="true"))
 
         # The workflow installs micromamba for exactly the suites that need it.

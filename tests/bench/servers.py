@@ -3,6 +3,7 @@
 
 import collections
 import contextlib
+import importlib
 import json
 import os
 import pathlib
@@ -14,9 +15,12 @@ import tempfile
 import time
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "system"))
-from harness import etcd, process, settings  # noqa: E402
+from harness import process, settings  # noqa: E402
 from harness.cluster import Cluster, until  # noqa: E402
 from harness.tls import Authority  # noqa: E402
+
+# Only comparisons with etcd need the client of that extension.
+etcd = importlib.import_module("harness.etcd") if (settings.SOURCE / "extensions/etcd").exists() else None
 
 # Under full load a node of a small host may be silent for a second, and an election would fail the calls in flight.
 ELECTION_MS = 10_000

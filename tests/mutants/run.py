@@ -95,7 +95,8 @@ class Mutant:
 
 
 def read_mutants(names):
-    mutants = [Mutant(path) for path in sorted(HERE.glob("*.patch"))]
+    paths = [*HERE.glob("*.patch"), *ROOT.glob("extensions/*/tests/mutants/*.patch")]
+    mutants = [Mutant(path) for path in sorted(paths, key=lambda path: path.name)]
     unknown = set(names) - {mutant.name for mutant in mutants}
     if unknown:
         sys.exit(f"mutants: there is no {', '.join(sorted(unknown))}")

@@ -87,7 +87,7 @@ def make(program, cluster, name):
     (node,) = cluster.nodes
     try:
         if name == "shop":
-            program.machine(pathlib.Path(shutil.copy(program.source / "extensions/entities/examples/shop/order.c", folder)))
+            program.machine(pathlib.Path(shutil.copy(program.shop / "order.c", folder)))
         serve(program, cluster)
         for words in before:
             lockstep(program, cluster, *words)

@@ -77,7 +77,7 @@ def protobuf(kind, files):
 
 def c_symbols():
     """A member has its place in the struct, because a machine's file depends on that."""
-    for header in sorted((TREE / "sdk/include/lockstep").glob("*.h")):
+    for header in [*TREE.glob("sdk/include/lockstep/*.h"), *TREE.glob("extensions/*/include/lockstep/*.h")]:
         text = re.sub(r'/\*.*?\*/|"(?:\\.|[^"\\\n])*"| LOCKSTEP_OPTIONAL(?=;)', "", header.read_text(), flags=re.S)
         values = dict(re.findall(r"\b(LOCKSTEP_\w+)(?:, | = | +)(-?\d+)(?=[,\n]| })", text))
         for name in set(re.findall(r"\b(?:lockstep|LOCKSTEP)_\w+", text)) - {f"LOCKSTEP_{header.stem.upper()}_H"}:

@@ -15,9 +15,9 @@ class Benchmarks(Case):
     def setUpClass(cls):
         programs.run("ninja", "-C", settings.BUILD, "benchmarks")
 
-    def bench(self, name, arguments, *more):
+    def bench(self, name, arguments, *more, directory="tests/bench"):
         code, out, errors = process.run(
-            [settings.SOURCE / "tests/bench" / name, *arguments.split(), *more],
+            [settings.SOURCE / directory / name, *arguments.split(), *more],
             settings.timeout(300),
             {"LOCKSTEP_BUILD": str(settings.BUILD)},
         )
@@ -70,7 +70,9 @@ class Benchmarks(Case):
         self.check_rows(out, "beside a report", "GROUP BY", "a scan", "a query of one row", "slowest small read")
 
     def test_sql_times_statements(self):
-        out = self.bench("sql", "--only statements --rounds 1", "--dir", self.directory)
+        out = self.bench(
+            "sql", "--only statements --rounds 1", "--dir", self.directory, directory="extensions/sql/tests/bench"
+        )
         self.check_rows(out, "INSERT", "SELECT", "UPDATE")
 
 

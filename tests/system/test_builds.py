@@ -582,7 +582,7 @@ class ShopCase(Upgrade):
         self.goes_on()
 
     def start_first_shard(self):
-        shop = shutil.copytree(self.old.source / "extensions/entities/examples/shop", self.folder / "shop")
+        shop = shutil.copytree(self.old.shop, self.folder / "shop")
         (shop / "order.c").write_text((shop / "order.c").read_text().replace(PLACING, PLACING + CHANGES))
         self.shards, self.poisons = Shards(self, machine=self.old.machine(shop / "order.c")), 0
 
@@ -648,7 +648,7 @@ class Shop(ShopCase):
 
 class TwoShards(Upgrade):
     def test_no_shard_is_finalized_while_one_runs_the_old_release(self):
-        source = shutil.copy(self.old.source / "extensions/entities/examples/shop/order.c", self.folder / "order.c")
+        source = shutil.copy(self.old.shop / "order.c", self.folder / "order.c")
         shards = Shards(self, nodes=1, machine=self.old.machine(source))
         shards.add()
         nodes = [cluster.nodes[0] for cluster in self.clusters]
@@ -704,7 +704,7 @@ class Halted(Upgrade):
 
     def start_old_shop(self):
         """The old plugin crashes on the largest price. Returns a fixed one with the new runtime."""
-        source = (self.old.source / "extensions/entities/examples/shop/order.c").read_text()
+        source = (self.old.shop / "order.c").read_text()
         old_plugin = self.build(self.old, "old.c", source.replace(PLACING, PLACING + CHANGES))
         self.start(old_plugin, **SNAPSHOTS)
         return self.build(self.new, "new.c", source)

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""tools/dist/compose without a container engine. Each service runs the image's command in a network namespace of its own,
-with its environment, and with its volumes replaced by directories."""
+"""The Compose file without a container engine. Each service runs the image's command in a network namespace of its
+own, with its environment, and with its volumes replaced by directories."""
 
 import json
 import pathlib

@@ -78,7 +78,8 @@ class Proxies(Case):
 
     def test_the_usual_clients_send_chunks_and_get_events_at_once(self):  # SV13
         build_go_client()
-        addresses = self.begin(build(SOURCE / "openapi/board.c", f"{self.directory}/board.so"))
+        board = settings.SOURCE / "extensions/entities/tests/system/openapi/board.c"
+        addresses = self.begin(build(board, f"{self.directory}/board.so"))
         for client, command in CLIENTS.items():
             entities = [f"http://{address}/v1/entities/note/{client}-{name}%2F1" for name, address in addresses.items()]
             code, output, errors = process.run([*command, *entities], SECONDS, directory=SOURCE / "http_clients")

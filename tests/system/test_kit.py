@@ -33,7 +33,8 @@ class KitCase(Case):
         return pathlib.Path(self.directory, name)
 
     def build(self, kind, name=None, flags="-O0"):
-        self.file(f"{kind}.c").write_text((settings.SOURCE / "tests" / "system" / f"mistaken_{kind}.c").read_text())
+        directory = settings.SOURCE / ("extensions/entities/tests/system" if kind == "entities" else "tests/system")
+        self.file(f"{kind}.c").write_text((directory / f"mistaken_{kind}.c").read_text())
         self.machine(f"build --native {kind}.c --out {name or kind}.so --flags={shlex.quote(flags)}")
 
     def run_machine_test(self, words, code, mistake="", skip="symbols", seed=None, lines=LINES):
@@ -266,7 +267,7 @@ class Commands(KitCase):
 
     @full_length_only
     def test_generated_answers_give_no_warning(self):
-        self.file("order.c").write_text((settings.SOURCE / "examples" / "shop" / "order.c").read_text())
+        self.file("order.c").write_text((settings.SOURCE / "extensions/entities/examples/shop/order.c").read_text())
         self.machine("build order.c")
         report = self.run_machine_test("order.so --rounds 2 --length 200", 0, skip="faults", seed=1)
         self.assertGreater(report["limits"]["dead_letters"], 0)
@@ -572,7 +573,7 @@ class Invariants(KitCase):
     LINES = "lot/1 offer\nbuyer/2 bid lot=1 cents=5\nbuyer/3 bid lot=1 cents=7\n+ 1h\n"
 
     def build_auction(self, mistake, source="auction.c", flags="--native"):
-        self.file(source).write_text((settings.SOURCE / "tests" / "system" / "auction.c").read_text())
+        self.file(source).write_text((settings.SOURCE / "extensions/entities/tests/system/auction.c").read_text())
         self.machine(f"build {source} {flags} --flags=-DMISTAKE={mistake}")
 
     def test_a_correct_auction_passes(self):

@@ -39,7 +39,8 @@ class Package(Case):
 
         program = "".join(re.findall(r"(?s)```js\n(.*?)```", (node.package() / "README.md").read_text()))
         nodes = self.cluster(
-            nodes=1, machine=build(settings.SOURCE / "extensions/entities/examples/shop/order.c", modules.parent / "order.so")
+            nodes=1,
+            machine=build(settings.SOURCE / "extensions/entities/examples/shop/order.c", modules.parent / "order.so"),
         ).start()
         out = self.succeed(
             "node",

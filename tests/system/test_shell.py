@@ -80,7 +80,14 @@ class Manual(Terminal):
         self.assertEqual(defaults["limits.ring"], "64MiB")
         texts = [
             path.read_text()
-            for pattern in ("README.md", "docs/*.md", "*/README.md", "server/*/README.md")
+            for pattern in (
+                "README.md",
+                "docs/*.md",
+                "*/README.md",
+                "server/*/README.md",
+                "tools/*/README.md",
+                "extensions/*/docs/*.md",
+            )
             for path in settings.SOURCE.glob(pattern)
         ] + [self.lockstep("explain", "-o", "json")]
         mention = (

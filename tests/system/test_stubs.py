@@ -26,7 +26,10 @@ bank.Deposit({ name: 'node', cents: -1 }, (error) => {
 });
 """
 # The copies of the channel configuration that keep other examples self-contained.
-CHANNEL_COPIES = {"go/channel.go": "service/channel.go", "orderbook/channel.hpp": "service/channel.hpp"}
+CHANNEL_COPIES = {
+    "../extensions/entities/examples/go/channel.go": "service/channel.go",
+    "orderbook/channel.hpp": "service/channel.hpp",
+}
 EXAMPLES = settings.SOURCE / "examples"
 
 

@@ -20,7 +20,7 @@ from harness.tls import Authority
 from harness.waiting import until
 from test_machine import build
 
-EXAMPLES = settings.SOURCE / "examples"
+EXAMPLES = settings.SOURCE / "extensions/entities/examples"
 
 DEAD = "127.0.0.1:1"
 FOR_EVER_S = 3600  # a client that retried until this deadline would hang its test

@@ -476,7 +476,7 @@ class TypeScript(Procedure):
     def build(self, program, library, name, text):
         """Build with one release, in a project whose copy of lockstep-machine/ may be from another."""
         project = self.folder / name
-        shutil.copytree(library.source / "extensions/typescript/lockstep-machine", project / "lockstep-machine")
+        shutil.copytree(library.typescript_package, project / "lockstep-machine")
         npm_install(project)
         (project / "shop.ts").write_text(text)
         programs.run(program.path, "machine", "build", "shop.ts", directory=project)

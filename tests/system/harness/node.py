@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Installs the programs in JavaScript with their dependencies: clients/node, the browser's driver, a client of etcd."""
+"""Installs the programs in JavaScript with their dependencies: clients/node, the browser's driver and others."""
 
 import contextlib
 import fcntl
@@ -43,14 +43,6 @@ def browser():
     return installed("tests/system/browser")
 
 
-def etcd_client():
-    return installed("extensions/etcd/tests/system/etcd_client")
-
-
-def openapi():
-    return installed("extensions/entities/tests/system/openapi")
-
-
 def published():
     return installed("tests/system/published")
 
@@ -65,7 +57,7 @@ def typescript():
     tree = installed("extensions/typescript/tests/system/typescript", machine)
     for name, folder in (("lockstep-client", "clients/node"), ("lockstep-machine", machine)):
         with contextlib.suppress(FileExistsError):
-            (tree / "node_modules" / name).symlink_to(f"../../../../{folder}")
+            (tree / "node_modules" / name).symlink_to(os.path.relpath(modules().parent / folder, tree / "node_modules"))
     return tree
 
 
@@ -132,7 +124,9 @@ def install(tree):
 if __name__ == "__main__":  # before the tests, so that none of them waits for the network
     package()
     browser()
-    typescript()
-    if "--no-extended" not in sys.argv:  # only the suite extended uses these
-        etcd_client()
-        openapi()
+    if (settings.SOURCE / "extensions/typescript").exists():
+        typescript()
+
+    if "--no-extended" not in sys.argv:  # only the suite extended uses the extensions' other programs
+        for lock_file in settings.SOURCE.glob("extensions/*/tests/system/*/package-lock.json"):
+            installed(str(lock_file.parent.relative_to(settings.SOURCE)))

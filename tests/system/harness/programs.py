@@ -70,6 +70,18 @@ class Program:
         """A command that can import this build's package for Python."""
         return python_client.command(self.source, self.build)
 
+    def moved(self, path, path_in_0_4):
+        """A file or directory of this build's sources that has moved since release 0.4."""
+        return self.source / (path if (self.source / "extensions").exists() else path_in_0_4)
+
+    @property
+    def shop(self):
+        return self.moved("extensions/entities/examples/shop", "examples/shop")
+
+    @property
+    def typescript_package(self):
+        return self.moved("extensions/typescript/lockstep-machine", "sdk/typescript/lockstep-machine")
+
     def node_package(self):
         """The directory of this build's package for Node.js, ready to be imported."""
         return node.package(self.source, self.build)

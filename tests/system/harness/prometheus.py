@@ -11,7 +11,7 @@ from harness import debian, process, settings
 from harness.ports import free_port
 from harness.waiting import until
 
-DIST = settings.SOURCE / "dist"
+DIST = settings.SOURCE / "tools/dist"
 PACKAGES = "^(prometheus|promtool)$"  # promtool is a separate package since Debian 13
 
 

@@ -20,7 +20,7 @@ from harness import conda, debian, privileges, process, settings
 from harness.ports import free_port
 from harness.waiting import until
 
-DIST = settings.SOURCE / "dist"
+DIST = settings.SOURCE / "tools/dist"
 FIRST_SITE, SECOND_SITE, BACKUP_HOSTS = ("n1", "n2", "n3"), ("n4", "n5", "n6"), ("backup1", "backup2")
 DELAY_MS = 20
 COMMAND_SECONDS = settings.timeout(30)

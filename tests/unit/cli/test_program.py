@@ -84,12 +84,12 @@ class Program(unittest.TestCase):
                     "check",
                     "test",
                     "replay",
-                    "schema",
                     "upgrade",
                     "store",
                     "calls",
                     "versions",
                     "skip",
+                    *(["schema"] if (settings.SOURCE / "extensions/entities").exists() else []),
                 ),
             ),
         ):

@@ -26,7 +26,11 @@ NO_RULE, FAULTED, ABSENT, OVER_QUOTA = 1000, 1002, 1004, 1007  # error codes of 
 
 
 def pumps(directory, version):
-    return build(settings.SOURCE / "extensions/entities/tests/system/pumps.c", f"{directory}/pumps-{version}.so", f"-DVERSION={version}")
+    return build(
+        settings.SOURCE / "extensions/entities/tests/system/pumps.c",
+        f"{directory}/pumps-{version}.so",
+        f"-DVERSION={version}",
+    )
 
 
 class EntityCase(MachineCase):

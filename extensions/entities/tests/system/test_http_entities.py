@@ -79,7 +79,7 @@ class Http(Case):
 
 class Generated(Http):
     def test_a_client_from_openapi_typescript_passes_the_type_checker_and_works(self):
-        modules = javascript.openapi() / "node_modules"
+        modules = javascript.installed("extensions/entities/tests/system/openapi") / "node_modules"
         self.begin(sections=STEADY)
         self.node = self.nodes.start().ready()
         document = self.output(settings.PROGRAM, "machine", "schema", self.machine)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Layouts against real compilers, and records against Python's json. extensions/entities/tests/unit/runtime/records.txt has the single
+"""Layouts against real compilers, and records against Python's json. tests/unit/runtime/records.txt has the single
 cases."""
 
 import decimal

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`lockstep machine build`, and its result on real nodes. extensions/entities/tests/unit/sandbox has the behaviour of single turns."""
+"""`lockstep machine build`, and its result on real nodes. tests/unit/sandbox has the behaviour of single turns."""
 
 import json
 import os
@@ -154,7 +154,12 @@ class Build(MachineCase):
 
     def test_faults_end_no_process_and_leave_the_replicas_equal(self):  # Y15
         self.nodes = self.cluster(machine="./vandal.so")
-        self.build({}, settings.SOURCE / "extensions/entities/tests/unit/sandbox/vandal.c", "--out", self.nodes.directory / "vandal.so")
+        self.build(
+            {},
+            settings.SOURCE / "extensions/entities/tests/unit/sandbox/vandal.c",
+            "--out",
+            self.nodes.directory / "vandal.so",
+        )
         self.nodes.start()
         self.wait_level()
         before = [machines_of(node) for node in self.nodes.nodes]

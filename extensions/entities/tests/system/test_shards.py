@@ -35,12 +35,19 @@ from test_machine import MachineCase, build
 
 SEATS, CYCLES = settings.by_length((20000, 1), (20000, 1), (400000, 10))
 VISITORS = 8
-BANK, ACCOUNTS, RESTORES = settings.SOURCE / "extensions/entities/tests/system/accounts.c", 6, settings.by_length(2, 2, 20)
+BANK, ACCOUNTS, RESTORES = (
+    settings.SOURCE / "extensions/entities/tests/system/accounts.c",
+    6,
+    settings.by_length(2, 2, 20),
+)
 STEADY = {
     "raft": {"election_timeout": f"{settings.timeout(5)}s"},
     "testing": {"heartbeat": "200ms"},
 }  # a leader outlasts a stall of the host
-BOXES, TICKETS = settings.SOURCE / "tests/system/clients/machine.c", settings.SOURCE / "extensions/entities/examples/tickets/tickets.c"
+BOXES, TICKETS = (
+    settings.SOURCE / "tests/system/clients/machine.c",
+    settings.SOURCE / "extensions/entities/examples/tickets/tickets.c",
+)
 # The payment's number is the seat's price, which no other seat has.
 PAY = 'echo "$JOB_ID $JOB_ENTITY $FIELD_cents" >>payments; echo charged payment=$FIELD_cents'
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""extensions/entities/examples/shop, copied as its README says: a campaign of orders while nodes and workers are killed."""
+"""examples/shop, copied as its README says: a campaign of orders while nodes and workers are killed."""
 
 import collections
 import pathlib
@@ -15,7 +15,7 @@ from harness.waiting import until
 from test_entities import EntityCase
 from test_machine import build
 
-EXAMPLES = settings.SOURCE / "examples"
+EXAMPLES = settings.SOURCE / "extensions/entities/examples"
 ORDERS, ROUNDS = settings.by_length((300, 2), (300, 2), (100000, 39))
 CUSTOMERS = 50
 # An order's price is its number. Every tenth order waits less than 2 s for its payment, and usually times out.

@@ -200,7 +200,9 @@ class Tickets(Case):
         second = acquire()
         self.assertEqual(self.run_lockstep("ask", "lock/other", "release", f"token={first}")[0], 5)
         late = f"import {{ printer }} from './outside.js'; await printer.print({second}); await printer.print({first});"
-        errors = process.run(["node", "--input-type=module", "-e", late], directory=node.program("extensions/entities/examples/tickets"))[2]
+        errors = process.run(
+            ["node", "--input-type=module", "-e", late], directory=node.program("extensions/entities/examples/tickets")
+        )[2]
         self.assertIn(f"has seen the token {second}, and refuses {first}", errors)
 
     def test_one_of_two_visitors_gets_the_last_ticket_while_the_leader_is_killed(self):

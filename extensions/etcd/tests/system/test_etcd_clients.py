@@ -248,7 +248,8 @@ class Libraries(Case):
 
     def test_npm_etcd3_keeps_its_lock_lease_and_watch_while_each_node_is_lost_in_turn(self):
         self.nodes.settled()
-        command = process.dies_with_us(["node", javascript.etcd_client() / "survive.js", *self.nodes.endpoints()])
+        program = javascript.installed("extensions/etcd/tests/system/etcd_client")
+        command = process.dies_with_us(["node", program / "survive.js", *self.nodes.endpoints()])
         client = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         self.addCleanup(process.end, client)
         self.assertEqual(client.stdout.readline(), "ok\n")

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The Kubernetes API server and kubeadm, unchanged, on a cluster of etcd-api that is set up as extensions/etcd/docs/etcd.md says: with
+"""The Kubernetes API server and kubeadm, unchanged, on a cluster of etcd-api that is set up as docs/etcd.md says: with
 TLS and client certificates. `./dev test long etcd` runs these tests."""
 
 import base64

@@ -105,7 +105,7 @@ class SqlCase(MachineCase):
 class Runtime(SqlCase):
     def probe(self):
         flags = ["--globalize-symbol=engine_steps", "--globalize-symbol=heap_used_bytes"]
-        subprocess.run(["objcopy", *flags, settings.BUILD / "extensions/sql/runtime/sql.o", self.file("sql.o")], check=True)
+        subprocess.run(["objcopy", *flags, settings.BUILD / "extensions/sql/sql.o", self.file("sql.o")], check=True)
         source = settings.SOURCE / "extensions/sql/tests/system/sql_probe.c"
         return build(source, self.file("probe.so"), self.file("sql.o"), "-Wl,-Bsymbolic,--no-as-needed", "-lm")
 

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// bookings.mjs ENDPOINTS ROOMS CLIENTS SECONDS - each client books an hour in a random room of extensions/typescript/examples/rooms, again
+// bookings.mjs ENDPOINTS ROOMS CLIENTS SECONDS - each client books an hour in a random room of examples/rooms, again
 // and again. Prints the throughput as JSON.
 import { Client, Machine, Refused } from 'lockstep-client';
 

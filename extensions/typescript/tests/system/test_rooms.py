@@ -33,7 +33,9 @@ LONG_AGO = datetime.datetime(2020, 1, 6)  # reminders of these bookings are due 
 class Rooms(Case):
     def setUp(self):
         super().setUp()
-        self.project = shutil.copytree(settings.SOURCE / "extensions/typescript/examples/rooms", pathlib.Path(self.directory, "rooms"))
+        self.project = shutil.copytree(
+            settings.SOURCE / "extensions/typescript/examples/rooms", pathlib.Path(self.directory, "rooms")
+        )
         node.npm_install(self.project)
 
     def start_demo(self):

@@ -24,7 +24,9 @@ class Project(Case):
 
     def setUp(self):
         super().setUp()
-        shutil.copytree(settings.SOURCE / "extensions/typescript/tests/system/typescript", self.directory, dirs_exist_ok=True)
+        shutil.copytree(
+            settings.SOURCE / "extensions/typescript/tests/system/typescript", self.directory, dirs_exist_ok=True
+        )
         node.npm_install(self.directory)
 
     def run_here(self, *command, stdin="", **environment):
@@ -145,6 +147,8 @@ class Builds(Project):
         self.assertEqual(self.build("limiter").read_bytes(), self.build("limiter", out="again.so").read_bytes())
 
     def test_a_build_without_the_engine_says_what_is_missing(self):
+        pathlib.Path(self.directory, "typescript").mkdir()
+        shutil.copy(settings.SOURCE / "extensions/typescript/build.sh", pathlib.Path(self.directory, "typescript"))
         code, _ = self.run_here("sh", settings.SOURCE / "sdk/build.sh", self.directory, "auto", "", "limiter.ts")
         self.assertEqual(code, 2)
         self.assertIn("./dev build", pathlib.Path(self.directory, "why").read_text())

@@ -156,7 +156,9 @@ class Steps(Project):
             self.assertLess(seconds, 8 * limit_seconds, request[:200])
 
     def test_the_engine_imports_only_known_functions(self):
-        symbols = self.succeed("nm", "--undefined-only", settings.BUILD / "extensions/typescript/engine.o").split()[1::2]
+        symbols = self.succeed("nm", "--undefined-only", settings.BUILD / "extensions/typescript/engine.o").split()[
+            1::2
+        ]
         names = {re.sub(r"^_+(isoc\d+_)?|_chk$", "", symbol) for symbol in symbols}
         self.assertEqual(names - set(" ".join(IMPORTS.values()).split()), set())
 

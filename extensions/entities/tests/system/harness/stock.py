@@ -12,7 +12,9 @@ TOUR = 500
 def build(directory, version, program=programs.TODAY):
     """Returns the path of VERSION.so."""
     source = pathlib.Path(directory, f"{version}.c")
-    source.write_text(f"#define VERSION {version}\n" + (settings.SOURCE / "extensions/entities/tests/system/stock.c").read_text())
+    source.write_text(
+        f"#define VERSION {version}\n" + (settings.SOURCE / "extensions/entities/tests/system/stock.c").read_text()
+    )
     return program.machine(source)
 
 

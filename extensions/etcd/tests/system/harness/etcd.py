@@ -18,7 +18,7 @@ from harness import api, debian, process, settings
 from harness.ports import free_port
 from harness.waiting import until
 
-PROTOS = settings.SOURCE / "statemachine" / "machines" / "etcd_api"
+PROTOS = settings.SOURCE / "extensions/etcd/machine"
 RELEASES = {"3.4": "bookworm", "3.5": "trixie"}
 _factory_lock = threading.Lock()
 
