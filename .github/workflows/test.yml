@@ -91,7 +91,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        suite: [seeds, soak, stalls, endurance, sanitizers, mutants, upgrade, etcd, packages, platforms]
+        suite: [seeds, soak, stalls, endurance, sanitizers, mutants, upgrade, packages, platforms, etcd]
     container:
       image: debian:12
       options: --privileged --init --volume /dev:/dev

@@ -2,8 +2,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Builds the documentation site in BUILD/site/html, and fails on any broken link. Usage: build.py BUILD
 
-The pages are written for the repository. MkDocs gets a copy in which docs/ is the root, and every other file that a
-page links to is a page under source/.
+The pages are written for the repository. MkDocs gets a copy whose root has the guides of docs/ and of the extensions.
+Every other file that a page links to is a page under source/.
 """
 
 import html.parser
@@ -19,7 +19,7 @@ import urllib.parse
 import reference
 
 HERE = pathlib.Path(__file__).resolve().parent
-ROOT = HERE.parent
+ROOT = HERE.parents[1]
 INDEX = "docs/README.md"
 PICTURES = (".png", ".svg")
 
@@ -39,8 +39,8 @@ def resolve(path, target):
 
 def page_of(path):
     """Where a file of the repository appears in the site."""
-    if path.startswith("docs/"):
-        return path.removeprefix("docs/")
+    if guide := re.fullmatch(r"(?:extensions/\w+/)?docs/([^/]+)", path):
+        return guide[1]
 
     page = f"source/{path}".replace("/.", "/_")  # MkDocs ignores hidden files
     return page if path.endswith((".md", *PICTURES)) else f"{page}.source.md"
@@ -118,7 +118,8 @@ def limit_search(site):
     """Source listings and notes on the tests would crowd the guides out of the search results."""
     file = site / "search/search_index.json"
     index = json.loads(file.read_text(encoding="utf-8"))
-    index["docs"] = [doc for doc in index["docs"] if not re.search(r"\.source\.html|^source/tests/", doc["location"])]
+    unwanted = re.compile(r"\.source\.html|^source/(extensions/\w+/)?tests/")
+    index["docs"] = [doc for doc in index["docs"] if not unwanted.search(doc["location"])]
     file.write_text(json.dumps(index), encoding="utf-8")
 
 

@@ -15,7 +15,7 @@ import textwrap
 
 from google.protobuf import descriptor_pb2
 
-ROOT = pathlib.Path(__file__).resolve().parent.parent
+ROOT = pathlib.Path(__file__).resolve().parents[2]
 SURFACE = ROOT / "tests/releases/surface"
 
 
@@ -274,7 +274,8 @@ def generate(binary):
         ("errors", "Error codes", "Request errors, rejection codes and exit codes.", errors(binary)),
         ("grpc", "gRPC API", "The services and messages of the server and of `sql`.", rpcs(undocumented)),
     ]
-    for header in sorted((ROOT / "sdk/include/lockstep").glob("*.h")):
+    headers = [*ROOT.glob("sdk/include/lockstep/*.h"), *ROOT.glob("extensions/*/include/lockstep/*.h")]
+    for header in sorted(headers, key=lambda header: header.name):
         description = f"The declarations of `<lockstep/{header.name}>`."
         sources.append((f"c-{header.stem}", f"C API: {header.name}", description, c_header(header, undocumented)))
 

@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
 # SPDX-License-Identifier: Apache-2.0
-"""Copies sources of QuickJS and musl into the build directory, patches them, and makes each function count a step.
+"""Copies sources of QuickJS or musl into the build directory, patches them, and makes each function count a step.
 
 meson could apply the patches itself, but only when it unpacks an archive. An existing checkout would then silently miss
 a new fix.

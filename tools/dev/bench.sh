@@ -1,15 +1,23 @@
 # SPDX-License-Identifier: Apache-2.0
-# ./dev bench: builds with optimisation, and runs a benchmark of tests/bench.
+# ./dev bench: builds with optimisation, and runs a benchmark of tests/bench, or of an extension's tests/bench.
+
+# The groups of packages that a benchmark needs beyond those of the tests.
+declare -A bench_packages=([migration]="typescript node" [queries]="typescript node")
 
 bench() {
     export PYTHONDONTWRITEBYTECODE=1
     local -x LOCKSTEP_BUILD=$PWD/build/O2
-    [[ ${1:-} != migration && " $* " != *" --compare "* ]] || ensure build typescript node
-    [ "${1:-}" != sql ] || ensure build typescript dqlite
-    [ "${1:-}" != queries ] || ensure build typescript node
+    local packages program
+
+    read -ra packages <<<"${bench_packages[${1:--}]:-}"
+    [[ " $* " != *" --compare "* ]] || packages+=(typescript node)
+    ensure build "${packages[@]}"
     build_optimised benchmarks
+
     if [[ ${1:--} != -* ]]; then
-        if [ -f "tests/bench/$1" ] && [ -x "tests/bench/$1" ]; then exec "tests/bench/$1" "${@:2}"; fi
+        for program in {.,extensions/*}/tests/bench/"$1"; do
+            if [ -f "$program" ] && [ -x "$program" ]; then exec "$program" "${@:2}"; fi
+        done
         die "bench: there is no benchmark '$1'; tests/bench/README.md lists them"
     fi
     step "build with link-time optimisation" compile_as_released

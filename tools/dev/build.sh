@@ -9,6 +9,8 @@ configure() {
     # build/ keeps the TypeScript engine once it has it. The other builds borrow its QuickJS, which is slow to compile.
     if [ "$directory" = build ] && { "$wants_typescript" || [ -f "build/$quickjs" ]; }; then
         set -- "$@" -Dtypescript=enabled
+    elif "$wants_typescript" && [ ! -d extensions/typescript ]; then
+        set -- "$@" -Dtypescript=enabled # this option still enables SQL
     elif "$wants_typescript"; then
         compile_quick enabled "$quickjs" || return
         set -- "$@" -Dtypescript=enabled "-Dquickjs_library=$PWD/build/$quickjs"
@@ -83,6 +85,8 @@ compile_as_released() {
 # Adds the TypeScript engine and SQL to the builds that follow, unless this host cannot get their tools or sources.
 prefer_typescript() {
     local consequence="this build cannot compile state machines from TypeScript, or with SQL"
+    [ -d extensions/typescript ] || [ -d extensions/sql ] || return 0
+
     prefer "$consequence" js
     [ -z "$(missing js)" ] || return 0
     prefer "this build has no SQL" sql

@@ -67,7 +67,7 @@ on_files() { xargs --delimiter '\n' --no-run-if-empty "$@"; }
 
 python_files() {
     sources '*.py' '*.pyi'
-    grep -rl --exclude '*.*' '^#!.*python' tests/bench
+    grep -rls --exclude '*.*' '^#!.*python' {.,extensions/*}/tests/bench || true # an extension may be missing
 }
 
 javascript_files() { sources '*.js' '*.mjs' '*.ts' '*.mts' '*.html'; }
@@ -129,7 +129,10 @@ format_go() {
 }
 
 # The gRPC clients in examples/ import generated stubs, so the system tests that generate those also vet the clients.
-lint_go() { sources '*.go' | grep -v -e ^extensions/entities/examples/go/ -e ^examples/service/ | GOCACHE=$PWD/build/go-cache on_files -n 1 go vet; }
+lint_go() {
+    sources '*.go' | grep -v -e ^extensions/entities/examples/go/ -e ^examples/service/ |
+        GOCACHE=$PWD/build/go-cache on_files -n 1 go vet
+}
 
 format_shell() { shell_files | on_files "$conda_bin/shfmt" --indent 4 "$(by_mode --diff --write)"; }
 

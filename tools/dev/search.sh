@@ -3,8 +3,10 @@
 
 # fuzz_target NAME SECONDS: each line of the output begins with the name, because targets run side by side
 fuzz_target() {
-    local corpora=("build/fuzz/corpus/$1")
-    if [ -d "tests/fuzz/corpus/$1" ]; then corpora+=("tests/fuzz/corpus/$1"); fi
+    local samples corpora=("build/fuzz/corpus/$1")
+    for samples in {.,extensions/*}/tests/fuzz/corpus/"$1"; do
+        if [ -d "$samples" ]; then corpora+=("$samples"); fi
+    done
     mkdir -p "${corpora[0]}" build/fuzz/findings
 
     "build/fuzz/tests/fuzz/fuzz_$1" -max_total_time="$2" -timeout=10 -rss_limit_mb=2048 -print_final_stats=1 \
@@ -28,7 +30,7 @@ fuzz() {
         name=${program##*/fuzz_}
         if [ -z "$wanted" ] || [ "$name" = "$wanted" ]; then names+=("$name"); fi
     done
-    [ ${#names[@]} -gt 0 ] || die "fuzz: no target '$wanted'; they are tests/fuzz/fuzz_NAME.c"
+    [ ${#names[@]} -gt 0 ] || die "fuzz: no target '$wanted'; they are tests/fuzz/fuzz_NAME.c, also in extensions/"
 
     # A fuzzer uses only one CPU, so several targets run at a time.
     say "fuzz each target for $seconds s; the corpora are kept in build/fuzz/corpus/"

@@ -19,12 +19,14 @@ test_quick() {
 }
 
 npm_options=()
+system_test_preparations=() # functions of the extensions, which download what their tests need
 
 # test_system [OPTION...]: the options choose the tests
 test_system() {
+    local preparation
     check "npm packages of the system tests" system_python -m harness.node "${npm_options[@]}"
     check "Prometheus: Debian's package, unpacked" system_python -m harness.prometheus
-    check "etcd: Debian's package, unpacked" system_python -m harness.etcd
+    for preparation in "${system_test_preparations[@]}"; do "$preparation"; done
     check "the next format level, for the upgrade tests" system_python -m harness.programs
     suites build "$system_jobs" "$@"
 }

@@ -4,7 +4,7 @@
 #
 # The weekly workflow gives each suite 90 minutes on two cores, so its checks may take 75 and its builds the rest.
 
-long_suites=(seeds soak stalls endurance sanitizers mutants upgrade etcd packages platforms)
+long_suites=(seeds soak stalls endurance sanitizers mutants upgrade packages platforms)
 randomised_suites=(seeds soak stalls endurance sanitizers) # these accept --minutes
 
 minutes='' # the value of --minutes; empty means the full length
@@ -152,7 +152,8 @@ long_endurance() {
 
 # fuzz_all PERCENT: each target gets a minute, or all together get this share of --minutes
 fuzz_all() {
-    local targets=(tests/fuzz/fuzz_*.c) seconds=60
+    local targets seconds=60
+    mapfile -t targets < <(sources 'fuzz_*.c')
     local rounds=$(((${#targets[@]} + processors - 1) / processors))
     if [ -n "$minutes" ]; then seconds=$(((60 * minutes * $1 / 100 + rounds - 1) / rounds)); fi
     check "fuzz each target for $seconds s" ./dev fuzz "$seconds"
@@ -182,40 +183,6 @@ long_upgrade() {
     for machine in Kv Etcd EtcdHistory TypeScript Shop; do
         check "upgrade from the last release: $machine" system_python tests/system/test_upgrade.py "$machine"
     done
-}
-
-check_beside_etcd() {
-    check "etcd-api beside etcd 3.4" system_python extensions/etcd/tests/system/test_etcd_compare.py Etcd34
-    check "etcd-api beside etcd 3.5" system_python extensions/etcd/tests/system/test_etcd_compare.py Etcd35
-    check "etcd-api under faults" system_python extensions/etcd/tests/system/test_etcd_faults.py ManyFaults
-    check "import from etcd 3.5" system_python extensions/etcd/tests/system/test_etcd_import.py Import
-    check "export to etcd 3.5" system_python extensions/etcd/tests/system/test_etcd_export.py
-}
-
-check_other_programs() {
-    local large="a large Kubernetes, moved to etcd and back"
-    check "services of Dapr, Google and gRPC (npm's registry)" system_python tests/system/test_published.py
-
-    has_micromamba "Kubernetes, Patroni, Traefik and grpcurl" || return 0
-    ensure programs postgres
-    check "Kubernetes, Traefik and grpcurl: from conda-forge" system_python -m harness.conda || return
-    check "grpcurl, Traefik and Patroni" system_python extensions/etcd/tests/system/test_etcd_programs.py
-    check "docs/service.md, with grpcurl" system_python tests/system/test_guide.py ServiceWithGrpcurl
-    check "Kubernetes and kubeadm" system_python extensions/etcd/tests/system/test_etcd_kubernetes.py
-
-    has_memory "$large" $((20 * 1024 * ${LOCKSTEP_OBJECTS_MB:-1500} / 1500)) || return 0
-    check "$large" system_python extensions/etcd/tests/system/test_etcd_large.py
-}
-
-long_etcd() {
-    local -x LOCKSTEP_FULL=1
-    ensure build test typescript node system
-    built || return
-
-    check "etcd 3.4 and 3.5: Debian's packages, unpacked" system_python -m harness.etcd 3.4 3.5
-    check_beside_etcd
-    check "every benchmark, briefly" system_python tests/system/test_benchmarks.py
-    check_other_programs
 }
 
 check_packages_and_chart() {

@@ -4,7 +4,7 @@
 # `./dev package` installs the tools and calls this script. The image needs root and Debian's servers, but no registry.
 set -euo pipefail
 
-tree=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
+tree=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 mkdir -p "$1"
 out=$(cd "$1" && pwd)
 work=$(mktemp -d "$out/work.XXXXXX")

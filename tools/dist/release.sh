@@ -4,7 +4,7 @@
 # publishes nothing, and creates DIRECTORY only on success. `./dev release` installs the tools and calls this script.
 set -euo pipefail
 
-tree=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
+tree=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 tree_git() { git -c "safe.directory=$tree" -C "$tree" "$@"; }
 
 refuse() {
@@ -39,7 +39,7 @@ tree_git archive --format=tar.gz --prefix="lockstep-$version/" --add-virtual-fil
 tar -C "$work" -xf "$out/lockstep-$version-source.tar.gz"
 
 # This is the layout that `helm package` produces: an archive of one directory, named after the chart.
-tar -C "$source/dist" --dereference --sort=name --owner=0 --group=0 --transform 's|^chart|lockstep|' \
+tar -C "$source/tools/dist" --dereference --sort=name --owner=0 --group=0 --transform 's|^chart|lockstep|' \
     -czf "$out/lockstep-$version.tgz" chart
 
 for directory in clients/python clients/node sdk/rust extensions/typescript/lockstep-machine; do

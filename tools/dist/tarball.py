@@ -22,7 +22,7 @@ import subprocess
 import sys
 import tempfile
 
-TREE = pathlib.Path(__file__).resolve().parent.parent
+TREE = pathlib.Path(__file__).resolve().parents[2]
 WORK = TREE / "build/tarball"
 TOOLCHAIN = WORK / "toolchain"
 DEBIAN = WORK / "debian"
@@ -55,7 +55,7 @@ CONDA_PACKAGES = [
     "zstd",
 ]
 
-# The libraries that conda-forge lacks, protobuf-c (see bundle_libraries), and a static SQLite that extensions/sql/runtime can use.
+# The libraries that conda-forge lacks, protobuf-c (see bundle_libraries), and a static SQLite for the SQL runtime.
 DEBIAN_RELEASE = "trixie"
 DEBIAN_PACKAGES = ["libllhttp9.2", "libllhttp-dev", "libprotobuf-c1", "libsqlite3-dev"]
 
@@ -70,7 +70,6 @@ EXTRA_FILES = {
     ".": ["LICENSE"],
     "include/lockstep/v1": ["proto/lockstep/v1/*.proto"],
     "share/doc/lockstep": ["README.md", "CHANGELOG.md", "SECURITY.md"],
-    "share/doc/lockstep/docs": ["docs/*.*"],
     "share/lockstep": ["tools/dist/*.json", "tools/dist/*.toml", "tools/dist/*.yml", "tools/dist/offsite.sh"],
     "share/lockstep/etcd-api": ["extensions/etcd/machine/*.proto"],
     "share/lockstep/sql": ["extensions/sql/machine/sql.proto"],
@@ -192,6 +191,7 @@ def install(root):
         for pattern in patterns:
             for file in TREE.glob(pattern):
                 shutil.copyfile(file, root / destination / file.name)
+    run(TREE / "tools/dist/guides.py", root / "share/doc/lockstep")
 
     # The dynamic linker does not search the archive, so a client must record where its library is.
     client_pc = root / "lib/pkgconfig/lockstep-client.pc"

@@ -10,7 +10,7 @@ import pathlib
 import re
 import sys
 
-TREE = pathlib.Path(__file__).resolve().parent.parent
+TREE = pathlib.Path(__file__).resolve().parents[2]
 # For each file, a pattern for the text that precedes the version.
 PLACES = {
     "meson.build": r"^  version: '",
@@ -19,9 +19,10 @@ PLACES = {
     "clients/python/pyproject.toml": r'^version = "',
     "clients/node/package.json": r'^  "version": "',
     "clients/node/package-lock.json": r'"name": "lockstep-client",\s+"version": "',
-    "extensions/typescript/lockstep-machine/package.json": r'^  "version": "',
     "sdk/rust/Cargo.toml": r'^version = "',
 }
+if (TREE / "extensions/typescript").exists():
+    PLACES["extensions/typescript/lockstep-machine/package.json"] = r'^  "version": "'
 VERSION = r"\d+\.\d\d?\.\d+(?:-dev)?"
 
 

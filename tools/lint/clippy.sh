@@ -17,10 +17,15 @@ clippy() {
 }
 
 clippy --crate-type lib --crate-name lockstep_state sdk/rust/lib.rs
-clippy --crate-type lib --target wasm32-unknown-unknown extensions/entities/sandbox/lockstep.rs
+if [ -d extensions/entities ]; then
+    clippy --crate-type lib --target wasm32-unknown-unknown extensions/entities/sandbox/lockstep.rs
+fi
 clippy sdk/rust/build.rs
 
-find examples tests -name target -prune -o -name '*.rs' -print | while read -r source; do
+# An extension may be missing.
+sources() { find "$@" -name target -prune -o -name '*.rs' -print 2>/dev/null; }
+
+sources examples tests extensions/*/examples extensions/*/tests | while read -r source; do
     if [ "${source##*/}" = build.rs ]; then
         clippy "$source"
     elif grep -q 'lockstep::' "$source"; then

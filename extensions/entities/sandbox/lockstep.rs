@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! lockstep.rs - entity.h for Rust. `lockstep machine build FILE.rs` offers this file as the crate `lockstep`.
 //!
-//! entity.h has the contracts, and extensions/entities/examples/languages/seat.rs shows the use. The author's crate is `#![no_std]` and
+//! entity.h has the contracts, and examples/languages/seat.rs shows the use. The author's crate is `#![no_std]` and
 //! needs no `unsafe`. A panic is a fault. Items with `#[doc(hidden)]` are only for the macros.
 #![no_std]
 

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// The interface to the managed state, with strings in place of bytes. ../host.c implements it in a node, and testing.ts
+// The interface to the managed state, with strings in place of bytes. host.c implements it in a node, and testing.ts
 // in a unit test.
 
 /** A project has its own copy of this package, and is built with any later lockstep. So this interface only grows. */
@@ -22,7 +22,7 @@ export interface Host {
 type Revive = (tag: object) => unknown;
 type EncodeInScript = (value: unknown, name: string, depth: number, depthMax: number) => string;
 
-/** The functions that only the production engine has; see ../codec.h. Like Host, this interface only grows. */
+/** The functions that only the production engine has; see ../runtime/codec.h. Like Host, this interface only grows. */
 export interface Native {
   encodeJson(value: unknown, depthMax: number, encodeInScript: EncodeInScript): string;
   decodeJson(text: string, revive: Revive): any;

@@ -4,7 +4,7 @@ name: lockstep
 
 x-node: &node
   build:
-    context: ../../build/package # written by `./dev package debs`
+    context: ../../../build/package # written by `./dev package debs`
     dockerfile: ../../tools/dist/Containerfile
     args:
       BASE: docker.io/library/debian:${DEBIAN_RELEASE:-12}-slim # the release that built the package

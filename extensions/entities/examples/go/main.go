@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// This client of extensions/entities/examples/tickets buys each seat named on standard input. It needs only the generated gRPC stubs and
+// This client of examples/tickets buys each seat named on standard input. It needs only the generated gRPC stubs and
 // channel.go. Any node forwards each call to the right shard and leader.
 package main
 
