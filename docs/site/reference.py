@@ -279,6 +279,9 @@ def generate(binary):
         description = f"The declarations of `<lockstep/{header.name}>`."
         sources.append((f"c-{header.stem}", f"C API: {header.name}", description, c_header(header, undocumented)))
 
+    cpp_header = fenced((ROOT / "sdk/include/lockstep/state.hpp").read_text().partition("\n")[2], "cpp")
+    sources.append(("cpp-state", "C++ API: state.hpp", "The header `<lockstep/state.hpp>`.", [cpp_header]))
+
     pages = []
     for name, title, description, blocks in sources:
         text = "\n\n".join([f"# {title}", description, *blocks]) + "\n"

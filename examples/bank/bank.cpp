@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // Version 1 of bank.c in C++20. Both have the same commands, replies and map, so you can upgrade from one to the other.
 #include <charconv>
-#include <lockstep/state.h>
+#include <lockstep/state.hpp>
 #include <optional>
 #include <string>
 #include <string_view>
@@ -16,16 +16,6 @@ constexpr size_t name_bytes_max = 31;
 constexpr size_t line_bytes_max = 127;
 
 enum { bad_request = 1, no_such_account, account_exists, lack_of_funds, too_much };
-
-lockstep_bytes bytes(std::string_view text)
-{
-    return {text.data(), text.size()};
-}
-
-std::string_view text(lockstep_bytes bytes)
-{
-    return {static_cast<const char *>(bytes.at), bytes.count};
-}
 
 std::string key(std::string_view account)
 {
@@ -56,46 +46,39 @@ std::vector<std::string_view> split(std::string_view line)
     return words;
 }
 
-std::optional<std::string_view> balance_of(lockstep_state *state, std::string_view account)
+int open_account(lockstep::State state, std::string_view account)
 {
-    lockstep_bytes value;
-    if (!lockstep_get(state, bytes(key(account)), &value)) return std::nullopt;
-    return text(value); // valid until the handler returns
-}
+    if (state.contains(key(account))) return state.reject(account_exists, "the account exists");
 
-int open_account(lockstep_state *state, std::string_view account)
-{
-    if (balance_of(state, account)) return lockstep_reject(state, account_exists, "the account exists");
-
-    lockstep_put(state, bytes(key(account)), bytes("0"));
+    state.put(key(account), "0");
     return 0;
 }
 
-int show_balance(lockstep_state *state, std::string_view account)
+int show_balance(lockstep::State state, std::string_view account)
 {
-    auto balance = balance_of(state, account);
-    if (!balance) return lockstep_reject(state, no_such_account, "no such account");
+    auto balance = state.get(key(account)); // a view, which is valid until the handler returns
+    if (!balance) return state.reject(no_such_account, "no such account");
 
-    return lockstep_reply(state, bytes(*balance));
+    return state.reply(*balance);
 }
 
-int add(lockstep_state *state, std::string_view account, long long amount)
+int add(lockstep::State state, std::string_view account, long long amount)
 {
-    auto before = balance_of(state, account);
-    if (!before) return lockstep_reject(state, no_such_account, "no such account");
+    auto before = state.get(key(account));
+    if (!before) return state.reject(no_such_account, "no such account");
 
     long long balance = number(*before).value() + amount;
-    if (balance < 0) return lockstep_reject(state, lack_of_funds, "lack of funds");
-    if (balance > balance_max) return lockstep_reject(state, too_much, "more than an account can hold");
+    if (balance < 0) return state.reject(lack_of_funds, "lack of funds");
+    if (balance > balance_max) return state.reject(too_much, "more than an account can hold");
 
-    lockstep_put(state, bytes(key(account)), bytes(std::to_string(balance)));
+    state.put(key(account), std::to_string(balance));
     return 0;
 }
 
 // One handler can serve both commands and queries, because lockstep rejects a query that writes to the map.
-int run(lockstep_state *state, lockstep_bytes request)
+int run(lockstep::State state, std::string_view request)
 {
-    const auto words = split(text(request));
+    const auto words = split(request);
     const auto is = [&](std::string_view verb, size_t count) { return words.size() == count && words[0] == verb; };
     const long long amount = words.empty() ? 0 : number(words.back()).value_or(0);
     const bool has_amount = amount >= 1 && amount <= amount_max;
@@ -108,24 +91,23 @@ int run(lockstep_state *state, lockstep_bytes request)
         if (int code = add(state, words[1], -amount)) return code;
         if (int code = add(state, words[2], amount)) return code;
     } else if (!is("balance", 2)) {
-        return lockstep_reject(state, bad_request,
-                               "open ACCOUNT | deposit ACCOUNT N | transfer FROM TO N | balance ACCOUNT");
+        return state.reject(bad_request, "open ACCOUNT | deposit ACCOUNT N | transfer FROM TO N | balance ACCOUNT");
     }
 
     return show_balance(state, words[1]);
 }
 
 // Version 2 of bank.c has the same format, but allows overdrafts.
-int convert(lockstep_state *state, const char *from_version)
+int convert(lockstep::State state, std::string_view from_version)
 {
-    if (std::string_view(from_version) != "2") return lockstep_reject(state, bad_request, "its format is unknown");
+    if (from_version != "2") return state.reject(bad_request, "its format is unknown");
 
-    for (lockstep_range accounts = {.prefix = bytes("account/")}; lockstep_next(state, &accounts);)
-        if (text(accounts.value).starts_with('-'))
-            return lockstep_reject(state, lack_of_funds, "an account is overdrawn");
+    for (const auto &account : state.scan({.prefix = "account/"}))
+        if (account.value.starts_with('-')) return state.reject(lack_of_funds, "an account is overdrawn");
     return 0;
 }
 
 } // namespace
 
-LOCKSTEP_MANAGED("bank", "1", .apply = run, .query = run, .convert = convert);
+LOCKSTEP_MANAGED("bank", "1", .apply = lockstep::handler<run>, .query = lockstep::handler<run>,
+                 .convert = lockstep::handler<convert>);

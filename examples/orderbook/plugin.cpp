@@ -8,9 +8,8 @@
 // Uncaught, it terminates the process, and lockstep restarts the replica from a snapshot.
 #include <cstdio>
 #include <string>
-#include <string_view>
 
-#include <lockstep/service.h>
+#include <lockstep/state.hpp>
 
 #include "book.hpp"
 #include "orderbook.pb.h"
@@ -18,6 +17,9 @@
 
 namespace orderbook {
 namespace {
+
+using lockstep::reject;
+using lockstep::reply;
 
 // lockstep identifies a method by its index in kMethods.
 enum Method { kPlaceOrder, kCancelOrder, kGetDepth };
@@ -59,34 +61,22 @@ void Close(void *machine)
 
 // --- Commands: every replica applies them in log order ---
 
-void Reply(lockstep_replies *replies, const google::protobuf::MessageLite &response)
-{
-    const std::string bytes = response.SerializeAsString();
-
-    replies->answer(replies, LOCKSTEP_OK, 0, bytes.data(), bytes.size());
-}
-
-void Reject(lockstep_replies *replies, lockstep_grpc_status status, std::string_view message)
-{
-    replies->answer(replies, LOCKSTEP_REJECT, status, message.data(), message.size());
-}
-
 void PlaceOrder(Book &book, const lockstep_command &command, lockstep_replies *replies)
 {
-    v1::PlaceOrderRequest request;
-    if (!request.ParseFromArray(command.payload, static_cast<int>(command.payload_bytes)))
-        return Reject(replies, LOCKSTEP_GRPC_INVALID_ARGUMENT, "the request is malformed");
-    if (request.side() != v1::SIDE_BUY && request.side() != v1::SIDE_SELL)
-        return Reject(replies, LOCKSTEP_GRPC_INVALID_ARGUMENT, "side must be buy or sell");
-    if (request.price() == 0)
-        return Reject(replies, LOCKSTEP_GRPC_INVALID_ARGUMENT, "price must be positive");
-    if (request.quantity() == 0)
-        return Reject(replies, LOCKSTEP_GRPC_INVALID_ARGUMENT, "quantity must be positive");
+    const auto request = lockstep::parse<v1::PlaceOrderRequest>(command);
+    if (!request)
+        return reject(replies, LOCKSTEP_GRPC_INVALID_ARGUMENT, "the request is malformed");
+    if (request->side() != v1::SIDE_BUY && request->side() != v1::SIDE_SELL)
+        return reject(replies, LOCKSTEP_GRPC_INVALID_ARGUMENT, "side must be buy or sell");
+    if (request->price() == 0)
+        return reject(replies, LOCKSTEP_GRPC_INVALID_ARGUMENT, "price must be positive");
+    if (request->quantity() == 0)
+        return reject(replies, LOCKSTEP_GRPC_INVALID_ARGUMENT, "quantity must be positive");
 
-    const Side side = request.side() == v1::SIDE_BUY ? Side::kBuy : Side::kSell;
-    const auto placement = book.Place(side, request.price(), request.quantity());
+    const Side side = request->side() == v1::SIDE_BUY ? Side::kBuy : Side::kSell;
+    const auto placement = book.Place(side, request->price(), request->quantity());
     if (!placement)
-        return Reject(replies, LOCKSTEP_GRPC_RESOURCE_EXHAUSTED, "the book is full");
+        return reject(replies, LOCKSTEP_GRPC_RESOURCE_EXHAUSTED, "the book is full");
 
     v1::PlaceOrderResponse response;
     response.set_order_id(placement->order.id);
@@ -97,22 +87,22 @@ void PlaceOrder(Book &book, const lockstep_command &command, lockstep_replies *r
         entry->set_price(fill.price);
         entry->set_quantity(fill.quantity);
     }
-    Reply(replies, response);
+    reply(replies, response);
 }
 
 void CancelOrder(Book &book, const lockstep_command &command, lockstep_replies *replies)
 {
-    v1::CancelOrderRequest request;
-    if (!request.ParseFromArray(command.payload, static_cast<int>(command.payload_bytes)))
-        return Reject(replies, LOCKSTEP_GRPC_INVALID_ARGUMENT, "the request is malformed");
+    const auto request = lockstep::parse<v1::CancelOrderRequest>(command);
+    if (!request)
+        return reject(replies, LOCKSTEP_GRPC_INVALID_ARGUMENT, "the request is malformed");
 
-    const auto quantity = book.Cancel(request.order_id());
+    const auto quantity = book.Cancel(request->order_id());
     if (!quantity)
-        return Reject(replies, LOCKSTEP_GRPC_NOT_FOUND, "the order is not in the book");
+        return reject(replies, LOCKSTEP_GRPC_NOT_FOUND, "the order is not in the book");
 
     v1::CancelOrderResponse response;
     response.set_cancelled_quantity(*quantity);
-    Reply(replies, response);
+    reply(replies, response);
 }
 
 int Apply(void *machine, lockstep_batch *batch, lockstep_replies *replies)
@@ -125,7 +115,7 @@ int Apply(void *machine, lockstep_batch *batch, lockstep_replies *replies)
         else if (is_call && command->method == kCancelOrder)
             CancelOrder(AsBook(machine), *command, replies);
         else
-            Reject(replies, LOCKSTEP_GRPC_UNIMPLEMENTED, "call a method of the gRPC service");
+            reject(replies, LOCKSTEP_GRPC_UNIMPLEMENTED, "call a method of the gRPC service");
     }
     return 0;
 }
@@ -153,8 +143,7 @@ int Serve(void *machine, lockstep_call *call)
     CopyBestLevels(book.levels(Side::kBuy), response.mutable_bids());
     CopyBestLevels(book.levels(Side::kSell), response.mutable_asks());
 
-    const std::string bytes = response.SerializeAsString();
-    call->write(call, bytes.data(), bytes.size());
+    reply(call, response);
     return 0;
 }
 
@@ -178,7 +167,7 @@ int WriteSnapshot(void *machine, void *, lockstep_writer *writer)
         }
     }
 
-    const std::string bytes = snapshot.SerializeAsString();
+    const std::string bytes = lockstep::serialize(snapshot);
     return writer->write(writer, bytes.data(), bytes.size());
 }
 
@@ -201,18 +190,18 @@ int Restore(void *machine, lockstep_reader *reader)
     if (const int error = ReadToEnd(reader, &bytes))
         return error;
 
-    storage::Snapshot snapshot;
-    if (!snapshot.ParseFromString(bytes) || snapshot.next_id() == 0) {
+    const auto snapshot = lockstep::parse<storage::Snapshot>(bytes);
+    if (!snapshot || snapshot->next_id() == 0) {
         reader->explain(reader, "the snapshot does not match snapshot.proto");
         return -1;
     }
 
     std::vector<Order> orders;
-    for (const storage::Snapshot::Order &entry : snapshot.orders()) {
+    for (const storage::Snapshot::Order &entry : snapshot->orders()) {
         const Side side = entry.is_buy() ? Side::kBuy : Side::kSell;
         orders.push_back({entry.id(), side, entry.price(), entry.quantity()});
     }
-    AsBook(machine).Restore(snapshot.next_id(), orders);
+    AsBook(machine).Restore(snapshot->next_id(), orders);
     return 0;
 }
 

@@ -58,7 +58,7 @@ static const struct {
     [HAZARD_BORROWED] = {"borrowed", true, LINKAGE_BORROWED_TEXT, LINKAGE_BORROWED_ADVICE, ""},
     [HAZARD_UNBOUND] = {"unbound", false, LINKAGE_UNBOUND_TEXT, LINKAGE_BIND_ADVICE, ""},
     [HAZARD_LIBRARY] = {"library", false, "needs a shared library, which is outside the file's version",
-                        "keep the same release of that library on all nodes, or link it statically", ""},
+                        "install the same release of that library on all nodes", ""},
     [HAZARD_OUTPUT] = {"output", false, "prints", "every replica prints, and again at each restart",
                        "printf vprintf fprintf vfprintf __printf_chk __fprintf_chk puts fputs putchar fwrite perror "
                        "__vprintf_chk __vfprintf_chk write syslog __syslog_chk _ZSt4cout _ZSt4cerr"},

@@ -89,6 +89,17 @@ def c_symbols():
             )
 
 
+def cpp_symbols():
+    """The names in the namespace lockstep, and the functions of State."""
+    text = (TREE / "sdk/include/lockstep/state.hpp").read_text()
+    text = re.sub(r"/\*.*?\*/|^namespace (detail|google\S+)$.*?^\} // namespace \1", "", text, flags=re.M | re.S)
+    for type_name, function in re.findall(r"^(?:class|struct|concept) (\w+)|^\w[\w:<> ]* (\w+)\(", text, re.M):
+        yield f"c lockstep::{type_name or function}"
+
+    state = re.search(r"^class State\n.*?^\};", text, re.M | re.S)[0]
+    yield from (f"c lockstep::State::{name}" for name in re.findall(r"^    \w[\w:<>]* (\w+)\(", state, re.M))
+
+
 def generate(build):
     return {
         *command_line(build / "lockstep"),
@@ -97,6 +108,7 @@ def generate(build):
         *protobuf("protobuf", [TREE / "extensions/sql/machine/sql.proto"]),
         *protobuf("json", [TREE / "cli/output.proto"]),
         *c_symbols(),
+        *cpp_symbols(),
     }
 
 

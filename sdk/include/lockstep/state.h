@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* state.h - the plugin interface for managed state machines: you write apply(), and lockstep keeps the data. C11 and
- * C++20.
+ * C++20; state.hpp is more convenient in C++.
  *
  * The state is an ordered map from keys to values, with timers and jobs. lockstep hashes the state, snapshots and
  * restores it, limits its size, and hands it to the next version. docs/managed-machine.md is the guide.
@@ -15,6 +15,7 @@
  *
  * The functions of this header copy their arguments. The bytes that they return are read-only, have no alignment (read
  * numbers with memcpy), and stay valid until the call returns, even if their key is overwritten or deleted meanwhile.
+ * So do the arguments of a call. Never keep a pointer for a later call; `lockstep machine test` detects its use.
  *
  * No function here returns an error. An operation that exceeds a limit, or a change in a query, does nothing, and
  * lockstep then rejects the call with a code of enum lockstep_refusal (errors.h), whatever the call returns. If memory

@@ -1,0 +1,413 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* state.hpp - state.h and service.h for C++20: strings instead of struct lockstep_bytes, ranges, and protobuf messages.
+ *
+ *     int Deposit(lockstep::State state, const DepositRequest &request)
+ *     {
+ *         Account account = state.get<Account>(request.name()).value_or(Account());
+ *         account.set_cents(account.cents() + request.cents());
+ *         state.put(request.name(), account);
+ *         return state.reply(account);
+ *     }
+ *
+ * A value is a std::string_view, a std::string, or a protobuf message. This header neither includes nor links
+ * protobuf. To use messages, include the NAME.pb.h that protoc has generated without the option LITE_RUNTIME.
+ *
+ * Every function copies its arguments, so you can pass temporaries. A std::string_view from lockstep, whether an
+ * argument of your handler or a result, is valid until the handler returns, even if you overwrite or delete its key.
+ * Never keep a view or a State for a later call; `lockstep machine test` detects the use of such a view. A std::string
+ * or a message is your own copy.
+ *
+ * The limits and the rules for determinism are those of state.h. */
+#ifndef LOCKSTEP_STATE_HPP
+#define LOCKSTEP_STATE_HPP
+
+#include <climits>
+#include <concepts>
+#include <iterator>
+#include <optional>
+#include <stdexcept>
+#include <string>
+#include <string_view>
+#include <type_traits>
+#include <utility>
+
+#include "lockstep/service.h"
+
+namespace google::protobuf
+{
+class MessageLite;
+
+namespace io
+{
+class CodedOutputStream;
+class StringOutputStream;
+} // namespace io
+} // namespace google::protobuf
+
+namespace lockstep
+{
+
+/* --- values --- */
+
+/* A class that protoc has generated. */
+template <class T>
+concept Message = std::is_base_of_v<google::protobuf::MessageLite, T>;
+
+/* Thrown if bytes are not the expected message. `handler` turns it into a rejection. */
+struct Error : std::runtime_error {
+    Error(int its_code, const std::string &why) : std::runtime_error(why), code(its_code) {}
+
+    int code;
+};
+
+/* Convert between the bytes of the C interface and a view. Neither function copies. */
+inline std::string_view view(lockstep_bytes bytes)
+{
+    return {static_cast<const char *>(bytes.at), bytes.count};
+}
+
+inline lockstep_bytes bytes(std::string_view text)
+{
+    return {text.data(), text.size()};
+}
+
+/* Parse a message. Returns nullopt if the bytes are malformed. */
+template <Message M>
+std::optional<M> parse(std::string_view encoded)
+{
+    M message;
+    if (encoded.size() > INT_MAX || !message.ParseFromArray(encoded.data(), static_cast<int>(encoded.size())))
+        return std::nullopt;
+    return message;
+}
+
+/* Serialize a message with its map fields in key order, which SerializeAsString() does not do. Equal messages then
+ * have equal bytes on all replicas, as long as those have the same release of protobuf. */
+template <Message M, class Sink = google::protobuf::io::StringOutputStream,
+          class Encoder = google::protobuf::io::CodedOutputStream>
+std::string serialize(const M &message)
+{
+    std::string encoded;
+    Sink sink(&encoded);
+    Encoder encoder(&sink);
+
+    encoder.SetSerializationDeterministic(true);
+    if (!message.IsInitialized() || !message.SerializePartialToCodedStream(&encoder))
+        throw Error(LOCKSTEP_FAULTED, std::string(message.GetTypeName()) + " lacks a required field, or is too large");
+
+    encoder.Trim();
+    return encoded;
+}
+
+/* An argument that takes any value. It refers to the caller's string, or holds the serialized message. */
+class Value
+{
+public:
+    template <std::convertible_to<std::string_view> Text>
+    Value(const Text &text) : view_(text)
+    {
+    }
+
+    template <Message M>
+    Value(const M &message) : encoded_(serialize(message)), view_(encoded_)
+    {
+    }
+
+    Value(const Value &) = delete;
+
+    lockstep_bytes bytes() const { return lockstep::bytes(view_); }
+
+private:
+    std::string encoded_;
+    std::string_view view_;
+};
+
+namespace detail
+{
+
+/* protobuf treats a known field with the wrong wire type as unknown, so the bytes of another message type often parse
+ * without an error. Truly unknown fields and enum values are fine: a later version may have written them. */
+template <Message M>
+bool has_mistyped_field(const M &message)
+{
+    const auto &unknown = message.GetReflection()->GetUnknownFields(message);
+
+    for (int i = 0; i < unknown.field_count(); i++) {
+        const auto *field = message.GetDescriptor()->FindFieldByNumber(unknown.field(i).number());
+        if (field != nullptr && field->enum_type() == nullptr) return true;
+    }
+    return false;
+}
+
+/* Convert bytes that the state machine itself has written. `what` and `key` name them in the error. */
+template <class T>
+T load(lockstep_bytes stored, const char *what, std::string_view key)
+{
+    if constexpr (Message<T>) {
+        std::optional<T> message = parse<T>(view(stored));
+        if (message && !has_mistyped_field(*message)) return std::move(*message);
+
+        std::string why = what;
+        for (const char letter : key) why += letter >= ' ' && letter <= '~' ? letter : '?';
+        throw Error(LOCKSTEP_FAULTED, why + " is not a valid " + std::string(T().GetTypeName()));
+    } else {
+        return T(view(stored));
+    }
+}
+
+} // namespace detail
+
+/* --- ranges --- */
+
+/* The keys that begin with `prefix` and lie in from <= key < to. An empty member sets no limit. */
+struct Keys {
+    std::string_view prefix = {}, from = {}, to = {};
+    std::string_view after = {}; /* continue after this key, such as the last key of the previous page */
+    bool reverse = false;        /* go from the last key to the first */
+};
+
+/* The result of State::scan(), for a `for` loop or std::views. The loop may put and delete. In a query that lockstep
+ * interrupts, the loop ends early; see lockstep_should_return(). */
+template <class T>
+class Scan
+{
+public:
+    struct Pair {
+        std::string_view key;
+        T value;
+    };
+
+    class Iterator
+    {
+    public:
+        using value_type = Pair;
+        using difference_type = std::ptrdiff_t;
+
+        Iterator(lockstep_state *state, const lockstep_range &range) : state_(state), range_(range) { ++*this; }
+
+        Pair operator*() const
+        {
+            const std::string_view key = view(range_.key);
+            return {key, detail::load<T>(range_.value, "the value of ", key)};
+        }
+
+        Iterator &operator++()
+        {
+            has_pair_ = lockstep_next(state_, &range_);
+            return *this;
+        }
+
+        void operator++(int) { ++*this; }
+        bool operator==(std::default_sentinel_t) const { return !has_pair_; }
+
+    private:
+        lockstep_state *state_;
+        lockstep_range range_;
+        bool has_pair_ = false;
+    };
+
+    /* The keys are copied, because temporaries in the head of a `for` loop are destroyed before its body runs. */
+    Scan(lockstep_state *state, const Keys &keys)
+        : state_(state), prefix_(keys.prefix), from_(keys.from), to_(keys.to), after_(keys.after),
+          reverse_(keys.reverse)
+    {
+    }
+
+    Iterator begin() const { return {state_, {bytes(prefix_), bytes(from_), bytes(to_), reverse_, bytes(after_)}}; }
+    std::default_sentinel_t end() const { return {}; }
+
+private:
+    lockstep_state *state_;
+    std::string prefix_, from_, to_, after_;
+    bool reverse_;
+};
+
+/* --- managed state machines --- */
+
+/* The first argument of a handler. Pass it by value. It converts to the pointer that the functions of state.h take. */
+class State
+{
+public:
+    State(lockstep_state *state) : state_(state) {}
+    operator lockstep_state *() const { return state_; }
+
+    /* The log time, in ns since 1970, and the name in the client's certificate. */
+    uint64_t time_ns() const { return state_->command->time_ns; }
+    std::string_view client() const { return state_->command->client; }
+
+    /* Look up a key. If T is a message and the value is not one, this throws an Error that names the key and the type.
+     * The call is then rolled back, and rejected with LOCKSTEP_FAULTED. */
+    template <class T = std::string_view>
+    std::optional<T> get(std::string_view key) const
+    {
+        lockstep_bytes value;
+        if (!lockstep_get(state_, bytes(key), &value)) return std::nullopt;
+        return detail::load<T>(value, "the value of ", key);
+    }
+
+    bool contains(std::string_view key) const { return lockstep_get(state_, bytes(key), nullptr); }
+    void put(std::string_view key, const Value &value) const { lockstep_put(state_, bytes(key), value.bytes()); }
+
+    /* Delete a key, and return whether it existed. */
+    bool erase(std::string_view key) const { return lockstep_delete(state_, bytes(key)); }
+
+    /* Visit pairs in the order of their keys. The values are converted as by get():
+     *     for (const auto &[key, bid] : state.scan<Bid>({.prefix = "bid/", .reverse = true})) ... */
+    template <class T = std::string_view>
+    Scan<T> scan(const Keys &keys = {}) const
+    {
+        return {state_, keys};
+    }
+
+    /* Count keys without visiting them. */
+    uint64_t count(const Keys &keys = {}) const
+    {
+        const lockstep_range range = {bytes(keys.prefix), bytes(keys.from), bytes(keys.to), keys.reverse,
+                                      bytes(keys.after)};
+        return lockstep_count(state_, &range);
+    }
+
+    /* Append to the reply, and return 0: return state.reply(response); */
+    int reply(const Value &value) const { return lockstep_reply(state_, value.bytes()); }
+
+    /* Replace the reply by a reason, and return the code. In a method of a service, the code is a gRPC status. */
+    int reject(int code, std::string_view why) const
+    {
+        state_->calls->reject(state_, bytes(why));
+        return code;
+    }
+
+    /* Emit an event for watchers and streams. */
+    void emit(std::string_view name, const Value &data = "") const { lockstep_emit(state_, bytes(name), data.bytes()); }
+
+    /* Set or replace a timer. on_timer() gets the name and the data at this log time or later. */
+    void set_timer(std::string_view name, uint64_t due_ns, const Value &data = "") const
+    {
+        lockstep_timer_set(state_, bytes(name), due_ns, data.bytes());
+    }
+
+    /* Cancel a timer, and return whether it existed. */
+    bool cancel_timer(std::string_view name) const { return lockstep_timer_cancel(state_, bytes(name)); }
+
+    /* Queue a job for a worker, and return its id. */
+    std::string_view add_job(const char *queue, const Value &request) const
+    {
+        return lockstep_job(state_, queue, request.bytes());
+    }
+
+    /* In a stream: the cursor that the previous step has left, or nullopt in a step with a new request. */
+    template <class T = std::string_view>
+    std::optional<T> cursor() const
+    {
+        if (state_->call->has_request) return std::nullopt;
+        return detail::load<T>(state_->call->cursor, "the cursor", "");
+    }
+
+    /* In a stream: send one response. */
+    void send(const Value &response) const
+    {
+        reply(response);
+        lockstep_send(state_);
+    }
+
+    /* In a stream: ask for another step after an event whose name begins with the prefix. Returns 0. */
+    int wait(const Value &next_cursor, std::string_view prefix) const
+    {
+        return lockstep_wait(state_, next_cursor.bytes(), bytes(prefix));
+    }
+
+private:
+    lockstep_state *state_;
+};
+
+namespace detail
+{
+
+/* Convert an argument of the C interface for a parameter of the type T. */
+template <class T, class Argument>
+T convert(lockstep_state *state, Argument argument)
+{
+    if constexpr (Message<T>) {
+        if (std::optional<T> message = parse<T>(view(argument))) return std::move(*message);
+
+        if (state->command->kind == LOCKSTEP_CALL)
+            throw Error(LOCKSTEP_GRPC_INVALID_ARGUMENT, "the request is malformed");
+        throw Error(LOCKSTEP_MALFORMED, "the argument is not a valid " + std::string(T().GetTypeName()));
+    } else if constexpr (std::is_same_v<Argument, lockstep_bytes>) {
+        return T(view(argument));
+    } else {
+        return argument;
+    }
+}
+
+template <class... Parameters, class... Arguments>
+int call(int (*function)(State, Parameters...), lockstep_state *state, Arguments... arguments)
+{
+    static_assert(sizeof...(Parameters) == sizeof...(Arguments),
+                  "a handler needs the same number of parameters as its member of lockstep_managed or lockstep_method");
+    return function(state, convert<std::remove_cvref_t<Parameters>>(state, arguments)...);
+}
+
+} // namespace detail
+
+/* Adapt a function for LOCKSTEP_MANAGED or a table of methods: .on_timer = lockstep::handler<OnTimer>
+ * The function returns int, and takes a State. Where the C interface has bytes, it takes any value. A malformed message
+ * is rejected before the function runs. An exception other than Error counts as a crash. */
+template <auto function, class... Arguments>
+int handler(lockstep_state *state, Arguments... arguments)
+{
+    try {
+        return detail::call(function, state, arguments...);
+    } catch (const Error &error) {
+        return State(state).reject(error.code, error.what());
+    }
+}
+
+/* The rows of a service's methods: lockstep::command<Deposit>("/bank.v1.Bank/Deposit") */
+template <auto function>
+constexpr lockstep_method command(const char *path)
+{
+    return {.path = path, .kind = LOCKSTEP_METHOD_COMMAND, .handler = handler<function>};
+}
+
+template <auto function>
+constexpr lockstep_method query(const char *path)
+{
+    return {.path = path, .kind = LOCKSTEP_METHOD_QUERY, .handler = handler<function>};
+}
+
+/* --- plain state machines --- */
+
+/* Parse the request of a command, or of a query's step. Returns nullopt if it is malformed. */
+template <Message M>
+std::optional<M> parse(const lockstep_command &from)
+{
+    return parse<M>(view({from.payload, from.payload_bytes}));
+}
+
+template <Message M>
+std::optional<M> parse(const lockstep_call &from)
+{
+    return parse<M>(view(from.request));
+}
+
+/* Answer a command in apply(), or a query in serve(). */
+inline void reply(lockstep_replies *replies, const Value &response)
+{
+    replies->answer(replies, LOCKSTEP_OK, 0, response.bytes().at, response.bytes().count);
+}
+
+inline void reply(lockstep_call *call, const Value &response)
+{
+    call->write(call, response.bytes().at, response.bytes().count);
+}
+
+/* Reject a command in apply(). lockstep does not roll back a plain state machine. */
+inline void reject(lockstep_replies *replies, int code, std::string_view why)
+{
+    replies->answer(replies, LOCKSTEP_REJECT, code, why.data(), why.size());
+}
+
+} // namespace lockstep
+
+#endif

@@ -1,0 +1,88 @@
+// SPDX-License-Identifier: Apache-2.0
+// A service for test_kit.py that uses lockstep/state.hpp. notes.txt has the expected results.
+#include <ranges>
+
+#include <lockstep/state.hpp>
+
+#include "notes.pb.h"
+
+namespace
+{
+
+using namespace notes::v1;
+
+int Put(lockstep::State state, Note note)
+{
+    note.mutable_text()->append(state.client());
+    state.put(note.key(), note);
+    return state.reply(note);
+}
+
+int PutText(lockstep::State state, const Note &note)
+{
+    state.put(note.key(), note.text());
+
+    Note stored;
+    stored.set_text(state.get<std::string>(note.key()).value());
+    return state.reply(stored);
+}
+
+int PutCount(lockstep::State state, const Note &note)
+{
+    Count count;
+    count.set_count(state.count());
+    state.put(note.key(), count);
+    return state.reply(count);
+}
+
+int Keep(lockstep::State state, const Note &note)
+{
+    static std::string_view kept;
+
+    Note previous;
+    previous.set_text(std::string(kept));
+
+    state.put("kept", note.key());
+    kept = state.get("kept").value();
+    return state.reply(previous);
+}
+
+int Get(lockstep::State state, const Note &request)
+{
+    if (const auto note = state.get<Note>(request.key())) return state.reply(*note);
+    return state.reject(LOCKSTEP_GRPC_NOT_FOUND, "no such note");
+}
+
+// Lists up to three notes. The prefix is a temporary, which the range must outlive.
+int List(lockstep::State state, const ListRequest &request)
+{
+    auto notes = state.scan<Note>({.prefix = "n/" + request.name(),
+                                   .from = request.from(),
+                                   .to = request.to(),
+                                   .after = request.after(),
+                                   .reverse = request.reverse()});
+
+    Note list;
+    for (const auto &[key, note] : notes | std::views::take(3))
+        list.mutable_text()->append(key).append("=").append(note.text()).append(";");
+    return state.reply(list);
+}
+
+constexpr lockstep_method methods[] = {
+    lockstep::command<Put>("/notes.v1.Notes/Put"),
+    lockstep::command<PutText>("/notes.v1.Notes/PutText"),
+    lockstep::command<PutCount>("/notes.v1.Notes/PutCount"),
+    lockstep::command<Keep>("/notes.v1.Notes/Keep"),
+    lockstep::query<Get>("/notes.v1.Notes/Get"),
+    lockstep::query<List>("/notes.v1.Notes/List"),
+};
+
+constexpr unsigned char descriptors[] = {
+#include "descriptors.inc"
+};
+
+constexpr lockstep_service service = LOCKSTEP_SERVICE(methods, descriptors);
+
+} // namespace
+
+LOCKSTEP_MANAGED("notes", "1", .service = &service);
