@@ -5,6 +5,7 @@ lib_kit = static_library(
   'harness/child_process.c',
   'harness/debugger.c',
   'harness/guard.c',
+  'harness/lender.c',
   'harness/message.c',
   'replay/backup_replay.c',
   'replay/seek.c',

@@ -9,35 +9,141 @@
 #include <inttypes.h>
 #include <libgen.h>
 #include <signal.h>
+#include <stdarg.h>
 #include <sys/prctl.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
 #include "cli/local/local_cluster.h"
+#include "kit/testing/calls.h"
+#include "statemachine/records/json.h"
 
 enum { ARGUMENT_BYTES = PATH_MAX + 64, NOT_EXECUTED = 127 };
+enum { SIMULATED_PAYLOAD_BYTES_MAX = 2048 }; /* the smallest command_bytes_max of kit/sim/plan.c */
 
-/* Write the file of a flag such as "--commands=PATH". Returns whether the file has lines. A binary payload cannot be
- * a line. */
-static bool simulator_write(const struct script_runner *runner, int32_t kind, const char *flag)
+void omissions_add(struct omissions *omissions, const char *format, ...)
+{
+    char text[sizeof omissions->texts[0]];
+    va_list arguments;
+    va_start(arguments, format);
+    vsnprintf(text, sizeof text, format, arguments);
+    va_end(arguments);
+
+    for (size_t i = 0; i < omissions->count; i++)
+        if (strcmp(omissions->texts[i], text) == 0) return;
+    if (omissions->count < sizeof omissions->texts / sizeof text) strcpy(omissions->texts[omissions->count++], text);
+}
+
+static bool simulator_takes_text(struct word text)
+{
+    return memchr(text.text, 0, text.bytes) == NULL && memchr(text.text, '\n', text.bytes) == NULL;
+}
+
+/* Write a call as kit/sim/call_lines.h describes. Each message of a stream of commands is an ordinary command. */
+static void simulator_format_call(const struct machine_under_test *machine, const struct interaction *call,
+                                  struct buffer *line, struct omissions *omissions)
+{
+    const struct service_method *method = interaction_method(machine, call);
+    const bool is_query = method->kind != LOCKSTEP_METHOD_COMMAND;
+    if (method->kind == LOCKSTEP_METHOD_NODE_QUERY) {
+        omissions_add(omissions, "%s, which is a node query", method_short_name(method));
+        return;
+    }
+    if (is_query && (method->streams_requests || method->streams_responses)) {
+        omissions_add(omissions, "%s, which is a stream", method_short_name(method));
+        return;
+    }
+
+    char client[COMMAND_CLIENT_BYTES_MAX + 2] = "";
+    if (call->client[0] != 0) snprintf(client, sizeof client, "@%s ", call->client);
+
+    const struct word request = interaction_request(method, call);
+    kit_print(line, "%s%s %%", client, method->path);
+    for (size_t i = 0; i < request.bytes; i++) kit_print(line, " %02x", (uint8_t)request.text[i]);
+
+    const struct word json = call_request_to_json(machine, method, request);
+    kit_print(line, " # %s%s ", client, method_short_name(method));
+    kit_append(line, word_is_json_object(json) && simulator_takes_text(json) ? json : word_of("(malformed)"));
+}
+
+/* Write a managed worker's answer or failure. The simulator replaces {job} by a job that a worker has taken. */
+static void simulator_format_work(const struct interaction *work, struct buffer *line, struct omissions *omissions)
+{
+    struct pb_finish_request finish = {.data = NO_BYTES};
+    struct pb_fail_request fail = {.why = NO_BYTES};
+    const bool is_failure = work->request == KIND_FAIL;
+    if (is_failure)
+        (void)pb_read(word_of_buffer(&work->payload), &fail);
+    else
+        (void)pb_read(word_of_buffer(&work->payload), &finish);
+
+    const struct word data = is_failure ? fail.why : finish.data;
+    if (data.bytes > 0 && memchr(data.text, 0, data.bytes) != NULL) {
+        omissions_add(omissions, ".work and .fail lines with a zero byte");
+        return;
+    }
+
+    char text[SIMULATED_PAYLOAD_BYTES_MAX + 1], json[sizeof text * sizeof "\\u0000"];
+    snprintf(text, sizeof text, "%.*s", WORD_WHOLE(data));
+    *format_string(json, text) = 0;
+
+    if (is_failure)
+        kit_print(line, ".fail {job} {\"attempt\":%u,\"why\":%s}", (unsigned)fail.attempt, json);
+    else
+        kit_print(line, ".done {job} {\"data\":%s}", json);
+}
+
+/* Write the simulator's line for a command or a query, or add the reason why there is none to `omissions`. */
+static void simulator_format(const struct machine_under_test *machine, const struct interaction *interaction,
+                             struct buffer *line, struct omissions *omissions)
+{
+    const bool is_query = interaction->kind == INTERACTION_QUERY;
+    const bool is_plain = interaction->request == KIND_PLAIN;
+    const bool ends_job = interaction->request == KIND_FINISH || interaction->request == KIND_FAIL;
+    const struct word text = word_of_buffer(is_plain ? &interaction->payload : &interaction->line);
+
+    if (interaction->client[0] != 0 && interaction->request != KIND_CALL)
+        omissions_add(omissions, "the client names of lines that do not call a service");
+
+    if (buffer_count(&interaction->payload) > SIMULATED_PAYLOAD_BYTES_MAX) {
+        omissions_add(omissions, "requests of more than 2 KiB");
+    } else if (interaction->request == KIND_CALL) {
+        simulator_format_call(machine, interaction, line, omissions);
+    } else if (ends_job && text.bytes == 0) {
+        simulator_format_work(interaction, line, omissions);
+    } else if (!is_plain && text.bytes == 0) {
+        omissions_add(omissions, "the queries .list, .rows and .timers");
+    } else if (text.bytes == 0 || !simulator_takes_text(text)) {
+        omissions_add(omissions, "requests that are empty, or have a zero byte or a newline");
+    } else {
+        const bool is_operators = !is_plain && !is_query && pb_method_of(interaction->request)->permission != 0;
+        kit_print(line, "%s%.*s", is_operators ? "! " : "", WORD_WHOLE(text));
+    }
+}
+
+/* Write the file of a flag such as "--commands=PATH". Returns the number of lines, or -1 after an error. */
+static int simulator_write(const struct script_runner *runner, int32_t kind, const char *flag,
+                           struct omissions *omissions)
 {
     FILE *file = fopen(strchr(flag, '=') + 1, "we");
-    if (file == NULL) return false;
+    if (file == NULL) return -1;
 
-    bool has_lines = false;
-
+    int line_count = 0;
     for (size_t i = 0; i < HISTORY_COUNT(*runner); i++) {
         const struct interaction *interaction = &HISTORY(*runner)[i];
-        const bool is_plain = interaction->request == KIND_PLAIN;
-        const struct word line = word_of_buffer(is_plain ? &interaction->payload : &interaction->line);
-        if (interaction->kind != kind || (!is_plain && line.bytes == 0)) continue;
-        if (memchr(line.text, 0, line.bytes) != NULL || memchr(line.text, '\n', line.bytes) != NULL) continue;
+        if (interaction->kind != kind || interaction->deferred_by != 0) continue;
 
-        const bool is_operators =
-            !is_plain && kind != INTERACTION_QUERY && pb_method_of(interaction->request)->permission != 0;
-        has_lines |= fprintf(file, "%s%.*s\n", is_operators ? "! " : "", WORD_WHOLE(line)) > 1;
+        struct buffer line = {0};
+        simulator_format(runner->machine, interaction, &line, omissions);
+        if (buffer_count(&line) > 0) {
+            fprintf(file, "%.*s\n", WORD_WHOLE(word_of_buffer(&line)));
+            line_count++;
+        }
+        buffer_close(&line);
     }
-    return fclose(file) == 0 && has_lines;
+
+    const bool has_failed = ferror(file) != 0;
+    return fclose(file) == 0 && !has_failed ? line_count : -1;
 }
 
 /* An installed simulator is next to this binary. In a build directory, the simulator is in kit/sim. */
@@ -57,12 +163,12 @@ _Noreturn static void simulator_execute(const char **arguments)
     _exit(NOT_EXECUTED);
 }
 
-const char *simulator_run(const struct script_runner *runner, uint64_t first_seed, uint64_t seeds)
+const char *simulator_run(const struct script_runner *runner, uint64_t first_seed, uint64_t seeds,
+                          struct omissions *omissions)
 {
     char folder[PATH_MAX], why[CLUSTER_WHY_BYTES_MAX], first[48], count[48], commands[ARGUMENT_BYTES],
         queries[ARGUMENT_BYTES];
-    const char *arguments[8] = {"lockstep-sim", "--machine", runner->machine->path, first, count};
-    const char **end = &arguments[5];
+    const char *arguments[8] = {"lockstep-sim", "--machine", runner->machine->path, first, count, commands};
     int status = -1;
     if (cluster_temporary(NULL, "test", folder, sizeof folder, why) != 0)
         return "cannot create a temporary directory; set TMPDIR to another directory";
@@ -71,8 +177,15 @@ const char *simulator_run(const struct script_runner *runner, uint64_t first_see
     snprintf(count, sizeof count, "--seeds=%" PRIu64, seeds);
     snprintf(commands, sizeof commands, "--commands=%s/commands", folder);
     snprintf(queries, sizeof queries, "--queries=%s/queries", folder);
-    if (simulator_write(runner, LOCKSTEP_FROM_CLIENT, commands)) *end++ = commands;
-    if (simulator_write(runner, INTERACTION_QUERY, queries)) *end = queries;
+
+    const int command_count = simulator_write(runner, LOCKSTEP_FROM_CLIENT, commands, omissions);
+    const int query_count = simulator_write(runner, INTERACTION_QUERY, queries, omissions);
+    if (command_count <= 0 || query_count < 0) {
+        cluster_remove(folder);
+        return command_count == 0 ? "the script has no command that can be simulated; add one"
+                                  : "cannot write a temporary file; set TMPDIR to another directory";
+    }
+    if (query_count > 0) arguments[6] = queries;
 
     pid_t pid = fork();
     if (pid == 0) simulator_execute(arguments);

@@ -6,8 +6,18 @@
 
 #include "kit/testing/script_runner.h"
 
-/* Simulate clusters whose clients send the commands and queries of the script runner's history. The simulator prints to
- * standard error. Returns NULL, or the reason for a failure. */
-const char *simulator_run(const struct script_runner *runner, uint64_t first_seed, uint64_t seeds);
+/* The parts of a script that the simulator cannot run, each with the reason. */
+struct omissions {
+    size_t count;
+    char texts[LOCKSTEP_METHODS_MAX + 8][LOCKSTEP_METHOD_PATH_BYTES_MAX + 64];
+};
+
+/* Add a text unless the list has it. */
+void omissions_add(struct omissions *omissions, const char *format, ...) __attribute__((format(printf, 2, 3)));
+
+/* Simulate clusters whose clients send the commands and queries of the script runner's history, and add the others to
+ * `omissions`. The simulator prints to standard error. Returns NULL, or the reason for a failure. */
+const char *simulator_run(const struct script_runner *runner, uint64_t first_seed, uint64_t seeds,
+                          struct omissions *omissions);
 
 #endif

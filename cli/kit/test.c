@@ -44,6 +44,7 @@ struct machine_test {
     struct failure failure;
     struct frames frames; /* of the failure */
     const char *simulator_failure;
+    struct omissions not_simulated;
     uint64_t commands, refusals, ticks, queries, answers, dead_letters;
     uint64_t own_queries, own_answers; /* without the queries that lockstep answers for an operator */
     struct limits_counts limits;
@@ -133,8 +134,6 @@ static int test_open(struct machine_test *test, const struct cli *cli)
                           &test->machine.call_timeout_ns);
 
     if (rc == EXIT_OK && cli->values[FLAG_FROM] != NULL) rc = test_open_old(test, cli->values[FLAG_FROM]);
-    if (rc == EXIT_OK && test->simulations > 0 && test->machine.info.has_only_service)
-        rc = cli_fail(cli, EXIT_USAGE, "--simulate", "leave the flag out", "the simulator does not call a service");
     if (rc == EXIT_OK) rc = test_choose_probes(test);
 
     if (rc == EXIT_OK && cli->word_count > 1) rc = test_read_script(test, cli->words[1]);
@@ -252,11 +251,34 @@ static void test_rounds(struct machine_test *test, struct machine_under_test *re
     }
 }
 
+static bool test_lets_time_pass(const struct machine_test *test)
+{
+    for (size_t i = 0; i < SCRIPT_COUNT(test->patterns); i++)
+        if (SCRIPT_LINES(test->patterns)[i].text[0] == '+') return true;
+    return false;
+}
+
 static void test_simulate(struct machine_test *test)
 {
     struct recording recording;
-    test_record(test, &test->machine, false, &recording);
-    test->simulator_failure = simulator_run(&recording.runner, test->seed, test->simulations);
+    if (SCRIPT_COUNT(test->patterns) == 0) {
+        test_record(test, &test->machine, false, &recording);
+    } else {
+        /* Random lines alone could miss a line of the file. */
+        script_close(&test->script);
+        script_follow(&test->script, &test->patterns, &test->random);
+        script_draw(&test->script, &test->machine, &test->patterns, &test->random, test->length);
+        recording_open(&recording, &test->machine, &test->script);
+    }
+
+    if (test_lets_time_pass(test))
+        omissions_add(&test->not_simulated, "the + lines, because each cluster has its own clocks");
+
+    if (recording.runner.child.pid == 0)
+        test->simulator_failure =
+            "the state machine fails at the lines for the simulator; run more --rounds to see why";
+    else
+        test->simulator_failure = simulator_run(&recording.runner, test->seed, test->simulations, &test->not_simulated);
     recording_close(&recording);
 }
 
@@ -308,11 +330,12 @@ static const char *test_reproduction_hint(const struct failure *f)
 static void test_print_failure(const struct machine_test *test)
 {
     const struct failure *f = &test->failure;
+    const struct probe *probe = probe_to_report(f->probe, &f->violation);
     const struct upgrade_note *upgrade = &f->violation.upgrade;
     char backtrace[FRAMES_TEXT_BYTES] = "";
     frames_append(&test->frames, FRAMES_INDENTED, backtrace, sizeof backtrace);
 
-    printf("FAILED  %s: %s\n\n", f->probe->name, f->probe->condition);
+    printf("FAILED  %s: %s\n\n", probe->name, probe->condition);
     for (size_t i = 0; i < SCRIPT_COUNT(f->lines); i++)
         printf("    %s%s\n", SCRIPT_LINES(f->lines)[i].text,
                i + 1 == upgrade->line_count ? "    <- the upgrade follows this line" : "");
@@ -324,7 +347,7 @@ static void test_print_failure(const struct machine_test *test)
     if (f->violation.expected[0] != 0)
         printf("    expected  %s\n    found     %s\n", f->violation.expected, f->violation.found);
 
-    puts(f->probe->advice);
+    puts(probe->advice);
     if (upgrade->cause != NULL) printf("Likely cause: %s.\n", upgrade->cause);
     printf("'lockstep machine run' %s. To repeat this test, add --seed %" PRIu64 "\n", test_reproduction_hint(f),
            test->seed);
@@ -340,13 +363,6 @@ static void test_print_limits(const struct limits_counts *c)
            show_count(c->lines_with_waiting), show_count(c->refusals));
 }
 
-static bool test_lets_time_pass(const struct machine_test *test)
-{
-    for (size_t i = 0; i < SCRIPT_COUNT(test->patterns); i++)
-        if (SCRIPT_LINES(test->patterns)[i].text[0] == '+') return true;
-    return false;
-}
-
 static void test_print_success(const struct machine_test *test)
 {
     for (unsigned i = 0; probes[i].name != NULL; i++)
@@ -356,6 +372,8 @@ static void test_print_success(const struct machine_test *test)
         printf("FAILED  simulator: %s\n", test->simulator_failure);
     else if (test->simulations > 0)
         printf("ok  %-10s in %" PRIu64 " clusters with faults\n", "simulator", test->simulations);
+    for (size_t i = 0; i < test->not_simulated.count; i++)
+        printf("note: not simulated: %s\n", test->not_simulated.texts[i]);
 
     printf("%s commands (%s refused), ", show_count(test->commands), show_count(test->refusals));
     printf("%s ticks, %s queries\n", show_count(test->ticks), show_count(test->queries));
@@ -392,10 +410,11 @@ static void test_print_success(const struct machine_test *test)
 
 static Output__TestFailure *test_output_failure(const struct failure *f, const struct frames *frames)
 {
+    const struct probe *probe = probe_to_report(f->probe, &f->violation);
     Output__TestFailure *ret =
-        OUTPUT(TestFailure, .probe = f->probe->name, .condition = f->probe->condition, .line = f->violation.line_count,
+        OUTPUT(TestFailure, .probe = probe->name, .condition = probe->condition, .line = f->violation.line_count,
                .text = f->violation.text, .expected = f->violation.expected, .found = f->violation.found,
-               .advice = f->probe->advice, .upgrade_after_line = f->violation.upgrade.line_count,
+               .advice = probe->advice, .upgrade_after_line = f->violation.upgrade.line_count,
                .cause = f->violation.upgrade.cause);
     for (size_t i = 0; i < SCRIPT_COUNT(f->lines); i++) OUTPUT_ADD(ret, lines, SCRIPT_LINES(f->lines)[i].text);
     for (const struct frame *frame = frames->of; frame < frames->of + frames->count; frame++)
@@ -417,6 +436,9 @@ static void test_print_json(const struct machine_test *test, const Output__Check
         output->limits = OUTPUT(TestLimits, .caused = c->caused, .handled = c->settled, .jobs = c->jobs,
                                 .failed_jobs = c->failed_jobs, .dead_letters = c->dead_letters,
                                 .lines_with_waiting = c->lines_with_waiting, .refused = c->refusals);
+
+    for (size_t i = 0; i < test->not_simulated.count; i++)
+        OUTPUT_ADD(output, not_simulated, test->not_simulated.texts[i]);
 
     test_print_unreached(test, output);
     if (test->failure.probe != NULL) output->failure = test_output_failure(&test->failure, &test->frames);

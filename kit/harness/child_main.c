@@ -141,6 +141,19 @@ static void wrap_end_command(void)
         self.page->checks.left_out = self.position;
 }
 
+/* A runtime passes its own copies to the user's code, so only a plain state machine can keep a payload. */
+static const uint8_t *wrap_lend(const char *function, const void *bytes, size_t count)
+{
+    if (unwrapped->runtime != NULL) return bytes;
+    return guard_lend_payload(function, (struct lockstep_bytes){bytes, count}).at;
+}
+
+static int wrap_expire(int returned)
+{
+    guard_expire();
+    return returned;
+}
+
 /* Returns the next command of the batch. */
 static const struct lockstep_command *wrap_next(struct lockstep_batch *batch)
 {
@@ -157,6 +170,7 @@ static const struct lockstep_command *wrap_next(struct lockstep_batch *batch)
      * depend on the index stay comparable. */
     command = *next;
     command.index = command.position;
+    command.payload = wrap_lend("apply", command.payload, command.payload_bytes);
 
     poison_fill_stack();
     return &command;
@@ -177,19 +191,22 @@ static int wrap_apply(void *machine, struct lockstep_batch *batch, struct lockst
         runtime_of(unwrapped)->shuffle(machine, self.page->setup.mix_seed, self.page->setup.delays_messages);
 
     if (!self.page->setup.is_unwrapped) poison_fill_stack();
-    return unwrapped->apply(machine, &(struct lockstep_batch){batch->size, 0, wrap_next, wrap_peek}, replies);
+    struct lockstep_batch wrapped = {batch->size, 0, wrap_next, wrap_peek};
+    return wrap_expire(unwrapped->apply(machine, &wrapped, replies));
 }
 
 static int wrap_query(void *machine, const uint8_t *bytes, size_t count, struct lockstep_replies *replies)
 {
+    const uint8_t *query = wrap_lend("query", bytes, count);
     poison_fill_stack();
-    return unwrapped->query(machine, bytes, count, replies);
+    return wrap_expire(unwrapped->query(machine, query, count, replies));
 }
 
 static int wrap_serve(void *machine, struct lockstep_call *call)
 {
+    call->request.at = wrap_lend("serve", call->request.at, call->request.count);
     poison_fill_stack();
-    return unwrapped->serve(machine, call);
+    return wrap_expire(unwrapped->serve(machine, call));
 }
 
 /* Short reads expose a restore() that assumes every read fills the buffer. */
@@ -352,9 +369,10 @@ static void child_main_do_load(uint8_t *memory)
     if (unwrapped->query != NULL) self.wrapped.query = wrap_query;
     if (unwrapped->serve != NULL) self.wrapped.serve = wrap_serve;
     self.wrapped.restore = wrap_restore;
+
+    guard_open(&self.page->report, self.page->setup.poison_seed != 0);
     if (runtime_definition(unwrapped, RUNTIME_MANAGED) != NULL)
-        self.wrapped.definition = guard_open(runtime_definition(unwrapped, RUNTIME_MANAGED), &self.page->report,
-                                             self.page->setup.poison_seed != 0);
+        self.wrapped.definition = guard_wrap(runtime_definition(unwrapped, RUNTIME_MANAGED));
 
     /* A state machine that allocates without bound must not exhaust the user's computer. */
     rlim_t bytes = process_memory_read(getpid()).data_bytes + CHILD_MEMORY_BYTES;

@@ -129,6 +129,11 @@ static bool child_process_report_fault(struct child_process *child, enum child_r
         snprintf(child->failure, sizeof child->failure, "%s%s%s", fault_text(fault).text, why[0] != 0 ? ": " : "", why);
 
     child_process_blame_handler(child, fault, why);
+
+    const struct guard_report *report = &child->page->report;
+    child->has_used_late = report->mistake == MISTAKE_LATE_USE;
+    if (child->has_used_late)
+        text_printable(child->failure, sizeof child->failure, report->text, strnlen(report->text, sizeof report->text));
     return false;
 }
 

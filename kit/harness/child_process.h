@@ -199,6 +199,7 @@ struct child_process {
     struct word answer;         /* valid until the next call */
     char failure[1024];         /* why a function returned false, such as "apply() returned -1" */
     bool has_hung;              /* that failure is a call beyond the timeout */
+    bool has_used_late;         /* that failure is a use of bytes from an earlier call */
     struct backtrace backtrace; /* of the failure */
 };
 

@@ -3,26 +3,25 @@
  *
  * In a node, lockstep_get() returns a pointer directly into the map. A handler that writes through that pointer,
  * reads past the value, or keeps the pointer for a later call often appears to work. The guard returns a *loan*
- * instead: a copy in scratch memory, followed by filler bytes. When the handler returns, a changed loan reveals the
- * write, and all loans are overwritten. The filler differs between an ordinary and a poisoned process, so the other
- * two mistakes make the results of those processes differ. */
+ * instead: a copy, followed by filler bytes. The filler differs between an ordinary and a poisoned process, so a read
+ * past the value makes their results differ. When the handler returns, a changed loan reveals the write. All loans
+ * then expire, and their next use is a crash. */
 #include "kit/harness/guard.h"
 
 #include <stdio.h>
 #include <sys/param.h>
 
 #include "base/text.h"
+#include "kit/harness/lender.h"
 #include "lockstep/service.h"
 #include "statemachine/runtime/managed/managed.h"
 
 enum {
-    /* Beyond this, a call gets the map's own bytes, so that an infinite loop cannot exhaust memory. */
-    LOANS_BYTES_MAX = 64 << 20,
     LOAN_TAIL_BYTES = 2,
     STUCK_TICKS_MAX = 500, /* consecutive ticks that each set a timer to fire immediately */
 };
 
-/* Scratch memory that a handler may use until the call ends. */
+/* Memory that a handler may use until the call ends. */
 struct loan {
     struct loan *older;
     const void *original; /* in the map; NULL = the state machine may write to the bytes */
@@ -42,9 +41,9 @@ static struct {
     /* The call. */
     const struct lockstep_state_calls *real; /* the runtime's implementation of state.h */
     struct lockstep_state_calls calls;
-    bool may_change;    /* false in a query or the invariant */
-    struct loan *loans; /* newest first */
-    size_t loans_bytes;
+    bool may_change;      /* false in a query or the invariant */
+    struct loan *loans;   /* newest first */
+    const char *function; /* that runs, or ran last */
 
     /* The timers. */
     uint64_t immediate_at_ns; /* the time of the last call that set a timer to fire immediately */
@@ -62,6 +61,16 @@ __attribute__((format(printf, 2, 3))) static void guard_report_mistake(enum guar
     va_start(arguments, format);
     vsnprintf(guard.report->text, sizeof guard.report->text, format, arguments);
     va_end(arguments);
+}
+
+/* Called in a signal handler, just before the crash. */
+static void guard_on_late_use(const char *borrower)
+{
+    guard.report->mistake = MISTAKE_NONE;
+    guard_report_mistake(MISTAKE_LATE_USE,
+                         "the state machine uses bytes that were valid only during an earlier call of %.60s(); keep no "
+                         "pointer or view for a later call",
+                         borrower);
 }
 
 /* --- the functions of state.h --- */
@@ -83,24 +92,21 @@ static void guard_fill(struct loan *loan)
 }
 
 /* Returns NULL if no memory is available for a loan. The caller then falls back to the runtime's own memory. */
-static struct loan *guard_lend(struct lockstep_state *state, size_t count)
+static struct loan *guard_lend(size_t count)
 {
-    if (guard.loans_bytes >= LOANS_BYTES_MAX || count >= LOANS_BYTES_MAX) return NULL;
-    struct loan *loan = guard.real->scratch(state, sizeof *loan + count + LOAN_TAIL_BYTES);
+    struct loan *loan = count < SIZE_MAX / 2 ? lender_allocate(sizeof *loan + count + LOAN_TAIL_BYTES) : NULL;
     if (loan == NULL) return NULL;
 
     *loan = (struct loan){.older = guard.loans, .count = count};
     guard.loans = loan;
-    guard.loans_bytes += sizeof *loan + count;
     guard_fill(loan);
     return loan;
 }
 
 /* Lend a read-only copy of bytes of the map. `key` names the pair in a report, and must stay valid during the call. */
-static struct lockstep_bytes guard_copy(struct lockstep_state *state, struct lockstep_bytes key,
-                                        struct lockstep_bytes bytes)
+static struct lockstep_bytes guard_copy(struct lockstep_bytes key, struct lockstep_bytes bytes)
 {
-    struct loan *loan = guard_lend(state, bytes.count);
+    struct loan *loan = guard_lend(bytes.count);
     if (loan == NULL) return bytes;
 
     loan->original = bytes.at;
@@ -108,24 +114,36 @@ static struct lockstep_bytes guard_copy(struct lockstep_state *state, struct loc
     return (struct lockstep_bytes){memcpy(loan->bytes, bytes.at, bytes.count), bytes.count};
 }
 
-/* Arguments are not NUL-terminated. The poison after this copy exposes a handler that assumes so. */
-static struct lockstep_bytes guard_lend_copy(struct lockstep_state *state, struct lockstep_bytes bytes)
+/* Arguments are not NUL-terminated. The poison after this copy exposes a handler that assumes so. The copy is as
+ * misaligned as the original, so that a sanitizer still sees a misaligned access. */
+static struct lockstep_bytes guard_lend_copy(struct lockstep_bytes bytes)
 {
-    struct loan *loan = guard_lend(state, bytes.count);
-    return loan != NULL ? (struct lockstep_bytes){memcpy(loan->bytes, bytes.at, bytes.count), bytes.count} : bytes;
+    const size_t offset = (uintptr_t)bytes.at % _Alignof(max_align_t);
+    struct loan *loan = guard_lend(offset + bytes.count);
+    if (loan == NULL) return bytes;
+
+    if (bytes.count > 0) memcpy(loan->bytes + offset, bytes.at, bytes.count);
+    return (struct lockstep_bytes){loan->bytes + offset, bytes.count};
 }
 
-static const struct lockstep_job *guard_lend_job(struct lockstep_state *state, const struct lockstep_job *job)
+/* Lend a text together with the NUL that follows it. */
+static struct lockstep_bytes guard_lend_text(struct lockstep_bytes text)
+{
+    text.at = guard_lend_copy((struct lockstep_bytes){text.at, text.count + 1}).at;
+    return text;
+}
+
+static const struct lockstep_job *guard_lend_job(const struct lockstep_job *job)
 {
     static struct lockstep_job copy;
     copy = *job;
-    copy.request = guard_lend_copy(state, job->request);
+    copy.request = guard_lend_copy(job->request);
     return &copy;
 }
 
 static void *guard_scratch(struct lockstep_state *state, size_t bytes)
 {
-    struct loan *loan = guard_lend(state, bytes);
+    struct loan *loan = guard_lend(bytes);
     return loan != NULL ? loan->bytes : guard.real->scratch(state, bytes);
 }
 
@@ -136,8 +154,7 @@ static bool guard_get(struct lockstep_state *state, struct lockstep_bytes key, s
     pair = (struct lockstep_range){.from = key};
 
     bool exists = guard.real->get(state, key, ret_value);
-    if (exists && ret_value != NULL && guard.real->next(state, &pair))
-        *ret_value = guard_copy(state, pair.key, pair.value);
+    if (exists && ret_value != NULL && guard.real->next(state, &pair)) *ret_value = guard_copy(pair.key, pair.value);
     guard_fill_stack();
     return exists;
 }
@@ -145,8 +162,8 @@ static bool guard_get(struct lockstep_state *state, struct lockstep_bytes key, s
 static bool guard_next(struct lockstep_state *state, struct lockstep_range *range)
 {
     if (!guard.real->next(state, range)) return false;
-    range->value = guard_copy(state, range->key, range->value);
-    range->key = guard_copy(state, range->key, range->key);
+    range->value = guard_copy(range->key, range->value);
+    range->key = guard_copy(range->key, range->key);
     guard_fill_stack();
     return true;
 }
@@ -154,7 +171,7 @@ static bool guard_next(struct lockstep_state *state, struct lockstep_range *rang
 __attribute__((format(printf, 2, 0))) static struct lockstep_bytes guard_format(struct lockstep_state *state,
                                                                                 const char *format, va_list arguments)
 {
-    struct lockstep_bytes text = guard.real->format(state, format, arguments);
+    struct lockstep_bytes text = guard_lend_text(guard.real->format(state, format, arguments));
     guard_fill_stack();
     return text;
 }
@@ -225,9 +242,23 @@ static bool guard_timer_cancel(struct lockstep_state *state, struct lockstep_byt
 static const char *guard_job(struct lockstep_state *state, const char *queue, struct lockstep_bytes request)
 {
     guard_expect_command("lockstep_job");
-    const char *id = guard.real->job(state, queue, request);
+    const char *id = guard_lend_text(lockstep_text(guard.real->job(state, queue, request))).at;
     guard_fill_stack();
     return id;
+}
+
+/* --- the payloads of a plain state machine --- */
+
+struct lockstep_bytes guard_lend_payload(const char *function, struct lockstep_bytes payload)
+{
+    guard.function = function;
+    return guard_lend_copy(payload);
+}
+
+void guard_expire(void)
+{
+    guard.loans = NULL;
+    lender_expire(guard.function);
 }
 
 /* --- wrappers around the user's handlers --- */
@@ -237,6 +268,7 @@ static const char *guard_job(struct lockstep_state *state, const char *queue, st
 static void guard_begin(struct lockstep_state *state, const char *function, bool may_change)
 {
     snprintf(guard.report->function, sizeof guard.report->function, "%.60s()", function);
+    guard.function = function;
     guard.may_change = may_change;
 
     guard.real = state->calls;
@@ -256,8 +288,7 @@ static void guard_begin(struct lockstep_state *state, const char *function, bool
     guard_fill_stack();
 }
 
-/* Detect writes to the lent copies; the originals stay valid until the call ends (MS3). Then poison the copies, so
- * that a handler that keeps a pointer misbehaves visibly. */
+/* Detect writes to the lent copies; the originals stay valid until the call ends (MS3). */
 static int guard_end(struct lockstep_state *state, int returned)
 {
     for (struct loan *loan = guard.loans; loan != NULL; loan = loan->older) {
@@ -268,11 +299,9 @@ static int guard_end(struct lockstep_state *state, int returned)
                                  "%s writes into the bytes that it has read from the map, at the key %s",
                                  guard.report->function, key);
         }
-        guard_fill(loan);
     }
 
-    guard.loans = NULL;
-    guard.loans_bytes = 0;
+    guard_expire();
     state->calls = guard.real;
     return returned;
 }
@@ -283,7 +312,7 @@ static int guard_request(struct lockstep_state *state, const char *function, boo
                          int (*handler)(struct lockstep_state *, struct lockstep_bytes), struct lockstep_bytes request)
 {
     guard_begin(state, function, is_command);
-    int returned = guard_end(state, handler(state, request));
+    int returned = guard_end(state, handler(state, guard_lend_copy(request)));
 
     if (!is_command && !managed_is_result(returned))
         guard_report_mistake(MISTAKE_QUERY, "%s() returns %d, which is neither 0 nor a code of 1 to 999", function,
@@ -350,22 +379,19 @@ static int guard_init(struct lockstep_state *state)
 static int guard_on_timer(struct lockstep_state *state, struct lockstep_bytes name, struct lockstep_bytes bytes)
 {
     guard_begin(state, "on_timer", true);
-    return guard_end(state,
-                     guard.definition->on_timer(state, guard_lend_copy(state, name), guard_lend_copy(state, bytes)));
+    return guard_end(state, guard.definition->on_timer(state, guard_lend_copy(name), guard_lend_copy(bytes)));
 }
 
 static int guard_on_answer(struct lockstep_state *state, const struct lockstep_job *job, struct lockstep_bytes answer)
 {
     guard_begin(state, "on_answer", true);
-    return guard_end(state,
-                     guard.definition->on_answer(state, guard_lend_job(state, job), guard_lend_copy(state, answer)));
+    return guard_end(state, guard.definition->on_answer(state, guard_lend_job(job), guard_lend_copy(answer)));
 }
 
 static int guard_on_failure(struct lockstep_state *state, const struct lockstep_job *job, struct lockstep_bytes why)
 {
     guard_begin(state, "on_failure", true);
-    return guard_end(state,
-                     guard.definition->on_failure(state, guard_lend_job(state, job), guard_lend_copy(state, why)));
+    return guard_end(state, guard.definition->on_failure(state, guard_lend_job(job), guard_lend_copy(why)));
 }
 
 /* plugin_load() has checked the service. */
@@ -380,12 +406,16 @@ static const struct lockstep_service *guard_wrap_service(const struct lockstep_s
     return &guard.service;
 }
 
-const struct lockstep_managed *guard_open(const struct lockstep_managed *definition, struct guard_report *report,
-                                          bool is_poisoned)
+void guard_open(struct guard_report *report, bool is_poisoned)
 {
-    guard.definition = definition;
     guard.report = report;
     guard.is_poisoned = is_poisoned;
+    lender_open(guard_on_late_use);
+}
+
+const struct lockstep_managed *guard_wrap(const struct lockstep_managed *definition)
+{
+    guard.definition = definition;
 
     /* Absent handlers stay NULL, so that the runtime sees the same capabilities as without the guard. */
     guard.table = (struct lockstep_managed){

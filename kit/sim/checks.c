@@ -22,6 +22,7 @@
 #include <string.h>
 
 #include "base/assert.h"
+#include "base/text.h"
 #include "lockstep/client.h"
 #include "server/node/layers.h"
 #include "storage/log/table.h"
@@ -1064,6 +1065,17 @@ static bool key_may_be_forgotten(const struct world *world, const struct lockste
     return false;
 }
 
+/* A reply may be binary, such as a protobuf message. The text is valid until the next call. */
+static const char *reply_escape(const uint8_t *reply, size_t bytes)
+{
+    static char text[400];
+    text[0] = 0;
+
+    for (size_t i = 0; i < bytes && i < sizeof text; i++)
+        text_append(text, sizeof text, reply[i] >= ' ' && reply[i] <= '~' ? "%c" : "\\x%02x", reply[i]);
+    return text;
+}
+
 void checks_applied(struct member *m, const struct lockstep_command *command, int outcome, int32_t code,
                     const void *reply, size_t reply_bytes)
 {
@@ -1102,9 +1114,9 @@ void checks_applied(struct member *m, const struct lockstep_command *command, in
             world_violated(
                 world,
                 "A8: n%u's state machine replies differently at position %llu (entry %llu) than others did: is it "
-                "deterministic? Its reply has %zu bytes: %.*s",
+                "deterministic? Its reply has %zu bytes: %s",
                 m->i + 1, (unsigned long long)position, (unsigned long long)command->index, reply_bytes,
-                reply_bytes < 200 ? (int)reply_bytes : 200, reply != NULL ? (const char *)reply : "");
+                reply_escape(reply, reply_bytes));
         return;
     }
 

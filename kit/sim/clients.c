@@ -52,10 +52,10 @@ struct call {
 
 struct operation {
     struct workload_operation what;
-    uint16_t kind;         /* enum command_kind; a call is of the method Apply, and its payload begins with the path */
-    unsigned incarnation;  /* world.incarnations when the operation began */
-    uint64_t session, seq; /* or the id of a key */
-    bool is_repeated;      /* a command that is sent again if its outcome is unknown */
+    uint16_t kind;                /* enum command_kind; the payload of a call begins with the method's path */
+    unsigned incarnation;         /* world.incarnations when the operation began */
+    uint64_t session, seq;        /* or the id of a key */
+    bool is_repeated;             /* a command that is sent again if its outcome is unknown */
     unsigned session_incarnation; /* world.incarnations when the session was opened */
     uint64_t command_hash;        /* as checks.c sees the command */
     uint32_t travelling;          /* calls on their way to a node */
@@ -240,7 +240,6 @@ static void operation_make_call(struct world *world, struct operation *operation
     what->payload_bytes += head_bytes;
 
     operation->kind = COMMAND_CALL;
-    if (!random_chance(&world->random, 1, 4)) operation_take_key(world, operation);
 }
 
 /* Half of the transfers, and a few other commands, have an idempotency key (Y34). */
@@ -277,7 +276,10 @@ static void client_begin_operation(struct world *world, struct client *client)
         workload_make(world->workload, &world->random, &world->plan, number, &operation->what);
         operation->kind = (uint16_t)operation->what.kind;
         if (world->plan.has_service && (client - world->clients) % 2 == 0) operation_make_call(world, operation);
+
         const bool is_call = operation->kind == COMMAND_CALL;
+        if (is_call && !operation->what.query && !random_chance(&world->random, 1, 4))
+            operation_take_key(world, operation);
         if (!is_call && operation_wants_key(world, &operation->what)) operation_take_key(world, operation);
         if (!is_call && operation->session == 0 && client->has_sessions && !operation->what.query &&
             !operation->what.is_of_operator) {
@@ -607,6 +609,7 @@ static void owner_queried(void *context, uint64_t tag, const struct reply *answe
         streams_answered(world, tag, answer);
         return;
     }
+    if (answer->is_partial) return; /* the last chunk of a large response ends the call */
 
     const struct call *c = &world->calls[tag];
     const struct operation *operation = &world->operations[c->operation];
@@ -686,6 +689,7 @@ void clients_arrive(struct world *world, struct member *m)
 
     bool forward = random_chance(&world->random, world->plan.forward_per_1000, 1000);
     const char *name = world_client_name(world)[0] != 0 ? world_client_name(world) : NULL;
+    if (what->client != NULL) name = what->client;
     if (operation_has_seq(operation) && number % THIEF_CALLS == 0) thief_arrive(m, operation, number);
 
     int rc;

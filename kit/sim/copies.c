@@ -11,12 +11,14 @@
 
 #include "base/assert.h"
 #include "lockstep/errors.h"
+#include "statemachine/runner/elf_file.h"
 
 enum { SEGMENTS_MAX = 8 };
 
 struct segment {
     uint8_t *at;
     uint8_t *pristine;
+    uint8_t *saved; /* if the copies take turns: the contents while another copy is resident */
     size_t bytes;
 };
 
@@ -28,6 +30,8 @@ struct copy {
 
 struct copies {
     unsigned count;
+    bool take_turns;
+    unsigned resident; /* the copy whose contents are in the file's memory */
     struct copies *second;
     struct copy list[];
 };
@@ -92,18 +96,62 @@ static int copy_save_segments(struct dl_phdr_info *info, size_t size, void *cont
     return 1;
 }
 
-static int copies_load(const char *path, const char *name, unsigned count, struct copies **ret, char *why,
-                       size_t why_capacity)
+static bool copies_need_protobuf(const struct version_file *file)
+{
+    struct elf_name library;
+    for (unsigned i = 0; elf_needed_library(file, i, &library); i++)
+        if (strncmp(library.text, "libprotobuf.so", strlen("libprotobuf.so")) == 0) return true;
+    return false;
+}
+
+/* C++ registers the destructor of a local static variable on first use, and so again after each reset. The variable
+ * would be destroyed many times at exit. A state machine's real process never exits normally, either. */
+static int copy_skip_destructor(void (*destructor)(void *), void *object, void *file)
+{
+    (void)destructor, (void)object, (void)file;
+    return 0;
+}
+
+static int copy_load(struct copy *copy, const struct version_file *file, const char *path, const char *name, char *why,
+                     size_t why_capacity)
+{
+    const int rc = plugin_load(file, path, name, &copy->plugin, why, why_capacity);
+    if (rc != 0) return rc;
+
+    plugin_redirect(&copy->plugin, "__cxa_atexit", (void (*)(void))copy_skip_destructor);
+    dl_iterate_phdr(copy_save_segments, copy);
+    return 0;
+}
+
+/* Let the copy take turns in the memory of the loaded one. copies_fresh() gives it its first contents. */
+static void copy_share(struct copy *copy, const struct copy *loaded)
+{
+    if (copy != loaded) *copy = *loaded;
+
+    for (struct segment *segment = copy->segments; segment < copy->segments + copy->segment_count; segment++) {
+        segment->saved = calloc(1, segment->bytes);
+        lk_assert(segment->saved != NULL);
+    }
+}
+
+static int copies_load(const char *path, const char *name, unsigned count, const struct copies *first,
+                       struct copies **ret, char *why, size_t why_capacity)
 {
     struct copies *copies = calloc(1, sizeof *copies + count * sizeof copies->list[0]);
     struct version_file file = {.bytes = NULL};
     lk_assert(copies != NULL);
 
     int rc = plugin_read(path, &file, why, why_capacity);
+    copies->take_turns = rc == 0 && copies_need_protobuf(&file);
+    if (copies->take_turns && first != NULL && first->take_turns) {
+        snprintf(why, why_capacity, "%s: libprotobuf cannot hold two versions of a message; leave out --second", path);
+        rc = LOCKSTEP_EINVAL;
+    }
+
     for (; rc == 0 && copies->count < count; copies->count++) {
         struct copy *copy = &copies->list[copies->count];
-        rc = plugin_load(&file, path, name, &copy->plugin, why, why_capacity);
-        if (rc == 0) dl_iterate_phdr(copy_save_segments, copy);
+        if (copies->count == 0 || !copies->take_turns) rc = copy_load(copy, &file, path, name, why, why_capacity);
+        if (rc == 0 && copies->take_turns) copy_share(copy, &copies->list[0]);
     }
     free(file.bytes);
 
@@ -117,17 +165,19 @@ static int copies_load(const char *path, const char *name, unsigned count, struc
 
 int copies_open(const char *path, unsigned count, struct copies **ret, char *why, size_t why_capacity)
 {
-    return copies_load(path, NULL, count, ret, why, why_capacity);
+    return copies_load(path, NULL, count, NULL, ret, why, why_capacity);
 }
 
 int copies_open_second(struct copies *copies, const char *path, char *why, size_t why_capacity)
 {
     const struct lockstep_machine *a = &copies->list[0].plugin.machine;
-    int rc = copies_load(path, a->name, copies->count, &copies->second, why, why_capacity);
+    int rc = copies_load(path, a->name, copies->count, copies, &copies->second, why, why_capacity);
     if (rc != 0) return rc;
 
     const struct lockstep_machine *b = &copies->second->list[0].plugin.machine;
-    if ((a->query != NULL) == (b->query != NULL) && (a->due_ns != NULL) == (b->due_ns != NULL)) return 0;
+    const bool has_same_calls =
+        (a->query != NULL) == (b->query != NULL) && (a->service != NULL) == (b->service != NULL);
+    if (has_same_calls && (a->due_ns != NULL) == (b->due_ns != NULL)) return 0;
     snprintf(why, why_capacity, "%s: both versions must offer the same functions", path);
     return LOCKSTEP_EINVAL;
 }
@@ -142,9 +192,26 @@ const char *copies_version(const struct copies *copies)
     return copies->list[0].plugin.machine.version;
 }
 
+void copies_enter(struct copies *copies, unsigned i)
+{
+    if (!copies->take_turns || copies->resident == i) return;
+
+    for (unsigned k = 0; k < copies->list[i].segment_count; k++) {
+        const struct segment *leaving = &copies->list[copies->resident].segments[k];
+        const struct segment *entering = &copies->list[i].segments[k];
+        uint64_t *memory = (void *)entering->at;
+
+        copy_words((void *)leaving->saved, memory, leaving->bytes);
+        copy_words(memory, (const void *)entering->saved, entering->bytes);
+    }
+    copies->resident = i;
+}
+
 const struct lockstep_machine *copies_fresh(struct copies *copies, unsigned i)
 {
     lk_assert(i < copies->count);
+    copies_enter(copies, i);
+
     struct copy *copy = &copies->list[i];
     for (unsigned k = 0; k < copy->segment_count; k++)
         copy_words((uint64_t *)(void *)copy->segments[k].at, (const uint64_t *)(const void *)copy->segments[k].pristine,

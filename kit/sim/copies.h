@@ -2,7 +2,10 @@
 /* copies.h - a copy of the state machine's shared object for each simulated process.
  * A process loads a shared object only once, so replicas would share a state machine's static variables. Here each
  * replica maps its own copy of the file (M7). A start resets the copy's writable memory to its contents at load
- * time, as a new process would find it. */
+ * time, as a new process would find it.
+ *
+ * libprotobuf aborts if a process registers the same message twice. A file that needs that library is therefore
+ * loaded once, and the copies take turns: each has its own contents of the writable memory, which are swapped in. */
 #ifndef LOCKSTEP_KIT_SIM_COPIES_H
 #define LOCKSTEP_KIT_SIM_COPIES_H
 
@@ -21,5 +24,7 @@ struct copies *copies_second(const struct copies *copies);
 const char *copies_version(const struct copies *copies);
 /* Reset copy i to its state at load time, and return it. No state machine of that copy may be open. */
 const struct lockstep_machine *copies_fresh(struct copies *copies, unsigned i);
+/* Call this before running code of copy i. */
+void copies_enter(struct copies *copies, unsigned i);
 
 #endif

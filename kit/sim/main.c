@@ -122,12 +122,19 @@ static const char *sim_mode_option(void)
     return options.only_slow ? " --slow" : "";
 }
 
+/* The last events and the counts of cases are for lockstep's developers. They would bury a user's result. */
+static bool sim_runs_users_lines(void)
+{
+    return options.commands != NULL || options.queries != NULL;
+}
+
 /* On a fatal signal, print the last events and the seed. */
 static void sim_on_fatal_signal(int number)
 {
     char text[4096];
     signal(number, SIG_DFL);
-    trace_tail(run_trace(), STDERR_FILENO);
+    if (!sim_runs_users_lines()) trace_tail(&run_world()->trace, STDERR_FILENO);
+    witness_print_recent(run_world(), STDERR_FILENO);
 
     int used = snprintf(text, sizeof text,
                         "%sseed 0x%" PRIx64
@@ -162,6 +169,7 @@ static void seed_run_and_count(uint64_t seed)
     struct sim_plan plan;
     struct run_result result;
     plan_of_seed(&plan, seed);
+    if (workload_calls(workload) != NULL) plan_use_own_service(&plan);
     if (options.only_slow) plan_only_slow(&plan);
     if (options.only_sustained) plan_only_sustained(&plan);
 
@@ -239,6 +247,7 @@ static _Noreturn void sim_worker_run(unsigned job)
 static void canary_plan(struct sim_plan *plan, uint64_t seed)
 {
     plan_of_seed(plan, seed);
+    if (workload_calls(workload) != NULL) plan_use_own_service(plan);
     plan_spare_machine(plan); /* inject no faults into the state machine */
     plan->nodes = 3;
     plan->lying_disk = true;
@@ -354,6 +363,11 @@ static void summary_print(uint64_t real_us)
            (uint64_t)shared->starts, (uint64_t)shared->committed, (uint64_t)shared->repaired, (uint64_t)shared->healed,
            (uint64_t)shared->put_back, (uint64_t)shared->incarnations, (uint64_t)shared->operations,
            shared->recovery_us_max / 1000, (uint64_t)shared->undecided, (uint64_t)shared->hash);
+
+    if (workload_calls(workload) != NULL)
+        printf("%" PRIu64 " calls of the service were answered, %" PRIu64 " after a retry with an idempotency key\n",
+               (uint64_t)shared->counts[COUNT_CALLS], (uint64_t)shared->counts[COUNT_REPEATED_KEYS]);
+    if (sim_runs_users_lines()) return;
 
     printf("shared memory: %" PRIu64 " seeds; %" PRIu64 " entries pulled, %" PRIu64 " heartbeats, %" PRIu64
            " acks by slot; lapped %" PRIu64 " times, fell to TCP %" PRIu64 " times\n",

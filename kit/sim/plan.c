@@ -380,6 +380,12 @@ void plan_only_sustained(struct sim_plan *plan)
                                               .bytes_per_second = MEMTABLES_PER_SECOND * memtable_bytes};
 }
 
+void plan_use_own_service(struct sim_plan *plan)
+{
+    plan->has_service = false;
+    if (!plan->evicts_keys) plan->sessions.keys_max = 2048;
+}
+
 void plan_of_seed(struct sim_plan *plan, uint64_t seed)
 {
     struct random r;

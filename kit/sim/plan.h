@@ -158,6 +158,9 @@ void plan_only_slow(struct sim_plan *plan);
 /* Take all faults out of a plan, and give it the sustained phase. */
 void plan_only_sustained(struct sim_plan *plan);
 
+/* Let the clients call the state machine's own service, in place of the witness's. */
+void plan_use_own_service(struct sim_plan *plan);
+
 /* Print the plan on one line. */
 void plan_print(const struct sim_plan *plan, FILE *to);
 

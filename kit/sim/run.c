@@ -20,9 +20,9 @@
 
 static struct world world_now; /* static, because a world is large and only one exists at a time */
 
-const struct trace *run_trace(void)
+const struct world *run_world(void)
 {
-    return &world_now.trace;
+    return &world_now;
 }
 
 /* How long a cluster without faults may take to make progress. */

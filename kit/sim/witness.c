@@ -3,7 +3,8 @@
  * command with its reply and events, each query, and the state's hash after each batch and each snapshot.
  * The witness also makes versions out of any state machine, by adding a state of its own to hash and snapshots.
  * Every other version runs the second file, if there is such a file.
- * In some seeds the witness adds a service (service.c).
+ * If the workload calls the state machine's own service, the witness offers that service. Otherwise it adds one in
+ * some seeds (service.c).
  * The runner sees a plain state machine, whatever the real machine is, so a second process verifies each snapshot
  * (N5).
  * The witness lets calls fail as defects.c decides, but never while the real machine is in a call.
@@ -11,6 +12,7 @@
  * In the names below, *outer* is the runner's side and *inner* is the real state machine. A simulated crash is a
  * longjmp(), which would leave the inner state machine half-updated and unsafe to close. That is why failures are
  * injected only between its calls. */
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
@@ -20,9 +22,18 @@
 #include "statemachine/host_map.h"
 #include "kit/sim/audit.h"
 #include "kit/sim/locks.h"
+#include "kit/sim/step_digest.h"
 #include "kit/sim/workload.h"
 
 enum { AUDIT_EVERY = 16 }; /* positions */
+enum { RECENT_ACTIONS = 8 };
+
+/* Something that a process has done, for the report of a failure. */
+struct recent_action {
+    const char *verb, *label;
+    log_position position;
+    uint64_t term;
+};
 
 struct witness_state {
     log_position position; /* of the last command applied */
@@ -43,6 +54,10 @@ struct witness {
     struct witness_state state;
     struct audit audit;
     uint64_t time_ns; /* of the last command that this process has applied */
+
+    const struct node_process *process;
+    struct recent_action recent[RECENT_ACTIONS]; /* a ring */
+    uint64_t action_count;
 
     /* The call under way. */
     struct lockstep_batch batch, *outer_batch;
@@ -79,6 +94,61 @@ static struct copies *witness_copies(const struct world *world, unsigned version
 {
     struct copies *second = copies_second(world->copies);
     return second != NULL && version % 2 == 1 ? second : world->copies;
+}
+
+/* Begin a call from the runner. */
+static struct witness *witness_enter(void *machine)
+{
+    struct witness *w = machine;
+    struct world *world = w->m->world;
+
+    world->witness_last = w;
+    copies_enter(witness_copies(world, w->state.version), w->copy);
+    return w;
+}
+
+/* NULL = the clients do not call the state machine's own service. */
+static const struct call_line *witness_calls(const struct witness *w)
+{
+    return workload_calls(w->m->world->workload);
+}
+
+/* term  of a command; 0 = the action is not a command */
+static void witness_remember(struct witness *w, const char *verb, const char *label, uint64_t term)
+{
+    w->recent[w->action_count++ % RECENT_ACTIONS] = (struct recent_action){verb, label, w->state.position, term};
+}
+
+static void witness_remember_command(struct witness *w, const struct lockstep_command *command)
+{
+    const char *label = command_is_tick(command->kind) ? "a tick" : "a command outside the service";
+    if (command->kind == LOCKSTEP_CALL)
+        label =
+            call_lines_label(witness_calls(w), command->client, w->inner_table->service->methods[command->method].path,
+                             (struct lockstep_bytes){command->payload, command->payload_bytes});
+
+    witness_remember(w, "applied", label, command->term);
+}
+
+void witness_print_recent(const struct world *world, int fd)
+{
+    const struct witness *w = world->witness_last;
+    if (w == NULL || w->process != sim_process_self() || witness_calls(w) == NULL || w->action_count == 0) return;
+
+    dprintf(fd, "The last calls of n%u's state machine since its start:\n", w->m->i + 1);
+    if (w->action_count > RECENT_ACTIONS) dprintf(fd, "    ...\n");
+
+    for (uint64_t i = w->action_count - MIN(w->action_count, RECENT_ACTIONS); i < w->action_count; i++) {
+        const struct recent_action *action = &w->recent[i % RECENT_ACTIONS];
+        char place[64];
+        if (action->term != 0)
+            snprintf(place, sizeof place, "position %llu, term %llu", (unsigned long long)action->position,
+                     (unsigned long long)action->term);
+        else
+            snprintf(place, sizeof place, "after position %llu", (unsigned long long)action->position);
+
+        dprintf(fd, "    %-24s %-8s %.200s\n", place, action->verb, action->label);
+    }
 }
 
 /* Check that all replicas get the same result for the same action at this position. `does` names the action in the
@@ -271,12 +341,13 @@ static const struct lockstep_command *witness_unwrap(struct witness *w, const st
     w->logged = w->inner_command = *command;
     if (command->kind != LOCKSTEP_CALL) return command;
 
-    const char *path = service_of_version(w->state.version)->methods[command->method].path;
+    const char *path = w->m->world->tables[w->state.version].service->methods[command->method].path;
     buffer_clear(&w->logged_payload);
     lk_assert(buffer_append(&w->logged_payload, path, strlen(path) + 1));
     lk_assert(buffer_append(&w->logged_payload, command->payload, command->payload_bytes));
     w->logged.payload = buffer_bytes(&w->logged_payload);
     w->logged.payload_bytes = buffer_count(&w->logged_payload);
+    if (witness_calls(w) != NULL) return command;
 
     w->inner_command.kind = LOCKSTEP_FROM_CLIENT;
     if (workload_has_entities(w->m->world->workload)) {
@@ -334,6 +405,7 @@ static const struct lockstep_command *witness_next(struct lockstep_batch *batch)
     w->state.dropped_cents += audit_begin(&w->audit, command, counts);
     sim_process_spend(w->m->world->plan.command_ns);
     witness_advance(w, command->position);
+    if (witness_calls(w) != NULL) witness_remember_command(w, command);
     w->time_ns = command->time_ns;
     witness_diverge_replay(w, command);
     return audit_mark(&w->audit, command);
@@ -380,7 +452,7 @@ static void witness_event(struct lockstep_replies *replies, const void *name, si
 
 static int witness_apply(void *machine, struct lockstep_batch *batch, struct lockstep_replies *replies)
 {
-    struct witness *w = machine;
+    struct witness *w = witness_enter(machine);
     w->outer_batch = batch;
     w->outer_replies = replies;
     w->batch = (struct lockstep_batch){.size = sizeof w->batch, .next = witness_next, .peek = witness_peek};
@@ -402,7 +474,7 @@ static int witness_apply(void *machine, struct lockstep_batch *batch, struct loc
 /* Forward the lookup of an idempotency key that the entities keep (Y34), and count the repetitions. */
 static int witness_recall_key(void *machine, const struct lockstep_command *command, struct runtime_answer *ret)
 {
-    const struct witness *w = machine;
+    const struct witness *w = witness_enter(machine);
     int key = w->inner_table->runtime->recall_key(w->inner, command, ret);
     if (key == RUNTIME_KEY_REPEATED && command->position > checks_applied_last(w->m->world))
         w->m->world->counts[COUNT_RECALLED_KEYS]++;
@@ -411,7 +483,7 @@ static int witness_recall_key(void *machine, const struct lockstep_command *comm
 
 static int witness_check_rows(void *machine, struct runtime_check *check)
 {
-    const struct witness *w = machine;
+    const struct witness *w = witness_enter(machine);
     return w->inner_table->runtime->check_rows(w->inner, check);
 }
 
@@ -443,7 +515,7 @@ static void witness_query_answer(struct lockstep_replies *replies, enum lockstep
 static int witness_answer(void *machine, uint32_t kind, const uint8_t *query, size_t query_bytes,
                           struct lockstep_replies *replies)
 {
-    struct witness *w = machine;
+    struct witness *w = witness_enter(machine);
     if (witness_inject_failure(w, CALL_QUERY)) return -1;
 
     w->query_hash = trace_hash(kind, query, query_bytes);
@@ -461,15 +533,32 @@ static int witness_query(void *machine, const uint8_t *query, size_t query_bytes
 
 static int witness_serve(void *machine, struct lockstep_call *call)
 {
-    const struct witness *w = machine;
+    const struct witness *w = witness_enter(machine);
     if (witness_inject_failure(w, CALL_QUERY)) return -1;
     service_follow(w->m, (struct sight){w->state.position, w->state.lineage, w->state.version}, call);
     return witness_is_interrupted(w) ? -1 : 0;
 }
 
+/* Run a query of the state machine's own service, and compare its output with that of other replicas. */
+static int witness_serve_own(void *machine, struct lockstep_call *call)
+{
+    struct witness *w = witness_enter(machine);
+    if (witness_inject_failure(w, CALL_QUERY)) return -1;
+
+    const char *path = w->inner_table->service->methods[call->method].path;
+    witness_remember(w, "answered", call_lines_label(witness_calls(w), call->client, path, call->request), 0);
+
+    struct step_digest digest = step_digest_of(call, path);
+    const int rc = w->inner_table->serve(w->inner, &digest.call);
+    if (witness_is_interrupted(w)) return -1;
+
+    witness_compare(w, &w->state, "answers a query", digest.input_hash, trace_hash(digest.output_hash, &rc, sizeof rc));
+    return rc;
+}
+
 static struct lockstep_hash witness_hash(void *machine)
 {
-    struct witness *w = machine;
+    struct witness *w = witness_enter(machine);
     if (witness_inject_failure(w, CALL_HASH)) sim_process_crash();
     struct lockstep_hash hash = w->inner_table->hash(w->inner);
     hash.low = trace_hash(hash.low, &w->state, sizeof w->state);
@@ -481,7 +570,7 @@ static struct lockstep_hash witness_hash(void *machine)
  * tick, and is never hidden. */
 static uint64_t witness_due_ns(void *machine)
 {
-    const struct witness *w = machine;
+    const struct witness *w = witness_enter(machine);
     uint64_t due_ns = w->inner_table->due_ns(w->inner);
     const bool is_hidden = w->m->world->clients_rest && due_ns > MAX(w->m->world->timers_end_ns, w->time_ns + 1);
     return is_hidden ? UINT64_MAX : due_ns;
@@ -496,7 +585,7 @@ struct frozen {
 
 static int witness_snapshot_begin(void *machine, void **ret_snapshot)
 {
-    struct witness *w = machine;
+    struct witness *w = witness_enter(machine);
     if (witness_inject_failure(w, CALL_SNAPSHOT)) return -1;
 
     struct frozen *frozen = calloc(1, sizeof *frozen);
@@ -533,7 +622,7 @@ static struct witness_state witness_state_to_write(const struct witness *w, cons
 
 static int witness_snapshot_write(void *machine, void *snapshot, struct lockstep_writer *writer)
 {
-    struct witness *w = machine;
+    struct witness *w = witness_enter(machine);
     struct frozen *frozen = snapshot;
     struct witness_state state = witness_state_to_write(w, frozen);
     int rc = writer->write(writer, &state, sizeof state);
@@ -545,7 +634,7 @@ static int witness_snapshot_write(void *machine, void *snapshot, struct lockstep
 
 static void witness_snapshot_end(void *machine, void *snapshot)
 {
-    struct witness *w = machine;
+    struct witness *w = witness_enter(machine);
     struct frozen *frozen = snapshot;
     w->inner_table->snapshot_end(w->inner, frozen->inner);
     w->is_frozen = false;
@@ -556,7 +645,7 @@ static void witness_snapshot_end(void *machine, void *snapshot)
 /* snapshot_write() of a version without snapshot_begin() (N6). The real machine may have that function. */
 static int witness_snapshot_spool(void *machine, void *snapshot, struct lockstep_writer *writer)
 {
-    struct witness *w = machine;
+    struct witness *w = witness_enter(machine);
     struct frozen frozen = {.state = w->state};
     struct witness_state state = witness_state_to_write(w, &frozen);
     bool freezes = w->inner_table->snapshot_begin != NULL;
@@ -575,7 +664,7 @@ static int witness_snapshot_spool(void *machine, void *snapshot, struct lockstep
 
 static int witness_restore(void *machine, struct lockstep_reader *reader)
 {
-    struct witness *w = machine;
+    struct witness *w = witness_enter(machine);
     struct witness_state state;
     uint8_t *at = (uint8_t *)&state;
     for (size_t used = 0, count; used < sizeof state; used += count) {
@@ -597,6 +686,7 @@ static int witness_restore(void *machine, struct lockstep_reader *reader)
     if (converts && !w->is_dry_run) world->counts[COUNT_CONVERSIONS]++;
     state.version = w->state.version;
     w->state = state;
+    witness_remember(w, "restored", "a snapshot", 0);
 
     /* A snapshot carries an injected divergence to the member that restores the snapshot. */
     world->divergence_has_spread |= state.divergence != 0 && node_replay_differs(&w->m->host.node->apply) == 0;
@@ -617,6 +707,7 @@ static int witness_open_machine(const struct lockstep_host *host, void **ret_mac
     struct member *m = (struct member *)sim_host_working;
     struct world *world = m->world;
     struct witness w = {.m = m,
+                        .process = sim_process_self(),
                         .is_dry_run = board->setup.is_dry_run,
                         .state.version = world_version_number(world, &board->setup.file)};
     m->has_lacked_hash |= board->setup.without_hash;
@@ -642,9 +733,10 @@ static int witness_open_machine(const struct lockstep_host *host, void **ret_mac
 
 static void witness_close_machine(void *machine)
 {
-    struct witness *w = machine;
+    struct witness *w = witness_enter(machine);
     w->inner_table->close(w->inner);
     w->m->world->copy_is_used[w->copy] = false;
+    w->m->world->witness_last = NULL;
     buffer_close(&w->logged_payload);
     free(w);
 }
@@ -691,6 +783,10 @@ void witness_open(struct world *world)
         table.snapshot_end = spools ? NULL : witness_snapshot_end;
         table.version = strchr(contents[version], ' ') + 1;
         if (world->plan.has_service) table.service = service_of_version(version);
+        if (workload_calls(world->workload) != NULL) {
+            table.service = real->service;
+            table.serve = real->serve != NULL ? witness_serve_own : NULL;
+        }
         world->tables[version] = table;
         world->files[version] = sim_plugin_file(contents[version], &table);
     }

@@ -40,6 +40,7 @@ enum { TOLD_KINDS = sizeof told_kinds / sizeof told_kinds[0] };
 struct workload {
     bool kv, is_managed, has_entities, has_transfers;
     struct lines commands, queries, transfers;
+    struct call_line *calls; /* among the commands and the queries */
     char text[WORKLOAD_LINE_BYTES];
     char told[TOLD_KINDS][TOLD_WORDS][WORKLOAD_REPLY_BYTES_MAX + 1];
     unsigned told_counts[TOLD_KINDS];
@@ -191,6 +192,16 @@ static bool lines_read(struct lines *lines, const char *path, char *why, size_t 
     return lines->count > 0;
 }
 
+static bool workload_read_calls(struct workload *workload, const struct lockstep_service *service, bool is_query,
+                                char *why, size_t why_capacity)
+{
+    const struct lines *lines = is_query ? &workload->queries : &workload->commands;
+
+    for (size_t i = 0; i < lines->count; i++)
+        if (!call_lines_add(&workload->calls, service, lines->list[i], is_query, why, why_capacity)) return false;
+    return true;
+}
+
 struct workload *workload_open(const struct lockstep_machine *table, const char *commands_path,
                                const char *queries_path, char *why, size_t why_capacity)
 {
@@ -202,6 +213,8 @@ struct workload *workload_open(const struct lockstep_machine *table, const char 
 
     if (commands_path != NULL && !lines_read(&workload->commands, commands_path, why, why_capacity)) goto fail;
     if (queries_path != NULL && !lines_read(&workload->queries, queries_path, why, why_capacity)) goto fail;
+    if (!workload_read_calls(workload, table->service, false, why, why_capacity)) goto fail;
+    if (!workload_read_calls(workload, table->service, true, why, why_capacity)) goto fail;
     if (commands_path != NULL || queries_path != NULL) return workload;
 
     if (strcmp(machine, "kv") == 0) {
@@ -237,6 +250,7 @@ static void lines_close(struct lines *lines)
 void workload_close(struct workload *workload)
 {
     if (workload == NULL) return;
+    call_lines_close(workload->calls);
     lines_close(&workload->commands);
     lines_close(&workload->queries);
     lines_close(&workload->transfers);
@@ -246,6 +260,11 @@ void workload_close(struct workload *workload)
 bool workload_has_transfers(const struct workload *workload)
 {
     return workload->has_transfers;
+}
+
+const struct call_line *workload_calls(const struct workload *workload)
+{
+    return workload->calls;
 }
 
 bool workload_is_kv(const struct workload *workload)
@@ -448,6 +467,18 @@ static size_t line_fill(struct workload *workload, struct random *r, const char 
     return used;
 }
 
+static void workload_make_call(const struct call_line *call, struct workload_operation *op)
+{
+    struct buffer payload;
+    buffer_open(&payload, INT32_MAX);
+    call_line_write(call, op->query, &payload);
+
+    op->kind = KIND_CALL;
+    op->client = call->client[0] != 0 ? call->client : NULL;
+    payload_set(op, buffer_bytes(&payload), buffer_count(&payload));
+    buffer_close(&payload);
+}
+
 /* Make an operation from a random line, or from random bytes if there are no lines. */
 static void workload_make_from_lines(struct workload *workload, struct random *r, const struct lines *lines,
                                      uint32_t number, struct workload_operation *op)
@@ -455,6 +486,13 @@ static void workload_make_from_lines(struct workload *workload, struct random *r
     const char *line = workload->only_line;
     size_t bytes;
     if (line == NULL && lines->count > 0) line = lines->list[random_below(r, lines->count)];
+
+    const struct call_line *call = call_lines_find(workload->calls, line);
+    if (call != NULL) {
+        workload_make_call(call, op);
+        return;
+    }
+
     if (line != NULL) {
         op->is_of_operator = strncmp(line, "! ", 2) == 0;
         bytes = line_fill(workload, r, op->is_of_operator ? line + 2 : line, number);

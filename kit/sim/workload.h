@@ -11,7 +11,7 @@
  * in the id of a job, {job} stands for that word instead. {bytes} becomes a recent size of the state. A command
  * after "! " is sent by the client "operator", without a session. Those lines, all lines for entities, and a managed
  * state machine's lines that begin with a dot are in the notation of notation.h, and become the requests of methods.
- * A line that cannot be read is sent as plain bytes. */
+ * A line that cannot be read is sent as plain bytes. call_lines.h describes the lines that call a service. */
 #ifndef LOCKSTEP_KIT_SIM_WORKLOAD_H
 #define LOCKSTEP_KIT_SIM_WORKLOAD_H
 
@@ -22,6 +22,7 @@
 #include "base/random.h"
 #include "proto/api/methods.h"
 #include "server/node/node.h"
+#include "kit/sim/call_lines.h"
 #include "kit/sim/linearizable.h"
 #include "kit/sim/plan.h"
 
@@ -36,6 +37,7 @@ struct workload_operation {
     uint8_t *payload; /* owned by the operation; NULL after the operation has ended */
     uint32_t payload_bytes;
     enum pb_kind kind;
+    const char *client; /* NULL = the name that all clients share */
     bool query, is_of_operator;
     bool is_transfer;                  /* a command whose reply is deferred */
     uint64_t reply_number;             /* not 0: the query for the result of such a command */
@@ -56,6 +58,8 @@ void workload_close(struct workload *workload); /* takes NULL */
 void workload_reset(struct workload *workload, bool has_transfers);
 bool workload_has_transfers(const struct workload *workload); /* only for sim-accounts */
 bool workload_has_entities(const struct workload *workload);
+/* The calls of the state machine's own service; NULL = there are none. */
+const struct call_line *workload_calls(const struct workload *workload);
 bool workload_is_kv(const struct workload *workload); /* whether the built-in requests for kv are used */
 /* From now on, every operation is this command. The line is not copied. */
 void workload_repeat(struct workload *workload, const char *line);

@@ -42,6 +42,7 @@ enum {
 struct world;
 struct truth;
 struct observers;
+struct witness;
 struct workload;
 struct workload_operation;
 
@@ -406,6 +407,7 @@ struct world {
 
     struct plugin_file files[SIM_VERSIONS];
     struct lockstep_machine tables[SIM_VERSIONS]; /* the witness, as each version */
+    const struct witness *witness_last;           /* that was called last; NULL = it is closed */
     bool copy_is_used[SIM_COPIES];
     struct defect defects[SIM_DEFECTS_MAX];
     log_position given_last;   /* the furthest command that any state machine was given */
@@ -623,6 +625,8 @@ void keeper_answered(struct world *world, uint64_t tag, const struct reply *outc
 
 /* witness.c */
 void witness_open(struct world *world); /* makes the versions */
+/* If a state machine with its own service is in a call, print what its process has done last. For a failure report. */
+void witness_print_recent(const struct world *world, int fd);
 
 /* The lineage of a state after this version has applied one more command. */
 static inline uint64_t witness_lineage(uint64_t before, log_position position, unsigned version)
@@ -768,8 +772,8 @@ struct run_result {
     raft_index committed;
     uint64_t counts[COUNTS];
 };
-/* The trace of the running world, for the code that reports a failure. */
-const struct trace *run_trace(void);
+/* The running world, for the code that reports a failure. */
+const struct world *run_world(void);
 void run_seed(const struct sim_plan *plan, struct copies *copies, struct workload *workload, bool print,
               struct run_result *ret);
 

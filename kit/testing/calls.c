@@ -133,14 +133,19 @@ const struct service_method *interaction_method(const struct machine_under_test 
     return service_table_find(machine->service, (struct lockstep_bytes){view.path, view.path_bytes}, false);
 }
 
-bool interaction_is_well_formed(const struct service_method *method, const struct interaction *interaction)
+struct word interaction_request(const struct service_method *method, const struct interaction *interaction)
 {
     const uint8_t *bytes = buffer_bytes(&interaction->payload);
     const size_t count = buffer_count(&interaction->payload);
     const struct call_view view = call_view_of(bytes, count);
     struct step step = {.request = {view.request, view.request_bytes}};
     if (method->kind != LOCKSTEP_METHOD_COMMAND) (void)step_read(bytes, count, &step);
-    return validator_accepts(method->request_validator, (struct word){step.request.at, step.request.count},
+    return (struct word){step.request.at, step.request.count};
+}
+
+bool interaction_is_well_formed(const struct service_method *method, const struct interaction *interaction)
+{
+    return validator_accepts(method->request_validator, interaction_request(method, interaction),
                              &(struct validator_mistake){0});
 }
 

@@ -31,6 +31,9 @@ void call_payload_write(const struct service_method *method, struct word request
 const struct service_method *interaction_method(const struct machine_under_test *machine,
                                                 const struct interaction *interaction);
 
+/* The request message of a call, within the interaction's payload. */
+struct word interaction_request(const struct service_method *method, const struct interaction *interaction);
+
 /* Whether a node would pass the request of this call on to the state machine. */
 bool interaction_is_well_formed(const struct service_method *method, const struct interaction *interaction);
 

@@ -93,6 +93,7 @@ static bool rerun_report(struct rerun *r, size_t at, const char *text)
     snprintf(r->violation->text, sizeof r->violation->text, "%s", text);
 
     r->violation->is_hang = r->child.has_hung || r->recording->runner.child.has_hung;
+    r->violation->is_late_use = r->child.has_used_late || r->recording->runner.child.has_used_late;
     r->violation->backtrace = r->child.machine != NULL ? r->child.backtrace : r->recording->runner.child.backtrace;
     r->violation->upgrade = r->upgrade;
     if (at == r->upgrade_at) r->violation->upgrade.cause = NULL; /* the upgrade itself has failed */
@@ -853,7 +854,7 @@ const struct probe probes[] = {
     {"processes", "with other bytes in unused memory",
      "The state machine probably uses bytes that it has not written: a struct's padding, the rest of an array, or a\n"
      "variable without a value. Clear them with memset(). Commands and values are not NUL-terminated, so read texts\n"
-     "with lockstep_string(). The state machine may also keep a pointer from an earlier call, or call rand().",
+     "with lockstep_string(). The state machine may also call rand().",
      NEEDS_MANAGED, .passes = probe_poison},
     {"invariant", "the invariant holds after every command and tick",
      "The commands lead to a state that the invariant forbids, or the invariant itself has a mistake. The invariant\n"
@@ -884,8 +885,8 @@ const struct probe probes[] = {
      "Keep all state in the record of an entity, or in the state machine that open() returns.",
      NEEDS_PLAIN | NEEDS_ENTITIES, .passes = probe_snapshots, .snapshots = 3, .changes_process = true},
     {"snapshots", "restored in a new process",
-     "A part of the state is outside the map: probably in a static variable, or behind\n"
-     "a pointer from an earlier call. Only the map survives a restart, so keep all state in the map.",
+     "A part of the state is outside the map: probably in a static variable.\n"
+     "Only the map survives a restart, so keep all state in the map.",
      NEEDS_MANAGED, .passes = probe_snapshots, .snapshots = 3, .changes_process = true},
     {"snapshots", "with commands while a snapshot is written",
      "snapshot_begin() does not freeze the state. Commands continue until snapshot_end(), and must not show in the "
@@ -932,6 +933,19 @@ const struct probe probes[] = {
     {0},
 };
 static_assert(sizeof probes / sizeof probes[0] <= 32, "a set of probes is a uint32_t");
+
+const struct probe *probe_to_report(const struct probe *finder, const struct violation *violation)
+{
+    static const struct probe late_use = {
+        .name = "pointers",
+        .condition = "no bytes are kept for a later call",
+        .advice =
+            "Requests, keys, values and scratch memory from lockstep are valid only until your function returns. So\n"
+            "is a pointer or a std::string_view into them. In a cluster, a later use reads other data, or crashes.\n"
+            "Read a value from the map again in each call. A plain state machine must copy what it keeps.",
+    };
+    return violation->is_late_use ? &late_use : finder;
+}
 
 bool probe_fits(const struct probe *probe, const struct machine_under_test *recorded)
 {

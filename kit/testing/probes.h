@@ -30,7 +30,7 @@ void recording_close(struct recording *recording);
 struct violation {
     size_t line_count; /* the lines up to the difference */
     char text[1024];
-    bool is_hang;
+    bool is_hang, is_late_use;
     char expected[256], found[256]; /* both are "" if the state machine failed instead */
     struct backtrace backtrace;
     struct upgrade_note {
@@ -71,6 +71,10 @@ struct probe {
 
 /* A probe's advice holds only if the probes before it have passed. */
 extern const struct probe probes[];
+
+/* The probe under whose name and advice a violation is reported. Any probe can run into a late use of bytes, which
+ * ends its child process. */
+const struct probe *probe_to_report(const struct probe *finder, const struct violation *violation);
 
 /* Whether the state machine of the recording has the functions that the probe needs. */
 bool probe_fits(const struct probe *probe, const struct machine_under_test *recorded);

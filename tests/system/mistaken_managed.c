@@ -86,7 +86,8 @@ static int mistaken_query(struct lockstep_state *state, struct lockstep_bytes qu
     if (makes("query timer") && state->command->position == 0) lockstep_timer_cancel(state, lockstep_text("due"));
     if (makes("query code") && state->command->position == 0) return -1;
     if (makes("partial") && state->command->position == 0) return count_keys_once(state);
-    if (makes("kept") && kept_mark != NULL) return lockstep_printf(state, "%d", *kept_mark);
+    const bool keeps = makes("kept") || makes("kept command") || makes("kept text");
+    if (keeps && kept_mark != NULL) return lockstep_printf(state, "%d", *kept_mark);
     if (makes("new key") && strcmp(VERSION, "1") != 0) return lockstep_printf(state, "%ld", number_at(state, "mark2"));
     return lockstep_printf(state, "%ld", makes("static") ? static_mark : number_at(state, "mark"));
 }
@@ -108,6 +109,8 @@ static int mistaken_apply(struct lockstep_state *state, struct lockstep_bytes co
     lockstep_timer_set(state, lockstep_text("due"), state->command->time_ns + 1000000000, lockstep_text("3"));
     (void)lockstep_job(state, "audits", lockstep_format(state, "%ld", static_mark));
     if (lockstep_get(state, lockstep_text("mark"), &mark)) kept_mark = mark.at;
+    if (makes("kept command")) kept_mark = command.at;
+    if (makes("kept text")) kept_mark = lockstep_format(state, "%ld", static_mark).at;
     if (!SPOILS_CONVERT) spoil(state);
     return 0;
 }

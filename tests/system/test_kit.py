@@ -6,6 +6,7 @@ import json
 import pathlib
 import re
 import shlex
+import shutil
 import struct
 import textwrap
 
@@ -53,6 +54,19 @@ class KitCase(Case):
             self.assertEqual(failure["probe"], probe, failure)
             self.assertIn(sentence, failure["text"] + failure["advice"], failure)
             self.assertLessEqual(len(failure["lines"]), lines_max, failure)
+
+    def simulate_failure(self, words, mistake="", lines=""):
+        """Return the output of a failed simulation, after checking that its replay command fails in the same way."""
+        out = self.machine(words, 1, lines, mistake)
+        arguments = re.search(r"To replay it: lockstep-sim (.*) --trace", out)[1].split()
+        self.addCleanup(shutil.rmtree, pathlib.Path(arguments[arguments.index("--commands") + 1]).parent)
+
+        simulator = settings.BUILD / "kit/sim/lockstep-sim"
+        _, _, errors = process.run(
+            [simulator, *arguments], settings.timeout(60), {"MACHINE_MISTAKE": mistake}, self.directory
+        )
+        self.assertIn(re.search("VIOLATED.*", errors)[0], out)
+        return out
 
     def finds_each(self, words, rows, **options):
         """Each row has the other arguments of finds(). Below full length, only the first row of each probe runs."""
@@ -383,8 +397,23 @@ class Mistakes(KitCase):
             ("static", "snapshots", "outside the map", 3),
         ]
         self.finds_each("managed.so -", rows, lines=MANAGED_LINES, rounds=20)
-        failure = self.run_machine_test("managed.so -", 1, "kept", lines=MANAGED_LINES)["failure"]
-        self.assertIn("pointer from an earlier call", failure["advice"])
+
+    def test_bytes_that_are_kept_for_a_later_call_are_found_at_their_use(self):
+        self.build("managed")
+        for mistake in "kept", "kept command", "kept text":
+            failure = self.run_machine_test("managed.so -", 1, mistake, lines=MANAGED_LINES)["failure"]
+            self.assertEqual((failure["probe"], len(failure["lines"])), ("pointers", 2), failure)
+            self.assertIn("valid only during an earlier call of apply()", failure["text"])
+            self.assertEqual(failure["backtrace"][0]["function"], "mistaken_query")
+
+    def test_a_plain_machine_must_not_keep_a_payload(self):
+        self.machine("new sum --plain")
+        source = self.file("sum.c")
+        keeping = "static const volatile uint8_t *kept; if (kept != NULL) (void)*kept; kept = command->payload;"
+        source.write_text(re.sub(r"(?m)^.*batch->next\(batch\).*\{$", rf"\g<0>{keeping}", source.read_text()))
+        self.machine("build sum.c --flags=-O0")
+
+        self.finds("sum.so sum.txt", "", "pointers", "valid only during an earlier call of apply()", 2)
 
     @full_length_only
     def test_a_cache_that_survives_a_rollback_by_the_quota_is_found(self):
@@ -474,6 +503,19 @@ class Mistakes(KitCase):
         self.finds("v1.so -", "", "invariant", "the invariant is broken: b is stored", 1, lines="a\nb\nc\n")
         self.run_machine_test("v1.so - --rounds 1", 0, skip="invariant", lines="a\nb\nc\n")
         self.finds("v2.so - --from v1.so", "", "upgrade", "b is stored", 3, rounds=2, lines="a\na\na\n")
+
+    def test_simulated_workers_answer_jobs(self):
+        answer = """static int on_answer(struct lockstep_state *state, const struct lockstep_job *job,
+                                         struct lockstep_bytes answer)
+            { if (state->command->term > 1) lockstep_put(state, answer, answer); return 0; }
+            static int invariant(struct lockstep_state *state)
+            { if (!lockstep_get(state, lockstep_text("\\"sent\\""), NULL)) return 0;
+              return lockstep_reject(state, 1, "seen"); }"""
+        members = ".on_answer = on_answer, .invariant = invariant"
+        self.build_tiny("tiny", 'lockstep_job(state, "mail", command); return 0;', table=members, more=answer)
+
+        out = self.simulate_failure("test tiny.so - --rounds 1 --simulate 20 --seed 1", lines='a\n.work mail "sent"\n')
+        self.assertRegex(out, r"the invariant is broken after position \d+: seen")
 
     def test_lines_without_effect_give_warnings(self):
         self.build_tiny("tiny", "return 0;")
@@ -679,7 +721,8 @@ class Starters(KitCase):
         self.assertEqual(code, 0, errors)
 
         self.machine(build.removeprefix("lockstep machine ") + " '--flags=-O0 -g0 -Wextra -Werror'")
-        self.machine("test my_shop.so my_shop.txt --rounds 2 --seed 1")
+        out = self.machine("test my_shop.so my_shop.txt --rounds 2 --simulate 2 --seed 1")
+        self.assertRegex(out, r"2 seeds, 0 failed.*\n[1-9]\d* calls of the service were answered")
         report = json.loads(self.machine("check my_shop.so -o json"))
         self.assertEqual([found["name"] for found in report["diagnostics"]], self.service_diagnostics)
         self.machine("run my_shop.so", 0, textwrap.dedent(script))
@@ -726,6 +769,19 @@ class CppStarters(Starters):
 
     language_flag = "--cpp"
     service_diagnostics = ["library"]  # libprotobuf
+
+    def test_the_header_stores_loads_and_scans(self):
+        for name in "notes.cpp", "notes.proto", "notes.txt":
+            shutil.copy(settings.SOURCE / "tests/system/state_hpp" / name, self.directory)
+        self.machine("build notes.cpp notes.proto '--flags=-O0 -g1 -Wextra -Werror'")
+        self.machine("run notes.so notes.txt")
+
+        # The order of a protobuf map differs between processes, unless the header sorts it.
+        tags = ",".join(f'"{key}":"{{1..9}}"' for key in "abcdefgh")
+        lines = f'@ann Put {{"key":"n/{{1..3}}","tags":{{{tags}}}}}\nGet {{"key":"n/{{1..3}}"}}\nList {{}}\n'
+        self.machine("test notes.so - --rounds 2 --length 20 --simulate 1 --seed 1", 0, lines)
+
+        self.finds("notes.so -", "", "pointers", "an earlier call of Keep()", 2, lines='Keep {"key":"a"}\n')
 
     def test_a_behaviour_may_omit_its_optional_members(self):
         """Old versions of clang, which builds for the sandbox, do not warn about omitted members. g++ does."""
@@ -793,7 +849,6 @@ class Services(KitCase):
         self.assertIn(
             "warning: no call of Follow succeeded", self.machine("test my_shop.so - --rounds 1", 0, self.DEPOSIT)
         )
-        self.assertIn("does not call a service", self.machine("test my_shop.so my_shop.txt --simulate 1", 2))
         lines = (
             self.DEPOSIT
             + 'Deposit % 0a 05\n? MyShop/Balance{"name":"ann"}\n/my_shop.v1.MyShop/Follow {"name":"bob"}\n? .list\n'
@@ -815,6 +870,65 @@ class Services(KitCase):
             ('Deposit {"cents":"x"}', "the JSON is not a my_shop.v1.DepositRequest: (cents)"),
         ]:
             self.assertIn(sentence, self.machine("run my_shop.so", 2, line))
+
+    # Receipts are numbered anew in each term, so a new leader overwrites those of its predecessor.
+    RECEIPTS = """
+        #define IS(name) (strcmp(getenv("MACHINE_MISTAKE"), name) == 0)
+        static int count_up(struct lockstep_state *state, struct lockstep_bytes key) {
+            struct lockstep_bytes value = lockstep_text("0");
+            lockstep_get(state, key, &value);
+            const int count = atoi(lockstep_string(state, value)) + 1;
+            lockstep_put(state, key, lockstep_format(state, "%d", count));
+            return count;
+        }
+        static void receipt_add(struct lockstep_state *state) {
+            const uint64_t term = IS("term") ? state->command->term : 0;
+            const int number = count_up(state, lockstep_format(state, "count/%" PRIu64, term));
+            if (count_up(state, lockstep_format(state, "receipt/%d", number % 1000)) > 1 + (number - 1) / 1000)
+                lockstep_put(state, lockstep_text("twice"), lockstep_text(""));
+        }
+        static int invariant(struct lockstep_state *state) {
+            if (!lockstep_get(state, lockstep_text("twice"), NULL)) return 0;
+            return lockstep_reject(state, 1, "a receipt was issued twice");
+        }
+        """
+
+    def test_only_the_simulator_finds_a_bug_that_needs_a_change_of_leader(self):
+        self.build_changed(
+            ("c", "/* --- accounts --- */", self.RECEIPTS),
+            ("c", "    lockstep_emit(", "receipt_add(state); lockstep_emit("),
+            ("c", ".convert = accounts_convert", ".convert = accounts_convert, .invariant = invariant"),
+            (
+                "c",
+                "    return lockstep_reply(state, message_encode(state, &account.base));\n}\n\n/* A stream",
+                'static int asked; if (IS("query")) account.cents += asked++;'
+                "return lockstep_reply(state, message_encode(state, &account.base)); } /* A stream",
+            ),
+        )
+        test = "test my_shop.so my_shop.txt --rounds 2 --length 40 --seed 1 --allow getenv"
+        self.machine(test, mistake="term")
+        self.assertIn("note: not simulated: Follow, which is a stream\n", self.machine(f"{test} --simulate 2"))
+
+        out = self.simulate_failure(f"{test} --simulate 20", "term")
+        self.assertRegex(out, r"the invariant is broken after position \d+: a receipt was issued twice")
+        self.assertRegex(out, r'term \d+ +applied  Deposit \{"name":"user\d","cents":"\d+"\}\nseed ')
+
+        # The probes would find this mistake first.
+        out = self.simulate_failure(f"{test} --simulate 20 --skip processes,interrupts,snapshots,quota", "query")
+        self.assertRegex(out, r"answers a query after position \d+ differently")
+        self.assertRegex(out, r'answered Balance \{"name":"user\d"\}\nseed ')
+
+    def test_lines_that_cannot_be_simulated_are_named(self):
+        file = settings.BUILD / "tests" / "support" / "service_machine_1.so"
+        others = f'Follow {{"number":1}}\nNode\n+ 1s\nAdd {{"text":"{"x" * 3000}"}}\n'
+        test = f"{file} - --rounds 1 --length 1 --simulate 1"
+
+        report = self.run_machine_test(test, 1, seed=1, lines=others)
+        self.assertIn("no command that can be simulated", report["simulator_failure"])
+        self.assertCountEqual(
+            [text.partition(",")[0] for text in report["not_simulated"]],
+            ["Follow", "Node", "the + lines", "requests of more than 2 KiB"],
+        )
 
     def test_an_expected_response_is_compared_by_its_meaning(self):
         self.build_changed()
