@@ -93,7 +93,7 @@ static int create_online(const struct cli *cli, const struct backup_target *targ
     int code = cli_connect(cli, &link.client);
     if (code != EXIT_OK) return code;
 
-    struct backup_fetch fetch = {.client = &link.face, .why = why, .why_capacity = sizeof why};
+    struct backup_fetch fetch = {.client = &link.ops, .why = why, .why_capacity = sizeof why};
     int rc = backup_fetch_create(&fetch, cli->values[CREATE_STALE] != NULL, target, ret);
     backup_link_close(&link);
 

@@ -31,13 +31,13 @@ static void link_progress(void *context, const struct backup_summary *summary, u
     }
 }
 
-/* Make one Backup call, and store its response in link->response. The `meanwhile` callback runs first, and may
+/* Make one Backup call, and store its response in link->response. The `should_continue` callback runs first, and may
  * cancel the backup. */
 static int link_call(struct backup_link *link, const Lockstep__V1__BackupRequest *request, char *why,
                      size_t why_capacity)
 {
     struct admin_failure failure;
-    if (link->meanwhile != NULL && !link->meanwhile(link->context))
+    if (link->should_continue != NULL && !link->should_continue(link->context))
         return text_fail(LOCKSTEP_ECLOSED, why, why_capacity, "stopped");
 
     admin_free(link->response);
@@ -94,7 +94,7 @@ static int link_ask(void *context, const struct backup_request *request, struct 
         bool is_foreign = !backup_is_first_request(request) && r->cluster_id != request->cluster_id;
         is_gone |= r->gone && !is_foreign;
         if (r->busy && !is_foreign) {
-            if (link->face.progress != NULL)
+            if (link->ops.progress != NULL)
                 show_progress(&link->shown_ns, "waiting", 0, 1, "for the member's state machine");
             (void)poll(NULL, 0, BUSY_PAUSE_MS);
         } else if (!r->gone && !is_foreign) {
@@ -113,7 +113,7 @@ static int link_ask(void *context, const struct backup_request *request, struct 
 void backup_link_prepare(struct backup_link *link, const struct cli *cli, bool shows_progress)
 {
     *link = (struct backup_link){
-        .face = {link, link_ask, cli_now_ns, cli_wall_ns, shows_progress ? link_progress : NULL}, .cli = cli};
+        .ops = {link, link_ask, cli_now_ns, cli_wall_ns, shows_progress ? link_progress : NULL}, .cli = cli};
 }
 
 int backup_link_redirect(struct backup_link *link, const char *endpoints, uint64_t cluster_id, char *why,

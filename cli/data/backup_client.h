@@ -9,9 +9,9 @@
 enum { BACKUP_WHY_BYTES = 2048 };
 
 struct backup_link {
-    struct backup_client face;
+    struct backup_client ops;
     /* Called before each request and while a member is busy. false: give the request up, with ECLOSED. May be NULL. */
-    bool (*meanwhile)(void *context);
+    bool (*should_continue)(void *context);
     void *context;
     bool is_quiet; /* say nothing about a request that takes long */
 
@@ -22,7 +22,7 @@ struct backup_link {
     uint64_t shown_ns;                      /* when the progress bar was drawn; 0 = it is not on the screen */
 };
 
-/* Point the link at other endpoints. This is safe within the `meanwhile` callback. `cluster_id` is the expected
+/* Point the link at other endpoints. This is safe within the `should_continue` callback. `cluster_id` is the expected
  * shard's id, or 0 for any cluster. Returns 0 or an error code. */
 int backup_link_redirect(struct backup_link *link, const char *endpoints, uint64_t cluster_id, char *why,
                          size_t why_capacity);

@@ -155,8 +155,8 @@ static int follower_open(uint32_t number, char *why, size_t why_capacity)
 
     f->directory = points_shard_folder(options.directory, number);
     options.directory = f->directory.text;
-    options.for_log = &f->for_log.face;
-    options.for_bases = &f->for_bases.face;
+    options.for_log = &f->for_log.ops;
+    options.for_bases = &f->for_bases.ops;
     options.takes_any_cluster = number > 1; /* after a restore, another cluster may get a shard's number */
     options.context = f;
 
@@ -164,7 +164,7 @@ static int follower_open(uint32_t number, char *why, size_t why_capacity)
     backup_link_prepare(&f->for_log, backup.cli, false);
     backup_link_prepare(&f->for_bases, backup.cli, false);
     f->for_log.is_quiet = f->for_bases.is_quiet = true;
-    f->for_bases.meanwhile = follower_step;
+    f->for_bases.should_continue = follower_step;
     f->for_bases.context = f;
 
     int rc = backup_follow_open(&options, &f->follow, why, why_capacity);
@@ -480,7 +480,7 @@ static int followers_begin(const struct cli *cli, const char *directory)
     backup.options.disk = disk_posix();
     backup.options.directory = directory;
     backup.options.tell = follower_on_event;
-    backup.options.meanwhile = follower_step;
+    backup.options.should_continue = follower_step;
     backup.options.new_writer = backup_new_writer;
     backup.points = (struct points_writer){
         .disk = disk_posix(), .directory = directory, .keep_ns = backup.options.keep_ns, .writer = backup_new_writer()};

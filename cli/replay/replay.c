@@ -37,7 +37,7 @@ enum {
 static int source_fetch_into(struct backup_link *link, FILE *file, char why[BACKUP_WHY_BYTES])
 {
     static struct backup_summary summary; /* large */
-    struct backup_fetch fetch = {.client = &link->face, .why = why, .why_capacity = BACKUP_WHY_BYTES};
+    struct backup_fetch fetch = {.client = &link->ops, .why = why, .why_capacity = BACKUP_WHY_BYTES};
     struct backup_head head;
 
     int rc = backup_fetch_newest(&fetch, false);

@@ -175,7 +175,7 @@ static void witness_check_state(const struct witness *w)
 
 /* Hashes a snapshot on its way to another writer. */
 struct digest {
-    struct lockstep_writer face, *to; /* NULL: the bytes are dropped */
+    struct lockstep_writer interface, *to; /* NULL: the bytes are dropped */
     uint64_t hash;
 };
 
@@ -198,8 +198,8 @@ static int witness_write(const struct witness *w, const struct witness_state *st
 {
     if (!witness_compares_snapshots(w)) return w->inner_table->snapshot_write(w->inner, frozen, to);
 
-    struct digest digest = {.face = {.size = sizeof digest.face, .write = digest_write}, .to = to};
-    int rc = w->inner_table->snapshot_write(w->inner, frozen, &digest.face);
+    struct digest digest = {.interface = {.size = sizeof digest.interface, .write = digest_write}, .to = to};
+    int rc = w->inner_table->snapshot_write(w->inner, frozen, &digest.interface);
     if (rc == 0) witness_compare(w, state, "writes its snapshot", 0, digest.hash);
     return rc;
 }

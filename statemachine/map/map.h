@@ -33,7 +33,7 @@ int map_open(const struct map_env *env, struct map **ret);
 void map_close(struct map *map);
 
 /* The value for host->map. */
-struct lockstep_map *map_face(struct map *map);
+struct lockstep_map *map_interface(struct map *map);
 
 struct lsm_totals map_all_totals(const struct map *map);
 

@@ -14,7 +14,7 @@ static_assert((int)MAP_KEYSPACES == (int)LSM_SPACES, "a keyspace of the map is a
 enum { MAP_TRIM_BYTES_MIN = 16 << 20 }; /* less free memory is not worth returning to the system */
 
 struct map {
-    struct lockstep_map face; /* must be first: the runtime gets a pointer to this member */
+    struct lockstep_map interface; /* must be first: the runtime gets a pointer to this member */
     struct map_env env;
     struct layers *layers;
     struct map_totals totals[MAP_KEYSPACES];

@@ -277,24 +277,24 @@ static void step_serve(struct runner *runner, const struct step *asked, const st
     step->streams_requests = method->streams_requests;
     step->streams_responses = method->streams_responses;
     step->announced_bytes = asked->rest_bytes;
-    step->face = (struct lockstep_call){.size = sizeof step->face,
-                                        .method = (uint32_t)(method - runner->service->methods),
-                                        .has_request = asked->has_request,
-                                        .request = asked->request,
-                                        .cursor = asked->cursor,
-                                        .node = asked->node,
-                                        .client = client,
-                                        .cluster_id = runner->cluster_id,
-                                        .age_ns = asked->age_ns,
-                                        .write = step_add_bytes,
-                                        .send = step_send,
-                                        .fail = step_fail,
-                                        .resume = step_resume,
-                                        .announce = step_announce};
+    step->interface = (struct lockstep_call){.size = sizeof step->interface,
+                                             .method = (uint32_t)(method - runner->service->methods),
+                                             .has_request = asked->has_request,
+                                             .request = asked->request,
+                                             .cursor = asked->cursor,
+                                             .node = asked->node,
+                                             .client = client,
+                                             .cluster_id = runner->cluster_id,
+                                             .age_ns = asked->age_ns,
+                                             .write = step_add_bytes,
+                                             .send = step_send,
+                                             .fail = step_fail,
+                                             .resume = step_resume,
+                                             .announce = step_announce};
 
     runner_profile_begin_method(runner, method);
     runner_enter(runner, CALL_QUERY);
-    int rc = runner->table.serve(runner->machine, &step->face);
+    int rc = runner->table.serve(runner->machine, &step->interface);
     runner_enter(runner, CALL_NONE);
     if (runner->readers.is_interrupted) return;
 
@@ -305,7 +305,7 @@ static void step_serve(struct runner *runner, const struct step *asked, const st
     if (step->announced_bytes > 0)
         step_complete_part(step);
     else if (step_has_begun_response(step) || (!step->streams_responses && step->complete_bytes == 0))
-        step_send(&step->face);
+        step_send(&step->interface);
 
     const struct step_chunk *result = &step->result;
     const bool broke_contract = result->status == LOCKSTEP_GRPC_INTERNAL && !result->is_refusal;

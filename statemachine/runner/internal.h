@@ -46,7 +46,7 @@ enum command_state {
 
 /* A run: consecutive entries of the inbox, which the state machine sees as one batch. */
 struct run {
-    struct lockstep_batch face; /* must be first: the state machine gets a pointer to this member */
+    struct lockstep_batch interface; /* must be first: the state machine gets a pointer to this member */
     struct runner *runner;
     uint64_t bytes;              /* of the entries that this run has entered */
     uint64_t began_ns, spent_ns; /* by runner_clock_ns() */
@@ -80,7 +80,7 @@ struct run {
 
 /* Collects the reply to a plain query. */
 struct query_run {
-    struct lockstep_replies face; /* must be first: the state machine gets a pointer to this member */
+    struct lockstep_replies interface; /* must be first: the state machine gets a pointer to this member */
     uint8_t *answer;
     bool answered, failed;
     int32_t code;
@@ -89,7 +89,7 @@ struct query_run {
 
 /* The execution and the buffered output of one serve() call. calls.c defines step, part and chunk. */
 struct step_run {
-    struct lockstep_call face; /* must be first: the state machine gets a pointer to this member */
+    struct lockstep_call interface; /* must be first: the state machine gets a pointer to this member */
     bool streams_requests, streams_responses;
     bool may_be_large;        /* no other large step is pending (SV21) */
     bool is_pending;          /* SV9: chunks are still to be passed on */

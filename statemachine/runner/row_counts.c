@@ -19,7 +19,7 @@
 
 /* Receives the response of a method. */
 struct counting_call {
-    struct lockstep_replies face; /* must be first: the runtime gets a pointer to this member */
+    struct lockstep_replies interface; /* must be first: the runtime gets a pointer to this member */
     struct runner *runner;
     void (*take)(struct runner *runner, struct word response);
 };
@@ -48,8 +48,9 @@ static void counting_answer(struct lockstep_replies *replies, enum lockstep_outc
 static void counting_ask(struct runner *runner, enum pb_kind kind, struct word request,
                          void (*take)(struct runner *runner, struct word response))
 {
-    struct counting_call call = {{.size = sizeof call.face, .answer = counting_answer, .client = ""}, runner, take};
-    (void)runner->runtime->answer(runner->machine, kind, (const uint8_t *)request.text, request.bytes, &call.face);
+    struct counting_call call = {
+        {.size = sizeof call.interface, .answer = counting_answer, .client = ""}, runner, take};
+    (void)runner->runtime->answer(runner->machine, kind, (const uint8_t *)request.text, request.bytes, &call.interface);
 }
 
 static void counting_take_tables(struct runner *runner, struct word response)

@@ -845,7 +845,7 @@ static void apply_run(struct runner *runner)
     if (stage_command(runner)) {
         board_set(&runner->board->batch_position, run->command.position);
         runner_enter(runner, CALL_APPLY);
-        int rc = runner->table.apply(runner->machine, &run->face, &runner->replies);
+        int rc = runner->table.apply(runner->machine, &run->interface, &runner->replies);
         if (rc != 0) runner_stop(runner, CAUSE_RETURNED, rc, "");
         if (!run->ended) runner_stop(runner, CAUSE_EARLY_RETURN, 0, "");
         runner_publish_due(runner);
@@ -926,8 +926,9 @@ static void run_query(struct runner *runner, const struct query_record *record, 
                       uint8_t *place, struct reply *ret)
 {
     struct query_run *query = &runner->query;
-    *query = (struct query_run){.face = {.size = sizeof query->face, .answer = query_answer, .client = record->client},
-                                .answer = place};
+    *query = (struct query_run){
+        .interface = {.size = sizeof query->interface, .answer = query_answer, .client = record->client},
+        .answer = place};
     ret->error = LOCKSTEP_EINVAL;
     if (!runner_supports_kind(runner, record->kind, ret)) {
         ret->body = memcpy(place + sizeof(struct answer_record), ret->body, ret->body_bytes);
@@ -937,8 +938,8 @@ static void run_query(struct runner *runner, const struct query_record *record, 
     if (runner->table.query == NULL) return;
     runner_enter(runner, CALL_QUERY);
     int rc = record->kind == COMMAND_MACHINE
-                 ? runner->table.query(runner->machine, bytes, count, &query->face)
-                 : runner->runtime->answer(runner->machine, (uint32_t)record->kind, bytes, count, &query->face);
+                 ? runner->table.query(runner->machine, bytes, count, &query->interface)
+                 : runner->runtime->answer(runner->machine, (uint32_t)record->kind, bytes, count, &query->interface);
     runner_enter(runner, CALL_NONE);
     if (runner->readers.is_interrupted) return;
 
@@ -1337,7 +1338,8 @@ int runner_open(void *memory, const struct lockstep_machine *table, const struct
     runner->cluster_id = runner->setup.cluster_id;
     runner->format_level = runner->setup.format_level;
 
-    runner->run.face = (struct lockstep_batch){.size = sizeof runner->run.face, .next = apply_next, .peek = apply_peek};
+    runner->run.interface =
+        (struct lockstep_batch){.size = sizeof runner->run.interface, .next = apply_next, .peek = apply_peek};
     runner->run.runner = runner;
     runner->replies =
         (struct lockstep_replies){.size = sizeof runner->replies, .answer = apply_answer, .event = runner_events_add};
@@ -1366,7 +1368,7 @@ int runner_open(void *memory, const struct lockstep_machine *table, const struct
         return rc;
     }
 
-    if (runner->map != NULL) runner->services.map = map_face(runner->map);
+    if (runner->map != NULL) runner->services.map = map_interface(runner->map);
     *ret = runner;
     return 0;
 }

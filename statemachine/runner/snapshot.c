@@ -205,7 +205,7 @@ static void frozen_hand_over(struct runner *runner)
 /* The writer that snapshot_write() gets if the state machine has no snapshot_begin(). It buffers the output in
  * memory, so that commands do not wait for the disk or the network (N6). */
 struct spooler {
-    struct lockstep_writer face; /* must be first: the state machine gets a pointer to this member */
+    struct lockstep_writer interface; /* must be first: the state machine gets a pointer to this member */
     struct runner *runner;
     uint64_t bytes;
     const char *failure; /* why a write has failed; NULL = none has */
@@ -234,11 +234,12 @@ static int spooler_write(struct lockstep_writer *writer, const void *bytes, size
  * the reason for the failure. */
 static const char *spool_machine(struct runner *runner)
 {
-    struct spooler spooler = {.face = {.size = sizeof spooler.face, .write = spooler_write}, .runner = runner};
+    struct spooler spooler = {.interface = {.size = sizeof spooler.interface, .write = spooler_write},
+                              .runner = runner};
     uint64_t began_ns = runner_clock_ns(runner);
 
     runner->env.wake_node(runner->env.context); /* the answers of the last run need not wait */
-    int rc = runner->table.snapshot_write(runner->machine, NULL, &spooler.face);
+    int rc = runner->table.snapshot_write(runner->machine, NULL, &spooler.interface);
     runner->frozen_info.begin.spool_ns = runner_clock_ns(runner) - began_ns;
     return spooler.failure == NULL && rc != 0 ? SNAPSHOT_WRITE_FAILED : spooler.failure;
 }
@@ -379,7 +380,7 @@ void runner_snapshot_close(struct runner *runner)
 
 /* Collects small writes of the state machine into runs. */
 struct sink {
-    struct lockstep_writer face; /* must be first: the state machine gets a pointer to this member */
+    struct lockstep_writer interface; /* must be first: the state machine gets a pointer to this member */
     struct runner *runner;
     uint64_t written; /* total bytes sent to the node */
     uint32_t held;    /* bytes buffered for the current run */
@@ -486,32 +487,33 @@ static const char *state_write(struct runner *runner, struct sink *sink)
     sink_send(sink, &head, sizeof head);
 
     section_begin(sink, SECTION_CONFIGURATION);
-    sink_write(&sink->face, &configuration->index, sizeof configuration->index);
-    sink_write(&sink->face, configuration->bytes, configuration->count);
+    sink_write(&sink->interface, &configuration->index, sizeof configuration->index);
+    sink_write(&sink->interface, configuration->bytes, configuration->count);
     section_end(sink);
 
     /* The totals come early, for runner_snapshot_peek_map(). */
     const bool has_map = (head.flags & FLAG_MAP) != 0;
     if (has_map) {
         section_begin(sink, SECTION_TOTALS);
-        sink_write(&sink->face, &runner->frozen_info.map_totals, sizeof runner->frozen_info.map_totals);
+        sink_write(&sink->interface, &runner->frozen_info.map_totals, sizeof runner->frozen_info.map_totals);
         section_end(sink);
     }
 
     section_begin(sink, SECTION_SESSIONS);
-    sink_write(&sink->face, runner->frozen_sessions, runner->frozen_sessions_bytes);
+    sink_write(&sink->interface, runner->frozen_sessions, runner->frozen_sessions_bytes);
     section_end(sink);
 
     if (has_map) {
         section_begin(sink, SECTION_MEMTABLE);
-        if (!runner->frozen_info.begin.flushes && map_write(runner->map, &sink->face) != 0) return MAP_WRITE_FAILED;
+        if (!runner->frozen_info.begin.flushes && map_write(runner->map, &sink->interface) != 0)
+            return MAP_WRITE_FAILED;
         section_end(sink);
     }
 
     section_begin(sink, SECTION_MACHINE);
-    spool_drain(&runner->spool, &sink->face); /* empty if the state machine has frozen its state */
+    spool_drain(&runner->spool, &sink->interface); /* empty if the state machine has frozen its state */
     if (runner->machine_is_frozen) {
-        int rc = runner->table.snapshot_write(runner->machine, runner->frozen_machine, &sink->face);
+        int rc = runner->table.snapshot_write(runner->machine, runner->frozen_machine, &sink->interface);
         if (rc != 0) return SNAPSHOT_WRITE_FAILED;
     }
     section_end(sink);
@@ -525,7 +527,7 @@ static const char *state_write(struct runner *runner, struct sink *sink)
 static const char *state_write_flush(struct runner *runner, struct sink *sink)
 {
     sink->flushes = true;
-    if (map_write(runner->map, &sink->face) != 0) return MAP_WRITE_FAILED;
+    if (map_write(runner->map, &sink->interface) != 0) return MAP_WRITE_FAILED;
 
     sink_flush_run(sink);
     return NULL;
@@ -539,7 +541,7 @@ void runner_write(struct runner *runner)
     if (atomic_load_explicit(&runner->frozen, memory_order_acquire) != FROZEN_READY) return;
     tsan_acquire(&runner->frozen);
 
-    struct sink sink = {.face = {.size = sizeof sink.face, .write = sink_write}, .runner = runner};
+    struct sink sink = {.interface = {.size = sizeof sink.interface, .write = sink_write}, .runner = runner};
     runner->board->writer_steps++;
     state_put(runner, RECORD_STATE_BEGIN, &runner->frozen_info.begin, sizeof runner->frozen_info.begin);
 
@@ -563,8 +565,8 @@ void runner_write(struct runner *runner)
 
 /* Reads a snapshot through two layers of framing: the records of the inbox, and the runs of a section. */
 struct source {
-    struct lockstep_reader face; /* must be first: the state machine gets a pointer to this member */
-    struct runner *runner;       /* more bytes come from this runner's inbox; NULL = no more bytes come */
+    struct lockstep_reader interface; /* must be first: the state machine gets a pointer to this member */
+    struct runner *runner;            /* more bytes come from this runner's inbox; NULL = no more bytes come */
     const uint8_t *at;
     size_t left;                      /* unread bytes of the current record */
     int error;                        /* sticky: after an error, all reads fail */
@@ -690,7 +692,7 @@ static bool section_close(struct source *source)
 {
     uint8_t more;
     size_t count = 0;
-    if (source->error == 0) (void)source_read(&source->face, &more, 1, &count);
+    if (source->error == 0) (void)source_read(&source->interface, &more, 1, &count);
     if (source->error == 0 && count != 0) source->error = LOCKSTEP_ECORRUPT;
     return source->error == 0;
 }
@@ -702,7 +704,8 @@ static bool section_bytes(struct source *source, void *to, size_t capacity, size
     *ret_count = 0;
 
     do {
-        if (source_read(&source->face, (uint8_t *)to + *ret_count, capacity - *ret_count, &count) != 0) return false;
+        if (source_read(&source->interface, (uint8_t *)to + *ret_count, capacity - *ret_count, &count) != 0)
+            return false;
         *ret_count += count;
     } while (count > 0);
     return section_close(source);
@@ -755,7 +758,7 @@ static bool read_sessions(struct source *source, struct sessions *sessions, uint
             else
                 bytes = more;
         }
-        if (source->error == 0) (void)source_read(&source->face, bytes + held, capacity - held, &count);
+        if (source->error == 0) (void)source_read(&source->interface, bytes + held, capacity - held, &count);
         held += count;
     } while (source->error == 0 && count > 0);
 
@@ -783,7 +786,7 @@ static int read_map(struct runner *runner, struct source *source, const struct h
     if (runner->stopped || map_has_tables(runner->map) != is_flushed) return LOCKSTEP_ECORRUPT;
 
     if (!section_open(source, SECTION_MEMTABLE)) return source->error;
-    return map_read(runner->map, &source->face, totals);
+    return map_read(runner->map, &source->interface, totals);
 }
 
 /* Let the state machine restore itself from its section. An error from restore() is blamed on the state machine only
@@ -792,7 +795,7 @@ static bool read_machine(struct runner *runner, struct source *source)
 {
     if (!section_open(source, SECTION_MACHINE)) return false;
 
-    int rc = runner->table.restore(runner->machine, &source->face);
+    int rc = runner->table.restore(runner->machine, &source->interface);
     if (source->error == 0 && rc != 0) {
         runner_stop(runner, CAUSE_RETURNED, rc, source->why);
         source->error = LOCKSTEP_ECORRUPT;
@@ -826,7 +829,7 @@ static struct entry_base state_head_base(const struct head *head)
 int runner_snapshot_peek(const uint8_t *bytes, size_t count, const char *machine, struct entry_base *ret_base,
                          struct runner_configuration *ret_configuration)
 {
-    struct source source = {.face.read = source_read, .at = bytes, .left = count};
+    struct source source = {.interface.read = source_read, .at = bytes, .left = count};
     struct configuration checked;
     struct head head;
     int rc = read_state_head(&source, machine, &head);
@@ -842,7 +845,7 @@ int runner_snapshot_peek(const uint8_t *bytes, size_t count, const char *machine
 
 int runner_snapshot_peek_map(const uint8_t *bytes, size_t count, bool *ret_flushed, struct lsm_totals *ret_totals)
 {
-    struct source source = {.face.read = source_read, .at = bytes, .left = count};
+    struct source source = {.interface.read = source_read, .at = bytes, .left = count};
     struct runner_configuration configuration;
     struct head head;
     const int rc = read_state_head(&source, NULL, &head);
@@ -905,13 +908,13 @@ static int read_state(struct runner *runner, struct source *source, const char *
 
 void runner_restore(struct runner *runner)
 {
-    struct source source = {.face = {.size = sizeof source.face,
-                                     .read = source_read,
-                                     .version = runner->setup.written_by,
-                                     .explain = source_explain,
-                                     .tries_upgrade = runner->setup.tries_upgrade && runner->setup.converts,
-                                     .checks_pending_work = runner->setup.checks_work,
-                                     .warn = runner->setup.is_examined ? source_warn : NULL},
+    struct source source = {.interface = {.size = sizeof source.interface,
+                                          .read = source_read,
+                                          .version = runner->setup.written_by,
+                                          .explain = source_explain,
+                                          .tries_upgrade = runner->setup.tries_upgrade && runner->setup.converts,
+                                          .checks_pending_work = runner->setup.checks_work,
+                                          .warn = runner->setup.is_examined ? source_warn : NULL},
                             .runner = runner};
 
     const char *why = "";

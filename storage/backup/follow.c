@@ -561,7 +561,7 @@ static int follow_on_progress(void *context, uint64_t offset, uint64_t file_byte
     (void)offset;
     (void)file_bytes;
 
-    return o->meanwhile == NULL || o->meanwhile(o->context) ? 0 : LOCKSTEP_ECLOSED;
+    return o->should_continue == NULL || o->should_continue(o->context) ? 0 : LOCKSTEP_ECLOSED;
 }
 
 /* Check a base, and return whether it is known to be good. With `reads`, the whole file is verified; otherwise it
@@ -584,7 +584,7 @@ static bool follow_base_check(struct backup_follow *f, struct archive *a, struct
         rc = disk->exists(disk->context, path.text, &is_there);
     }
 
-    /* The `meanwhile` callback may have switched to the archive of another incarnation. */
+    /* The `should_continue` callback may have switched to the archive of another incarnation. */
     if (cluster_id != f->folder.cluster_id) return false;
 
     /* Other errors say nothing about the content, so the base stays. */

@@ -39,7 +39,7 @@ struct follow_options {
     void (*tell)(void *context, enum follow_event event, const char *text);
     /* Called while a base is being verified, and may call backup_follow_log(). Returning false cancels the read. May
      * be NULL. */
-    bool (*meanwhile)(void *context);
+    bool (*should_continue)(void *context);
     uint64_t (*new_writer)(void); /* a random number for the names of files, which no other host has; never 0 */
 };
 

@@ -164,7 +164,7 @@ static void check_value(struct lockstep_bytes value, uint8_t expected)
 }
 
 struct comparison {
-    struct lockstep_writer face; /* must be first */
+    struct lockstep_writer interface; /* must be first */
     struct lockstep_bytes left;
 };
 
@@ -180,9 +180,9 @@ static int comparison_write(struct lockstep_writer *writer, const void *bytes, s
 static void check_frozen(void)
 {
     if (frozen == NULL) return;
-    struct comparison comparison = {{.size = sizeof comparison.face, .write = comparison_write},
+    struct comparison comparison = {{.size = sizeof comparison.interface, .write = comparison_write},
                                     model_snapshot(&frozen_model)};
-    lk_assert(direct_write(&machine, frozen, &comparison.face) == 0);
+    lk_assert(direct_write(&machine, frozen, &comparison.interface) == 0);
     lk_assert(comparison.left.count == 0);
 }
 

@@ -75,7 +75,7 @@ void direct_open(struct direct *direct, const struct lockstep_machine *table)
     direct->replies = (struct lockstep_replies){.size = sizeof direct->replies, .answer = answer};
     if (runtime_of(table)->uses_map) {
         lk_assert(map_open(&(struct map_env){.host = &direct->host}, &direct->map) == 0);
-        direct->host.map = map_face(direct->map);
+        direct->host.map = map_interface(direct->map);
     }
     int rc = table->open(&direct->host, &direct->machine);
     lk_assert(rc == 0);
@@ -263,7 +263,7 @@ int32_t direct_operate(struct direct *direct, const char *command)
 }
 
 struct sink {
-    struct lockstep_writer face; /* first */
+    struct lockstep_writer interface; /* first */
     uint8_t *bytes;
     size_t count, capacity;
 };
@@ -283,8 +283,8 @@ static int sink_write(struct lockstep_writer *writer, const void *bytes, size_t 
 
 static int direct_write_map(struct direct *direct, struct lockstep_writer *writer)
 {
-    struct sink records = {.face = {.size = sizeof records.face, .write = sink_write}};
-    int rc = map_write(direct->map, &records.face);
+    struct sink records = {.interface = {.size = sizeof records.interface, .write = sink_write}};
+    int rc = map_write(direct->map, &records.interface);
 
     const struct direct_map_head head = {DIRECT_MAP_MAGIC, records.count, map_frozen_sums(direct->map)->totals};
     if (rc == 0) rc = writer->write(writer, &head, sizeof head);
@@ -316,8 +316,8 @@ void direct_thaw(struct direct *direct, void *frozen)
 
 uint8_t *direct_frozen_bytes(struct direct *direct, void *frozen, size_t *ret_bytes)
 {
-    struct sink sink = {.face = {.size = sizeof sink.face, .write = sink_write}};
-    int rc = direct_write(direct, frozen, &sink.face);
+    struct sink sink = {.interface = {.size = sizeof sink.interface, .write = sink_write}};
+    int rc = direct_write(direct, frozen, &sink.interface);
     lk_assert(rc == 0);
     direct_thaw(direct, frozen);
     *ret_bytes = sink.count;
@@ -337,7 +337,7 @@ uint8_t *direct_machine_bytes(uint8_t *snapshot)
 }
 
 struct source {
-    struct lockstep_reader face; /* first */
+    struct lockstep_reader interface; /* first */
     const uint8_t *at;
     size_t left, chunk;
     struct direct *direct;
@@ -381,22 +381,22 @@ static int direct_read_map(struct direct *direct, struct source *source)
     records.left = head.records_bytes;
     source->at += sizeof head + head.records_bytes;
     source->left -= sizeof head + head.records_bytes;
-    return map_read(direct->map, &records.face, &head.totals);
+    return map_read(direct->map, &records.interface, &head.totals);
 }
 
 int direct_restore(struct direct *direct, const uint8_t *bytes, size_t count, size_t chunk)
 {
     struct source source = {
-        .face = {.size = sizeof source.face,
-                 .read = source_read,
-                 .version = direct->written_by != NULL ? direct->written_by : direct->table->version,
-                 .explain = source_explain,
-                 .checks_pending_work = direct->checks_work,
-                 .warn = direct->checks_work ? source_warn : NULL},
+        .interface = {.size = sizeof source.interface,
+                      .read = source_read,
+                      .version = direct->written_by != NULL ? direct->written_by : direct->table->version,
+                      .explain = source_explain,
+                      .checks_pending_work = direct->checks_work,
+                      .warn = direct->checks_work ? source_warn : NULL},
         .direct = direct,
         .at = bytes,
         .left = count,
         .chunk = chunk};
     const int rc = direct->map != NULL ? direct_read_map(direct, &source) : 0;
-    return rc != 0 ? rc : direct->table->restore(direct->machine, &source.face);
+    return rc != 0 ? rc : direct->table->restore(direct->machine, &source.interface);
 }

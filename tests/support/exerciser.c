@@ -491,8 +491,8 @@ static void choose_mood(struct exerciser *l)
         {1, 1, 6, 0, 6, 6, 1, 12, 2, 0, 9000}, /* heavy load, which causes laps */
         {2, 2, 1, 0, 4, 3, 1, 3, 1, 8, 900},   /* a leader brings a snapshot */
     };
-    uint64_t face = random_below(l->dice, sizeof moods / sizeof moods[0]);
-    memcpy(&l->mood, &moods[face], sizeof l->mood);
+    uint64_t interface = random_below(l->dice, sizeof moods / sizeof moods[0]);
+    memcpy(&l->mood, &moods[interface], sizeof l->mood);
 }
 
 void exerciser_begin(struct exerciser *l)
@@ -515,30 +515,30 @@ bool exerciser_goes_on(const struct exerciser *l)
 void exerciser_turn(struct exerciser *l)
 {
     if (l->store->hard_state.term == 0) do_term(l); /* no entry before the first term */
-    uint64_t face =
+    uint64_t interface =
         random_below(l->dice, l->mood.term + l->mood.truncate + l->mood.commit + l->mood.republish + l->mood.log +
                                   l->mood.journal + l->mood.idle + l->mood.append + l->mood.snapshot + l->mood.install);
     bool installing = storage_installing(l->store->storage); /* then no entry is published */
-    if (face < l->mood.term) {
+    if (interface < l->mood.term) {
         if (random_chance(l->dice, 1, 2))
             do_term(l);
         else
             do_vote(l);
-    } else if ((face -= l->mood.term) < l->mood.truncate) {
+    } else if ((interface -= l->mood.term) < l->mood.truncate) {
         if (!installing) do_truncate(l);
-    } else if ((face -= l->mood.truncate) < l->mood.commit) {
+    } else if ((interface -= l->mood.truncate) < l->mood.commit) {
         if (!installing) do_commit(l);
-    } else if ((face -= l->mood.commit) < l->mood.republish) {
+    } else if ((interface -= l->mood.commit) < l->mood.republish) {
         if (!installing) do_republish(l);
-    } else if ((face -= l->mood.republish) < l->mood.log) {
+    } else if ((interface -= l->mood.republish) < l->mood.log) {
         store_run_log(l->store, random_chance(l->dice, 1, 2) ? 1000000000 : 0);
-    } else if ((face -= l->mood.log) < l->mood.journal) {
+    } else if ((interface -= l->mood.log) < l->mood.journal) {
         store_run_journal(l->store, 0);
-    } else if ((face -= l->mood.journal) < l->mood.idle) {
+    } else if ((interface -= l->mood.journal) < l->mood.idle) {
         store_run_journal(l->store, 5000000);
-    } else if ((face -= l->mood.idle) < l->mood.append) {
+    } else if ((interface -= l->mood.idle) < l->mood.append) {
         if (!installing) do_append(l);
-    } else if ((face -= l->mood.append) < l->mood.snapshot) {
+    } else if ((interface -= l->mood.append) < l->mood.snapshot) {
         do_snapshot(l);
     } else {
         do_install(l);

@@ -8,7 +8,7 @@
 #include "extensions/entities/runtime/internal.h"
 
 struct inspection {
-    struct lockstep_view face; /* must be first: the invariant gets a pointer to this member */
+    struct lockstep_view interface; /* must be first: the invariant gets a pointer to this member */
     struct entities *e;
     char mistake[WHY_BYTES]; /* the first wrong argument; "" = there was none */
 
@@ -124,9 +124,10 @@ int entities_invariant(void *machine, char *why, size_t why_capacity)
         const struct lockstep_behaviour *behaviour = e->types[type].behaviour;
         char reason[LOCKSTEP_REASON_BYTES] = "";
         struct inspection inspection = {
-            .face = {sizeof inspection.face, is_quiet, is_partial, &calls, behaviour, reason, e->time_ns}, .e = e};
+            .interface = {sizeof inspection.interface, is_quiet, is_partial, &calls, behaviour, reason, e->time_ns},
+            .e = e};
 
-        const int result = behaviour->invariant != NULL ? behaviour->invariant(&inspection.face) : 0;
+        const int result = behaviour->invariant != NULL ? behaviour->invariant(&inspection.interface) : 0;
         if (inspection.mistake[0] != 0)
             return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "the invariant of %s has a wrong argument: %s",
                              behaviour->type, inspection.mistake);

@@ -20,7 +20,7 @@
 #include "kit/sim/host/sim_host.h"
 
 struct sim_process {
-    struct node_process face; /* first */
+    struct node_process interface; /* first */
     struct sim_host *host;
     struct sim_process *next;
     const char *directory;
@@ -55,8 +55,8 @@ struct plugin_file sim_plugin_file(const char *content, const struct lockstep_ma
 
 static void process_end(struct sim_process *process, int signal)
 {
-    process->face.ended = CAUSE_SIGNAL;
-    process->face.detail = signal;
+    process->interface.ended = CAUSE_SIGNAL;
+    process->interface.detail = signal;
     sim_host_wake(process->host, NODE_LOOP);
 }
 
@@ -67,7 +67,7 @@ struct runner *sim_process_runner(void)
 
 const struct node_process *sim_process_self(void)
 {
-    return working != NULL ? &working->face : NULL;
+    return working != NULL ? &working->interface : NULL;
 }
 
 /* If a reader runs the current call, end only that reader, after this time. */
@@ -85,14 +85,15 @@ _Noreturn void sim_process_crash(void)
     /* This reader ends immediately. If its map has failed, no command may use that map any more. */
     sim_reader_fail(CAUSE_SIGNAL, SIGSEGV, 0);
 
-    ((struct channel_board *)working->face.memory)->writer_failed = working->thread == RUNNER_WRITER;
+    ((struct channel_board *)working->interface.memory)->writer_failed = working->thread == RUNNER_WRITER;
     process_end(working, SIGSEGV);
     longjmp(working->failure_jump, 1);
 }
 
 _Noreturn void sim_process_hang(void)
 {
-    sim_reader_fail(CAUSE_CALL_TIMEOUT, 0, ((struct channel_board *)working->face.memory)->setup.reader_timeout_ns);
+    sim_reader_fail(CAUSE_CALL_TIMEOUT, 0,
+                    ((struct channel_board *)working->interface.memory)->setup.reader_timeout_ns);
 
     working->hangs[working->thread] = true;
     longjmp(working->failure_jump, 1);
@@ -217,7 +218,7 @@ static void process_load(struct sim_process *process)
                                    .log_at = process->host->cannot_map_log ? NULL : env_log_at};
 
     /* Read the file even though the code is already loaded, so that a missing or corrupt plugin fails the start. */
-    struct channel_board *board = process->face.memory;
+    struct channel_board *board = process->interface.memory;
     struct version_file file = {.bytes = NULL};
     int rc = version_file_read(sim_disk(process->host->disk), process->directory, &board->setup.file, &file);
     free(file.bytes);
@@ -245,7 +246,7 @@ bool sim_processes_work(struct sim_host *host, enum runner_thread thread)
     bool more = false;
     for (working = host->processes; working != NULL; working = working->next) {
         working->thread = thread;
-        if (working->face.ended == CAUSE_NONE && !working->hangs[thread]) more |= process_work(working);
+        if (working->interface.ended == CAUSE_NONE && !working->hangs[thread]) more |= process_work(working);
     }
     return more;
 }
@@ -253,35 +254,35 @@ bool sim_processes_work(struct sim_host *host, enum runner_thread thread)
 bool sim_processes_hang(const struct sim_host *host)
 {
     for (const struct sim_process *process = host->processes; process != NULL; process = process->next)
-        if (process->face.ended == CAUSE_NONE && (process->hangs[RUNNER_MACHINE] || process->hangs[RUNNER_WRITER]))
+        if (process->interface.ended == CAUSE_NONE && (process->hangs[RUNNER_MACHINE] || process->hangs[RUNNER_WRITER]))
             return true;
     return false;
 }
 
-static void sim_process_on_wake(struct node_process *face, enum runner_thread thread)
+static void sim_process_on_wake(struct node_process *interface, enum runner_thread thread)
 {
-    sim_env_wake(face, thread);
+    sim_env_wake(interface, thread);
 }
 
-static uint64_t sim_process_resident_bytes(struct node_process *face)
+static uint64_t sim_process_resident_bytes(struct node_process *interface)
 {
-    (void)face;
+    (void)interface;
     return 0;
 }
 
-static bool sim_process_waits_for_disk(struct node_process *face)
+static bool sim_process_waits_for_disk(struct node_process *interface)
 {
-    return ((struct sim_process *)face)->host->has_cold_cache;
+    return ((struct sim_process *)interface)->host->has_cold_cache;
 }
 
-static void sim_process_on_close(struct node_process *face)
+static void sim_process_on_close(struct node_process *interface)
 {
-    struct sim_process *process = (struct sim_process *)face, **link = &process->host->processes;
+    struct sim_process *process = (struct sim_process *)interface, **link = &process->host->processes;
     while (*link != process) link = &(*link)->next;
     *link = process->next;
 
     runner_close(process->runner);
-    munmap(face->memory, channel_bytes(&((struct channel_board *)face->memory)->setup));
+    munmap(interface->memory, channel_bytes(&((struct channel_board *)interface->memory)->setup));
     free(process);
 }
 
@@ -294,12 +295,12 @@ int sim_process_start(void *context, const char *directory, const struct runner_
     lk_assert(process != NULL && memory != MAP_FAILED);
 
     *process = (struct sim_process){
-        .face = {.memory = memory,
-                 .wake = sim_process_on_wake,
-                 .resident_bytes = sim_process_resident_bytes,
-                 .allocated_bytes = sim_process_resident_bytes,
-                 .waits_for_disk = sim_process_waits_for_disk,
-                 .close = sim_process_on_close},
+        .interface = {.memory = memory,
+                      .wake = sim_process_on_wake,
+                      .resident_bytes = sim_process_resident_bytes,
+                      .allocated_bytes = sim_process_resident_bytes,
+                      .waits_for_disk = sim_process_waits_for_disk,
+                      .close = sim_process_on_close},
         .host = host,
         .next = host->processes,
         .directory = directory,
@@ -308,6 +309,6 @@ int sim_process_start(void *context, const char *directory, const struct runner_
     channel_prepare(memory, setup);
     host->processes = process;
     sim_host_wake(host, NODE_MACHINE);
-    *ret = &process->face;
+    *ret = &process->interface;
     return 0;
 }

@@ -90,8 +90,8 @@ static bool managed_call_allows_change(struct managed_call *call, const char *fu
 {
     if (!call->may_change)
         managed_call_refuse(call, LOCKSTEP_READ_ONLY, "only a command may call %s(); %s", function,
-                            call->face.call != NULL ? "give this method the kind LOCKSTEP_METHOD_COMMAND"
-                                                    : "use `lockstep propose`");
+                            call->interface.call != NULL ? "give this method the kind LOCKSTEP_METHOD_COMMAND"
+                                                         : "use `lockstep propose`");
     return call->may_change;
 }
 
@@ -99,27 +99,27 @@ static bool managed_call_allows_change(struct managed_call *call, const char *fu
 __attribute__((cold, noinline)) static void managed_call_refuse_writes(struct managed_call *call)
 {
     /* No client can cause init() or convert(), and the runtime's own changes between calls cannot be undone. */
-    if (!call->is_open || call->face.command == &call->no_command) return;
+    if (!call->is_open || call->interface.command == &call->no_command) return;
 
     call->may_change = false;
     managed_call_refuse(call, LOCKSTEP_BAD_SIZE,
                         "one call may write %" PRIu64
                         " MiB, and this one needs more; change or delete fewer keys at a time",
-                        lockstep_write_bytes_max(&call->face) >> 20);
+                        lockstep_write_bytes_max(&call->interface) >> 20);
 }
 
 /* Count memory that is held until the call ends. Replicas must agree, so where a pair is stored does not matter (DK2). */
 static inline void managed_call_count_write(struct managed_call *call, size_t bytes)
 {
     call->written_bytes += bytes;
-    if (call->written_bytes > lockstep_write_bytes_max(&call->face)) managed_call_refuse_writes(call);
+    if (call->written_bytes > lockstep_write_bytes_max(&call->interface)) managed_call_refuse_writes(call);
 }
 
 /* --- changes --- */
 
 void managed_call_progresses(const struct managed_call *call)
 {
-    call->face.host->progress(call->face.host->context);
+    call->interface.host->progress(call->interface.host->context);
 }
 
 /* Only a bounded number of changes count as progress, so that an endless loop still times out (MS11). */
@@ -204,7 +204,7 @@ static bool managed_call_is_interrupted(struct managed_call *call, const struct 
         return false;
     }
 
-    const bool is_interrupted = lockstep_should_return(&call->face);
+    const bool is_interrupted = lockstep_should_return(&call->interface);
     call->pairs_until_poll = is_interrupted ? 0 : PAIRS_PER_POLL;
     return is_interrupted;
 }
@@ -394,7 +394,8 @@ static void managed_hold_job_event(struct lockstep_replies *events, const void *
                                    const void *bytes, size_t count)
 {
     struct managed_call *call = (void *)((char *)events - offsetof(struct managed_call, job_events));
-    managed_emit(&call->face, (struct lockstep_bytes){name, name_bytes}, &(struct lockstep_bytes){bytes, count}, 1);
+    managed_emit(&call->interface, (struct lockstep_bytes){name, name_bytes}, &(struct lockstep_bytes){bytes, count},
+                 1);
 }
 
 /* Implements lockstep_job(). Returns the job's id in scratch memory, or "" if the call has failed. */
@@ -473,8 +474,8 @@ struct lockstep_state *managed_call_begin(struct managed_call *call, const struc
                                           bool may_change)
 {
     call->no_command.time_ns = managed_of_call(call)->time_ns;
-    call->face.command = command != NULL ? command : &call->no_command;
-    call->face.call = NULL;
+    call->interface.command = command != NULL ? command : &call->no_command;
+    call->interface.call = NULL;
     call->is_open = true;
     call->may_change = may_change;
     call->has_jobs = false;
@@ -484,7 +485,7 @@ struct lockstep_state *managed_call_begin(struct managed_call *call, const struc
     call->written_bytes = 0;
     call->failure = 0;
     call->reply_bytes = 0;
-    return &call->face;
+    return &call->interface;
 }
 
 struct lockstep_state *managed_call_begin_query(struct managed_call *call, const struct lockstep_command *asker)
@@ -558,7 +559,7 @@ int managed_call_end(struct managed_call *call, int returned, struct lockstep_re
 void managed_call_open(struct managed_call *call, const struct lockstep_host *host)
 {
     memset(call, 0, offsetof(struct managed_call, scratch));
-    call->face = (struct lockstep_state){.size = sizeof call->face, .calls = &managed_calls, .host = host};
+    call->interface = (struct lockstep_state){.size = sizeof call->interface, .calls = &managed_calls, .host = host};
     buffer_open(&call->events, SIZE_MAX / 4);
     call->job_events.event = managed_hold_job_event;
     call->no_command = (struct lockstep_command){.size = sizeof call->no_command, .client = ""};

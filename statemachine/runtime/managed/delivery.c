@@ -88,7 +88,7 @@ static int delivery_call_handler(struct managed *managed, const struct delivery 
 {
     const struct pb_kept_message *message = &delivery->message;
     const struct lockstep_managed *author = managed->definition;
-    struct lockstep_state *state = &managed->call.face;
+    struct lockstep_state *state = &managed->call.interface;
     const struct lockstep_bytes data = bytes_of_word(message->data);
 
     if (!delivery_has_handler(managed, delivery)) {
@@ -128,7 +128,7 @@ static int delivery_call(struct managed *managed, const struct delivery *deliver
     command.client = client;
 
     (void)managed_call_begin(call, &command, true);
-    lockstep_name_call(&call->face, delivery_handler_name(delivery));
+    lockstep_name_call(&call->interface, delivery_handler_name(delivery));
     const int returned = delivery_call_handler(managed, delivery);
 
     /* Only a delivery may return this code. As the call's failure, it is not taken for an invalid result. */
@@ -137,7 +137,7 @@ static int delivery_call(struct managed *managed, const struct delivery *deliver
     const int result = managed_call_end(call, returned, managed->events);
 
     /* A negative result ends the process, and the node counts that. */
-    const struct lockstep_host *host = call->face.host;
+    const struct lockstep_host *host = call->interface.host;
     if (result >= 0 && LOCKSTEP_HAS(host, end_call))
         host->end_call(host->context, result, call->reply, call->reply_bytes);
 

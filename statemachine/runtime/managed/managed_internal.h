@@ -38,7 +38,7 @@ enum managed_keyspace { MANAGED_PAIRS, MANAGED_ROWS, MANAGED_KEYSPACES };
 
 /* One run of one of the author's functions, and all that the run has done so far. */
 struct managed_call {
-    struct lockstep_state face; /* must be first: the author gets a pointer to this member */
+    struct lockstep_state interface; /* must be first: the author gets a pointer to this member */
     struct lockstep_map *map;
     const struct map_totals *totals[MANAGED_KEYSPACES];
     bool is_open; /* false: the runtime itself changes the rows, and nothing is undone */
@@ -237,7 +237,7 @@ int managed_restore(void *machine, struct lockstep_reader *reader);
 enum { MANAGED_CACHED_PAIRS_MAX = 1 << 15 };
 
 struct prefetch_batch {
-    struct lockstep_batch face; /* must be first */
+    struct lockstep_batch interface; /* must be first */
     struct lockstep_batch *inner;
     const struct managed *managed;
     size_t announced_count; /* of the commands after the current one */

@@ -8,16 +8,16 @@
 #include "statemachine/runtime/managed/managed_internal.h"
 
 struct prefetch_keys {
-    struct lockstep_prefetch face; /* must be first: the author gets a pointer to this member */
+    struct lockstep_prefetch interface; /* must be first: the author gets a pointer to this member */
     struct lockstep_bytes keys[MAP_PREFETCH_KEYS_MAX];
     size_t count, used_bytes;
     bool is_full; /* a key did not fit */
     uint8_t bytes[LOCKSTEP_STATE_KEY_BYTES_MAX];
 };
 
-static void prefetch_keys_add(struct lockstep_prefetch *face, struct lockstep_bytes key)
+static void prefetch_keys_add(struct lockstep_prefetch *interface, struct lockstep_bytes key)
 {
-    struct prefetch_keys *keys = (struct prefetch_keys *)(void *)face;
+    struct prefetch_keys *keys = (struct prefetch_keys *)(void *)interface;
     if (key.count == 0) return;
 
     if (keys->count == MAP_PREFETCH_KEYS_MAX || key.count > sizeof keys->bytes - keys->used_bytes) {
@@ -33,12 +33,13 @@ static void prefetch_keys_add(struct lockstep_prefetch *face, struct lockstep_by
 /* Announce the keys of as many of these commands as fit, but at least of the first. Returns their number. */
 static size_t prefetch_commands(const struct managed *managed, const struct lockstep_payload *commands, size_t count)
 {
-    struct prefetch_keys keys = {.face = {.size = sizeof keys.face, .add_key = prefetch_keys_add}};
+    struct prefetch_keys keys = {.interface = {.size = sizeof keys.interface, .add_key = prefetch_keys_add}};
 
     size_t done = 0;
     while (done < count && !keys.is_full) {
         const size_t earlier_count = keys.count;
-        managed->definition->prefetch(&keys.face, (struct lockstep_bytes){commands[done].bytes, commands[done].count});
+        managed->definition->prefetch(&keys.interface,
+                                      (struct lockstep_bytes){commands[done].bytes, commands[done].count});
 
         /* A command whose keys do not all fit begins the next group. */
         if (keys.is_full && done > 0)
@@ -51,9 +52,9 @@ static size_t prefetch_commands(const struct managed *managed, const struct lock
     return done;
 }
 
-static const struct lockstep_command *prefetch_batch_next(struct lockstep_batch *face)
+static const struct lockstep_command *prefetch_batch_next(struct lockstep_batch *interface)
 {
-    struct prefetch_batch *batch = (struct prefetch_batch *)(void *)face;
+    struct prefetch_batch *batch = (struct prefetch_batch *)(void *)interface;
     const struct lockstep_command *command = batch->inner->next(batch->inner);
     if (command == NULL || command->kind != LOCKSTEP_FROM_CLIENT) return command;
 
@@ -76,7 +77,8 @@ struct lockstep_batch *managed_prefetch_wrap(const struct managed *managed, stru
 {
     if (!LOCKSTEP_HAS(managed->definition, prefetch) || batch->peek == NULL) return batch;
 
-    *wrapper = (struct prefetch_batch){
-        .face = {.size = sizeof wrapper->face, .next = prefetch_batch_next}, .inner = batch, .managed = managed};
-    return &wrapper->face;
+    *wrapper = (struct prefetch_batch){.interface = {.size = sizeof wrapper->interface, .next = prefetch_batch_next},
+                                       .inner = batch,
+                                       .managed = managed};
+    return &wrapper->interface;
 }

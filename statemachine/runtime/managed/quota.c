@@ -17,7 +17,7 @@ uint64_t managed_usage_bytes(const struct managed *managed)
 
 uint64_t managed_quota_bytes(const struct managed *managed)
 {
-    return managed->quota_bytes != 0 ? managed->quota_bytes : managed->call.face.host->first_quota_bytes;
+    return managed->quota_bytes != 0 ? managed->quota_bytes : managed->call.interface.host->first_quota_bytes;
 }
 
 bool managed_work_needs_space(const struct managed *managed)

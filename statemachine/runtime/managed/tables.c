@@ -20,7 +20,7 @@ enum {
 };
 
 struct managed_page {
-    struct lockstep_page face; /* must be first: the author gets a pointer to this member */
+    struct lockstep_page interface; /* must be first: the author gets a pointer to this member */
     struct managed *managed;
     bool has_table;  /* the wanted table has been declared */
     bool takes_rows; /* it is the one that was declared last */
@@ -29,9 +29,9 @@ struct managed_page {
     struct buffer json;   /* of the current row */
 };
 
-static struct managed_page *managed_page_of(struct lockstep_page *face)
+static struct managed_page *managed_page_of(struct lockstep_page *interface)
 {
-    return (struct managed_page *)(void *)face;
+    return (struct managed_page *)(void *)interface;
 }
 
 static bool managed_reply_has_space(const struct managed *managed, size_t item_bytes)
@@ -40,13 +40,13 @@ static bool managed_reply_has_space(const struct managed *managed, size_t item_b
     return used_bytes + item_bytes + FRAMING_BYTES <= sizeof managed->reply;
 }
 
-static bool managed_page_add_table(struct lockstep_page *face, const char *name, uint64_t row_count)
+static bool managed_page_add_table(struct lockstep_page *interface, const char *name, uint64_t row_count)
 {
-    struct managed_page *page = managed_page_of(face);
+    struct managed_page *page = managed_page_of(interface);
     struct managed *managed = page->managed;
 
-    if (face->table != NULL) {
-        page->takes_rows = !page->has_table && strcmp(name, face->table) == 0;
+    if (interface->table != NULL) {
+        page->takes_rows = !page->has_table && strcmp(name, interface->table) == 0;
         page->has_table |= page->takes_rows;
         return page->takes_rows;
     }
@@ -81,9 +81,9 @@ static struct pb_table_row managed_page_make_row(struct managed_page *page, stru
     return (struct pb_table_row){.id = id, .error = word_of(error)};
 }
 
-static bool managed_page_add_row(struct lockstep_page *face, struct lockstep_bytes id, struct lockstep_bytes json)
+static bool managed_page_add_row(struct lockstep_page *interface, struct lockstep_bytes id, struct lockstep_bytes json)
 {
-    struct managed_page *page = managed_page_of(face);
+    struct managed_page *page = managed_page_of(interface);
     struct managed *managed = page->managed;
     if (!page->takes_rows) return false;
 
@@ -97,7 +97,7 @@ static bool managed_page_add_row(struct lockstep_page *face, struct lockstep_byt
      * each of their bytes becomes an escape. */
     page->offered_bytes += id.count + json.count;
     if (page->row_count == page->row_count_max || (page->row_count > 0 && page->offered_bytes > PAGE_BYTES_MAX)) {
-        face->has_more = true;
+        interface->has_more = true;
         return false;
     }
 
@@ -118,12 +118,12 @@ static int32_t managed_page_fill(struct managed *managed, struct managed_page *p
     if (!LOCKSTEP_HAS(managed->definition, tables)) return 0;
 
     page->managed = managed;
-    page->face.size = sizeof page->face;
-    page->face.add_table = managed_page_add_table;
-    page->face.add_row = managed_page_add_row;
+    page->interface.size = sizeof page->interface;
+    page->interface.add_table = managed_page_add_table;
+    page->interface.add_row = managed_page_add_row;
 
     buffer_open(&page->json, sizeof managed->reply);
-    const int returned = managed->definition->tables(managed_call_begin_query(call, &asker), &page->face);
+    const int returned = managed->definition->tables(managed_call_begin_query(call, &asker), &page->interface);
     const int result = managed_call_end(call, returned, NULL);
     buffer_close(&page->json);
     if (result == 0) return 0;
@@ -149,10 +149,10 @@ int32_t managed_list_rows(struct managed *managed, const struct pb_list_rows_req
     char table[TABLE_NAME_BYTES_MAX + 1];
     snprintf(table, sizeof table, "%.*s", WORD_WHOLE(request->table));
     struct managed_page page = {
-        .face = {.table = table,
-                 .id = bytes_of_word(request->id),
-                 .after = bytes_of_word(request->after),
-                 .reverse = request->reverse},
+        .interface = {.table = table,
+                      .id = bytes_of_word(request->id),
+                      .after = bytes_of_word(request->after),
+                      .reverse = request->reverse},
         .row_count_max = request->count != 0 ? MIN(request->count, PAGE_ROWS_MAX) : PAGE_ROWS_MAX,
     };
 
@@ -165,7 +165,7 @@ int32_t managed_list_rows(struct managed *managed, const struct pb_list_rows_req
     if (is_lookup && page.row_count == 0)
         return REFUSE(managed, LOCKSTEP_ABSENT, "%s/%.*s does not exist", table, WORD_SHOWN(request->id));
 
-    const bool has_more = page.face.has_more && page.row_count > 0 && !is_lookup;
+    const bool has_more = page.interface.has_more && page.row_count > 0 && !is_lookup;
     return REPLY(managed, &(struct pb_list_rows_response){.more = has_more});
 }
 

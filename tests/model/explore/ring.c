@@ -127,14 +127,14 @@ static void writer_publish(raft_term term)
 
 /* Begins a new epoch with this term and role.
  * truncate_from  not 0: removes the entries from this index on
- * meanwhile      called under the odd epoch; may be NULL */
-static void writer_change_epoch(raft_term term, bool leads, raft_index truncate_from, void (*meanwhile)(void))
+ * during_change  called under the odd epoch; may be NULL */
+static void writer_change_epoch(raft_term term, bool leads, raft_index truncate_from, void (*during_change)(void))
 {
     const struct truth *before = truth_now();
     bool same = term == before->term && leads == before->leads;
     ring_epoch_begin(ring);
     if (truncate_from != 0) ring_truncate(ring, truncate_from);
-    if (meanwhile != NULL) meanwhile();
+    if (during_change != NULL) during_change();
     ring_epoch_end(ring, term, leads);
     if (!rehearses) return;
     struct truth *t = truth_now();

@@ -466,7 +466,7 @@ TEST(counter_comes_back_from_its_snapshot)
 
 /* A frozen state that a separate thread writes out. */
 struct outgoing {
-    struct lockstep_writer face; /* must be the first member */
+    struct lockstep_writer interface; /* must be the first member */
     void *frozen;
     uint8_t *bytes;
     size_t count, capacity;
@@ -488,7 +488,7 @@ static int outgoing_take(struct lockstep_writer *writer, const void *bytes, size
 static void *outgoing_run(void *context)
 {
     struct outgoing *to = context;
-    to->rc = direct_write(&machine, to->frozen, &to->face);
+    to->rc = direct_write(&machine, to->frozen, &to->interface);
     return NULL;
 }
 
@@ -516,7 +516,7 @@ TEST(kv_state_that_is_frozen_stays_while_another_thread_writes_it_and_everything
     for (uint64_t round = 0; round < 7; round++, keys = keys * 2) {
         size_t expected_count = 0;
         uint8_t *expected = direct_snapshot(&machine, &expected_count);
-        struct outgoing to = {.face = {.size = sizeof to.face, .write = outgoing_take}};
+        struct outgoing to = {.interface = {.size = sizeof to.interface, .write = outgoing_take}};
         to.frozen = direct_freeze(&machine);
         unsigned before = round % 2 ? keys : 0; /* some changes surely come before the first byte is written */
         for (unsigned i = 0; i < before; i++) change_anything(&random, keys);

@@ -1243,7 +1243,7 @@ TEST(the_write_limit_counts_neither_deleted_values_nor_convert) /* MS17 */
 
 /* A batch of scripts, and the keys that the map was told about, with a semicolon after each announcement. */
 static struct scripted_batch {
-    struct lockstep_batch face;
+    struct lockstep_batch interface;
     const char *const *scripts; /* ends with NULL */
     bool has_suspect;
     struct lockstep_command command;
@@ -1251,10 +1251,10 @@ static struct scripted_batch {
     char announced[256];
 } scripted_batch;
 
-static const struct lockstep_command *scripted_batch_next(struct lockstep_batch *face)
+static const struct lockstep_command *scripted_batch_next(struct lockstep_batch *interface)
 {
     const char *script = *scripted_batch.scripts;
-    (void)face;
+    (void)interface;
     if (script == NULL) return NULL;
 
     scripted_batch.scripts++;
@@ -1265,11 +1265,11 @@ static const struct lockstep_command *scripted_batch_next(struct lockstep_batch 
     return &scripted_batch.command;
 }
 
-static size_t scripted_batch_peek(struct lockstep_batch *face, struct lockstep_payload *ret, size_t capacity)
+static size_t scripted_batch_peek(struct lockstep_batch *interface, struct lockstep_payload *ret, size_t capacity)
 {
     const char *const *scripts = scripted_batch.scripts;
     size_t count = 0;
-    (void)face;
+    (void)interface;
 
     for (; !scripted_batch.has_suspect && count < capacity && scripts[count] != NULL; count++)
         ret[count] = (struct lockstep_payload){(const void *)scripts[count], (uint32_t)strlen(scripts[count])};
@@ -1301,9 +1301,11 @@ static void script_prefetch(struct lockstep_prefetch *prefetch, struct lockstep_
 
 static void apply_scripts(const char *const *scripts, bool has_suspect)
 {
-    scripted_batch = (struct scripted_batch){
-        {sizeof scripted_batch.face, 0, scripted_batch_next, scripted_batch_peek}, scripts, .has_suspect = has_suspect};
-    ck_assert_int_eq(table.apply(machine.machine, &scripted_batch.face, &machine.replies), 0);
+    scripted_batch =
+        (struct scripted_batch){{sizeof scripted_batch.interface, 0, scripted_batch_next, scripted_batch_peek},
+                                scripts,
+                                .has_suspect = has_suspect};
+    ck_assert_int_eq(table.apply(machine.machine, &scripted_batch.interface, &machine.replies), 0);
 }
 
 TEST(a_large_state_announces_the_keys_of_whole_commands_but_never_those_of_a_suspect)

@@ -38,7 +38,7 @@ static void setup(void)
 {
     static const struct lockstep_host host = {.progress = ignore_progress};
     ck_assert_int_eq(map_open(&(struct map_env){.host = &host}, &map), 0);
-    rows = rows_open(map_face(map), KEYSPACE_ENTITIES, NULL);
+    rows = rows_open(map_interface(map), KEYSPACE_ENTITIES, NULL);
 
     memset(models, 0, sizeof models);
     random_seed(&source, unit_seed(1));

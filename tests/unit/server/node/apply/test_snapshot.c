@@ -283,11 +283,11 @@ TEST(installs_survive_loss_partitions_and_crashes_on_every_side)
             int leader = cluster_run_until_writable(cluster, 100 * CLUSTER_MS);
             if (leader >= 0) propose_many(cluster, (unsigned)leader, (unsigned)random_below(dice, 120), 4);
             unsigned i = (unsigned)random_below(dice, 3);
-            uint64_t face = random_below(dice, 10);
-            if (face < 4 && cluster_runs(cluster, i)) {
+            uint64_t interface = random_below(dice, 10);
+            if (interface < 4 && cluster_runs(cluster, i)) {
                 installs += status_of(cluster, i).storage.installs;
                 cluster_crash(cluster, i);
-            } else if (face < 8 && !cluster_runs(cluster, i)) {
+            } else if (interface < 8 && !cluster_runs(cluster, i)) {
                 ck_assert_msg(cluster_start(cluster, i), "%s", cluster_why(cluster));
             } else {
                 sim_net_partition(cluster_net(cluster), i, (i + 1) % 3, random_chance(dice, 1, 2));

@@ -485,7 +485,7 @@ TEST(files_that_were_lost_are_fetched_again)
 
 /* --- faults --- */
 
-static void go_on_meanwhile(const struct backup_request *request, bool for_bases)
+static void advance_before_request(const struct backup_request *request, bool for_bases)
 {
     struct random *random = cluster_random(cluster);
     unsigned victim = (unsigned)random_below(random, 12 * node_count);
@@ -513,7 +513,7 @@ TEST(what_a_round_has_stored_survives_faults_of_members_and_of_the_backup_host)
         if (round % 10 == 5) let_hold_end();
         if (random_below(random, 3) == 0) sim_disk_power_cut_after(disk, random_below(random, 12));
         sim_disk_full_at(disk, (enum sim_disk_full_at)(random_below(random, 8) == 0 ? random_below(random, 4) : 0));
-        before_request = go_on_meanwhile;
+        before_request = advance_before_request;
         int rc = follow_round();
         before_request = NULL;
         ck_assert_msg(rc != LOCKSTEP_ECORRUPT && rc != LOCKSTEP_EEXIST, "%s", why);
