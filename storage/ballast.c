@@ -67,15 +67,15 @@ static void ballast_approach(uint64_t available_bytes)
         (void)ballast_set(bytes - BALLAST_STEP_BYTES);
 }
 
-/* Whether the files have only grown into plenty of free space. This common case needs no system call. The caller holds
- * the lock. */
-static bool ballast_still_suits(uint64_t wanted_bytes, uint64_t files_bytes)
+/* False if the files have only grown into plenty of free space. This common case needs no system call. The caller
+ * holds the lock. */
+static bool ballast_needs_resize(uint64_t wanted_bytes, uint64_t files_bytes)
 {
     const uint64_t bytes = ballast.bytes;
     if (bytes != ballast.full_bytes || bytes + BALLAST_STEP_BYTES <= wanted_bytes || bytes / 2 > wanted_bytes)
-        return false;
+        return true;
 
-    return files_bytes + bytes >= ballast.claimed_bytes && files_bytes + 2 * bytes <= ballast.space_bytes;
+    return files_bytes + bytes < ballast.claimed_bytes || files_bytes + 2 * bytes > ballast.space_bytes;
 }
 
 /* The caller holds the lock. */
@@ -98,7 +98,7 @@ void ballast_resize(uint64_t wanted_bytes, uint64_t files_bytes)
     if (ballast.fd < 0 || ballast.is_unsupported) return;
 
     pthread_mutex_lock(&ballast.lock);
-    if (!ballast_still_suits(wanted_bytes, files_bytes)) ballast_choose_size(wanted_bytes, files_bytes);
+    if (ballast_needs_resize(wanted_bytes, files_bytes)) ballast_choose_size(wanted_bytes, files_bytes);
     ballast.claimed_bytes = files_bytes + ballast.full_bytes;
     pthread_mutex_unlock(&ballast.lock);
 }
@@ -119,7 +119,7 @@ uint64_t ballast_free_bytes(const struct statvfs *disk)
     return disk->f_fsid == ballast.file_system ? free_bytes + ballast.bytes : free_bytes;
 }
 
-bool ballast_yields(void)
+bool ballast_release_on_enospc(void)
 {
     const int error = errno;
     if (ballast.fd < 0 || (error != ENOSPC && error != EDQUOT)) return false;

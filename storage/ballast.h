@@ -29,6 +29,6 @@ uint64_t ballast_free_bytes(const struct statvfs *disk);
 
 /* Call this when a system call has failed. If errno shows a full disk, some space is released. Returns whether to
  * repeat the call. Preserves errno. */
-bool ballast_yields(void);
+bool ballast_release_on_enospc(void);
 
 #endif

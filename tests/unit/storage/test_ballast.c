@@ -41,7 +41,7 @@ static void write_a_file(uint64_t bytes)
 {
     while (available_bytes - held_bytes() < bytes) {
         errno = ENOSPC;
-        ck_assert(ballast_yields());
+        ck_assert(ballast_release_on_enospc());
     }
     available_bytes -= bytes;
     (void)ballast_refill();
