@@ -240,7 +240,7 @@ static void admin_upgrade_now(struct world *world, unsigned version, uint64_t bo
         if (term == 0 && node_upgrade_has_priority(&m->host.node->requests))
             continue; /* an upgrade of an earlier phase */
 
-        uint64_t appended = node_configuration(&m->host.node->replication)->configuration.machine.skipped_count;
+        uint64_t appended = node_configuration_latest(&m->host.node->replication)->configuration.machine.skipped_count;
         if (m->seen.term == term && appended != skips)
             world_violated(world, "L9: n%u skips a command while an upgrade waits", m->i + 1);
 

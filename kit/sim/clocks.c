@@ -16,7 +16,7 @@
 static int64_t clocks_majority_offset_ns(const struct member *leader, bool after_change, bool ever)
 {
     const struct world *world = leader->world;
-    const struct configuration *c = &node_configuration(&leader->host.node->replication)->configuration;
+    const struct configuration *c = &node_configuration_latest(&leader->host.node->replication)->configuration;
     int64_t offsets_ns[RAFT_MEMBERS_MAX], reached_ns = INT64_MIN;
     unsigned voters = 0, count = 0;
 

@@ -77,7 +77,7 @@ static void clone_start(struct clones *clones, unsigned i)
     node_attach(host->node, host->transport);
 
     /* The rule does not hold at the format level of 0.4. */
-    const struct storage_configuration *known = node_configuration_known(&host->node->replication);
+    const struct storage_configuration *known = node_configuration_latest_or_joined(&host->node->replication);
     if (known != NULL && known->configuration.format_level < NODE_DISPLACED_LEVEL) sim_host_crash(host, false);
 }
 

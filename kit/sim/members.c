@@ -102,7 +102,7 @@ void members_operate(struct world *world)
 static void members_correct_file(struct member *m)
 {
     struct replication *replication = &m->host.node->replication;
-    const struct storage_configuration *known = node_configuration_known(replication);
+    const struct storage_configuration *known = node_configuration_latest_or_joined(replication);
     if (known == NULL) return;
 
     const struct configuration_member *logged =

@@ -283,7 +283,7 @@ static void slow_hardware_make_fast(struct world *world)
 /* Whether the operator prefers some voters. A moderate delay does not overrule that. */
 static bool slow_has_priorities(const struct member *leader)
 {
-    const struct configuration *c = &node_configuration(&leader->host.node->replication)->configuration;
+    const struct configuration *c = &node_configuration_latest(&leader->host.node->replication)->configuration;
     for (uint32_t i = 1; i < c->member_count; i++)
         if (c->members[i].priority != c->members[0].priority) return true;
     return false;

@@ -35,7 +35,7 @@ static void machine_forge(const struct member *m)
     begin->base.index += m->fault.how == CLUSTER_FORGES_LATER_INDEX ? 1000000 : 0;
     begin->base_crc = channel_base_crc(&begin->base);
     if (m->fault.how != CLUSTER_FORGES_MEMBERS) return;
-    struct configuration forged = node_configuration(&m->host.node->replication)->configuration;
+    struct configuration forged = node_configuration_latest(&m->host.node->replication)->configuration;
     forged.members[0].peer[0] = 'X';
     named->count = configuration_write(&forged, named->bytes);
     if (named->index == 0) named->index = 1;

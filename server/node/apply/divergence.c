@@ -49,7 +49,7 @@ void node_divergence_start(struct apply *apply)
  * is down, starting or halted may still have a good state (D8). */
 static bool divergence_is_everywhere(const struct apply *apply)
 {
-    const struct configuration *c = &node_configuration(&apply->replication)->configuration;
+    const struct configuration *c = &node_configuration_latest(&apply->replication)->configuration;
     for (uint32_t i = 0; i < c->member_count; i++) {
         const struct report *report = node_report_of(apply, c->members[i].id);
         if (report == NULL || (report->flags & REPORT_DIVERGED) == 0) return false;

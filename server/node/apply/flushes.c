@@ -174,7 +174,7 @@ static void corruption_report(struct apply *apply, const struct storage_tables_s
 
 static bool corruption_has_donor(const struct apply *apply, raft_index snapshot)
 {
-    const struct configuration *c = &node_configuration(&apply->replication)->configuration;
+    const struct configuration *c = &node_configuration_latest(&apply->replication)->configuration;
     for (uint32_t i = 0; i < c->member_count; i++)
         if (node_member_has_passed(apply, c->members[i].id, (struct log_point){snapshot, 0})) return true;
     return false;

@@ -73,7 +73,7 @@ static bool delay_is_much_longer(uint64_t delay_ns, uint64_t other_ns, uint64_t 
 
 static uint8_t handover_own_priority(const struct apply *apply)
 {
-    const struct configuration *c = &node_configuration(&apply->replication)->configuration;
+    const struct configuration *c = &node_configuration_latest(&apply->replication)->configuration;
     const struct configuration_member *self = configuration_find(c, apply->identity.member_id);
     return self != NULL ? self->priority : 0;
 }
@@ -152,7 +152,7 @@ static uint64_t handover_weight(const struct apply *apply, const struct configur
  * handed over for being slow. Returns 0 if there is no reason to blame the load (X15). */
 static uint64_t handover_load_delay_ns(const struct apply *apply)
 {
-    const struct configuration *c = &node_configuration(&apply->replication)->configuration;
+    const struct configuration *c = &node_configuration_latest(&apply->replication)->configuration;
     uint64_t delay_ns = 0;
     if (apply->handover->leading.has_led_well) return 0;
 
@@ -169,7 +169,7 @@ static uint64_t handover_load_delay_ns(const struct apply *apply)
 /* Updates each voter's evidence, a leaky bucket: it fills while the voter is much faster, and drains otherwise. */
 static void handover_collect_evidence(struct apply *apply, uint64_t passed_ns, bool commands_wait)
 {
-    const struct configuration *c = &node_configuration(&apply->replication)->configuration;
+    const struct configuration *c = &node_configuration_latest(&apply->replication)->configuration;
     struct handover_leadership *leading = &apply->handover->leading;
     const uint64_t load_delay_ns = handover_load_delay_ns(apply);
     leading->unrivalled_ns += passed_ns;
@@ -224,7 +224,7 @@ static bool handover_is_justified(const struct apply *apply, raft_member id)
  * candidate is preferred. Failing that, a halted leader chooses a voter that is halted at a later command. */
 static raft_member handover_choose(const struct apply *apply)
 {
-    const struct configuration *c = &node_configuration(&apply->replication)->configuration;
+    const struct configuration *c = &node_configuration_latest(&apply->replication)->configuration;
     raft_member fastest = 0, halted_later = 0;
     uint64_t least_ns = DELAY_CANNOT_SERVE;
 
@@ -317,7 +317,7 @@ static bool handover_would_return(const struct apply *apply, const struct config
  * lower priority, but knows nothing about the members' replicas. */
 static void handover_advise_core(struct apply *apply)
 {
-    const struct configuration *c = &node_configuration(&apply->replication)->configuration;
+    const struct configuration *c = &node_configuration_latest(&apply->replication)->configuration;
     struct node_handover *h = apply->handover;
     raft_member avoided[RAFT_MEMBERS_MAX] = {0};
     bool has_successor = false;

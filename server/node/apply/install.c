@@ -252,7 +252,7 @@ static bool install_log_replaced(struct apply *apply)
 
     node_snapshot_configuration(apply, &in->child->configuration, &configuration);
     node_configuration_install(&apply->replication, configuration_index, &configuration);
-    node_configuration_core(&configuration, &core);
+    node_configuration_to_raft(&configuration, &core);
 
     /* Step the core directly. The ring is already empty, so no effects for the old log may be taken in between. */
     const struct raft_event event = {.type = RAFT_EVENT_INSTALLED,

@@ -45,7 +45,7 @@ raft_index node_machine_change_index(const struct apply *apply)
 
 bool node_machine_change_is_pending(const struct apply *apply)
 {
-    return node_configuration(&apply->replication)->configuration.machine.newest.index !=
+    return node_configuration_latest(&apply->replication)->configuration.machine.newest.index !=
            node_machine_change_index(apply);
 }
 
@@ -118,7 +118,7 @@ raft_index node_machine_changes_limit(const struct apply *apply)
     raft_index limit = UINT64_MAX;
 
     /* Walk the uncommitted configurations. Each repeats the newest change, so look only at those that introduce one. */
-    for (const struct storage_configuration *c = node_configuration(&apply->replication);
+    for (const struct storage_configuration *c = node_configuration_latest(&apply->replication);
          c != node_configuration_committed(&apply->replication); c--) {
         const struct machine_change *d = &c->configuration.machine.newest;
         if (d->index == c->index && d->at.index <= limit) limit = d->at.index - 1;

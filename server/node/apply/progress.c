@@ -134,7 +134,7 @@ static struct member_progress progress_measure(const struct apply *apply, raft_m
 /* The least apply lag of the voters that could lead; 0 = there are none. */
 static uint64_t progress_least_apply_lag_ns(const struct apply *apply)
 {
-    const struct configuration *c = &node_configuration(&apply->replication)->configuration;
+    const struct configuration *c = &node_configuration_latest(&apply->replication)->configuration;
     uint64_t least_ns = UINT64_MAX;
 
     for (const struct configuration_member *m = c->members; m < c->members + c->member_count; m++) {

@@ -251,7 +251,7 @@ raft_index node_report_known_since(const struct apply *apply, unsigned peer)
 bool node_reports_majority(const struct apply *apply, bool (*holds)(const void *context, const struct report *report),
                            const void *context)
 {
-    const struct configuration *c = &node_configuration(&apply->replication)->configuration;
+    const struct configuration *c = &node_configuration_latest(&apply->replication)->configuration;
     unsigned voters = 0, holding = 0;
     for (uint32_t i = 0; i < c->member_count; i++) {
         const struct report *report = node_report_of(apply, c->members[i].id);
@@ -303,7 +303,7 @@ bool node_member_has_passed(const struct apply *apply, raft_member id, struct lo
 
 raft_member node_member_past(struct apply *apply, struct log_point point)
 {
-    const struct configuration *c = &node_configuration(&apply->replication)->configuration;
+    const struct configuration *c = &node_configuration_latest(&apply->replication)->configuration;
     struct node_reports *r = apply->reports;
 
     for (unsigned k = 1; k <= RAFT_MEMBERS_MAX; k++) {
@@ -358,7 +358,7 @@ static raft_index report_agreed_index(const struct report *a, const struct repor
  * configuration, old and new voters count alike. */
 static raft_index report_majority_index(const struct apply *apply, const struct report *report, enum scope scope)
 {
-    const struct configuration *c = &node_configuration(&apply->replication)->configuration;
+    const struct configuration *c = &node_configuration_latest(&apply->replication)->configuration;
     const uint32_t abstains = REPORT_ABSTAINS | (scope != SCOPE_STATE ? REPORT_REPLIES_COPIED : 0u);
     raft_index agreed[RAFT_MEMBERS_MAX];
     unsigned voters = 0;
@@ -601,7 +601,7 @@ bool node_reports_judge(struct apply *apply, struct difference *ret)
     uint32_t differing = 0, replies_differing = 0; /* sets of peer numbers */
     uint32_t agreeing = 1;                         /* a count, which includes this node */
     enum majority majority = MAJORITY_NOWHERE;
-    const uint32_t members = node_configuration(&apply->replication)->configuration.member_count;
+    const uint32_t members = node_configuration_latest(&apply->replication)->configuration.member_count;
     bool has_agreed = members == 1; /* a single node has nobody to confirm a new build (U14) */
 
     for (unsigned number = 0; number < RAFT_MEMBERS_MAX; number++) {
@@ -742,7 +742,7 @@ static void report_fill(struct apply *apply, struct report *own)
  * waits for that news. */
 static bool report_allows_promotion(const struct apply *apply)
 {
-    const struct storage_configuration *newest = node_configuration(&apply->replication);
+    const struct storage_configuration *newest = node_configuration_latest(&apply->replication);
     if (apply->reports->own.applied_index >= newest->index) return false;
     if (node_machine_status(apply)->applied_index < newest->index) return false;
 

@@ -132,7 +132,7 @@ static void verification_fail(struct apply *apply, const struct child *child)
 static enum verification_state verification_elsewhere(struct apply *apply)
 {
     struct node_verification *v = apply->verification;
-    const struct configuration *c = &node_configuration(&apply->replication)->configuration;
+    const struct configuration *c = &node_configuration_latest(&apply->replication)->configuration;
     enum verification_state furthest = SNAPSHOT_REJECTED;
     for (const struct configuration_member *member = c->members; member < c->members + c->member_count; member++) {
         const struct report *report = node_report_of(apply, member->id);

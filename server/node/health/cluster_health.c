@@ -381,7 +381,7 @@ bool node_cluster_leader_refuses(const struct health *health, const struct node_
 /* The number of voters that this member is known not to reach, or not to hear. */
 static unsigned dispute_count_unreached(const struct health *health, const struct member_view *view)
 {
-    const struct configuration *c = &node_configuration(&health->replication)->configuration;
+    const struct configuration *c = &node_configuration_latest(&health->replication)->configuration;
     unsigned count = 0;
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         const struct member_view *other = node_view_of(health, peer);
@@ -404,7 +404,7 @@ void node_dispute_hand_over(struct health *health)
     const uint64_t due_ns = MAX(disputed_ns + 2 * node_silence_ns(health), health->cluster_health->hand_over_ns);
     if (health->now_ns < due_ns) return;
 
-    const struct configuration *c = &node_configuration(&health->replication)->configuration;
+    const struct configuration *c = &node_configuration_latest(&health->replication)->configuration;
     unsigned fewest = dispute_count_unreached(health, node_view_of(health, health->options.self));
     raft_member target = 0;
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {

@@ -65,7 +65,7 @@ static void health_find_goal(struct health *health)
 static bool health_votes(const struct health *health, raft_member id)
 {
     const struct configuration_member *member =
-        configuration_find(&node_configuration(&health->replication)->configuration, id);
+        configuration_find(&node_configuration_latest(&health->replication)->configuration, id);
     return member != NULL && member->role != CONFIGURATION_LEARNER;
 }
 

@@ -431,7 +431,7 @@ static int bootstrap_read(const struct transport_message *message, struct bootst
 /* Whether the name of the asking node belongs to a member with another id. */
 static bool is_wiped(const struct membership *membership, const struct transport_message *message)
 {
-    const struct configuration *c = &node_configuration_known(&membership->replication)->configuration;
+    const struct configuration *c = &node_configuration_latest_or_joined(&membership->replication)->configuration;
     const char *name = membership->options.members[message->peer].name;
     for (uint32_t i = 0; i < c->member_count; i++)
         if (strcmp(c->members[i].name, name) == 0 && c->members[i].id != message->member_id) return true;

@@ -88,7 +88,7 @@ static void change_configuration_make(const struct raft_configuration *plan, con
 /* End a joint configuration once it is committed, whichever leader began it. */
 void node_joint_step(struct membership *membership)
 {
-    const struct storage_configuration *newest = node_configuration(&membership->replication);
+    const struct storage_configuration *newest = node_configuration_latest(&membership->replication);
     struct raft_configuration joint, plan;
     struct configuration next;
     if (!membership->effects.leave_joint || !raft_is_leader(membership->raft)) return;
@@ -96,7 +96,7 @@ void node_joint_step(struct membership *membership)
     /* The effects are from the previous take, so check that they still apply. */
     if (newest->index > raft_commit_index(membership->raft) || !configuration_is_joint(&newest->configuration)) return;
 
-    node_configuration_core(&newest->configuration, &joint);
+    node_configuration_to_raft(&newest->configuration, &joint);
     raft_configuration_leave(&joint, &plan);
     change_configuration_make(&plan, &newest->configuration, &newest->configuration, &next);
 
@@ -115,7 +115,7 @@ __attribute__((format(printf, 3, 4))) static void change_end(struct membership *
     lk_assert(c->step != CHANGE_NONE); /* the caller gets exactly one answer */
 
     struct node_change_result result = {
-        .error = error, .id = c->id, .index = node_configuration(&membership->replication)->index};
+        .error = error, .id = c->id, .index = node_configuration_latest(&membership->replication)->index};
 
     va_list args;
     va_start(args, format);
@@ -160,7 +160,7 @@ static bool change_priority_is_in(const struct node_change *c, const struct stor
 static void change_conclude(struct membership *membership, const char *why)
 {
     const struct node_change *c = membership->change;
-    const bool has_priority = change_priority_is_in(c, node_configuration(&membership->replication)) &&
+    const bool has_priority = change_priority_is_in(c, node_configuration_latest(&membership->replication)) &&
                               change_priority_is_in(c, node_configuration_committed(&membership->replication));
 
     if (c->request.sets_priority && !has_priority)
@@ -173,7 +173,7 @@ static void change_conclude(struct membership *membership, const char *why)
 static const char *name_of(const struct membership *membership, raft_member id)
 {
     const struct configuration_member *m =
-        configuration_find(&node_configuration(&membership->replication)->configuration, id);
+        configuration_find(&node_configuration_latest(&membership->replication)->configuration, id);
     return m != NULL ? m->name : membership->change->request.name;
 }
 
@@ -216,7 +216,7 @@ static bool change_has_heard(const struct membership *membership, raft_member id
  * commands, a cluster needs a majority that has the log, and one caught-up replica (O2). */
 static raft_member change_awaited_voter(const struct membership *membership, const struct configuration *target)
 {
-    const struct configuration *now = &node_configuration(&membership->replication)->configuration;
+    const struct configuration *now = &node_configuration_latest(&membership->replication)->configuration;
     const struct configuration_member *old = configuration_find(now, membership->change->old_id);
     if (membership->change->step != CHANGE_VOTE || old == NULL || old->role == CONFIGURATION_LEARNER) return 0;
 
@@ -249,12 +249,12 @@ static bool change_propose(struct membership *membership, const struct configura
     struct node_change *c = membership->change;
     struct raft_configuration wanted, plan;
     raft_member about;
-    const struct configuration *now = &node_configuration(&membership->replication)->configuration;
+    const struct configuration *now = &node_configuration_latest(&membership->replication)->configuration;
 
     /* Seal the open entry first: no entry may come between the plan and the configuration. */
     if (node_proposals_clear(&membership->requests) != 0) return false;
 
-    node_configuration_core(target, &wanted);
+    node_configuration_to_raft(target, &wanted);
     enum raft_change may = raft_change_plan(membership->raft, &wanted, false, &plan, &about);
 
     /* The core knows no addresses, so a move looks like no change. */
@@ -274,7 +274,7 @@ static bool change_propose(struct membership *membership, const struct configura
         struct configuration next;
         change_configuration_make(&plan, target, now, &next);
         if (node_propose_configuration(&membership->requests, &next) != 0) return false;
-        c->waits_index = node_configuration(&membership->replication)->index;
+        c->waits_index = node_configuration_latest(&membership->replication)->index;
         return true;
     }
     case RAFT_CHANGE_NOT_LEADER: return false; /* node_change_step() ends the change */
@@ -341,7 +341,7 @@ static void begin_dial(struct membership *membership)
 {
     struct node_change *c = membership->change;
     const struct node_change_request *r = &c->request;
-    if (node_configuration(&membership->replication)->configuration.member_count == RAFT_MEMBERS_MAX) {
+    if (node_configuration_latest(&membership->replication)->configuration.member_count == RAFT_MEMBERS_MAX) {
         change_end(membership, LOCKSTEP_EINVAL, "the cluster has %d members, which is the maximum", RAFT_MEMBERS_MAX);
         return;
     }
@@ -362,7 +362,7 @@ static void begin_dial(struct membership *membership)
 static void dial_found_member(struct membership *membership, raft_member id)
 {
     struct node_change *c = membership->change;
-    const struct configuration *now = &node_configuration(&membership->replication)->configuration;
+    const struct configuration *now = &node_configuration_latest(&membership->replication)->configuration;
     c->id = id;
 
     /* If the new node has the old node's name, the old id may already be the replacement's: the request was repeated,
@@ -392,7 +392,7 @@ static void dial_step(struct membership *membership)
     struct node_change *c = membership->change;
     lk_assert(c->peer < RAFT_MEMBERS_MAX);
 
-    const struct configuration *now = &node_configuration(&membership->replication)->configuration;
+    const struct configuration *now = &node_configuration_latest(&membership->replication)->configuration;
     const struct transport_peer_status peer = node_peer_link(&membership->replication, c->peer);
 
     /* These rejections, by either side, will not go away with another attempt. */
@@ -440,7 +440,7 @@ static void learn_step(struct membership *membership)
 {
     struct node_change *c = membership->change;
     if (c->waits_index == 0) {
-        struct configuration target = node_configuration(&membership->replication)->configuration;
+        struct configuration target = node_configuration_latest(&membership->replication)->configuration;
         if (configuration_is_joint(&target)) return; /* the leader ends the joint configuration first */
 
         struct configuration_member member = {
@@ -465,7 +465,7 @@ static void learn_step(struct membership *membership)
 static void vote_target(struct membership *membership, struct configuration *ret)
 {
     struct node_change *c = membership->change;
-    const struct configuration *now = &node_configuration(&membership->replication)->configuration;
+    const struct configuration *now = &node_configuration_latest(&membership->replication)->configuration;
     const struct configuration_member *old = configuration_find(now, c->old_id);
     c->votes = c->request.kind != NODE_CHANGE_REPLACE || (old != NULL && old->role == CONFIGURATION_VOTER);
 
@@ -619,7 +619,7 @@ static void vote_step(struct membership *membership)
     struct node_change *c = membership->change;
     if (c->waits_index == 0) {
         struct configuration target;
-        if (configuration_is_joint(&node_configuration(&membership->replication)->configuration)) return;
+        if (configuration_is_joint(&node_configuration_latest(&membership->replication)->configuration)) return;
 
         if (!c->request.force && voter_is_silent(membership, c->old_id)) {
             change_progress(membership, "%s is unreachable", name_of(membership, c->old_id));
@@ -666,7 +666,7 @@ static void move_step(struct membership *membership)
     struct node_change *c = membership->change;
     const struct node_change_request *r = &c->request;
     if (c->waits_index == 0) {
-        struct configuration target = node_configuration(&membership->replication)->configuration;
+        struct configuration target = node_configuration_latest(&membership->replication)->configuration;
         if (configuration_is_joint(&target)) return; /* the leader ends the joint configuration first */
 
         uint32_t i = 0;
@@ -698,7 +698,7 @@ static void move_step(struct membership *membership)
 static void priority_step(struct membership *membership)
 {
     struct node_change *c = membership->change;
-    struct configuration target = node_configuration(&membership->replication)->configuration;
+    struct configuration target = node_configuration_latest(&membership->replication)->configuration;
 
     change_progress(membership, "setting the priority of %s", c->request.name);
     if (c->waits_index != 0 || configuration_is_joint(&target)) return;
@@ -716,7 +716,7 @@ static void priority_step(struct membership *membership)
 static void begin_move(struct membership *membership, const struct configuration_member *m)
 {
     struct node_change *c = membership->change;
-    const struct storage_configuration *newest = node_configuration(&membership->replication);
+    const struct storage_configuration *newest = node_configuration_latest(&membership->replication);
     c->id = m->id;
     if (c->request.client[0] == 0) memcpy(c->request.client, m->client, sizeof c->request.client);
     if (c->request.peer[0] == 0) memcpy(c->request.peer, m->peer, sizeof c->request.peer);
@@ -761,7 +761,7 @@ static void begin_promote(struct membership *membership, const struct configurat
 static void begin_add(struct membership *membership)
 {
     struct node_change *c = membership->change;
-    const struct configuration *now = &node_configuration(&membership->replication)->configuration;
+    const struct configuration *now = &node_configuration_latest(&membership->replication)->configuration;
     const struct configuration_member *taken = change_find_conflict(now, &c->request, c->old_id);
     if (taken == NULL)
         begin_dial(membership);
@@ -785,7 +785,7 @@ static bool change_names_former_member(const struct configuration *now, const ch
 static void begin_replace(struct membership *membership)
 {
     struct node_change *c = membership->change;
-    const struct configuration *now = &node_configuration(&membership->replication)->configuration;
+    const struct configuration *now = &node_configuration_latest(&membership->replication)->configuration;
     const struct configuration_member *old = configuration_member_named(now, c->request.old_name);
     if (old == NULL) {
         /* The old member is gone. That is a success if an earlier request has completed this very replacement. */
@@ -817,7 +817,7 @@ static void begin_replace(struct membership *membership)
 static void begin_with_member(struct membership *membership)
 {
     struct node_change *c = membership->change;
-    const struct configuration *now = &node_configuration(&membership->replication)->configuration;
+    const struct configuration *now = &node_configuration_latest(&membership->replication)->configuration;
     const struct configuration_member *m = configuration_member_named(now, c->request.name);
     if (m == NULL) {
         change_end(membership, LOCKSTEP_ENOTFOUND, "no member is named %s; `lockstep status` shows the names",

@@ -33,7 +33,7 @@ static uint64_t ring_bytes_of(const struct membership *membership, raft_member i
 /* The member with the smallest ring. A member that is not connected counts as 0 bytes. */
 static const struct configuration_member *smallest_ring(const struct membership *membership, uint64_t *ret_bytes)
 {
-    const struct configuration *c = &node_configuration(&membership->replication)->configuration;
+    const struct configuration *c = &node_configuration_latest(&membership->replication)->configuration;
     const struct configuration_member *smallest = NULL;
     *ret_bytes = UINT64_MAX;
     for (uint32_t i = 0; i < c->member_count; i++) {

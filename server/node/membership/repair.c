@@ -115,7 +115,7 @@ int node_repair_begin(struct membership *membership, const struct storage_recove
 
     /* A single member has nobody to ask. But a missing entry may be the very configuration that added other members,
      * so try anyway if the configuration file lists other nodes. */
-    bool is_alone = node_configuration(&membership->replication)->configuration.member_count < 2;
+    bool is_alone = node_configuration_latest(&membership->replication)->configuration.member_count < 2;
     if (is_alone && (!entries || membership->listed_count < 2)) return LOCKSTEP_ECORRUPT;
 
     memcpy(repair->missing, recovered->missing, sizeof repair->missing);

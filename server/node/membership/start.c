@@ -50,7 +50,8 @@ static int core_open(struct membership *membership, const struct storage_recover
         .heartbeat_ns = o->heartbeat_ns,
         .append_bytes_max = TRANSPORT_APPEND_BYTES_MAX,
         .append_inflight_bytes_max = o->append_inflight_bytes_max,
-        .uncommitted_bytes_max = node_configuration(&membership->replication)->configuration.uncommitted_bytes_max,
+        .uncommitted_bytes_max =
+            node_configuration_latest(&membership->replication)->configuration.uncommitted_bytes_max,
         /* If the leader's clock is 5 % slow and a voter's clock is 5 % fast, the lease still ends before the
          * promise. */
         .lease_ns = o->lease_reads ? o->election_timeout_ns - o->election_timeout_ns / 10 : 0,
@@ -70,13 +71,13 @@ static int core_open(struct membership *membership, const struct storage_recover
         .campaigns_at_once = o->self == 0 && node_bootstrap_order(membership) == NODE_INIT_AT_ONCE,
     };
 
-    const struct storage_configuration *newest = node_configuration(&membership->replication);
-    node_configuration_core(&newest->configuration, &start.configuration);
+    const struct storage_configuration *newest = node_configuration_latest(&membership->replication);
+    node_configuration_to_raft(&newest->configuration, &start.configuration);
     start.configuration_index = newest->index;
 
     /* An uncommitted configuration may still be truncated, and the core then needs its predecessor (R6). */
     if (newest != node_configuration_committed(&membership->replication)) {
-        node_configuration_core(&newest[-1].configuration, &start.configuration_before);
+        node_configuration_to_raft(&newest[-1].configuration, &start.configuration_before);
         start.configuration_before_index = newest[-1].index;
     }
 

@@ -134,7 +134,7 @@ uint64_t node_round_trip_ns(const struct replication *replication, unsigned peer
 
 uint64_t node_majority_round_trip_ns(const struct replication *replication)
 {
-    const struct configuration *c = &node_configuration(replication)->configuration;
+    const struct configuration *c = &node_configuration_latest(replication)->configuration;
     uint64_t sorted_ns[RAFT_MEMBERS_MAX] = {0};
     unsigned voters = 0;
 
@@ -172,7 +172,7 @@ static bool clocks_read_member(const struct replication *replication, raft_membe
 /* The time by the voters before a change of members, or by the voters after it. */
 static struct majority_time clocks_of_voters(const struct replication *replication, bool after_change)
 {
-    const struct configuration *c = &node_configuration(replication)->configuration;
+    const struct configuration *c = &node_configuration_latest(replication)->configuration;
     uint64_t sorted_ns[RAFT_MEMBERS_MAX], now_ns = node_clock_ns(replication), wall_ns;
     unsigned voters = 0, count = 0;
 
@@ -199,7 +199,7 @@ static struct majority_time clocks_of_voters(const struct replication *replicati
 struct majority_time node_majority_time(const struct replication *replication)
 {
     struct majority_time old = clocks_of_voters(replication, false);
-    if (!configuration_is_joint(&node_configuration(replication)->configuration)) return old;
+    if (!configuration_is_joint(&node_configuration_latest(replication)->configuration)) return old;
 
     struct majority_time new = clocks_of_voters(replication, true);
     return (struct majority_time){.is_known = old.is_known && new.is_known,

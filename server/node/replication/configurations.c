@@ -27,7 +27,7 @@ struct node_configurations {
     uint64_t removed_ns;
 };
 
-const struct storage_configuration *node_configuration(const struct replication *replication)
+const struct storage_configuration *node_configuration_latest(const struct replication *replication)
 {
     const struct node_configurations *c = replication->configurations;
     return c->count > 0 ? &c->list[c->count - 1] : NULL;
@@ -38,16 +38,16 @@ const struct storage_configuration *node_configuration_committed(const struct re
     return replication->configurations->count > 0 ? &replication->configurations->list[0] : NULL;
 }
 
-const struct storage_configuration *node_configuration_known(const struct replication *replication)
+const struct storage_configuration *node_configuration_latest_or_joined(const struct replication *replication)
 {
-    const struct storage_configuration *newest = node_configuration(replication);
+    const struct storage_configuration *newest = node_configuration_latest(replication);
     const struct storage_configuration *joined = &replication->identity.joined;
 
     if (joined->index == 0) return newest;
     return newest == NULL || configuration_is_newer(joined, newest) ? joined : newest;
 }
 
-const struct storage_configuration *node_configuration_settled(const struct replication *replication)
+const struct storage_configuration *node_configuration_committed_or_joined(const struct replication *replication)
 {
     const struct storage_configuration *committed = node_configuration_committed(replication);
     const struct storage_configuration *joined = &replication->identity.joined;
@@ -57,7 +57,7 @@ const struct storage_configuration *node_configuration_settled(const struct repl
 
 uint64_t replication_cluster_id(const struct replication *replication)
 {
-    const struct storage_configuration *known = node_configuration_known(replication);
+    const struct storage_configuration *known = node_configuration_latest_or_joined(replication);
     return replication->identity.state == IDENTITY_COMPLETE && known != NULL ? known->configuration.cluster_id : 0;
 }
 
@@ -65,19 +65,19 @@ const struct configuration_member *node_configurations_find(const struct replica
 {
     const struct node_configurations *c = replication->configurations;
     const struct configuration_member *member =
-        configuration_find(&node_configuration_known(replication)->configuration, id);
+        configuration_find(&node_configuration_latest_or_joined(replication)->configuration, id);
     for (uint32_t i = c->count; member == NULL && i-- > 0;) member = configuration_find(&c->list[i].configuration, id);
     return member;
 }
 
-bool node_configurations_name(const struct replication *replication, raft_member id)
+bool node_configurations_contain(const struct replication *replication, raft_member id)
 {
     return node_configurations_find(replication, id) != NULL;
 }
 
 uint32_t node_format_level(const struct replication *replication)
 {
-    return node_configuration_settled(replication)->configuration.format_level;
+    return node_configuration_committed_or_joined(replication)->configuration.format_level;
 }
 
 static void configurations_store_level(struct replication *replication)
@@ -93,7 +93,7 @@ void node_format_level_refuse(struct replication *replication, uint32_t level)
 
 uint64_t node_agreed_bytes(const struct replication *replication)
 {
-    const struct storage_configuration *newest = node_configuration(replication);
+    const struct storage_configuration *newest = node_configuration_latest(replication);
     return newest != NULL ? newest->configuration.uncommitted_bytes_max : UINT64_MAX;
 }
 
@@ -127,7 +127,7 @@ const struct configuration_member *configuration_member_named(const struct confi
 
 raft_member node_member_named(const struct replication *replication, const char *name)
 {
-    const struct storage_configuration *newest = node_configuration(replication);
+    const struct storage_configuration *newest = node_configuration_latest(replication);
     const struct configuration_member *m =
         newest != NULL ? configuration_member_named(&newest->configuration, name) : NULL;
     return m != NULL ? m->id : 0;
@@ -138,7 +138,7 @@ raft_member node_member_named(const struct replication *replication, const char 
  * could never take the next large entry, so the node exits. */
 static void limits_follow(struct replication *replication)
 {
-    uint64_t agreed = node_configuration(replication)->configuration.uncommitted_bytes_max;
+    uint64_t agreed = node_configuration_latest(replication)->configuration.uncommitted_bytes_max;
     if (replication->raft == NULL) return; /* storage_open() checks the ring */
 
     raft_uncommitted_max_set(replication->raft, agreed);
@@ -283,7 +283,7 @@ int node_configurations_recover(struct replication *replication, const struct st
     return 0;
 }
 
-void node_configuration_core(const struct configuration *from, struct raft_configuration *ret)
+void node_configuration_to_raft(const struct configuration *from, struct raft_configuration *ret)
 {
     static_assert((int)CONFIGURATION_VOTER == (int)RAFT_VOTER && (int)CONFIGURATION_LEARNER == (int)RAFT_LEARNER &&
                       (int)CONFIGURATION_INCOMING == (int)RAFT_INCOMING &&
@@ -328,7 +328,7 @@ bool replication_removed(const struct replication *replication)
 
 static void configurations_status(const struct replication *replication, struct node_status *ret)
 {
-    const struct storage_configuration *newest = node_configuration(replication);
+    const struct storage_configuration *newest = node_configuration_latest(replication);
     if (newest == NULL) return;
     ret->configuration_index = newest->index;
     ret->joint = configuration_is_joint(&newest->configuration);

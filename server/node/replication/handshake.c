@@ -38,7 +38,7 @@ void replication_transport_handshake(const struct replication *replication, stru
         .promise_ns = node_promise_ns(replication),
         .ring_bytes = o->ring_bytes,
     };
-    ret->configuration_index = node_configuration_settled(replication)->index;
+    ret->configuration_index = node_configuration_committed_or_joined(replication)->index;
 
     snprintf(ret->commit, sizeof ret->commit, "%s", o->build.commit);
     snprintf(ret->cluster, sizeof ret->cluster, "%s", o->cluster);

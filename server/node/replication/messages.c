@@ -94,7 +94,7 @@ static int entries_read(struct replication *replication, const struct transport_
                 node_format_level_refuse(replication, configuration_unread_version(at + ENTRY_HEADER_BYTES));
             if (rc != 0 || configurations == NODE_ENTRY_CONFIGURATIONS_MAX) return -1;
 
-            node_configuration_core(&configuration, &replication->messages->configurations[configurations]);
+            node_configuration_to_raft(&configuration, &replication->messages->configurations[configurations]);
             carried = &replication->messages->configurations[configurations++];
         }
 

@@ -185,7 +185,7 @@ void node_peers_vouch(struct replication *replication, const struct transport_me
     if (!node_claims_are_open(replication)) return; /* this node has not asked */
 
     /* Configurations are only comparable within one history of the cluster. */
-    const struct configuration *own = &node_configuration_known(replication)->configuration;
+    const struct configuration *own = &node_configuration_latest_or_joined(replication)->configuration;
     const struct configuration *sent = &committed->configuration;
     if (sent->incarnation != own->incarnation || sent->cluster_id != own->cluster_id) return;
     if (!configuration_is_newer(committed, &replication->peers->vouched)) return;
@@ -272,8 +272,8 @@ static uint64_t claim_record(struct replication *replication, const char *name, 
  * Source: Raft thesis 4.1 (a server accepts a leader that is not in its configuration). */
 static int provisional_name_check(struct replication *replication, const char *name, char *reason)
 {
-    const struct storage_configuration *known = node_configuration_known(replication);
-    const struct storage_configuration *own = node_configuration_settled(replication);
+    const struct storage_configuration *known = node_configuration_latest_or_joined(replication);
+    const struct storage_configuration *own = node_configuration_committed_or_joined(replication);
     const struct storage_configuration *vouched = &replication->peers->vouched;
     const struct configuration *settled = &(configuration_is_newer(vouched, own) ? vouched : own)->configuration;
 
@@ -316,7 +316,7 @@ static void warn_of_claims(const struct replication *replication, struct node_st
     if (leader != PEER_NONE && node_peer_may_lead(replication, leader)) return;
 
     char unknown[NODE_WARNING_BYTES / 4] = "", removed[sizeof unknown] = "";
-    const struct storage_configuration *known = node_configuration_known(replication);
+    const struct storage_configuration *known = node_configuration_latest_or_joined(replication);
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) {
         const struct peer_claim *claim = &replication->peers->claims[i];
         if (replication->now_ns >= claim->ends_ns) continue;
@@ -557,7 +557,7 @@ static bool peer_stays(const struct replication *replication, unsigned peer, con
 {
     const struct node_peer *row = &replication->peers->table[peer];
     switch (row->kind) {
-    case NODE_PEER_MEMBER: return node_configurations_name(replication, row->id);
+    case NODE_PEER_MEMBER: return node_configurations_contain(replication, row->id);
     case NODE_PEER_PROVISIONAL:
         /* The peer still knows more than we do, or has become a member and keeps its connection. */
         return row->provisional_index > known->index || configuration_find(&known->configuration, row->id) != NULL;
@@ -587,7 +587,7 @@ static bool member_is_at_listed_address(const struct replication *replication, u
 /* Brings the table in line with the known configuration. */
 void node_peers_fill(struct replication *replication)
 {
-    const struct storage_configuration *known = node_configuration_known(replication);
+    const struct storage_configuration *known = node_configuration_latest_or_joined(replication);
     const bool was_displaced = replication->peers->is_displaced;
     displacement_update(replication, &known->configuration);
 
@@ -694,7 +694,7 @@ static bool peer_yields_address(const struct replication *replication, unsigned 
     /* Neither has sent a handshake. A node that knows only the joint configuration must be able to answer the
      * replacement. So prefer the member that stays, and then the newer member. */
     const struct configuration_member *own =
-        configuration_find(&node_configuration_known(replication)->configuration, table[number].id);
+        configuration_find(&node_configuration_latest_or_joined(replication)->configuration, table[number].id);
     if (own == NULL) return true;
 
     bool leaves = own->role == CONFIGURATION_LEAVING, rival_leaves = rival->role == CONFIGURATION_LEAVING;
@@ -704,7 +704,7 @@ static bool peer_yields_address(const struct replication *replication, unsigned 
 /* The address at which to dial this peer; "" = do not dial, because another node is expected at that address. */
 static const char *address_to_dial(const struct replication *replication, unsigned number)
 {
-    const struct storage_configuration *known = node_configuration_known(replication);
+    const struct storage_configuration *known = node_configuration_latest_or_joined(replication);
     const struct node_peer *table = replication->peers->table;
     const char *address = replication->options.members[number].peer;
     if (table[number].kind != NODE_PEER_MEMBER || known == NULL) return address;
@@ -803,7 +803,7 @@ static void peers_log_presence(struct replication *replication)
 bool node_peer_advise_move(const struct replication *replication, unsigned peer, struct problem_text *ret)
 {
     const struct node_peer *row = &replication->peers->table[peer];
-    const struct storage_configuration *known = node_configuration_known(replication);
+    const struct storage_configuration *known = node_configuration_latest_or_joined(replication);
     const struct configuration_member *m = known != NULL ? configuration_find(&known->configuration, row->id) : NULL;
     if (m == NULL || row->said_peer[0] == 0) return false;
 
@@ -866,7 +866,7 @@ int node_peer_look(struct replication *replication, unsigned number)
 bool node_peers_step(struct replication *replication)
 {
     struct node_peers *peers = replication->peers;
-    const struct storage_configuration *known = node_configuration_known(replication);
+    const struct storage_configuration *known = node_configuration_latest_or_joined(replication);
 
     peers_record_acks(replication);
     if (node_is_operational(replication) && raft_is_leader(replication->raft)) node_peers_led(replication);
@@ -979,8 +979,8 @@ static int provisional_accept(struct replication *replication, unsigned *peer,
     /* The peer's configuration is no newer than ours, so we know its status. EGONE makes the peer shut down, and
      * therefore needs proof: a committed configuration that is newer than the peer's and lacks its id. The other
      * errors let the peer retry. */
-    if (complete && handshake->configuration_index <= node_configuration_known(replication)->index) {
-        if (node_configurations_name(replication, handshake->member_id))
+    if (complete && handshake->configuration_index <= node_configuration_latest_or_joined(replication)->index) {
+        if (node_configurations_contain(replication, handshake->member_id))
             return node_handshake_refuse(replication, reason, LOCKSTEP_EUNAVAILABLE, "%s is being admitted",
                                          handshake->name);
         if (handshake->configuration_index < node_configuration_committed(replication)->index)
@@ -1190,7 +1190,7 @@ static bool peer_may_know_leader(const struct replication *replication, const st
     /* Without certificates, the name would help an outsider to pose as the leader towards a fresh node. So tell only
      * a sender that already knows a member's name and address, and therefore gains nothing. */
     const struct configuration_member *member =
-        configuration_member_named(&node_configuration(replication)->configuration, handshake->name);
+        configuration_member_named(&node_configuration_latest(replication)->configuration, handshake->name);
     return member != NULL && strcmp(member->peer, handshake->address) == 0;
 }
 
@@ -1223,7 +1223,7 @@ void node_peer_known(struct replication *replication, const struct transport_han
 /* Warn where the configuration file, or a member itself, contradicts the log. The log takes precedence. */
 static void warn_of_differences(const struct replication *replication, struct node_status *ret)
 {
-    const struct configuration *known = &node_configuration_known(replication)->configuration;
+    const struct configuration *known = &node_configuration_latest_or_joined(replication)->configuration;
     for (uint32_t i = 0; i < known->member_count; i++) {
         const struct configuration_member *m = &known->members[i];
         unsigned peer = node_peer_of(replication, m->id);
@@ -1285,7 +1285,7 @@ static void peer_progress_status(const struct replication *replication, struct n
 static void peers_status(const struct replication *replication, struct node_status *ret)
 {
     const struct node_options *o = &replication->options;
-    const struct storage_configuration *newest = node_configuration(replication);
+    const struct storage_configuration *newest = node_configuration_latest(replication);
     for (unsigned number = 0; number < RAFT_MEMBERS_MAX; number++) {
         if (o->members[number].name[0] == 0) continue;
         ret->members[number].id = replication->peers->table[number].id;

@@ -149,20 +149,20 @@ struct majority_time node_majority_time(const struct replication *replication);
  * A returned configuration is valid until the list changes. NULL = this node has no cluster yet. */
 /* The newest configuration in the log, and the newest one that this node knows at all. A joining node knows the
  * configuration that admitted it before its log contains it. */
-const struct storage_configuration *node_configuration(const struct replication *replication);
-const struct storage_configuration *node_configuration_known(const struct replication *replication);
-/* The newest committed configuration. The later ones, up to node_configuration(), follow it in an array. */
+const struct storage_configuration *node_configuration_latest(const struct replication *replication);
+const struct storage_configuration *node_configuration_latest_or_joined(const struct replication *replication);
+/* The newest committed configuration. The later ones, up to node_configuration_latest(), follow it in an array. */
 const struct storage_configuration *node_configuration_committed(const struct replication *replication);
 /* The newest configuration that is known to be committed, also if it only admitted this node. Never NULL. */
-const struct storage_configuration *node_configuration_settled(const struct replication *replication);
+const struct storage_configuration *node_configuration_committed_or_joined(const struct replication *replication);
 
 /* Whether the committed configuration or any newer one names this id. A removed member counts until its removal is
  * committed, so that a leader that removes itself is heard until then (T35). */
-bool node_configurations_name(const struct replication *replication, raft_member id);
+bool node_configurations_contain(const struct replication *replication, raft_member id);
 /* The member with this id in the newest of those configurations that names it; NULL = none does. */
 const struct configuration_member *node_configurations_find(const struct replication *replication, raft_member id);
 /* Convert a configuration for the core, which knows no names or addresses. */
-void node_configuration_core(const struct configuration *from, struct raft_configuration *ret);
+void node_configuration_to_raft(const struct configuration *from, struct raft_configuration *ret);
 
 /* Take the configurations of the log that was just opened. Returns 0 or ENOMEM. */
 int node_configurations_recover(struct replication *replication, const struct storage_recovered *recovered);
@@ -438,7 +438,7 @@ void node_peer_request_refused(struct replication *replication, unsigned number)
 /* The core has rejected this message because its term is too far ahead (R12). */
 void node_peer_term_refused(struct replication *replication, const struct transport_message *message);
 
-/* Give each member of node_configuration_known() a number now, and free the numbers of former members. */
+/* Give each member of node_configuration_latest_or_joined() a number now, and free the numbers of former members. */
 void node_peers_fill(struct replication *replication);
 /* The members, or this node's handshake, have changed. The transport is told at the end of the iteration. */
 void node_peers_update(struct replication *replication);

@@ -89,7 +89,7 @@ static uint32_t request_newest_level(const struct requests *requests, const stru
 static void request_finalize_upgrade(struct requests *requests, const struct node_machine_request *request,
                                      bool members_change, struct node_machine_result *ret)
 {
-    const struct configuration *c = &node_configuration(&requests->replication)->configuration;
+    const struct configuration *c = &node_configuration_latest(&requests->replication)->configuration;
     const uint32_t level = request_newest_level(requests, c);
     struct configuration next;
 

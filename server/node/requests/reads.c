@@ -351,7 +351,7 @@ static int query_take(struct requests *requests, const struct node_query *query,
 
     /* Until a replica has applied the recovery, it is not fenced, and its map may lead to the original of a copy
      * (SH14). */
-    const struct storage_configuration *known = node_configuration_known(&requests->replication);
+    const struct storage_configuration *known = node_configuration_latest_or_joined(&requests->replication);
     if (query->kind == KIND_GET_MAP && known->configuration.incarnation > 1) index = MAX(index, known->index);
 
     struct node_read read = {

@@ -153,7 +153,7 @@ static struct dry_run_scope upgrade_scope(const struct node_machine_request *req
 /* Whether the log names this version already, for example because an earlier leader began the upgrade. */
 static bool upgrade_is_logged(const struct requests *requests, const struct version_id *id)
 {
-    const struct machine_record *newest = &node_configuration(&requests->replication)->configuration.machine;
+    const struct machine_record *newest = &node_configuration_latest(&requests->replication)->configuration.machine;
     return version_same(&newest->active.id, id) && !upgrade_is_blocked(requests);
 }
 
@@ -165,7 +165,7 @@ static void upgrade_begin(struct requests *requests, const struct node_machine_r
     const bool is_logged = upgrade_is_logged(requests, &request->id);
     if (!is_logged && upgrade_awaits_time(requests)) return;
 
-    const struct machine_record *newest = &node_configuration(&requests->replication)->configuration.machine;
+    const struct machine_record *newest = &node_configuration_latest(&requests->replication)->configuration.machine;
     *u = (struct node_upgrade){.step = UPGRADE_SWITCH,
                                .request = *request,
                                .began_ns = requests->now_ns,
@@ -258,7 +258,7 @@ static bool report_is_halted_earlier(const struct requests *requests, const stru
 static bool upgrade_collect(struct requests *requests)
 {
     struct node_upgrade *u = requests->upgrade;
-    const struct configuration *c = &node_configuration(&requests->replication)->configuration;
+    const struct configuration *c = &node_configuration_latest(&requests->replication)->configuration;
     const struct dry_run_report *own = node_dry_run_report(&requests->apply);
     uint64_t start_ns = 0, resident_bytes = 0;
     char names[512] = "";
@@ -456,14 +456,14 @@ static void upgrade_switch(struct requests *requests)
 static bool upgrade_configured_is_active(const struct requests *requests)
 {
     return version_same(&requests->options.plugin->file.id,
-                        &node_configuration(&requests->replication)->configuration.machine.active.id);
+                        &node_configuration_latest(&requests->replication)->configuration.machine.active.id);
 }
 
 /* The first member that is not known to have this node's configured file; NULL = all have it. A silent member no longer
  * counts when the log names that file, so that a new leader can report the result of an upgrade. */
 static const struct configuration_member *upgrade_member_without_file(const struct requests *requests)
 {
-    const struct configuration *c = &node_configuration(&requests->replication)->configuration;
+    const struct configuration *c = &node_configuration_latest(&requests->replication)->configuration;
     for (uint32_t i = 0; i < c->member_count; i++) {
         const struct report *report = node_report_of(&requests->apply, c->members[i].id);
         bool has_file = report != NULL ? version_same(&report->configured, &requests->options.plugin->file.id)

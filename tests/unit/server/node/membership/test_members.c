@@ -817,10 +817,11 @@ static void hurt_something(struct cluster *cluster, struct random *random, bool 
 static void stop_forgotten_nodes(struct cluster *cluster)
 {
     const struct configuration *now =
-        &node_configuration(&cluster_node(cluster, leader_of(cluster))->replication)->configuration;
+        &node_configuration_latest(&cluster_node(cluster, leader_of(cluster))->replication)->configuration;
     for (unsigned i = 0; i < 6; i++) {
         if (!cluster_runs(cluster, i) || !status_of(cluster, i).operational) continue;
-        const struct configuration *known = &node_configuration(&cluster_node(cluster, i)->replication)->configuration;
+        const struct configuration *known =
+            &node_configuration_latest(&cluster_node(cluster, i)->replication)->configuration;
         bool knows_a_member = false;
         for (unsigned k = 0; k < known->member_count; k++)
             knows_a_member |= configuration_member_named(now, known->members[k].name) != NULL;

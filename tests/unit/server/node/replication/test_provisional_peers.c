@@ -174,7 +174,7 @@ TEST(only_a_member_confirms_a_name)
     node_transport_handshake(cluster_node(cluster, 1), &handshake);
     set_isolated(true);
     struct node *node = cluster_node(cluster, 0);
-    struct storage_configuration forged = *node_configuration(&node->replication);
+    struct storage_configuration forged = *node_configuration_latest(&node->replication);
     handshake.member_id = handshake.configuration_index = forged.index = 4711;
     ck_assert_int_eq(greet(cluster, 0, &handshake, reason), 0); /* a provisional peer that calls itself n2 */
     snprintf(forged.configuration.members[1].name, CONFIGURATION_NAME_BYTES_MAX, "n9");
@@ -277,7 +277,7 @@ static int greet_after_vouch(unsigned member, const struct storage_configuration
 TEST(a_confirmation_counts_only_if_asked_for_and_only_until_a_member_leads)
 {
     begin(3, 3);
-    struct storage_configuration forged = *node_configuration(&cluster_node(cluster, 0)->replication);
+    struct storage_configuration forged = *node_configuration_latest(&cluster_node(cluster, 0)->replication);
     forged.index = 4711;
     snprintf(forged.configuration.members[1].name, CONFIGURATION_NAME_BYTES_MAX, "n9");
     set_isolated(true);
