@@ -567,8 +567,8 @@ static void owner_proposed(void *context, uint64_t tag, const struct reply *outc
     }
 
     struct operation *operation = &world->operations[world->calls[tag].operation];
-    world->counts[COUNT_TRACED_ANSWERED] += take_count(&m->host.node->counters.doubts_answered);
-    world->counts[COUNT_TRACED_NOT_APPENDED] += take_count(&m->host.node->counters.doubts_not_appended);
+    world->counts[COUNT_TRACED_ANSWERED] += take_count(&m->host.node->counters.traced_answered);
+    world->counts[COUNT_TRACED_NOT_APPENDED] += take_count(&m->host.node->counters.traced_not_appended);
 
     machine_changes_check_answer(world, operation->session, operation->seq, outcome);
     if (outcome->error != 0 && outcome->code == SESSIONS_CODE_KEY && outcome->error != LOCKSTEP_EREPLIED &&

@@ -511,7 +511,7 @@ struct node_counters {
     uint64_t commands_appended, entries_appended, bytes_appended;
     uint64_t append_entries_sent, elections, rejected_full, frames_refused;
     uint64_t commands_applied;                     /* without replays */
-    uint64_t doubts_answered, doubts_not_appended; /* commands whose outcome this node has found in its log (M13) */
+    uint64_t traced_answered, traced_not_appended; /* commands whose outcome this node has found in its log (M13) */
     uint64_t terms_refused;    /* messages rejected because their term was too far above this node's (R12) */
     uint64_t observer_entries; /* entries sent to observers from the log on the disk */
     uint64_t state_differs;    /* how often an alarm began because hashes differ (D1) */

@@ -111,8 +111,8 @@ static void node_metrics(struct api *api, struct buffer *to)
     counter(to, "commands_repeated_total", "Duplicate commands that were not applied again.", s->runner.repeated);
     metric_head(to, "counter", "commands_traced_total",
                 "Commands in flight when a leader was lost, by the outcome that this node found in its log.");
-    metric_labelled(to, "commands_traced_total", "outcome", "answered", (double)s->counters.doubts_answered);
-    metric_labelled(to, "commands_traced_total", "outcome", "not_appended", (double)s->counters.doubts_not_appended);
+    metric_labelled(to, "commands_traced_total", "outcome", "answered", (double)s->counters.traced_answered);
+    metric_labelled(to, "commands_traced_total", "outcome", "not_appended", (double)s->counters.traced_not_appended);
 
     gauge(to, "sessions", "Open client sessions.", s->runner.sessions);
     gauge(to, "idempotency_keys", "Idempotency keys currently remembered, out of at most 1,048,576.", s->runner.keys);

@@ -22,7 +22,7 @@ struct requests {
 
     /* Each of these structs is defined in the file of its name. */
     struct node_backups *backups;
-    struct node_doubts *doubts;
+    struct node_unknown_outcomes *unknown_outcomes;
     struct node_events *events;
     struct node_forwards *forwards;
     struct node_observers *observers;
@@ -34,15 +34,15 @@ struct requests {
 };
 
 NODE_MODULE_TYPE(requests);
-extern const struct requests_module node_backups_module, node_doubts_module, node_events_module, node_forwards_module,
-    node_observers_module, node_proposals_module, node_reads_module, node_skip_promises_module, node_ticks_module,
-    node_upgrade_module;
+extern const struct requests_module node_backups_module, node_unknown_outcomes_module, node_events_module,
+    node_forwards_module, node_observers_module, node_proposals_module, node_reads_module, node_skip_promises_module,
+    node_ticks_module, node_upgrade_module;
 
 /* The work of these modules in each loop iteration; node.c has the order. */
 typedef void requests_step(struct requests *requests);
 requests_step node_observers_step, node_upgrade_step, node_read_round_step, node_proposals_step,
     node_proposals_drain_step, node_events_step, node_skip_promises_step, node_reads_step, node_backups_step,
-    node_forwards_step, node_doubts_step, node_ticks_step;
+    node_forwards_step, node_unknown_outcomes_step, node_ticks_step;
 
 /* interface.c calls these for the public functions, which have node_ in place of the layer in their names. */
 struct node_watch_view requests_watch_view(struct requests *requests);
@@ -62,7 +62,7 @@ struct backup_ages node_backups_known(const struct requests *requests);
 /* Another member has reported its own backups. */
 void node_backups_hear(struct requests *requests, struct backup_ages ages);
 
-/* --- doubts.c: determines the outcome of a traced command after its leader was lost. */
+/* --- unknown_outcomes.c: determines the outcome of a traced command after its leader was lost. */
 /* How to recognise a command in the log (M13). */
 struct command_trace {
     uint64_t tag;           /* for the owner */
@@ -73,7 +73,7 @@ struct command_trace {
 };
 
 /* Take over a command with an unknown outcome. The owner gets exactly one outcome, possibly from within this call. */
-void node_doubts_add(struct requests *requests, const struct command_trace *trace);
+void node_unknown_outcomes_add(struct requests *requests, const struct command_trace *trace);
 
 /* --- events.c: keeps the state machine's newest events, and decides how far watchers may read them. */
 /* The next machine replaces the whole history, because the state that produced the history is given up. */

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_doubts.c - M13: what a node finds out about a traced command whose leader is lost. */
+/* test_unknown_outcomes.c - M13: what a node finds out about a traced command whose leader is lost. */
 #include "server/node/layers.h"
 #include "tests/unit/server/node/machines.h"
 
@@ -52,7 +52,7 @@ TEST(follower_answers_a_command_that_the_lost_leader_has_applied)
     cluster_kill(cluster, leader);
     ck_assert(outcome_of(command).state == PROPOSAL_APPLIED && outcome_of(others).state == PROPOSAL_APPLIED);
     ck_assert_uint_eq(
-        status_of(cluster, follower).counters.doubts_answered + status_of(cluster, other).counters.doubts_answered, 1);
+        status_of(cluster, follower).counters.traced_answered + status_of(cluster, other).counters.traced_answered, 1);
     cluster_check(cluster);
 }
 
@@ -99,7 +99,7 @@ TEST_LOOP(former_leader_finds_out_about_its_own_commands, 0, 2)
     cluster_pause(cluster, leader, false);
     ck_assert_int_eq(outcome_of(first).error, is_replicated ? 0 : LOCKSTEP_ENOTLEADER);
     ck_assert_int_eq(outcome_of(second).error, is_replicated ? 0 : LOCKSTEP_ENOTLEADER);
-    ck_assert_uint_eq(status_of(cluster, leader).counters.doubts_answered > 0, is_replicated);
+    ck_assert_uint_eq(status_of(cluster, leader).counters.traced_answered > 0, is_replicated);
     cluster_check(cluster);
 }
 
