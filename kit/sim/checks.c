@@ -475,10 +475,11 @@ static void check_node_commits(struct member *m)
 /* --- roles ---------------------------------------------------------------------------------------------------- */
 
 /* Whether this entry of the member's log is corrupt now, and cannot be read. */
-static bool rot_hides_entry(const struct member *m, raft_index index)
+static bool corruption_hides_entry(const struct member *m, raft_index index)
 {
-    const struct rot *rot = &m->world->rot;
-    return rot->on && rot->i == m->i && rot->where == ROT_ENTRY && rot->number == index;
+    const struct corruption *corruption = &m->world->corruption;
+    return corruption->on && corruption->i == m->i && corruption->where == CORRUPTION_ENTRY &&
+           corruption->number == index;
 }
 
 /* Check that the node's term never falls. For a new leader, also check election safety and leader completeness. */
@@ -512,7 +513,7 @@ static void check_term_and_leader(struct member *m)
 
     if (index <= member_compacted_index(m)) return;
     bool holds = raft_last_index(m->host.node->raft) >= index;
-    if (holds && !rot_hides_entry(m, index))
+    if (holds && !corruption_hides_entry(m, index))
         holds =
             entry_of(m, index, &held_term, &held) && held == ITEM(truth->committed, index, struct entry_committed)->crc;
     if (!holds)
@@ -682,20 +683,20 @@ static void check_cluster(struct member *m)
 }
 
 /* The member's node is operational. If its files were corrupted before the start, the node has overcome that. */
-static void rot_survived(struct member *m)
+static void corruption_survived(struct member *m)
 {
     struct world *world = m->world;
-    if (!world->rot.on || world->rot.i != m->i) return;
-    if (world->rot.runs && world->rot.starts == m->starts) return; /* the corruption may still be unnoticed */
+    if (!world->corruption.on || world->corruption.i != m->i) return;
+    if (world->corruption.runs && world->corruption.starts == m->starts) return; /* perhaps still unnoticed */
 
     /* A start reads only the footers of SSTables, so it does not show that one is repaired. */
-    if (world->rot.where == ROT_TABLE && rot_is_unrepaired(world)) return;
+    if (world->corruption.where == CORRUPTION_TABLE && corruption_is_unrepaired(world)) return;
 
-    world->rot.on = false;
+    world->corruption.on = false;
     world->repaired += node_repair_count(&m->host.node->membership);
 }
 
-/* Only rot may make an SSTable unreadable (DK4), and that is never the fault of a command or a query (DK30). */
+/* Only corruption may make an SSTable unreadable (DK4), and that is never the fault of a command or a query (DK30). */
 static void check_node_tables(struct member *m)
 {
     struct world *world = m->world;
@@ -704,11 +705,11 @@ static void check_node_tables(struct member *m)
     storage_status_read(node->storage, &status);
 
     const bool has_bad_table = m->host.map_faults != 0 || status.tables.corrupt_id != 0;
-    if (has_bad_table && !m->had_table_rot && m->flush_failed_ns == 0)
+    if (has_bad_table && !m->had_table_corruption && m->flush_failed_ns == 0)
         world_violated(world, "DK4: an SSTable of n%u is missing or wrong, although none has rotted", m->i + 1);
 
     const bool calls_may_fail = world->plan.troubles_machine || world->counts[COUNT_FAILURES] != 0;
-    if (m->had_table_rot && !calls_may_fail && node->machine->suspect_index != 0)
+    if (m->had_table_corruption && !calls_may_fail && node->machine->suspect_index != 0)
         world_violated(world, "DK30: n%u blames a call for a corrupt SSTable", m->i + 1);
 
     if (node_flush_rejected(&node->apply) != 0)
@@ -735,7 +736,7 @@ void checks_after_iteration(struct member *m)
         check_persistent_state(m);
     }
     m->seen.operational = true;
-    rot_survived(m);
+    corruption_survived(m);
 
     check_node_log(m);
     check_term_and_leader(m);

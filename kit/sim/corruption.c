@@ -1,14 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* rot.c - corrupts bytes of a member's files (J7, T54). Only one member at a time is affected, so only a minority.
+/* corruption.c - corrupts bytes of a member's files (J7, T54). Only one member at a time is affected, so a minority.
  * Usually the member is down. The next start finds all data, fetches missing data from peers, or rejects. If no peer
- * can help, the simulator restores the bytes from a copy. Snapshots and log entries also rot while the member runs; the
- * member continues and replaces those that it finds corrupt. A corrupt snapshot is no reason to exit or to reject a
- * start, unless the member is alone. A corrupt SSTable never is: the replica gets a state transfer.
- * The journal's newest frames never rot. Corruption counts as a torn tail unless a later frame records the corrupt
+ * can help, the simulator restores the bytes from a copy. Snapshots and log entries are also corrupted while the member
+ * runs; the member continues and replaces those that it finds corrupt. A corrupt snapshot is no reason to exit or to
+ * reject a start, unless the member is alone. A corrupt SSTable never is: the replica gets a state transfer.
+ * The journal's newest frames are spared. Corruption counts as a torn tail unless a later frame records the corrupt
  * frame as flushed (J2), and a power cut may remove the newest frame.
  *
- * *Rot* is silent corruption of data that was already durable. rot_happen() changes the bytes and keeps the
- * originals. The episode ends when the node has repaired the damage, or when rot_undo() puts the originals back. */
+ * The corruption is silent, and hits data that was already durable. corruption_inject() changes the bytes and keeps the
+ * originals. The episode ends when the node has repaired the data, or when corruption_undo() puts the originals back.
+ * Plans and traces print this fault as "rot". */
 #include <stdio.h>
 #include <string.h>
 
@@ -79,124 +80,128 @@ static bool pick_frame(struct world *world, const uint8_t *journal, size_t bytes
 }
 
 /* Choose the place, offset and count of the corruption. Returns false if there is nothing to corrupt. */
-static bool rot_choose_target(struct world *world, struct member *m)
+static bool corruption_choose_target(struct world *world, struct member *m)
 {
-    struct rot *rot = &world->rot;
+    struct corruption *corruption = &world->corruption;
     size_t from = 0, bytes = 0, all = 0;
-    const raft_index stored = rot->runs ? storage_stored(m->host.node->storage) : m->died_durable;
+    const raft_index stored = corruption->runs ? storage_stored(m->host.node->storage) : m->died_durable;
     const raft_index snapshot = newest_snapshot(m);
     const uint64_t table = oldest_table(m);
 
     const uint64_t kind = random_below(&world->random, 20);
     if (kind < 10)
-        rot->where = ROT_JOURNAL;
+        corruption->where = CORRUPTION_JOURNAL;
     else if (kind < 18)
-        rot->where = ROT_ENTRY;
+        corruption->where = CORRUPTION_ENTRY;
     else if (kind < 19)
-        rot->where = ROT_STATE;
+        corruption->where = CORRUPTION_STATE;
     else
-        rot->where = ROT_SMALL_FILE;
-    if (rot->runs) rot->where = ROT_ENTRY;
-    if (snapshot != 0 && random_chance(&world->random, 2, 3)) rot->where = ROT_SNAPSHOT;
-    if (table != 0 && random_chance(&world->random, 1, 2)) rot->where = ROT_TABLE;
+        corruption->where = CORRUPTION_SMALL_FILE;
+    if (corruption->runs) corruption->where = CORRUPTION_ENTRY;
+    if (snapshot != 0 && random_chance(&world->random, 2, 3)) corruption->where = CORRUPTION_SNAPSHOT;
+    if (table != 0 && random_chance(&world->random, 1, 2)) corruption->where = CORRUPTION_TABLE;
 
-    switch (rot->where) {
-    case ROT_STATE: rot->number = 1; break;
-    case ROT_SMALL_FILE: rot->number = random_below(&world->random, 2); break;
-    case ROT_SNAPSHOT: rot->number = snapshot; break;
-    case ROT_TABLE: rot->number = table; break;
-    default: rot->number = 0;
+    switch (corruption->where) {
+    case CORRUPTION_STATE: corruption->number = 1; break;
+    case CORRUPTION_SMALL_FILE: corruption->number = random_below(&world->random, 2); break;
+    case CORRUPTION_SNAPSHOT: corruption->number = snapshot; break;
+    case CORRUPTION_TABLE: corruption->number = table; break;
+    default: corruption->number = 0;
     }
 
     /* Old entries may be compacted, so try a few. */
-    for (int tries = 0; rot->where == ROT_ENTRY && tries < TRIES && all == 0; tries++) {
-        rot->number = 1 + random_below(&world->random, stored + 1);
-        if (rot_target_bytes(world, &all) == NULL) all = 0;
+    for (int tries = 0; corruption->where == CORRUPTION_ENTRY && tries < TRIES && all == 0; tries++) {
+        corruption->number = 1 + random_below(&world->random, stored + 1);
+        if (corruption_target_bytes(world, &all) == NULL) all = 0;
     }
 
-    const uint8_t *at = rot_target_bytes(world, &all);
+    const uint8_t *at = corruption_target_bytes(world, &all);
     if (at == NULL || all == 0) return false;
     bytes = all;
-    if (rot->where == ROT_JOURNAL && !pick_frame(world, at, all, &from, &bytes)) return false;
+    if (corruption->where == CORRUPTION_JOURNAL && !pick_frame(world, at, all, &from, &bytes)) return false;
 
     /* Corrupt a single bit, or a whole sector. */
-    rot->offset = from + random_below(&world->random, bytes);
-    rot->count = 1;
+    corruption->offset = from + random_below(&world->random, bytes);
+    corruption->count = 1;
     if (random_chance(&world->random, 1, 3)) {
-        rot->offset -= rot->offset % SECTOR_BYTES;
-        rot->count = SECTOR_BYTES;
+        corruption->offset -= corruption->offset % SECTOR_BYTES;
+        corruption->count = SECTOR_BYTES;
     }
-    if (rot->offset + rot->count > all) rot->count = (uint32_t)(all - rot->offset);
+    if (corruption->offset + corruption->count > all) corruption->count = (uint32_t)(all - corruption->offset);
     return true;
 }
 
-void rot_happen(struct world *world, struct member *m, uint64_t until_ns)
+void corruption_inject(struct world *world, struct member *m, uint64_t until_ns)
 {
-    struct rot *rot = &world->rot;
-    if (rot->on || m->id == 0 || !m->was_member || m->stopping) return;
+    struct corruption *corruption = &world->corruption;
+    if (corruption->on || m->id == 0 || !m->was_member || m->stopping) return;
 
-    rot->runs = m->host.node != NULL && m->seen.operational && random_chance(&world->random, 1, 2);
-    if (m->host.node != NULL && !rot->runs) world_crash(world, m->i, random_chance(&world->random, 1, 2), until_ns);
-    rot->i = m->i;
-    rot->starts = m->starts;
-    if ((m->died_term == 0 && !rot->runs) || !rot_choose_target(world, m)) return;
+    corruption->runs = m->host.node != NULL && m->seen.operational && random_chance(&world->random, 1, 2);
+    if (m->host.node != NULL && !corruption->runs)
+        world_crash(world, m->i, random_chance(&world->random, 1, 2), until_ns);
+    corruption->i = m->i;
+    corruption->starts = m->starts;
+    if ((m->died_term == 0 && !corruption->runs) || !corruption_choose_target(world, m)) return;
 
     size_t all = 0;
-    uint8_t *at = rot_target_bytes(world, &all) + rot->offset;
-    memcpy(rot->was, at, rot->count);
-    for (uint32_t k = 0; k < rot->count; k++)
-        at[k] ^= rot->count == 1 ? (uint8_t)(1u << random_below(&world->random, 8))
-                                 : (uint8_t)random_below(&world->random, 256);
-    memcpy(rot->is, at, rot->count);
+    uint8_t *at = corruption_target_bytes(world, &all) + corruption->offset;
+    memcpy(corruption->was, at, corruption->count);
+    for (uint32_t k = 0; k < corruption->count; k++)
+        at[k] ^= corruption->count == 1 ? (uint8_t)(1u << random_below(&world->random, 8))
+                                        : (uint8_t)random_below(&world->random, 256);
+    memcpy(corruption->is, at, corruption->count);
 
-    rot->on = true;
-    m->had_table_rot |= rot->where == ROT_TABLE;
-    rot->undo_ns = world->now_ns + random_between(&world->random, SIM_S, 20 * SIM_S);
-    trace_event(&world->trace, world->now_ns, m->i, TRACE_ROT, rot->where, rot->number, rot->offset, rot->count);
+    corruption->on = true;
+    m->had_table_corruption |= corruption->where == CORRUPTION_TABLE;
+    corruption->undo_ns = world->now_ns + random_between(&world->random, SIM_S, 20 * SIM_S);
+    trace_event(&world->trace, world->now_ns, m->i, TRACE_CORRUPTION, corruption->where, corruption->number,
+                corruption->offset, corruption->count);
 }
 
-bool rot_excuses(const struct member *m, int error)
+bool corruption_explains_error(const struct member *m, int error)
 {
-    const struct rot *rot = &m->world->rot;
+    const struct corruption *corruption = &m->world->corruption;
     bool alone = m->died_configuration.count < 2 || m->died_alone_on_disk;
-    return rot->on && rot->i == m->i && (error == LOCKSTEP_ECORRUPT || error == LOCKSTEP_EVERSION) &&
-           rot->where != ROT_TABLE && (rot->where != ROT_SNAPSHOT || alone);
+    return corruption->on && corruption->i == m->i && (error == LOCKSTEP_ECORRUPT || error == LOCKSTEP_EVERSION) &&
+           corruption->where != CORRUPTION_TABLE && (corruption->where != CORRUPTION_SNAPSHOT || alone);
 }
 
-void rot_undo(struct world *world)
+void corruption_undo(struct world *world)
 {
-    struct rot *rot = &world->rot;
+    struct corruption *corruption = &world->corruption;
     size_t all = 0;
     /* Keep bytes that were repaired or rewritten since the corruption. */
-    if (rot_is_unrepaired(world)) memcpy(rot_target_bytes(world, &all) + rot->offset, rot->was, rot->count);
-    trace_event(&world->trace, world->now_ns, rot->i, TRACE_ROT_UNDONE, rot->where);
-    rot->on = false;
+    if (corruption_is_unrepaired(world))
+        memcpy(corruption_target_bytes(world, &all) + corruption->offset, corruption->was, corruption->count);
+    trace_event(&world->trace, world->now_ns, corruption->i, TRACE_CORRUPTION_UNDONE, corruption->where);
+    corruption->on = false;
 }
 
-void rot_work(struct world *world)
+void corruption_work(struct world *world)
 {
-    struct rot *rot = &world->rot;
-    if (!rot->on || rot->undo_ns > world->now_ns) return;
+    struct corruption *corruption = &world->corruption;
+    if (!corruption->on || corruption->undo_ns > world->now_ns) return;
 
-    struct member *m = &world->members[rot->i];
-    rot->undo_ns = world->now_ns + SIM_S;
+    struct member *m = &world->members[corruption->i];
+    corruption->undo_ns = world->now_ns + SIM_S;
     if (m->host.node == NULL) return; /* the node has not seen the corruption yet */
 
-    if (rot->runs && rot->starts == m->starts && !rot_is_unrepaired(world)) {
-        rot->on = false;
+    if (corruption->runs && corruption->starts == m->starts && !corruption_is_unrepaired(world)) {
+        corruption->on = false;
         world->healed++;
         return;
     }
 
     /* The node has not repaired the corruption in time. Like an operator, stop the node and restore the bytes. */
     world_crash(world, m->i, false, world->now_ns + random_between(&world->random, SIM_MS, 500 * SIM_MS));
-    rot_undo(world);
+    corruption_undo(world);
 }
 
-void rot_end(struct world *world)
+void corruption_end(struct world *world)
 {
-    struct rot *rot = &world->rot;
-    if (!rot->on) return;
-    if (world->members[rot->i].host.node != NULL) world_crash(world, rot->i, false, world->now_ns + SIM_MS);
-    rot_undo(world);
+    struct corruption *corruption = &world->corruption;
+    if (!corruption->on) return;
+    if (world->members[corruption->i].host.node != NULL)
+        world_crash(world, corruption->i, false, world->now_ns + SIM_MS);
+    corruption_undo(world);
 }

@@ -2,7 +2,8 @@
 /* faults.c - chooses the faults and their times. Each kind recurs after a random time around the plan's mean.
  *
  * The scheduler calls faults_work() at world->faults_next_ns. Simple faults are injected here; those that need their
- * own checks are in rot.c, earlier.c, incarnation.c, members.c, defects.c and admin.c. When the safety phase ends,
+ * own checks are in corruption.c, stale_copy.c, incarnation.c, members.c, defects.c and admin.c.
+ * When the safety phase ends,
  * faults_end() repairs the cluster but *gives up* a random minority, which stays broken. That tests whether a
  * majority alone really suffices. */
 #include "base/assert.h"
@@ -34,7 +35,7 @@ static void faults_update_next(struct world *world)
     uint64_t next = world->admin.due_ns;
     for (unsigned kind = 0; kind < FAULTS; kind++)
         if (world->fault_due_ns[kind] < next) next = world->fault_due_ns[kind];
-    if (world->rot.on && world->rot.undo_ns < next) next = world->rot.undo_ns;
+    if (world->corruption.on && world->corruption.undo_ns < next) next = world->corruption.undo_ns;
     if (world->survivor.m != NULL && world->survivor.due_ns < next) next = world->survivor.due_ns;
 
     for (unsigned from = 0; from < world->plan.nodes; from++) {
@@ -318,13 +319,13 @@ static void fault_inject(struct world *world, enum plan_fault kind)
         if (runs && !world_paused(m)) fault_transfer_leadership(world, m);
         break;
     case FAULT_MEMBERS: members_operate(world); break;
-    case FAULT_ROT: rot_happen(world, m, until_ns); break;
+    case FAULT_CORRUPTION: corruption_inject(world, m, until_ns); break;
     case FAULT_LOCAL:
         if (i == other) break;
         trace_event(&world->trace, world->now_ns, i, TRACE_LOCAL_HANG_UP, other);
         sim_link_hang_up(world->links, i, other);
         break;
-    case FAULT_EARLIER: earlier_happen(world, m); break;
+    case FAULT_STALE_COPY: stale_copy_inject(world, m); break;
     case FAULT_AWAY: fault_cut_shared_memory(world, m, until_ns); break;
     case FAULT_MAJORITY: majority_lost(world, m); break;
     case FAULT_ASLEEP: fault_pause_all(world, length_of_outage(world)); break;
@@ -353,7 +354,7 @@ void faults_work(struct world *world)
             if (world->partitions[from][to].until_ns != 0 && world->partitions[from][to].until_ns <= world->now_ns)
                 partition_heal(world, from, to);
 
-    rot_work(world);
+    corruption_work(world);
     incarnation_work(world);
     admin_work(world);
 
@@ -420,7 +421,7 @@ void faults_end(struct world *world)
                                                                  .delay_ns_max = plan->doorbell_ns_max});
 
     bool all_bootstrapped = true;
-    rot_end(world);
+    corruption_end(world);
     if (world->survivor.m != NULL) fault_repair_member(world, world->survivor.m); /* `recover` needs space */
     incarnation_end(world);
     defects_end(world);

@@ -115,7 +115,7 @@ void majority_lost(struct world *world, struct member *m)
     struct survivor *survivor = &world->survivor;
     /* The survivor must be a listed node. Otherwise the emptied nodes would bootstrap a cluster of their own. */
     if (survivor->m != NULL || m->i >= world->plan.listed || !m->was_member || m->id == 0) return;
-    if (world->rot.on || m->full_until_ns != 0) return;
+    if (world->corruption.on || m->full_until_ns != 0) return;
 
     if (m->host.node != NULL) world_crash(world, m->i, random_chance(&world->random, 1, 2), SIM_NEVER);
     if (m->died_term == 0) return; /* the node never reached a term */
@@ -150,7 +150,7 @@ void incarnation_work(struct world *world)
 
     survivor->due_ns = world->now_ns + random_between(&world->random, SIM_MS, SIM_S);
     if (!survivor->is_alone) {
-        if (!world->rot.on) incarnation_wipe_others(world);
+        if (!world->corruption.on) incarnation_wipe_others(world);
         return;
     }
 

@@ -99,13 +99,13 @@ static void start_failed(struct member *m, int error, const char *why)
     bool power_cut = !sim_disk_powered(m->host.disk);
     bool full = error == LOCKSTEP_ENOSPC && m->full_until_ns != 0;
     bool wiped = error == LOCKSTEP_ECORRUPT && world->all_hosts_went_down;
-    bool rotten = !power_cut && rot_excuses(m, error);
-    if (!power_cut && m->flush_failed_ns == 0 && !full && !world_was_removed(m) && !rotten && !wiped)
+    bool is_corrupt = !power_cut && corruption_explains_error(m, error);
+    if (!power_cut && m->flush_failed_ns == 0 && !full && !world_was_removed(m) && !is_corrupt && !wiped)
         world_violated(world, "n%u does not start on its own data: error %d: %s", m->i + 1, error, why);
 
     if (!power_cut) sim_disk_kill(m->host.disk);
     sim_disk_power_on(m->host.disk);
-    if (rotten) rot_undo(world);
+    if (is_corrupt) corruption_undo(world);
 
     m->flush_fails = false;
     m->flush_failed_ns = 0;
@@ -250,6 +250,6 @@ void world_wipe(struct world *world, unsigned i)
     trace_event(&world->trace, world->now_ns, i, TRACE_WIPE, 0);
     world_open_disk(m);
     m->full_until_ns = 0;
-    if (world->rot.i == i) world->rot.on = false;
+    if (world->corruption.i == i) world->corruption.on = false;
     checks_wiped(m);
 }

@@ -33,13 +33,13 @@ static const struct {
     [FAULT_WALL_CLOCK] = {"clock", 30, 1000, 10000},
     [FAULT_TRANSFER] = {"transfer", 40, 500, 8000},
     [FAULT_MEMBERS] = {"members", 40, 300, 6000},
-    [FAULT_ROT] = {"rot", 25, 500, 8000},
+    [FAULT_CORRUPTION] = {"rot", 25, 500, 8000},
     [FAULT_LOCAL] = {"local", 50, 200, 5000},
     [FAULT_AWAY] = {"away", 40, 1000, 10000},
     [FAULT_MAJORITY] = {"majority", 25, 3000, 20000},
     [FAULT_ITERATION] = {"iteration", 40, 300, 5000},
     [FAULT_ASLEEP] = {"asleep", 15, 4000, 20000},
-    [FAULT_EARLIER] = {"earlier", 40, 300, 3000},
+    [FAULT_STALE_COPY] = {"earlier", 40, 300, 3000},
     [FAULT_ALL_FULL] = {"all-full", 15, 4000, 20000},
     [FAULT_CALL] = {"call", 60, 500, 8000},
     [FAULT_COMMAND] = {"command", 60, 1000, 15000},
@@ -117,7 +117,7 @@ static void plan_fault(struct sim_plan *plan, struct random *r, enum plan_fault 
 
 static void plan_faults(struct sim_plan *plan, struct random *r)
 {
-    for (enum plan_fault kind = 0; kind < FAULT_ROT; kind++) plan_fault(plan, r, kind);
+    for (enum plan_fault kind = 0; kind < FAULT_CORRUPTION; kind++) plan_fault(plan, r, kind);
     if (plan->fault_ns[FAULT_MEMBERS] != 0) {
         plan->nodes += (unsigned)random_below(r, 4);
         if (plan->nodes > SIM_NODES_MAX) plan->nodes = SIM_NODES_MAX;
@@ -222,7 +222,7 @@ static void plan_growth(struct sim_plan *plan, struct random *r)
     if (small && plan->fault_ns[FAULT_MEMBERS] != 0 && plan->nodes > 2 && plan->level == DURABILITY_LEVEL_FSYNC) {
         plan->listed = listed;
         plan->fault_ns[FAULT_MEMBERS] = members_ns;
-        plan->fault_ns[FAULT_ROT] = 0; /* a single member has no peer to repair corruption */
+        plan->fault_ns[FAULT_CORRUPTION] = 0; /* a single member has no peer to repair corruption */
     }
     plan->hears = (unsigned)random_below(r, plan->listed);
 }
@@ -257,7 +257,7 @@ static void plan_outages(struct sim_plan *plan, struct random *r)
     plan->nodes = plan->listed = 1;
     plan->hears = plan->observers = 0;
     plan->shares_memory = false;
-    plan->fault_ns[FAULT_ROT] = 0; /* there is no peer to repair corruption */
+    plan->fault_ns[FAULT_CORRUPTION] = 0; /* there is no peer to repair corruption */
 }
 
 /* Each node flushes at other entries, so the replicas hold equal pairs in different files. Some nodes never fill their
@@ -399,9 +399,9 @@ void plan_of_seed(struct sim_plan *plan, uint64_t seed)
     plan_clients(plan, &r);
     plan_level(plan, &r);
 
-    /* Rot needs peers to repair the corruption, and flushes: without them a corrupt frame may look like a torn
+    /* Corruption needs peers to repair it, and flushes: without them a corrupt frame may look like a torn
      * frame. */
-    if (plan->listed >= 3 && plan->level == DURABILITY_LEVEL_FSYNC) plan_fault(plan, &r, FAULT_ROT);
+    if (plan->listed >= 3 && plan->level == DURABILITY_LEVEL_FSYNC) plan_fault(plan, &r, FAULT_CORRUPTION);
 
     /* Each later group of choices has its own random stream, so adding a choice keeps the others of a seed. */
     random_seed(&r, ~seed);
@@ -411,12 +411,12 @@ void plan_of_seed(struct sim_plan *plan, uint64_t seed)
     plan_incarnations(plan, &r);
     plan->snapshot_look_ns = plan_log_uniform(&r, 100 * SIM_MS, 5 * SIM_S);
     /* Take snapshots often, so that there are snapshots to corrupt. */
-    if (plan->fault_ns[FAULT_ROT] != 0 && random_chance(&r, 2, 3))
+    if (plan->fault_ns[FAULT_CORRUPTION] != 0 && random_chance(&r, 2, 3))
         plan->snapshot_after_bytes = plan_log_uniform(&r, 4096, 16384);
 
     random_seed(&r, seed ^ UINT64_C(0x736c656570));
     plan_outages(plan, &r);
-    if (plan->level == DURABILITY_LEVEL_FSYNC && !plan->laps) plan_fault(plan, &r, FAULT_EARLIER);
+    if (plan->level == DURABILITY_LEVEL_FSYNC && !plan->laps) plan_fault(plan, &r, FAULT_STALE_COPY);
     if (random_chance(&r, 1, 4) && !plan->laps) plan->grow_ns = random_between(&r, 1, plan->safety_ns);
     plan_machine(plan, &r);
 

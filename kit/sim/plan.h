@@ -38,13 +38,13 @@ enum plan_fault {
     FAULT_WALL_CLOCK,   /* a wall clock jumps */
     FAULT_TRANSFER,     /* an operator transfers leadership */
     FAULT_MEMBERS,      /* an operator changes the members, or replaces a member whose disk is taken away */
-    FAULT_ROT,          /* bytes of a member's files change; one member at a time */
+    FAULT_CORRUPTION,   /* bytes of a member's files change; one member at a time */
     FAULT_LOCAL,        /* the connections between two processes of a host end */
     FAULT_AWAY,         /* a node is isolated from its host's shared memory for a while */
     FAULT_MAJORITY,     /* only one node keeps its directory, and continues alone by `recover` */
     FAULT_ITERATION,    /* a process pauses between reading the clock and using that time */
     FAULT_ASLEEP,       /* all processes are paused, for longer than a session lives */
-    FAULT_EARLIER,      /* a member's directory, or a file of it, is put back as it was earlier */
+    FAULT_STALE_COPY,   /* a member's directory, or a file of it, is put back as it was earlier */
     FAULT_ALL_FULL,     /* the disks of all nodes are full, for longer than a session lives */
     FAULT_CALL,         /* one kind of call into the state machine fails, once or for a while */
     FAULT_COMMAND,      /* the state machine fails at the next new command */

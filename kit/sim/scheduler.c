@@ -81,7 +81,7 @@ void world_close(struct world *world)
 {
     for (unsigned i = 0; i < world->plan.nodes; i++) sim_host_close(&world->members[i].host);
 
-    earlier_forget(world);
+    stale_copy_forget(world);
     observers_close(world);
     streams_close(world);
     sim_links_close(world->links);
@@ -103,12 +103,12 @@ static void world_node_ended(struct member *m, int error, const char *why)
     struct world *world = m->world;
     trace_event(&world->trace, world->now_ns, m->i, TRACE_EXIT, (uint64_t)(int64_t)error);
     bool starting = error == LOCKSTEP_ENOSPC && m->full_until_ns != 0 && m->seen.term == 0;
-    bool rotten = rot_excuses(m, error);
-    if (m->flush_failed_ns == 0 && !m->stopping && !starting && !world_was_removed(m) && !rotten)
+    bool is_corrupt = corruption_explains_error(m, error);
+    if (m->flush_failed_ns == 0 && !m->stopping && !starting && !world_was_removed(m) && !is_corrupt)
         world_violated(world, "n%u exits unexpectedly: error %d: %s", m->i + 1, error, why);
 
     world_crash(world, m->i, false, restart_soon(world));
-    if (rotten) rot_undo(world);
+    if (is_corrupt) corruption_undo(world);
 }
 
 /* Run one iteration of a node's event loop, run the checks, and end the process if the node wants to exit. */

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* earlier.c - puts back an older copy of a member's data directory, or of one file (I1, I3).
+/* stale_copy.c - puts back an older copy of a member's data directory, or of one file (I1, I3).
  * The copy is made while the member runs. Later the process dies, and a node starts on the copy. That node gets no
  * iteration, and the usual checks do not see it. The copy must be rejected:
  *   one file    by the start, if another start has completed since the copy. A journal with a corrupt frame is
@@ -40,32 +40,32 @@ static uint64_t restart_soon_ns(struct world *world)
     return world->now_ns + random_between(&world->random, SIM_MS, SIM_S);
 }
 
-void earlier_forget(struct world *world)
+void stale_copy_forget(struct world *world)
 {
-    sim_kv_close(world->earlier.kv);
-    sim_disk_close(world->earlier.disk);
-    world->earlier = (struct earlier){0};
+    sim_kv_close(world->stale_copy.kv);
+    sim_disk_close(world->stale_copy.disk);
+    world->stale_copy = (struct stale_copy){0};
 }
 
 /* Copy the member's directory. Usually restart the member too, so that the copy is not from the newest start. */
-static void earlier_make_copy(struct world *world, struct member *m)
+static void stale_copy_make(struct world *world, struct member *m)
 {
     bool complete = false;
     if (m->host.node == NULL || !m->seen.operational || !m->was_member) return;
 
-    struct earlier *earlier = &world->earlier;
-    *earlier = (struct earlier){
+    struct stale_copy *copy = &world->stale_copy;
+    *copy = (struct stale_copy){
         .i = m->i, .id = m->id, .incarnations = world->incarnations, .disk = sim_disk_copy(m->host.disk)};
-    earlier->kv = sim_kv_copy(m->host.kv, earlier->disk);
-    earlier->start = newest_start(earlier->disk, m->i, &complete);
-    earlier->last = raft_last_index(m->host.node->raft);
-    if (!complete) earlier_forget(world);
+    copy->kv = sim_kv_copy(m->host.kv, copy->disk);
+    copy->start = newest_start(copy->disk, m->i, &complete);
+    copy->last = raft_last_index(m->host.node->raft);
+    if (!complete) stale_copy_forget(world);
 
     if (random_chance(&world->random, 2, 3)) world_crash(world, m->i, false, restart_soon_ns(world));
 }
 
 /* Put back the file with the given index in files[], or all files for ALL_FILES. */
-static void earlier_put_back(struct member *m, const struct sim_disk *disk, const struct sim_kv *kv, unsigned what)
+static void stale_copy_put_back(struct member *m, const struct sim_disk *disk, const struct sim_kv *kv, unsigned what)
 {
     char path[32];
     if (what == ALL_FILES) {
@@ -97,13 +97,13 @@ static bool has_corrupt_frame(struct member *m)
 }
 
 /* Start the node with one old file among the current ones, and check that the node reports corruption. */
-static void earlier_try_one_file(struct world *world, struct member *m, unsigned what)
+static void stale_copy_try_one_file(struct world *world, struct member *m, unsigned what)
 {
     char why[NODE_WHY_BYTES_MAX] = "";
-    earlier_put_back(m, world->earlier.disk, world->earlier.kv, what);
+    stale_copy_put_back(m, world->stale_copy.disk, world->stale_copy.kv, what);
     bool excused = what == JOURNAL && has_corrupt_frame(m);
     int rc = world_try(world, m->i, why);
-    trace_event(&world->trace, world->now_ns, m->i, TRACE_EARLIER, what, (uint64_t)(int64_t)rc);
+    trace_event(&world->trace, world->now_ns, m->i, TRACE_STALE_COPY, what, (uint64_t)(int64_t)rc);
 
     if (rc != LOCKSTEP_ECORRUPT && !excused)
         world_violated(world, "I3: n%u starts with the file %s of an earlier start: error %d: %s", m->i + 1,
@@ -112,52 +112,52 @@ static void earlier_try_one_file(struct world *world, struct member *m, unsigned
 }
 
 /* How often the copied member has greeted node i. Returns 0 unless node i knows of state that the copy lacks. */
-static uint64_t earlier_count_handshakes(const struct world *world, unsigned i)
+static uint64_t stale_copy_count_handshakes(const struct world *world, unsigned i)
 {
-    const struct earlier *earlier = &world->earlier;
+    const struct stale_copy *copy = &world->stale_copy;
     const struct member *peer = &world->members[i];
-    if (i == earlier->i || peer->host.node == NULL || !peer->seen.operational) return 0;
+    if (i == copy->i || peer->host.node == NULL || !peer->seen.operational) return 0;
 
-    unsigned number = node_peer_of(&peer->host.node->replication, earlier->id);
+    unsigned number = node_peer_of(&peer->host.node->replication, copy->id);
     if (number == RAFT_MEMBERS_MAX) return 0;
     const struct node_peer *known = node_peer_at(&peer->host.node->replication, number);
-    bool knows = boot_counter(known->boot_seen) > earlier->start || known->acked > earlier->last;
+    bool knows = boot_counter(known->boot_seen) > copy->start || known->acked > copy->last;
     return knows ? known->handshake_number : 0;
 }
 
 /* Start the node on the whole old directory. The copy is consistent in itself, so a rejection is required only if
  * the node reached a peer that knows better. */
-static void earlier_try_all_files(struct world *world, struct member *m)
+static void stale_copy_try_all_files(struct world *world, struct member *m)
 {
     uint64_t before[SIM_NODES_MAX];
     char why[NODE_WHY_BYTES_MAX] = "";
-    for (unsigned i = 0; i < world->plan.nodes; i++) before[i] = earlier_count_handshakes(world, i);
+    for (unsigned i = 0; i < world->plan.nodes; i++) before[i] = stale_copy_count_handshakes(world, i);
 
-    earlier_put_back(m, world->earlier.disk, world->earlier.kv, ALL_FILES);
+    stale_copy_put_back(m, world->stale_copy.disk, world->stale_copy.kv, ALL_FILES);
     int rc = world_try(world, m->i, why);
-    trace_event(&world->trace, world->now_ns, m->i, TRACE_EARLIER, ALL_FILES, (uint64_t)(int64_t)rc);
+    trace_event(&world->trace, world->now_ns, m->i, TRACE_STALE_COPY, ALL_FILES, (uint64_t)(int64_t)rc);
 
     if (rc != 0 && rc != LOCKSTEP_ECORRUPT)
         world_violated(world, "n%u cannot be started on a copy: error %d: %s", m->i + 1, rc, why);
     for (unsigned i = 0; i < world->plan.nodes; i++)
-        if (rc == 0 && earlier_count_handshakes(world, i) > before[i])
+        if (rc == 0 && stale_copy_count_handshakes(world, i) > before[i])
             world_violated(world, "I1: n%u continues in an older copy of its directory, though n%u knows what it lacks",
                            m->i + 1, i + 1);
     if (rc != 0) world->put_back++;
 }
 
-void earlier_happen(struct world *world, struct member *m)
+void stale_copy_inject(struct world *world, struct member *m)
 {
-    struct earlier *earlier = &world->earlier;
-    if (earlier->disk != NULL &&
-        (world->members[earlier->i].id != earlier->id || earlier->incarnations != world->incarnations))
-        earlier_forget(world); /* the copied member is gone */
-    if (earlier->disk != NULL) m = &world->members[earlier->i];
-    if (m == world->survivor.m || m->full_until_ns != 0 || (world->rot.on && world->rot.i == m->i)) return;
+    struct stale_copy *copy = &world->stale_copy;
+    if (copy->disk != NULL && (world->members[copy->i].id != copy->id || copy->incarnations != world->incarnations))
+        stale_copy_forget(world); /* the copied member is gone */
+    if (copy->disk != NULL) m = &world->members[copy->i];
+    if (m == world->survivor.m || m->full_until_ns != 0 || (world->corruption.on && world->corruption.i == m->i))
+        return;
     if (checks_role(world, m->i) == 0) return;
 
-    if (earlier->disk == NULL) {
-        earlier_make_copy(world, m);
+    if (copy->disk == NULL) {
+        stale_copy_make(world, m);
         return;
     }
 
@@ -172,17 +172,17 @@ void earlier_happen(struct world *world, struct member *m)
 
     /* A single old file is detectable only if another start has completed since the copy. */
     bool complete = false;
-    const bool started = newest_start(disk, m->i, &complete) > earlier->start;
+    const bool started = newest_start(disk, m->i, &complete) > copy->start;
     for (unsigned what = started && complete ? 0 : ALL_FILES; what <= ALL_FILES; what++) {
         if (what == ALL_FILES)
-            earlier_try_all_files(world, m);
+            stale_copy_try_all_files(world, m);
         else
-            earlier_try_one_file(world, m, what);
-        earlier_put_back(m, disk, kv, ALL_FILES);
+            stale_copy_try_one_file(world, m, what);
+        stale_copy_put_back(m, disk, kv, ALL_FILES);
     }
 
     sim_kv_close(kv);
     sim_disk_close(disk);
     m->restart_ns = restart_ns;
-    earlier_forget(world);
+    stale_copy_forget(world);
 }

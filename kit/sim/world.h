@@ -62,7 +62,7 @@ struct member {
     struct world *world;
     unsigned i;                /* the index in world.members; the node is called n<i + 1> */
     unsigned configured;       /* the version in the node's configuration file */
-    bool had_table_rot;        /* an SSTable of this node was corrupted at some time */
+    bool had_table_corruption; /* an SSTable of this node was corrupted at some time */
     log_position applied_last; /* the furthest command that a state machine has applied on this host */
 
     /* Time. */
@@ -185,15 +185,22 @@ struct lease_promise {
     uint64_t until_ns;
 };
 
-enum { ROT_JOURNAL = 1, ROT_ENTRY, ROT_STATE, ROT_SMALL_FILE, ROT_SNAPSHOT, ROT_TABLE };
+enum {
+    CORRUPTION_JOURNAL = 1,
+    CORRUPTION_ENTRY,
+    CORRUPTION_STATE,
+    CORRUPTION_SMALL_FILE,
+    CORRUPTION_SNAPSHOT,
+    CORRUPTION_TABLE
+};
 
 /* Corruption of a member's files whose outcome is not known yet. */
-struct rot {
+struct corruption {
     bool on;
     bool runs;               /* the member was running when its files were corrupted, and keeps running */
     uint64_t starts;         /* member.starts at the time of the corruption */
     unsigned i;              /* the affected member */
-    unsigned where;          /* ROT_* */
+    unsigned where;          /* CORRUPTION_* */
     uint64_t number, offset; /* which value or file, and where in it */
     uint32_t count;
     uint8_t was[512], is[512]; /* the original bytes, and the corrupt ones */
@@ -201,7 +208,7 @@ struct rot {
 };
 
 /* A member's data directory as it was earlier. */
-struct earlier {
+struct stale_copy {
     struct sim_disk *disk; /* NULL: none is kept */
     struct sim_kv *kv;
     unsigned i;
@@ -427,9 +434,9 @@ struct world {
     uint64_t counts[COUNTS];
 
     bool faults_on;
-    struct rot rot;
+    struct corruption corruption;
     struct survivor survivor;
-    struct earlier earlier;
+    struct stale_copy stale_copy;
     uint64_t clones_due_ns;
     unsigned incarnations;    /* new incarnations of the cluster that have begun */
     uint64_t repaired;        /* entries and snapshots that peers supplied */
@@ -509,20 +516,20 @@ void faults_begin(struct world *world);
 void faults_end(struct world *world);
 void faults_work(struct world *world);
 
-/* rot.c */
+/* corruption.c */
 /* Usually the node dies first, and restarts at until_ns. */
-void rot_happen(struct world *world, struct member *m, uint64_t until_ns);
-bool rot_excuses(const struct member *m, int error); /* whether the corruption explains this exit or failed start */
-bool rot_is_unrepaired(struct world *world);         /* whether the corrupt bytes are still in place */
-void rot_undo(struct world *world);
-void rot_work(struct world *world);
-void rot_end(struct world *world);
-/* The current bytes of the file or value that world->rot names; NULL = gone. */
-uint8_t *rot_target_bytes(struct world *world, size_t *ret_bytes);
+void corruption_inject(struct world *world, struct member *m, uint64_t until_ns);
+bool corruption_explains_error(const struct member *m, int error); /* of an exit or a failed start */
+bool corruption_is_unrepaired(struct world *world);                /* whether the corrupt bytes are still in place */
+void corruption_undo(struct world *world);
+void corruption_work(struct world *world);
+void corruption_end(struct world *world);
+/* The current bytes of the file or value that world->corruption names; NULL = gone. */
+uint8_t *corruption_target_bytes(struct world *world, size_t *ret_bytes);
 
-/* earlier.c */
-void earlier_happen(struct world *world, struct member *m);
-void earlier_forget(struct world *world);
+/* stale_copy.c */
+void stale_copy_inject(struct world *world, struct member *m);
+void stale_copy_forget(struct world *world);
 
 /* clones.c */
 /* Clone the disks of some members, run the clones at other addresses for a while, and delete them. */

@@ -1,13 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
 # These tests open a storage thousands of times. Filling its large buffers with a pattern, and returning them to the
 # kernel after each close, would be most of the time.
-reopeners = ['crash', 'corruption', 'kv_lmdb_check', 'incarnation', 'rot']
+reopeners = ['crash', 'corruption', 'kv_lmdb_check', 'incarnation', 'bit_flips']
 reopen_env = {
   'MALLOC_PERTURB_': '0',
   'GLIBC_TUNABLES': 'glibc.malloc.trim_threshold=1073741824:glibc.malloc.mmap_threshold=33554432',
 }
 foreach name : [
   'ballast',
+  'bit_flips',
   'compress',
   'configuration',
   'crash',
@@ -22,7 +23,6 @@ foreach name : [
   'levels',
   'incarnation',
   'ring',
-  'rot',
   'snapshot',
   'storage',
   'threads',

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_rot.c - flips bit after bit in the files of a small storage, on the real disk and LMDB. Only written data is
- * served, and no promise is lost. Corruption is repaired from other nodes or reported (T54, J7).
+/* test_bit_flips.c - flips bit after bit in the files of a small storage, on the real disk and LMDB. Only written data
+ * is served, and no promise is lost. Corruption is repaired from other nodes or reported (T54, J7).
  * LOCKSTEP_FULL=1 flips every bit. */
 #include <fcntl.h>
 #include <stdio.h>
@@ -23,7 +23,7 @@ static uint32_t crcs[LAST + 1]; /* of the entries, by index */
 static void setup(void)
 {
     /* Prefer a folder in memory: the test starts thousands of times and cuts no power. */
-    snprintf(directory, sizeof directory, "%s/lockstep-rot-XXXXXX",
+    snprintf(directory, sizeof directory, "%s/lockstep-bit-flips-XXXXXX",
              access("/dev/shm", W_OK) == 0 ? "/dev/shm" : "/tmp");
     ck_assert_ptr_nonnull(mkdtemp(directory));
     store_options(&store, directory, disk_posix(), kv_lmdb());
