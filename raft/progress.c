@@ -137,7 +137,7 @@ static void progress_lost(struct progress *p, const struct raft_append_entries_r
 }
 
 /* Sends the unacknowledged entries again, without waiting for evidence that they were lost. */
-void raft_progress_again(struct progress *p)
+void raft_progress_resend(struct progress *p)
 {
     if (p->state == RAFT_PROGRESS_PROBE)
         p->probe_sent = false; /* keep next_index: match_index may still be 0 after an election */

@@ -83,7 +83,7 @@ void raft_progress_heartbeat(struct progress *p, uint64_t round);
 
 /* Makes the leader send all unacknowledged entries again: an AppendEntries may be lost, and a transfer waits for the
  * peer. */
-void raft_progress_again(struct progress *p);
+void raft_progress_resend(struct progress *p);
 
 /* An ack of the current term arrived. */
 void raft_progress_ack(struct progress *p, const struct raft_append_entries_response *ack, const struct raft_log *log,

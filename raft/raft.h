@@ -379,7 +379,7 @@ uint32_t raft_persist_capacity(const struct raft *r);
  * majority. The caller may then delay that member's entries a little. Safety does not depend on the answer.
  * The leader does not count while its own disk lags. Nor does a member with a lower priority than `id`, because its
  * longer log would win an election. Always false during a leadership transfer. */
-bool raft_can_spare(const struct raft *r, raft_member id, const raft_member *others, uint32_t count);
+bool raft_has_quorum_without(const struct raft *r, raft_member id, const raft_member *others, uint32_t count);
 
 /* Cheap reads, for use in every iteration. */
 bool raft_is_leader(const struct raft *r);

@@ -198,7 +198,7 @@ void raft_lead_contact(struct raft *r, raft_member from, raft_term term)
 
 /* Whether this leader and `others` can commit without the member `id`, so that the caller may delay that member's
  * entries. */
-bool raft_can_spare(const struct raft *r, raft_member id, const raft_member *others, uint32_t count)
+bool raft_has_quorum_without(const struct raft *r, raft_member id, const raft_member *others, uint32_t count)
 {
     const struct raft_configuration *c = &r->configuration;
     uint32_t spared = raft_configuration_find(c, id);

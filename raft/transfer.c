@@ -123,7 +123,7 @@ int raft_transfer_start(struct raft *r, raft_member target)
 
     /* If the target lacks entries, send them again now. No new proposal will follow to reveal a lost AppendEntries. */
     raft_transfer_acked(r);
-    if (!r->transfer.asked) raft_progress_again(&r->members[i].progress);
+    if (!r->transfer.asked) raft_progress_resend(&r->members[i].progress);
     return 0;
 }
 

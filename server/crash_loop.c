@@ -28,7 +28,7 @@ void crash_loop_clear(struct crash_loop *crash_loop)
     crash_loop->over = true;
 }
 
-uint64_t crash_loop_look(struct crash_loop *crash_loop, struct node *node, uint64_t now_ns)
+uint64_t crash_loop_poll(struct crash_loop *crash_loop, struct node *node, uint64_t now_ns)
 {
     if (crash_loop->over) return UINT64_MAX;
     if (now_ns < crash_loop->look_ns) return crash_loop->look_ns;

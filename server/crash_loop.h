@@ -24,7 +24,7 @@ struct crash_loop {
 uint64_t crash_loop_open(struct crash_loop *crash_loop, const char *directory);
 
 /* Call in every loop iteration. Returns the time of the next check, or UINT64_MAX once startup is complete. */
-uint64_t crash_loop_look(struct crash_loop *crash_loop, struct node *node, uint64_t now_ns);
+uint64_t crash_loop_poll(struct crash_loop *crash_loop, struct node *node, uint64_t now_ns);
 
 /* Reset the count after a successful start. */
 void crash_loop_clear(struct crash_loop *crash_loop);

@@ -210,7 +210,7 @@ static void credentials_read_relay_dates(struct credentials *credentials)
 }
 
 /* Reload the sources that have changed, or all of them if `forced`. Returns the time of the next poll. */
-uint64_t credentials_look(struct credentials *credentials, struct diagnostics *log, bool forced, uint64_t now_ns)
+uint64_t credentials_poll(struct credentials *credentials, struct diagnostics *log, bool forced, uint64_t now_ns)
 {
     if (credentials == NULL) return UINT64_MAX;
     if (!forced && now_ns < credentials->poll_at_ns) return credentials->poll_at_ns;

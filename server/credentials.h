@@ -30,6 +30,6 @@ void credentials_refusals(const struct credentials *credentials, char ret[NODE_R
 
 /* Call once per iteration. Reads changed files, and logs the outcome. Returns the time of the next check.
  * forced  read the files now, changed or not */
-uint64_t credentials_look(struct credentials *credentials, struct diagnostics *log, bool forced, uint64_t now_ns);
+uint64_t credentials_poll(struct credentials *credentials, struct diagnostics *log, bool forced, uint64_t now_ns);
 
 #endif

@@ -80,7 +80,7 @@ static void notify_append_status(const struct overview *o, char message[NOTIFY_M
     text_append(message, NOTIFY_MESSAGE_BYTES, "\n");
 }
 
-uint64_t notify_look(struct notify *notify, struct node *node, uint64_t now_ns)
+uint64_t notify_poll(struct notify *notify, struct node *node, uint64_t now_ns)
 {
     if (notify->socket < 0) return UINT64_MAX;
     if (now_ns < notify->due_ns) return notify->due_ns;

@@ -25,7 +25,7 @@ void notify_open(struct notify *notify, struct diagnostics *log);
 
 /* Call this in every iteration, so that the watchdog kills the node if the loop hangs.
  * Returns the time of the next message, on the clock of now_ns; UINT64_MAX = never. */
-uint64_t notify_look(struct notify *notify, struct node *node, uint64_t now_ns);
+uint64_t notify_poll(struct notify *notify, struct node *node, uint64_t now_ns);
 
 /* Announce the shutdown, and close the socket. No message follows. */
 void notify_stop(struct notify *notify);

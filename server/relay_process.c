@@ -131,7 +131,7 @@ static void relay_process_reap(struct relay_process *relay, struct diagnostics *
     if (has_exited) relay->look_ns = now_ns + RELAY_RESTART_NS;
 }
 
-uint64_t relay_process_look(struct relay_process *relay, const struct server_options *options, const struct node *node,
+uint64_t relay_process_poll(struct relay_process *relay, const struct server_options *options, const struct node *node,
                             struct diagnostics *log, uint64_t now_ns)
 {
     if (node_shards(node) == 0 || !node_is_leading(node)) {

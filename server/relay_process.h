@@ -20,7 +20,7 @@ struct relay_process {
 };
 
 /* Call this in every iteration. Returns when to call it again. */
-uint64_t relay_process_look(struct relay_process *relay, const struct server_options *options, const struct node *node,
+uint64_t relay_process_poll(struct relay_process *relay, const struct server_options *options, const struct node *node,
                             struct diagnostics *log, uint64_t now_ns);
 
 /* Kill the relay, if one is running. A relay is stateless, and needs no graceful shutdown. */

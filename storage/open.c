@@ -1259,7 +1259,7 @@ bool storage_knows_start(const struct storage *s, uint64_t start)
     return boot_knows(&s->boot, start);
 }
 
-void storage_disown(struct storage *s, bool for_good)
+void storage_fail_as_stale_copy(struct storage *s, bool for_good)
 {
     pthread_mutex_lock(&s->boot_lock);
     bool must_write = for_good && !s->boot.outdated;

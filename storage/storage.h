@@ -190,7 +190,7 @@ bool storage_knows_start(const struct storage *storage, uint64_t start);
 /* I1: the directory is an older copy, and other members know newer promises of this node. From now on nothing becomes
  * durable, and storage_failed() returns the reason. for_good: later starts of the directory are rejected, too. Waits
  * for the disk. Loop. */
-void storage_disown(struct storage *storage, bool for_good);
+void storage_fail_as_stale_copy(struct storage *storage, bool for_good);
 
 void storage_close(struct storage *storage); /* after the threads have exited; takes NULL */
 

@@ -110,7 +110,7 @@ int follow_begin(const struct cli *cli, const char *things, struct follow *ret)
     return EXIT_OK;
 }
 
-bool follow_goes_on(const struct follow *follow)
+bool follow_should_continue(const struct follow *follow)
 {
     return follow->left > 0 && !ended;
 }
@@ -184,7 +184,7 @@ static void follow_failed(void *context, const struct lockstep_result *result)
 /* Until the first response, leave the timeout to the client library, because its error includes the cause. */
 static bool follow_watch_is_over(const struct follow *follow)
 {
-    return !follow_goes_on(follow) || follow->failure.error != 0 ||
+    return !follow_should_continue(follow) || follow->failure.error != 0 ||
            (follow->heard_ns != 0 && cli_now_ns() >= follow->end_ns);
 }
 
@@ -223,7 +223,7 @@ void follow_watch(struct follow *follow, struct lockstep_client *client, struct 
 
 int follow_watch_exit(const struct follow *follow)
 {
-    if (!follow_goes_on(follow)) return EXIT_OK;
+    if (!follow_should_continue(follow)) return EXIT_OK;
     if (follow->failure.error == 0) return follow_timeout(follow);
     return cli_fail_result(follow->cli, follow->cli->command->name, &follow->failure);
 }

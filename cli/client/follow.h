@@ -28,9 +28,9 @@ struct follow {
 
 /* Read the flags. Returns EXIT_OK, or EXIT_USAGE after printing the error. */
 int follow_begin(const struct cli *cli, const char *things, struct follow *ret);
-/* From now on SIGINT and SIGTERM only make follow_goes_on() false. follow_watch() calls this function. */
+/* From now on SIGINT and SIGTERM only make follow_should_continue() false. follow_watch() calls this function. */
 void follow_take_signals(const struct follow *follow);
-bool follow_goes_on(const struct follow *follow);
+bool follow_should_continue(const struct follow *follow);
 /* Print bytes on a single line: newlines and bytes that are not text are escaped. */
 void follow_print_bytes(const void *text, size_t count);
 /* Count a printed line towards --count, and stop if the output has been closed. */
@@ -41,8 +41,8 @@ void follow_wait(struct follow *follow, const char *trouble, int fd, int timeout
 int follow_timeout(const struct follow *follow);
 
 /* Run a watch from follow->start, until the end or a failure. Of the options, only the prefix, `commands` and
- * `event` are used. The context of `event` is `follow`; that function may still be called when follow_goes_on() is
- * false. */
+ * `event` are used. The context of `event` is `follow`; that function may still be called when follow_should_continue()
+ * is false. */
 void follow_watch(struct follow *follow, struct lockstep_client *client, struct lockstep_watch_options options);
 /* The exit code after follow_watch(). A failure is printed. */
 int follow_watch_exit(const struct follow *follow);

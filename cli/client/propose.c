@@ -369,7 +369,7 @@ static bool lines_give_up(struct lines *lines, const struct lockstep_stream *str
 {
     if (lines->sent > lines->answered || !has_line(lines) || lockstep_stream_capacity(stream) > 0) return false;
 
-    bool is_shut_out = cli_is_shut_out(lines->lost_error);
+    bool is_shut_out = cli_error_is_permanent(lines->lost_error);
     uint64_t timeout_ms = lines->cli->timeout_ms != 0 ? lines->cli->timeout_ms : LOCKSTEP_DEADLINE_MS_DEFAULT;
     if (!is_shut_out && cli_now_ns() < lines->heard_ns + timeout_ms * 1000000) return false;
 

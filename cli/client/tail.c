@@ -112,7 +112,7 @@ static int tail_print(struct follow *follow, struct lockstep_tail *tail)
     struct lockstep_tail_record record;
     struct lockstep_tail_status status;
     follow_take_signals(follow);
-    while (follow_goes_on(follow)) {
+    while (follow_should_continue(follow)) {
         /* Check the deadline before the library tries the node, so that its last error is known on a timeout. */
         bool is_over = cli_now_ns() >= follow->end_ns;
         int rc = lockstep_tail_next(tail, &record, 0);
@@ -156,7 +156,8 @@ static int tail_by_memory(struct follow *follow)
 
 static void tail_command_came(void *follow, const struct lockstep_event *event)
 {
-    if (follow_goes_on(follow)) tail_show(follow, event->at.cluster_id, &event->command->record, event->command);
+    if (follow_should_continue(follow))
+        tail_show(follow, event->at.cluster_id, &event->command->record, event->command);
 }
 
 static int tail_by_watch(struct follow *follow)

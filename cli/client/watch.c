@@ -111,7 +111,7 @@ static void watching_event_came(void *context, const struct lockstep_event *even
     const struct word name = {(const char *)event->name, event->name_bytes},
                       data = {(const char *)event->data, event->data_bytes};
     struct pb_entity entity;
-    if (!follow_goes_on(&w->follow)) return;
+    if (!follow_should_continue(&w->follow)) return;
     bool is_entity = w->has_entities && entity_event_read(name, data, &entity);
 
     /* After an entity has moved, late events from its old shard can arrive after events from its new shard. */
@@ -184,7 +184,7 @@ static int watching_read_entity(struct watching *w)
         return cli_fail(w->follow.cli, EXIT_REFUSED, "watch", "", "%s has ended, and its last phase is no longer kept",
                         w->shown);
 
-    if (!follow_goes_on(&w->follow)) return EXIT_OK;
+    if (!follow_should_continue(&w->follow)) return EXIT_OK;
     if (exists)
         watching_show(w, NULL, &shown.entity);
     else
@@ -231,7 +231,7 @@ static int watching_until(struct watching *w)
     while (rc == EXIT_OK) {
         rc = watching_read_and_follow(w);
         if (rc != EXIT_OK) break;
-        if (w->follow.failure.error != LOCKSTEP_EGONE || !follow_goes_on(&w->follow)) break;
+        if (w->follow.failure.error != LOCKSTEP_EGONE || !follow_should_continue(&w->follow)) break;
 
         fprintf(stderr, "lockstep: watch: %s; looking at %s again\n", w->follow.failure_text, w->shown);
     }
@@ -246,7 +246,7 @@ static int watching_until(struct watching *w)
 static int watching_run(struct cli *cli)
 {
     struct watching w = {.name = cli->word_count > 0 ? cli->words[0] : "", .until = cli->values[UNTIL]};
-    why_say(w.shown, "%s", w.name);
+    reason_format(w.shown, "%s", w.name);
     w.exact = cli->values[EXACT] != NULL || w.until != NULL;
 
     if (strlen(w.name) > LOCKSTEP_EVENT_NAME_BYTES_MAX)

@@ -253,7 +253,7 @@ int cli_fail_open(const struct cli *cli, int error, const char *why)
     return cli_fail(cli, EXIT_FAILED, "client", "", "%s", why);
 }
 
-bool cli_is_shut_out(int error)
+bool cli_error_is_permanent(int error)
 {
     return error == LOCKSTEP_EUNREACHABLE || error == LOCKSTEP_EHANDSHAKE || error == LOCKSTEP_EDENIED;
 }

@@ -196,7 +196,7 @@ extern const struct cli_tls_flag {
 /* Write why a client or a tail could not be opened. Returns the exit code. */
 int cli_fail_open(const struct cli *cli, int error, const char *why);
 /* Return whether waiting is pointless, because no endpoint is usable or a permission is missing. */
-bool cli_is_shut_out(int error);
+bool cli_error_is_permanent(int error);
 /* Open a client with default options. A `deadline_ms` of 0 selects the library's default. */
 int cli_open_client(const char *endpoints, uint32_t deadline_ms, struct lockstep_client **ret, char *why,
                     size_t why_capacity);

@@ -443,7 +443,7 @@ static void followers_maintain(void)
         struct follower *f = backup.followers[number];
         if (f == NULL || f->is_idle || (f->complained_ns[COPY_LOG] != 0 && f->for_log.has_failed)) continue;
 
-        int rc = backup_follow_tend(f->follow, why, sizeof why);
+        int rc = backup_follow_maintain(f->follow, why, sizeof why);
         if (backup.options.is_single && follower_record_if_fatal(rc, &f->for_bases, why)) backup.stops = true;
         if (!backup.stops)
             follower_log_outcome(&f->complained_ns[COPY_BASE], f->name, "a base is not copied", NULL, rc, why);

@@ -262,7 +262,7 @@ static uint64_t bench_run_phase(struct report *r, struct generator *generator, i
 
     while (*error == 0 && !cluster_interrupted() && !bench_phase_is_over(r, state->in_flight, now_ns - began_ns)) {
         *error = generator_step(generator, r->phase != BENCH_DRAINING, 20);
-        if (r->ever_applied == 0 && cli_is_shut_out(state->error)) *error = state->error;
+        if (r->ever_applied == 0 && cli_error_is_permanent(state->error)) *error = state->error;
         now_ns = cli_now_ns();
         if (r->phase == BENCH_DRAINING || now_ns < shown_ns + BENCH_PROGRESS_NS) continue;
 
@@ -402,7 +402,7 @@ static int run_against(const struct cli *cli, const char *endpoints, struct loca
     r->options.client.endpoints = r->endpoints;
     char why[1024];
     int error = bench_measure(r, cluster, why, sizeof why);
-    if (cli_is_shut_out(error)) return cli_fail(cli, cli_error_exit(error), "bench", "", "%s", why);
+    if (cli_error_is_permanent(error)) return cli_fail(cli, cli_error_exit(error), "bench", "", "%s", why);
     if (error != 0) return cli_fail(cli, EXIT_FAILED, "bench", "", "%s", why);
     if (cluster_interrupted()) return cli_fail(cli, EXIT_FAILED, "bench", "", "interrupted");
 

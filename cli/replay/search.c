@@ -430,7 +430,7 @@ static int search_line(struct past *past, const struct machine_under_test *machi
     char why[WHY_BYTES];
     const bool is_right = line_read_query(machine, line, &watch.query, why) &&
                           (buffer_count(&watch.query.payload) <= CHILD_WATCHED_BYTES_MAX ||
-                           why_say(why, "the query has more than 32 KiB"));
+                           reason_format(why, "the query has more than 32 KiB"));
     const int code = is_right ? watch_run(&watch, word_of_buffer(&watch.query.payload))
                               : cli_fail(past->prompt.cli, EXIT_USAGE, flag, "", "%s", why);
     interaction_close(&watch.query);

@@ -15,7 +15,7 @@ static int ask_send(struct entity_client *entities, enum pb_kind kind, const str
 {
     const struct cli *cli = entities->cli;
     char what[WHY_BYTES];
-    why_say(what, "%s %.40s", cli->words[0], cli->words[1]);
+    reason_format(what, "%s %.40s", cli->words[0], cli->words[1]);
     int rc = cli_connect(cli, &entities->client);
 
     /* Probe with a query first, so that an entity command never enters the log of another kind of state machine. */

@@ -109,7 +109,7 @@ void work_program_start(struct work_program *program, const char *command, const
     if (pid > 0) {
         (void)setpgid(pid, pid); /* also here, so that the group exists before a kill */
     } else {
-        why_say(program->failure, "no process could be started: %s", strerror(errno));
+        reason_format(program->failure, "no process could be started: %s", strerror(errno));
         program->advice = "lower --parallel, or allow more processes and open files";
         program_close_output(program);
     }
@@ -118,7 +118,7 @@ void work_program_start(struct work_program *program, const char *command, const
 
 void work_program_kill(struct work_program *program, const char *why)
 {
-    if (program->failure[0] == 0) why_say(program->failure, "%s", why);
+    if (program->failure[0] == 0) reason_format(program->failure, "%s", why);
     if (program->pid != 0) (void)kill(-program->pid, SIGKILL);
     program_close_output(program);
 }
@@ -154,9 +154,9 @@ void work_program_advance(struct work_program *program)
     program_close_output(program);
     if (program->failure[0] != 0) return;
     if (WIFSIGNALED(status)) {
-        why_say(program->failure, "the program was killed by signal %d", WTERMSIG(status));
+        reason_format(program->failure, "the program was killed by signal %d", WTERMSIG(status));
     } else if (WEXITSTATUS(status) != 0) {
-        why_say(program->failure, "the program exited with code %d", WEXITSTATUS(status));
+        reason_format(program->failure, "the program exited with code %d", WEXITSTATUS(status));
         if (WEXITSTATUS(status) == SHELL_CANNOT_RUN || WEXITSTATUS(status) == SHELL_NOT_FOUND)
             program->advice = "check its path and its permissions";
     }

@@ -267,7 +267,7 @@ void endpoint_fail(struct endpoint *endpoint, const char *phase, const char *cau
 
     endpoint_close(endpoint);
     struct lockstep_client *client = endpoint->client;
-    if (&client->endpoints[client->current] == endpoint) endpoint_pass(endpoint, (struct grpc_text){NULL, 0});
+    if (&client->endpoints[client->current] == endpoint) endpoint_redirect(endpoint, (struct grpc_text){NULL, 0});
 }
 
 /* Close the connection after a read or a write has failed with the errno `error`. A failed TLS handshake is recorded
@@ -521,7 +521,7 @@ void endpoint_ready(struct endpoint *endpoint, uint32_t events)
 
 /* --- choosing an endpoint --- */
 
-void endpoint_pass(struct endpoint *endpoint, struct grpc_text leader)
+void endpoint_redirect(struct endpoint *endpoint, struct grpc_text leader)
 {
     struct lockstep_client *client = endpoint->client;
     uint32_t self = (uint32_t)(endpoint - client->endpoints);
@@ -544,13 +544,13 @@ void endpoint_pass(struct endpoint *endpoint, struct grpc_text leader)
     if (client->current == self) client->current = (self + 1) % client->endpoint_count;
 }
 
-void endpoint_owe(struct endpoint *endpoint, uint64_t now_ns)
+void endpoint_expect_answer(struct endpoint *endpoint, uint64_t now_ns)
 {
     /* An idle connection is not suspect: silence counts from the first outstanding request. */
     if (endpoint->owed++ == 0) endpoint->heard_ns = endpoint->answered_ns = now_ns;
 }
 
-void endpoint_paid(struct endpoint *endpoint, uint32_t count)
+void endpoint_count_answers(struct endpoint *endpoint, uint32_t count)
 {
     lk_assert(endpoint->owed >= count);
     endpoint->owed -= count;
@@ -623,7 +623,7 @@ static bool is_dialling(const struct endpoint *endpoint)
     return endpoint->state != ENDPOINT_IDLE && endpoint->state != ENDPOINT_READY;
 }
 
-bool endpoint_any_hope(const struct lockstep_client *client)
+bool endpoint_any_connected_or_dialling(const struct lockstep_client *client)
 {
     for (uint32_t i = 0; i < client->endpoint_count; i++) {
         const struct endpoint *endpoint = &client->endpoints[i];

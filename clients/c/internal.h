@@ -435,7 +435,7 @@ void endpoint_dial(struct endpoint *endpoint, uint64_t now_ns);
 
 /* This endpoint does not lead or cannot serve now: use the leader for the next call. If the leader is not known (""),
  * use the next endpoint. */
-void endpoint_pass(struct endpoint *endpoint, struct grpc_text leader);
+void endpoint_redirect(struct endpoint *endpoint, struct grpc_text leader);
 
 /* Find or add an address that this cluster advertises. Unless the application has listed that address, no other
  * cluster may serve the calls there (C15). Returns NULL if the address is invalid, or the array is full. */
@@ -461,10 +461,10 @@ void endpoint_ready(struct endpoint *endpoint, uint32_t events);
 /* Send the bytes that the codec has ready. */
 void endpoint_write(struct endpoint *endpoint);
 
-/* Count owed answers: endpoint_owe() when a request was sent, endpoint_paid() when `count` answers have arrived or are
- * no longer expected. */
-void endpoint_owe(struct endpoint *endpoint, uint64_t now_ns);
-void endpoint_paid(struct endpoint *endpoint, uint32_t count);
+/* Track outstanding answers: endpoint_expect_answer() when a request was sent, endpoint_count_answers() when `count`
+ * answers have arrived or are no longer expected. */
+void endpoint_expect_answer(struct endpoint *endpoint, uint64_t now_ns);
+void endpoint_count_answers(struct endpoint *endpoint, uint32_t count);
 
 /* The last sign that the server works on the answers that it owes. A failed ping is no such sign. */
 uint64_t endpoint_alive_ns(const struct endpoint *endpoint);
@@ -473,7 +473,7 @@ uint64_t endpoint_alive_ns(const struct endpoint *endpoint);
 bool endpoint_is_quiet(const struct endpoint *endpoint, uint64_t now_ns, uint32_t quiet_ms);
 
 /* Whether any endpoint is connected or being dialled. */
-bool endpoint_any_hope(const struct lockstep_client *client);
+bool endpoint_any_connected_or_dialling(const struct lockstep_client *client);
 
 /* All listed endpoints have failed a dial since this time; 0 = some endpoint has not failed yet. */
 uint64_t endpoint_all_failed_ns(const struct lockstep_client *client);

@@ -161,7 +161,7 @@ static void attempt_close(struct operation *operation)
     if (operation->awaits)
         operation->at->awaiting--;
     else
-        endpoint_paid(operation->at, 1);
+        endpoint_count_answers(operation->at, 1);
     operation->call = NULL;
 }
 
@@ -576,7 +576,7 @@ static int attempt_start(struct operation *operation, struct endpoint *endpoint,
     if (operation->awaits)
         endpoint->awaiting++;
     else
-        endpoint_owe(endpoint, now_ns);
+        endpoint_expect_answer(endpoint, now_ns);
 
     /* A request that cannot be retried gains nothing by leaving a silent connection, so it waits until its deadline. */
     if (!operation_is_repeatable(operation)) return 0;
@@ -601,7 +601,7 @@ static struct operation *first_unsent(const struct lockstep_client *client, uint
  * still become known. */
 static void end_unreachable(struct lockstep_client *client)
 {
-    if (TAILQ_EMPTY(&client->waiting) || endpoint_any_hope(client)) return;
+    if (TAILQ_EMPTY(&client->waiting) || endpoint_any_connected_or_dialling(client)) return;
 
     /* A client that has reached a node before has the right addresses, so it retries until the deadline, unless
      * another shard can be asked (C4). */
@@ -701,7 +701,7 @@ static void attempt_check_silence(struct operation *operation, uint64_t now_ns)
     snprintf(operation->at->cause, sizeof operation->at->cause, "%s", failed.text);
     grpc_client_cancel(operation->call);
     operation->call = NULL;
-    endpoint_pass(operation->at, (struct grpc_text){NULL, 0});
+    endpoint_redirect(operation->at, (struct grpc_text){NULL, 0});
     attempt_failed(operation, &failed, false);
 }
 
@@ -947,7 +947,7 @@ static void operation_retry(struct operation *operation, const struct attempt *f
     }
 
     /* After a connection failure or a silence, the next endpoint has been selected already. */
-    if (from_server) endpoint_pass(operation->at, failed->leader);
+    if (from_server) endpoint_redirect(operation->at, failed->leader);
 
     /* Follow the first redirects without a pause. During an election, nodes may name each other as leader, so
      * further redirects back off. */

@@ -84,7 +84,7 @@ static void end_message(struct lockstep_stream *stream)
     stream->command_count -= message.count;
     if (stream->sent_count > 0) {
         stream->sent_count--;
-        endpoint_paid(stream->at, 1);
+        endpoint_count_answers(stream->at, 1);
     }
 
     for (uint32_t i = 0; i < message.count; i++) {
@@ -118,7 +118,7 @@ static void stream_lose_call(struct lockstep_stream *stream, int error, enum loc
     stream->pause_ms = immediately ? 0 : client_next_pause_ms(stream->pause_ms);
     stream->seek_ns = now_ns + stream->pause_ms * CLIENT_MS_NS;
 
-    if (stream->state == STREAM_OPEN) endpoint_paid(stream->at, stream->sent_count);
+    if (stream->state == STREAM_OPEN) endpoint_count_answers(stream->at, stream->sent_count);
     stream->sent_count = 0;
     stream->state = error == LOCKSTEP_EDENIED ? STREAM_DENIED : STREAM_SEEKING;
     stream->call = NULL;
@@ -137,7 +137,7 @@ void lockstep_stream_close(struct lockstep_stream *stream)
     if (stream->state == STREAM_ASKING) operation_drop(stream->asking);
     if (stream->state == STREAM_OPEN) {
         grpc_client_cancel(stream->call);
-        endpoint_paid(stream->at, stream->sent_count);
+        endpoint_count_answers(stream->at, stream->sent_count);
     }
 
     /* Leave state OPEN before running the callbacks, so that they cannot add messages to the ring that is being
@@ -212,7 +212,7 @@ static void send_again(struct lockstep_stream *stream, uint64_t now_ns)
         if (grpc_client_message(stream->call, message->bytes, message->bytes_count) != 0) return;
         message->attempts++;
         stream->sent_count++;
-        endpoint_owe(stream->at, now_ns);
+        endpoint_expect_answer(stream->at, now_ns);
     }
 }
 
@@ -241,8 +241,8 @@ static void stream_located(void *context, const struct lockstep_result *result, 
     if (status->leader_client[0] == 0)
         snprintf(endpoint->cause, sizeof endpoint->cause, "no leader is known (%s)", status->role);
     (void)endpoint_learn(stream->client, status->leader_client, status->cluster_id);
-    endpoint_pass(endpoint, grpc_text(status->leader_client));
-    /* client_may_be_forwarded() looks at the leader that endpoint_pass() has just stored */
+    endpoint_redirect(endpoint, grpc_text(status->leader_client));
+    /* client_may_be_forwarded() looks at the leader that endpoint_redirect() has just stored */
     if (status->leader_client[0] != 0 && client_may_be_forwarded(stream->client)) {
         open_call(stream, endpoint, false);
         return;
@@ -275,7 +275,7 @@ static bool stream_give_up(struct lockstep_stream *stream, uint64_t now_ns)
 
     snprintf(stream->at->cause, sizeof stream->at->cause, "%s", text);
     grpc_client_cancel(stream->call);
-    endpoint_pass(stream->at, (struct grpc_text){NULL, 0});
+    endpoint_redirect(stream->at, (struct grpc_text){NULL, 0});
     stream_lose_call(stream, late ? LOCKSTEP_ETIMEDOUT : LOCKSTEP_EUNKNOWN, LOCKSTEP_UNKNOWN, text, false);
     stream->quiet_ms *= 2; /* for the next call: do not send the same messages to a slow cluster again and again */
     return true;
@@ -412,7 +412,7 @@ int lockstep_stream_send(struct lockstep_stream *stream, const struct lockstep_p
     stream->sent_count++;
     stream->command_count += count;
     if (stream->in_session) stream->session.next_seq += count;
-    endpoint_owe(stream->at, now_ns);
+    endpoint_expect_answer(stream->at, now_ns);
     return 0;
 }
 
@@ -474,7 +474,7 @@ static void stream_answer(void *owner, struct endpoint *from, const uint8_t *byt
     /* Resend the whole message on a new call. The session deduplicates the commands that were applied. */
     if (stream->in_session && open != NULL) {
         grpc_client_cancel(stream->call);
-        endpoint_pass(stream->at, (struct grpc_text){NULL, 0});
+        endpoint_redirect(stream->at, (struct grpc_text){NULL, 0});
         stream_lose_call(stream, LOCKSTEP_EUNKNOWN, LOCKSTEP_UNKNOWN, open->text, false);
         return;
     }
@@ -514,7 +514,7 @@ static void stream_call_end(void *owner, struct endpoint *from, const struct grp
 
     if (result->from_server) {
         snprintf(stream->at->cause, sizeof stream->at->cause, "%s", attempt.text);
-        endpoint_pass(stream->at, attempt.leader);
+        endpoint_redirect(stream->at, attempt.leader);
     }
 
     /* The trailer only covers this call. In a session, an earlier call may have appended the same messages. */

@@ -379,7 +379,7 @@ static bool tail_read_answer(struct lockstep_tail *tail)
     if (bytes == 0) return tail->state != TAIL_ASKING;
 
     tail->state = TAIL_FOLLOWING;
-    return tail_handle_move(tail, tail_reader_told(&tail->reader, tail->packet, bytes, &question), &question);
+    return tail_handle_move(tail, tail_reader_take_answer(&tail->reader, tail->packet, bytes, &question), &question);
 }
 
 /* Fetch newly committed entries from the ring. Returns false if the tail has caught up and should wait. */

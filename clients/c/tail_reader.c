@@ -133,8 +133,8 @@ static enum tail_move reader_take(struct tail_reader *reader, const struct local
     return TAIL_MOVED;
 }
 
-enum tail_move tail_reader_told(struct tail_reader *reader, const uint8_t *packet, size_t bytes,
-                                struct local_ask *ret_ask)
+enum tail_move tail_reader_take_answer(struct tail_reader *reader, const uint8_t *packet, size_t bytes,
+                                       struct local_ask *ret_ask)
 {
     struct local_answer answer;
     int rc = local_answer_read(packet, bytes, &answer);

@@ -52,7 +52,7 @@ struct tail_reader {
 enum tail_move {
     TAIL_NOTHING, /* there is no new entry now */
     TAIL_MOVED,   /* something has changed: ask for records, then call again */
-    TAIL_ASK,     /* send the question *ret_ask to the node, and pass the answer to tail_reader_told() */
+    TAIL_ASK,     /* send the question *ret_ask to the node, and pass the answer to tail_reader_take_answer() */
     TAIL_STOPPED, /* the reader has stopped permanently; see error and why */
 };
 
@@ -71,8 +71,8 @@ void tail_reader_detach(struct tail_reader *reader);
 enum tail_move tail_reader_pull(struct tail_reader *reader, struct local_ask *ret_ask);
 
 /* Pass on the packet that answers the question. */
-enum tail_move tail_reader_told(struct tail_reader *reader, const uint8_t *packet, size_t bytes,
-                                struct local_ask *ret_ask);
+enum tail_move tail_reader_take_answer(struct tail_reader *reader, const uint8_t *packet, size_t bytes,
+                                       struct local_ask *ret_ask);
 
 /* Get the next command. Its payload is valid until the next call on the reader. false = there is none; `error` says
  * whether the reader has stopped. */

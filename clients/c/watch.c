@@ -185,7 +185,7 @@ static void watch_move(struct lockstep_watch *watch, int error, const char *text
     if (watch->call != NULL) grpc_client_cancel(watch->call);
     watch->call = NULL;
     if (watch->at->state == ENDPOINT_READY) snprintf(watch->at->cause, sizeof watch->at->cause, "%s", text);
-    endpoint_pass(watch->at, (struct grpc_text){NULL, 0});
+    endpoint_redirect(watch->at, (struct grpc_text){NULL, 0});
     watch_pause(watch, error, text);
 }
 

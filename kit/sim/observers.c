@@ -306,7 +306,7 @@ static void observer_follow(struct observer *o)
         move = tail_reader_pull(&o->reader, &question);
     } else if (o->packet_bytes != 0) {
         o->asking = false;
-        move = tail_reader_told(&o->reader, o->packet, o->packet_bytes, &question);
+        move = tail_reader_take_answer(&o->reader, o->packet, o->packet_bytes, &question);
         o->packet_bytes = 0;
         world->memory.observers_told++;
     } else { /* a doorbell came before the answer */

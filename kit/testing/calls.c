@@ -54,14 +54,14 @@ const struct service_method *call_line_take_method(const struct machine_under_te
     for (size_t i = 0; i < service->method_count; i++) {
         if (!method_has_name(&service->methods[i], name)) continue;
         if (found != NULL) {
-            (void)why_say(why, "several methods have this name; write a whole path, such as %s", found->path);
+            (void)reason_format(why, "several methods have this name; write a whole path, such as %s", found->path);
             return NULL;
         }
         found = &service->methods[i];
     }
 
     if (found == NULL)
-        (void)why_say(
+        (void)reason_format(
             why,
             "there is no method '%.*s'; write METHOD {JSON}, with a method that 'lockstep machine check' lists, "
             "such as %s",
@@ -77,12 +77,12 @@ static bool call_encode_json(const struct machine_under_test *machine, struct lo
 {
     char cause[TRANSCODE_WHY_BYTES];
     struct transcode_bytes message;
-    if (machine->transcoder == NULL) return why_say(why, "JSON cannot be used: %s", machine->transcoder_failure);
+    if (machine->transcoder == NULL) return reason_format(why, "JSON cannot be used: %s", machine->transcoder_failure);
 
     if (json_process_module.to_protobuf(machine->transcoder, (struct transcode_bytes){type.at, type.count},
                                         (struct transcode_bytes){(const uint8_t *)json.text, json.bytes}, &message,
                                         cause) != 0)
-        return why_say(why, "the JSON is not a %.*s: %s", TYPE_WHOLE(type), cause);
+        return reason_format(why, "the JSON is not a %.*s: %s", TYPE_WHOLE(type), cause);
 
     kit_append(to, (struct word){(const char *)message.at, message.count});
     return true;
@@ -174,7 +174,8 @@ static bool call_response_write(const struct machine_under_test *machine, const 
     kit_print(to, "%s\"\n", response.bytes > CALL_HEX_BYTES_MAX ? " ..." : "");
 
     /* Only a malformed response is the state machine's mistake. A missing transcoder is not. */
-    return rc != LOCKSTEP_EINVAL || why_say(why, "the response of %s is wrong: %s", method_short_name(method), cause);
+    return rc != LOCKSTEP_EINVAL ||
+           reason_format(why, "the response of %s is wrong: %s", method_short_name(method), cause);
 }
 
 bool call_response_respell(const struct machine_under_test *machine, const struct service_method *method,
@@ -198,10 +199,10 @@ bool call_responses_write(const struct machine_under_test *machine, const struct
         if (part.number == CHILD_STEP_RESPONSE) is_valid &= call_response_write(machine, method, part.body, to, why);
 
     if (result.number == CHILD_UNANSWERED)
-        return why_say(why, "%s fails: %.*s", method_short_name(method), WORD_WHOLE(result.head));
+        return reason_format(why, "%s fails: %.*s", method_short_name(method), WORD_WHOLE(result.head));
     if (result.number > LOCKSTEP_GRPC_UNAUTHENTICATED && result.number <= MANAGED_CODE_MAX)
-        return why_say(why, "%s rejects with the code %d, which is not a gRPC status", method_short_name(method),
-                       result.number);
+        return reason_format(why, "%s rejects with the code %d, which is not a gRPC status", method_short_name(method),
+                             result.number);
     return is_valid;
 }
 

@@ -71,7 +71,7 @@ static bool line_parse_hex(const char *text, struct buffer *payload, char *why)
 
         uint8_t byte;
         if (!text_parse_hex(text, 2, &byte))
-            return why_say(why, "after %%, write two hexadecimal digits for each byte");
+            return reason_format(why, "after %%, write two hexadecimal digits for each byte");
         kit_append(payload, BYTES_OF(byte));
     }
     return true;
@@ -124,7 +124,7 @@ static bool line_parse_call(const struct machine_under_test *machine, const char
     ret->method = call_line_take_method(machine, &text, why);
     if (ret->method == NULL) return false;
     if (ret->kind == LINE_QUERY && ret->method->kind == LOCKSTEP_METHOD_COMMAND)
-        return why_say(why, "%s is a command; leave out the ?", method_short_name(ret->method));
+        return reason_format(why, "%s is a command; leave out the ?", method_short_name(ret->method));
 
     ret->kind = ret->method->kind == LOCKSTEP_METHOD_COMMAND ? LINE_COMMAND : LINE_QUERY;
     ret->request = KIND_CALL;
@@ -146,7 +146,7 @@ static bool line_translate(struct line *ret, char *why)
     /* notation_read() reports an error as KIND_PLAIN. */
     if (ret->request == KIND_PLAIN) return false;
     return use != NOTATION_COMMAND || pb_method_of(ret->request)->permission == 0 ||
-           why_say(why, "only an operator may send this command; begin the line with !");
+           reason_format(why, "only an operator may send this command; begin the line with !");
 }
 
 /* Parse a line: an optional @CLIENT, a prefix that selects the kind, and a request in the syntax of the state
@@ -154,12 +154,13 @@ static bool line_translate(struct line *ret, char *why)
 static bool line_parse(const struct machine_under_test *machine, const char *text, struct line *ret, char *why)
 {
     *ret = (struct line){0};
-    if (text_is_utf16(text, strlen(text))) return why_say(why, TEXT_UTF16_ERROR);
+    if (text_is_utf16(text, strlen(text))) return reason_format(why, TEXT_UTF16_ERROR);
 
     if (text[0] == '@') {
         size_t bytes = strcspn(++text, " ");
         if (bytes < sizeof ret->client) memcpy(ret->client, text, bytes);
-        if (!text_is_name(ret->client)) return why_say(why, "after @, write the name of a client; " TEXT_NAME_FORM);
+        if (!text_is_name(ret->client))
+            return reason_format(why, "after @, write the name of a client; " TEXT_NAME_FORM);
         text += bytes + strspn(text + bytes, " ");
     }
 
@@ -167,7 +168,7 @@ static bool line_parse(const struct machine_under_test *machine, const char *tex
     text += strlen(line_marks[ret->kind]);
     text += strspn(text, " ");
     if (ret->kind == LINE_JUMP || ret->kind == LINE_WAIT)
-        return text_parse_duration(text, &ret->duration_ns) || why_say(why, "after +, write " TEXT_DURATION_FORM);
+        return text_parse_duration(text, &ret->duration_ns) || reason_format(why, "after +, write " TEXT_DURATION_FORM);
 
     /* The lines that the managed runtime handles take precedence over the user's commands. */
     const bool is_managed = machine->info.is_managed;
@@ -182,11 +183,12 @@ static bool line_parse(const struct machine_under_test *machine, const char *tex
     if ((ret->kind == LINE_QUERY || ret->kind == LINE_COMMAND) && !is_for_runtime && call_line_is_meant(machine, text))
         return line_parse_call(machine, text, ret, why);
 
-    if (ret->kind == LINE_QUERY && !machine->info.has_query) return why_say(why, "the state machine has no query()");
+    if (ret->kind == LINE_QUERY && !machine->info.has_query)
+        return reason_format(why, "the state machine has no query()");
     if (text[0] == '%') return line_parse_hex(text + 1, &ret->payload, why);
     if (machine->info.type_count == 0 && !is_for_runtime) {
         kit_append(&ret->payload, word_of(text));
-        return ret->kind != LINE_WORK || why_say(why, "a plain state machine has no jobs");
+        return ret->kind != LINE_WORK || reason_format(why, "a plain state machine has no jobs");
     }
 
     char *command = entity_text_from_line(text, why);
@@ -366,8 +368,8 @@ static void interaction_check_tick(struct interaction *interaction)
         if (!event_read_dead_letter(event, &dead_letter) || dead_letter.message.code == LOCKSTEP_FAULTED) continue;
 
         report->mistake = MISTAKE_TICK;
-        why_say(report->text, "on_%.*s() is rejected with code %u: %.*s", WORD_SHOWN(dead_letter.message.kind),
-                dead_letter.message.code, WORD_WHOLE(dead_letter.why));
+        reason_format(report->text, "on_%.*s() is rejected with code %u: %.*s", WORD_SHOWN(dead_letter.message.kind),
+                      dead_letter.message.code, WORD_WHOLE(dead_letter.why));
     }
 }
 

@@ -14,7 +14,7 @@
 static char *draft_allocate(size_t input_bytes, char *why)
 {
     char *text = malloc(6 * input_bytes + sizeof " {}");
-    if (text == NULL) why_say(why, "out of memory");
+    if (text == NULL) reason_format(why, "out of memory");
     return text;
 }
 
@@ -48,7 +48,7 @@ static bool draft_add(struct draft *draft, const char *word, bool is_quoted, cha
 
     if (word[name_bytes] != '=') {
         if (draft->has_fields)
-            return why_say(why, "'%.60s' is not NAME=VALUE; put a value with blanks in double quotes", word);
+            return reason_format(why, "'%.60s' is not NAME=VALUE; put a value with blanks in double quotes", word);
         draft->end += sprintf(draft->end, "%s%s", draft->end > draft->text ? " " : "", word);
         return true;
     }
@@ -106,7 +106,7 @@ char *entity_text_from_line(const char *line, char why[WHY_BYTES])
     for (line += strspn(line, BLANKS); is_valid && *line != 0; line += strspn(line, BLANKS)) {
         size_t bytes = draft_word_bytes(line);
         char *word = strndup(line, bytes);
-        is_valid = word != NULL ? draft_add(&draft, word, true, why) : why_say(why, "out of memory");
+        is_valid = word != NULL ? draft_add(&draft, word, true, why) : reason_format(why, "out of memory");
         free(word);
         line += bytes;
     }

@@ -844,7 +844,7 @@ size_t grpc_conn_send(struct grpc_conn *conn, uint8_t *to, size_t capacity)
     return used;
 }
 
-void grpc_conn_second(struct grpc_conn *conn)
+void grpc_conn_tick(struct grpc_conn *conn)
 {
     if (!conn->has_partial_message) return;
     conn->has_partial_message = false;

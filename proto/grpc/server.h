@@ -2,7 +2,7 @@
 /* server.h - the server side of an HTTP/2 connection that carries gRPC. A codec: it turns bytes into calls and
  * back, and uses no socket, clock or thread. The owner reads and writes the socket and watches deadlines.
  * Thread: the owner's. Owns: the calls and their memory from the pool.
- * 1  Callbacks run only inside grpc_conn_receive(), grpc_conn_send(), grpc_conn_second() and grpc_conn_close(). A
+ * 1  Callbacks run only inside grpc_conn_receive(), grpc_conn_send(), grpc_conn_tick() and grpc_conn_close(). A
  *    callback may use all grpc_call_* functions, but not these four.
  * 2  Every opened call ends exactly once for the owner: when the owner calls grpc_call_finish(), or with
  *    call_cancel. After that the pointer is invalid and no callback follows.
@@ -81,7 +81,7 @@ size_t grpc_conn_send(struct grpc_conn *conn, uint8_t *to, size_t capacity);
 
 /* Call once a second. Ends calls whose message is still incomplete after GRPC_MESSAGE_SECONDS_MAX with
  * DEADLINE_EXCEEDED, through call_cancel. O(1) if no message is incomplete. */
-void grpc_conn_second(struct grpc_conn *conn);
+void grpc_conn_tick(struct grpc_conn *conn);
 
 /* Call `visit` for each open call. `visit` may finish the call. */
 void grpc_conn_visit(struct grpc_conn *conn, void (*visit)(void *context, struct grpc_call *call), void *context);

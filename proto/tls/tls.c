@@ -540,7 +540,7 @@ const char *tls_why(const struct tls *tls)
     return tls->error != 0 ? tls->why : NULL;
 }
 
-bool tls_met_plain(const struct tls *tls)
+bool tls_peer_is_plaintext(const struct tls *tls)
 {
     return tls->met_plain;
 }
@@ -562,7 +562,7 @@ static bool tls_has_lost_holder(struct tls *tls)
     return tls->lost_holder;
 }
 
-const struct holder *tls_other(struct tls *tls)
+const struct holder *tls_peer_holder(struct tls *tls)
 {
     static const struct holder nobody = {0};
     return tls->established && !tls_has_lost_holder(tls) ? &tls->other.holder : &nobody;

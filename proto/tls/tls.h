@@ -161,11 +161,11 @@ bool tls_has_input(const struct tls *tls);
 const char *tls_why(const struct tls *tls);
 
 /* Whether the failure is that the other end does not speak TLS. */
-bool tls_met_plain(const struct tls *tls);
+bool tls_peer_is_plaintext(const struct tls *tls);
 
 /* The holder of the other end's certificate. HOLDER_NOBODY until the handshake is complete, and while the map no longer
  * gives the certificate the holder that it had then. Looks at the certificate once after each change of the map. */
-const struct holder *tls_other(struct tls *tls);
+const struct holder *tls_peer_holder(struct tls *tls);
 
 /* When the other end's certificate or a CA of that certificate expires; INT64_MAX for nobody. */
 int64_t tls_expires_s(const struct tls *tls);

@@ -64,7 +64,7 @@ static void on_tick(uv_timer_t *timer)
     api->scanned_ns = now_ns;
     api_memory_return(api);
     admission_warn(api);
-    audit_second(&api->audit);
+    audit_tick(&api->audit);
     connections_review(api, now_ns);
 }
 
@@ -290,7 +290,7 @@ void api_flush(struct api *api)
     watchers_serve(api);
     if (api->changed) {
         api->changed = false;
-        health_tell(api);
+        health_notify_watchers(api);
         calls_retry(api);
     }
 
@@ -365,7 +365,7 @@ void api_close(struct api *api)
     json_thread_close(api->json[false]);
     json_thread_close(api->json[true]);
 
-    audit_second(&api->audit); /* writes the last count of omitted refusals */
+    audit_tick(&api->audit); /* writes the last count of omitted refusals */
     uv_close((uv_handle_t *)&api->tick, on_api_handle_closed);
     uv_close((uv_handle_t *)&api->busy, on_api_handle_closed);
 }

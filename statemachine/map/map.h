@@ -41,7 +41,7 @@ struct lsm_totals map_all_totals(const struct map *map);
 uint64_t map_memtable_bytes(const struct map *map);
 
 /* Return memory to the system if the map has shrunk (MS12). Call this after each batch. */
-void map_tidy(struct map *map);
+void map_release_memory(struct map *map);
 
 /* --- writing a snapshot --- */
 

@@ -107,9 +107,9 @@ static bool planner_add(const struct planner *planner, const struct lockstep_lay
 
         const char *loss = field_loss(source, field);
         if (loss != NULL)
-            return why_say(planner->why,
-                           "the field %s.%s %s, which could lose data; keep the field as it is, and add another",
-                           conversion->structs[0].to->name, path_format(&path).text, loss);
+            return reason_format(planner->why,
+                                 "the field %s.%s %s, which could lose data; keep the field as it is, and add another",
+                                 conversion->structs[0].to->name, path_format(&path).text, loss);
 
         plan->sources[i] = (uint8_t)(1 + (source - from->fields));
         plan->nested[i] = conversion->count;

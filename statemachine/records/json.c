@@ -56,8 +56,8 @@ static inline bool scan_decimal(struct scan *scan, struct decimal *ret)
 
 static bool scan_fail_expected(const struct scan *scan, const char *expected)
 {
-    return why_say(scan->why, "expected %s at byte %td%s", expected, scan->at - scan->begin + 1,
-                   scan->quotes > 0 ? " of a field's value" : "");
+    return reason_format(scan->why, "expected %s at byte %td%s", expected, scan->at - scan->begin + 1,
+                         scan->quotes > 0 ? " of a field's value" : "");
 }
 
 /* The UTF-16 unit of the escape that comes next, or WRONG_ESCAPE. */
@@ -234,17 +234,17 @@ static bool scan_fail_value(const struct scan *scan, const struct scan_target *t
 {
     const struct lockstep_field *field = target->field;
     char *why = scan->why;
-    why_say(why, "`%s` takes", path_format(&target->path).text);
+    reason_format(why, "`%s` takes", path_format(&target->path).text);
 
-    if (target_is_list(target)) return why_say(why, "%s a list of up to %u items", why, field->items_max);
+    if (target_is_list(target)) return reason_format(why, "%s a list of up to %u items", why, field->items_max);
     switch (field->kind) {
-    case LOCKSTEP_TEXT: return why_say(why, "%s a string of up to %u bytes", why, field->item_bytes - 1);
-    case LOCKSTEP_BOOL: return why_say(why, "%s true or false", why);
-    case LOCKSTEP_DOUBLE: return why_say(why, "%s a number from -1.7e308 to 1.7e308", why);
-    case LOCKSTEP_STRUCT: return why_say(why, "%s an object", why);
+    case LOCKSTEP_TEXT: return reason_format(why, "%s a string of up to %u bytes", why, field->item_bytes - 1);
+    case LOCKSTEP_BOOL: return reason_format(why, "%s true or false", why);
+    case LOCKSTEP_DOUBLE: return reason_format(why, "%s a number from -1.7e308 to 1.7e308", why);
+    case LOCKSTEP_STRUCT: return reason_format(why, "%s an object", why);
     default:
-        return why_say(why, "%s a whole number from %" PRId64 " to %" PRIu64, why,
-                       field->kind == LOCKSTEP_SIGNED ? -(int64_t)field_max(field) - 1 : 0, field_max(field));
+        return reason_format(why, "%s a whole number from %" PRId64 " to %" PRIu64, why,
+                             field->kind == LOCKSTEP_SIGNED ? -(int64_t)field_max(field) - 1 : 0, field_max(field));
     }
 }
 
@@ -252,7 +252,7 @@ static bool scan_text(struct scan *scan, const struct scan_target *target, char 
 {
     const char *flaw = NULL;
     if (scan_characters(scan, to, capacity, &flaw)) return true;
-    return flaw != NULL ? why_say(scan->why, "the string for `%s` has %s", path_format(&target->path).text, flaw)
+    return flaw != NULL ? reason_format(scan->why, "the string for `%s` has %s", path_format(&target->path).text, flaw)
                         : scan_fail_value(scan, target);
 }
 
@@ -393,8 +393,9 @@ static bool scan_unknown_field(struct scan *scan, const struct lockstep_layout *
     /* A stored message may have a field that this version has dropped. That is harmless if the field is empty. */
     if (scan->is_kept && scan_skip_value(scan, 1, &has_data) && !has_data) return true;
 
-    why_say(scan->why, "`%s` has no field `%.*s`; it has%s", parent != NULL ? path_format(parent).text : layout->name,
-            WORD_SHOWN(name), layout->field_count == 0 ? " no fields" : "");
+    reason_format(scan->why, "`%s` has no field `%.*s`; it has%s",
+                  parent != NULL ? path_format(parent).text : layout->name, WORD_SHOWN(name),
+                  layout->field_count == 0 ? " no fields" : "");
     for (uint32_t i = 0; i < layout->field_count; i++)
         text_append(scan->why, WHY_BYTES, "%s %s", i > 0 ? "," : "", layout->fields[i].name);
     return false;
@@ -408,8 +409,8 @@ static bool scan_check_required(const struct scan *scan, const struct lockstep_l
 
     for (uint32_t i = 0; i < layout->field_count; i++)
         if (layout->fields[i].is_required && (given >> i & 1) == 0)
-            return why_say(scan->why, "`%s` is required",
-                           path_format(&(struct path){parent, layout->fields[i].name, 0}).text);
+            return reason_format(scan->why, "`%s` is required",
+                                 path_format(&(struct path){parent, layout->fields[i].name, 0}).text);
     return true;
 }
 
@@ -429,7 +430,7 @@ static bool scan_fields(struct scan *scan, const struct lockstep_layout *layout,
 
         const struct scan_target target = {field, record, {path, field->name, 0}};
         uint32_t bit = 1u << (field - layout->fields);
-        if ((named & bit) != 0) return why_say(scan->why, "`%s` is given twice", path_format(&target.path).text);
+        if ((named & bit) != 0) return reason_format(scan->why, "`%s` is given twice", path_format(&target.path).text);
         named |= bit;
 
         if (!scan_digits(scan, field, record)) {

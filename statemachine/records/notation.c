@@ -49,7 +49,7 @@ static const struct verb {
 static const struct verb *notation_find_verb(struct word name, bool is_query, char *why)
 {
     /* Build the error with its list of valid verbs during the search. On success the error is unused. */
-    why_say(why, "there is no `%.*s` here; begin with an address", WORD_SHOWN(name));
+    reason_format(why, "there is no `%.*s` here; begin with an address", WORD_SHOWN(name));
     for (const struct verb *verb = verbs; verb < verbs + sizeof verbs / sizeof *verbs; verb++) {
         if (pb_method_of(verb->kind)->is_query != is_query) continue;
         if (word_is(name, verb->name)) return verb;
@@ -62,8 +62,8 @@ static bool notation_read_word(struct pb_builder *builder, const struct verb *ve
 {
     struct address plain;
     if (!address_decode(&plain, word))
-        return why_say(builder->why, "`%.*s` has a %% without two hex digits; write a %% of the key as %%25",
-                       WORD_SHOWN(word));
+        return reason_format(builder->why, "`%.*s` has a %% without two hex digits; write a %% of the key as %%25",
+                             WORD_SHOWN(word));
 
     struct word second = address_text(&plain);
     if (verb->second == NULL) return pb_builder_put(builder, word_of(verb->first), second);

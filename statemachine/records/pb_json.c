@@ -20,7 +20,7 @@ static const struct pb_field *pb_builder_find(const struct pb_builder *builder, 
         if (pb_field_is_simple(&fields[i]) && word_is(name, fields[i].name)) return &fields[i];
 
     /* List the fields that could still be given. */
-    why_say(builder->why, "there is no `%.*s` here", WORD_SHOWN(name));
+    reason_format(builder->why, "there is no `%.*s` here", WORD_SHOWN(name));
     for (uint32_t i = 0; i < builder->type->field_count; i++) {
         if (!pb_field_is_simple(&fields[i]) || (builder->given >> i & 1) != 0) continue;
         text_append(builder->why, WHY_BYTES, "%s%s", separator, fields[i].name);
@@ -42,7 +42,7 @@ bool pb_builder_put(struct pb_builder *builder, struct word name, struct word va
     if (field == NULL) return false;
 
     const uint32_t bit = 1u << (field - builder->type->fields);
-    if ((builder->given & bit) != 0) return why_say(builder->why, "`%s` is given twice", field->name);
+    if ((builder->given & bit) != 0) return reason_format(builder->why, "`%s` is given twice", field->name);
     builder->given |= bit;
 
     /* Encode a message that has only this field. Concatenated protobuf messages merge into one. */
@@ -54,9 +54,9 @@ bool pb_builder_put(struct pb_builder *builder, struct word name, struct word va
     if (field->kind > PB_FIXED64)
         memcpy((char *)&message + field->offset, &value, sizeof value);
     else if ((number == 0 && !is_zero) || (is_bool && number > 1) || !pb_set_number(field, &message, number))
-        return why_say(builder->why, "`%s` takes %s", field->name, pb_field_expected_value(field));
+        return reason_format(builder->why, "`%s` takes %s", field->name, pb_field_expected_value(field));
 
-    return pb_append_as(builder->type, builder->to, &message) || why_say(builder->why, "the request is too long");
+    return pb_append_as(builder->type, builder->to, &message) || reason_format(builder->why, "the request is too long");
 }
 
 static bool pb_builder_read_member(struct pb_builder *builder, struct word name, struct word value)
@@ -67,13 +67,13 @@ static bool pb_builder_read_member(struct pb_builder *builder, struct word name,
 
     if (word_is(value, "null") && !field->is_optional) return pb_builder_put(builder, name, word_of(""));
     if (value.text[0] != '"' && field->kind != PB_JSON && strchr("[{n", value.text[0]) != NULL)
-        return why_say(builder->why, "`%s` takes a string, a number, true or false", field->name);
+        return reason_format(builder->why, "`%s` takes a string, a number, true or false", field->name);
     if (value.text[0] != '"') return pb_builder_put(builder, name, value);
 
     char *text = malloc(value.bytes);
     bool is_put = text != NULL && scan_string(&scan, text, (uint32_t)value.bytes)
                       ? pb_builder_put(builder, name, word_of(text))
-                      : why_say(builder->why, "`%s` has U+0000 or a wrong escape", field->name);
+                      : reason_format(builder->why, "`%s` has U+0000 or a wrong escape", field->name);
     free(text);
     return is_put;
 }
@@ -82,7 +82,7 @@ bool pb_builder_read(struct pb_builder *builder, struct word object)
 {
     struct scan scan = scan_of(object.text, object.bytes, builder->why);
     if (!scan_is_at_end(&scan) && !word_is_json_object(object))
-        return why_say(builder->why, "write the fields as a JSON object");
+        return reason_format(builder->why, "write the fields as a JSON object");
 
     for (struct word name, value; scan_any_field(&scan, &name, &value);)
         if (!pb_builder_read_member(builder, name, value)) return false;

@@ -52,27 +52,28 @@ static bool field_is_sound(const struct lockstep_field *field)
 static bool layout_check_fields(const struct lockstep_layout *layout, uint32_t *nested, char *why)
 {
     if (layout == NULL || layout->field_count > LOCKSTEP_FIELDS_MAX || (layout->field_count == 0 && layout->bytes != 0))
-        return why_say(why, "a layout is missing; make it with LOCKSTEP_LAYOUT");
+        return reason_format(why, "a layout is missing; make it with LOCKSTEP_LAYOUT");
 
     const char *name = layout->name;
-    if (!name_is_valid(name)) return why_say(why, "the name of struct %.32s must have " NAME_FORM, name);
+    if (!name_is_valid(name)) return reason_format(why, "the name of struct %.32s must have " NAME_FORM, name);
     if (layout->bytes > LOCKSTEP_RECORD_BYTES_MAX)
-        return why_say(why, "struct %s has %u bytes, and the limit is %d; divide the data among more entities", name,
-                       layout->bytes, LOCKSTEP_RECORD_BYTES_MAX);
+        return reason_format(why, "struct %s has %u bytes, and the limit is %d; divide the data among more entities",
+                             name, layout->bytes, LOCKSTEP_RECORD_BYTES_MAX);
 
     uint64_t end = 0;
     for (const struct lockstep_field *field = layout->fields; field < layout->fields + layout->field_count; field++) {
         if (!name_is_valid(field->name))
-            return why_say(why, "the name of %s.%.32s must have " NAME_FORM, name, field->name);
-        if (layout_field(layout, field->name) != field) return why_say(why, "%s.%s is named twice", name, field->name);
+            return reason_format(why, "the name of %s.%.32s must have " NAME_FORM, name, field->name);
+        if (layout_field(layout, field->name) != field)
+            return reason_format(why, "%s.%s is named twice", name, field->name);
         if (!field_is_sound(field) || field->offset < end || (uint64_t)field->offset + field->bytes > layout->bytes)
-            return why_say(why, "%s.%s has an impossible kind, size or place", name, field->name);
+            return reason_format(why, "%s.%s has an impossible kind, size or place", name, field->name);
         end = field->offset + field->bytes;
 
         if (field->layout == NULL) continue;
         if (++*nested > LOCKSTEP_NESTED_MAX)
-            return why_say(why, "with %s.%s, a record has more than %d nested structs", name, field->name,
-                           LOCKSTEP_NESTED_MAX);
+            return reason_format(why, "with %s.%s, a record has more than %d nested structs", name, field->name,
+                                 LOCKSTEP_NESTED_MAX);
         if (!layout_check_fields(field->layout, nested, why)) return false;
     }
     return true;
@@ -111,8 +112,8 @@ bool layout_check(const struct lockstep_layout *layout, char *why)
 
     uint32_t bytes = layout_text_bytes_max(layout);
     return bytes <= RECORD_TEXT_BYTES_MAX ||
-           why_say(why, "struct %s can take %u bytes as JSON, and the limit is %d; shorten its lists of structs",
-                   layout->name, bytes, RECORD_TEXT_BYTES_MAX);
+           reason_format(why, "struct %s can take %u bytes as JSON, and the limit is %d; shorten its lists of structs",
+                         layout->name, bytes, RECORD_TEXT_BYTES_MAX);
 }
 
 bool layout_equal(const struct lockstep_layout *a, const struct lockstep_layout *b)
@@ -170,17 +171,18 @@ static bool item_clean(const struct lockstep_field *field, char *record, uint32_
     switch (field->kind) {
     case LOCKSTEP_STRUCT: return struct_clean(field->layout, item, path, why);
     case LOCKSTEP_BOOL:
-        return (uint8_t)*item <= 1 || why_say(why, "the bool %s is neither 0 nor 1", path_format(path).text);
+        return (uint8_t)*item <= 1 || reason_format(why, "the bool %s is neither 0 nor 1", path_format(path).text);
     case LOCKSTEP_DOUBLE:
         return isfinite(field_double(field, record, index)) ||
-               why_say(why, "the double %s is NaN or infinite", path_format(path).text);
+               reason_format(why, "the double %s is NaN or infinite", path_format(path).text);
     default: break;
     }
 
     /* Integers never get here, so this is a text. Clear any leftovers after its terminator. */
     size_t length = strnlen(item, field->item_bytes);
     memset(item + length, 0, field->item_bytes - length);
-    return length < field->item_bytes || why_say(why, "the text %s does not end with a 0", path_format(path).text);
+    return length < field->item_bytes ||
+           reason_format(why, "the text %s does not end with a 0", path_format(path).text);
 }
 
 /* Clean a struct and everything nested in it. Returns false, with the reason in `why`, at the first invalid value. */
@@ -196,8 +198,8 @@ static bool struct_clean(const struct lockstep_layout *layout, char *record, con
         uint32_t count = field_count(field, record);
         if (field->items_max != 0) {
             if (count > field->items_max)
-                return why_say(why, "the list %s has the count %u, but a capacity of %u", path_format(&path).text,
-                               count, field->items_max);
+                return reason_format(why, "the list %s has the count %u, but a capacity of %u", path_format(&path).text,
+                                     count, field->items_max);
 
             uint32_t count_end = field->offset + (uint32_t)sizeof count;
             memset(record + count_end, 0, field_item_offset(field, 0) - count_end);

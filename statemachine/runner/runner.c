@@ -849,7 +849,7 @@ static void apply_run(struct runner *runner)
         if (rc != 0) runner_stop(runner, CAUSE_RETURNED, rc, "");
         if (!run->ended) runner_stop(runner, CAUSE_EARLY_RETURN, 0, "");
         runner_publish_due(runner);
-        if (runner->map != NULL) map_tidy(runner->map);
+        if (runner->map != NULL) map_release_memory(runner->map);
         runner_enter(runner, CALL_NONE);
 
         /* A suspect's answer is still unpublished, and is only released now that apply() has succeeded (H7). */

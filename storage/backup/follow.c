@@ -2,8 +2,8 @@
 /* follow.c - keeps a continuous backup up to date, for `lockstep backup follow`.
  *
  * The caller alternates between two jobs. backup_follow_log() copies newly committed entries into log files; one such
- * call is a round. backup_follow_tend() removes expired files, merges small log files, and occasionally fetches a new
- * base, which is a snapshot for a restore to start from.
+ * call is a round. backup_follow_maintain() removes expired files, merges small log files, and occasionally fetches a
+ * new base, which is a snapshot for a restore to start from.
  *
  * A point in the log can be restored if there is a base before it and no gap in between. A gap arises when the members
  * compact entries before they are copied. Copying then continues after a member's snapshot, and a new base is due.
@@ -604,7 +604,7 @@ static bool follow_base_check(struct backup_follow *f, struct archive *a, struct
 
 /* --- expiry --- */
 
-/* Queue a file for removal by backup_follow_tend(). */
+/* Queue a file for removal by backup_follow_maintain(). */
 static void follow_expire(struct backup_follow *f, const char *path)
 {
     (void)buffer_append(&f->expired, path, strlen(path) + 1); /* without memory, the file stays until the next start */
@@ -835,7 +835,7 @@ static int follow_fetch_base(struct backup_follow *f, raft_index index_min, char
     return 0;
 }
 
-int backup_follow_tend(struct backup_follow *f, char *why, size_t why_capacity)
+int backup_follow_maintain(struct backup_follow *f, char *why, size_t why_capacity)
 {
     const struct follow_options *o = &f->options;
 

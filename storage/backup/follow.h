@@ -58,7 +58,7 @@ void backup_follow_close(struct backup_follow *follow); /* takes NULL */
 int backup_follow_log(struct backup_follow *follow, char *why, size_t why_capacity);
 
 /* Remove a few expired files, merge some small files, and fetch a base if one is due. After an error, retry later. */
-int backup_follow_tend(struct backup_follow *follow, char *why, size_t why_capacity);
+int backup_follow_maintain(struct backup_follow *follow, char *why, size_t why_capacity);
 
 /* Whether the end of the copied log can be restored, which needs a base. */
 bool backup_follow_is_whole(const struct backup_follow *follow);

@@ -239,7 +239,7 @@ static void unidentified_refuse_name(struct connection *c, const struct transpor
     struct peer_handshake_reply reply = {.code = LOCKSTEP_EHANDSHAKE};
     text_append(reply.reason, sizeof reply.reason,
                 "the handshake names %s, but the certificate belongs to node %s; each node needs its own certificate",
-                handshake->name, tls_other(c->socket.tls)->name);
+                handshake->name, tls_peer_holder(c->socket.tls)->name);
     unidentified_report(c, reply.reason);
     (void)unidentified_answer(c, &reply);
 }
@@ -263,7 +263,7 @@ void tcp_unidentified_read(struct connection *c)
         unidentified_greet(c, &handshake); /* the owner rejects by the levels alone */
     else if (rc != 0)
         tcp_unidentified_refuse(c);
-    else if (tls != NULL && strcmp(handshake.name, tls_other(tls)->name) != 0)
+    else if (tls != NULL && strcmp(handshake.name, tls_peer_holder(tls)->name) != 0)
         unidentified_refuse_name(c, &handshake);
     else if (header.type == RENEWAL_HANDSHAKE)
         unidentified_renew(c, &handshake);

@@ -84,7 +84,7 @@ static void attempt_fail_tls(struct peer *peer)
     /* While TLS is being rolled out, the peer may not have it yet. Fall back to plain text only if the peer answered
      * in plain text and the policy allows that. A bad certificate must never cause a downgrade (P2). */
     peer->plain_next =
-        peer->out == NULL && socket->tls != NULL && tls_met_plain(socket->tls) && tcp->tls->peers == TLS_PREFER;
+        peer->out == NULL && socket->tls != NULL && tls_peer_is_plaintext(socket->tls) && tcp->tls->peers == TLS_PREFER;
     if (peer->plain_next) {
         tcp_complain(tcp, &tcp->about_peers, "%s has no [tls], and is dialled in plain text", peer->name);
     } else {

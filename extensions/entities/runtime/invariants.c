@@ -34,10 +34,10 @@ static uint8_t inspection_type(struct inspection *inspection, const char *name, 
     if (inspection->mistake[0] != 0) return TYPE_UNKNOWN;
 
     if (type == TYPE_UNKNOWN)
-        (void)why_say(inspection->mistake, "there is no type `%.*s`", WORD_SHOWN(word));
+        (void)reason_format(inspection->mistake, "there is no type `%.*s`", WORD_SHOWN(word));
     else if (record != NULL && record_bytes != inspection->e->types[type].behaviour->record->bytes)
-        (void)why_say(inspection->mistake, "the record of %s is a struct %s, which does not have %zu bytes", name,
-                      inspection->e->types[type].behaviour->record->name, record_bytes);
+        (void)reason_format(inspection->mistake, "the record of %s is a struct %s, which does not have %zu bytes", name,
+                            inspection->e->types[type].behaviour->record->name, record_bytes);
     return inspection->mistake[0] == 0 ? type : TYPE_UNKNOWN;
 }
 

@@ -58,7 +58,7 @@ static bool listing_check_phase(const struct listing *listing)
     const struct type *type = &listing->e->types[listing->type];
     if (type_phase(type, phase) < type->phase_count) return true;
 
-    why_say(listing->e->why, "%s has no phase %.60s; it has", type->behaviour->type, phase);
+    reason_format(listing->e->why, "%s has no phase %.60s; it has", type->behaviour->type, phase);
     for (uint32_t i = 0; i < type->phase_count; i++)
         text_append(listing->e->why, WHY_BYTES, "%s %s", i > 0 ? "," : "", type->behaviour->phases[i]);
     return false;
@@ -82,7 +82,8 @@ static bool listing_choose_index(struct listing *listing)
     char *why = listing->e->why;
     const struct word by = listing->request->by.bytes > 0 ? listing->request->by : word_of("key");
     if (listing->type == TYPE_UNKNOWN)
-        return !listing_needs_order(listing) || why_say(why, "only the list of one type has an order; name a type");
+        return !listing_needs_order(listing) ||
+               reason_format(why, "only the list of one type has an order; name a type");
 
     const struct type *type = &listing->e->types[listing->type];
     bool has_phase = listing->phase[0] != 0, lacks_phase = false, is_building = false;
@@ -102,13 +103,14 @@ static bool listing_choose_index(struct listing *listing)
     if (listing->index != NULL || !listing_needs_order(listing)) return true;
 
     if (is_building)
-        return why_say(why, "the index of %s by %.*s is still being built; `lockstep status` shows the progress",
-                       type->behaviour->type, WORD_WHOLE(by));
+        return reason_format(why, "the index of %s by %.*s is still being built; `lockstep status` shows the progress",
+                             type->behaviour->type, WORD_WHOLE(by));
     if (lacks_phase)
-        return why_say(why, "%s has an index by %.*s only within a phase; give a phase, or add %.*s to its .indexes",
-                       type->behaviour->type, WORD_WHOLE(by), WORD_WHOLE(by));
-    why_say(why, "%s has no index by %.*s; add one to its .indexes, and upgrade", type->behaviour->type,
-            WORD_SHOWN(by));
+        return reason_format(why,
+                             "%s has an index by %.*s only within a phase; give a phase, or add %.*s to its .indexes",
+                             type->behaviour->type, WORD_WHOLE(by), WORD_WHOLE(by));
+    reason_format(why, "%s has no index by %.*s; add one to its .indexes, and upgrade", type->behaviour->type,
+                  WORD_SHOWN(by));
     if (type->index_count > 0) text_append(why, WHY_BYTES, "; it has %s", type->behaviour->indexes);
     return false;
 }
@@ -160,8 +162,9 @@ static bool cursor_read(struct listing *listing)
         is_valid = memcmp(bytes + summed, &checksum, CURSOR_CHECK_BYTES) == 0;
     }
     if (!is_valid)
-        return why_say(listing->e->why, "`page` is no cursor of this list; pass the `next` of the page before, and "
-                                        "change no argument but `count`");
+        return reason_format(listing->e->why,
+                             "`page` is no cursor of this list; pass the `next` of the page before, and "
+                             "change no argument but `count`");
 
     listing->cursor.kind = bytes[0] == CURSOR_OF_SCAN ? CURSOR_OF_SCAN : CURSOR_OF_INDEX;
     listing->cursor.bytes = summed - 1;
@@ -171,7 +174,7 @@ static bool cursor_read(struct listing *listing)
      * means nothing in an index. */
     if (listing->cursor.kind == CURSOR_OF_SCAN && !listing_needs_order(listing)) listing->index = NULL;
     return (listing->cursor.kind == CURSOR_OF_INDEX) == (listing->index != NULL) ||
-           why_say(listing->e->why, "an upgrade has removed the index of this cursor; begin the list again");
+           reason_format(listing->e->why, "an upgrade has removed the index of this cursor; begin the list again");
 }
 
 /* --- a page --- */
@@ -361,8 +364,8 @@ static bool listing_write_bounds(const struct listing *listing, const uint8_t *h
         uint8_t *end = mempcpy(ret->bytes[i], head, listing->head_bytes);
         if (is_given) end = bound_write_value(end, index->field.kind, listing->bounds[i]);
         if (end == NULL)
-            return why_say(listing->e->why, "in a list by %s, `%s` takes %s", index->by, bound_names[i],
-                           forms[index->field.kind]);
+            return reason_format(listing->e->why, "in a list by %s, `%s` takes %s", index->by, bound_names[i],
+                                 forms[index->field.kind]);
         ret->counts[i] = is_given || i == EQUAL ? (size_t)(end - ret->bytes[i]) : 0;
     }
 

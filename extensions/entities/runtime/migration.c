@@ -45,9 +45,9 @@ static bool migration_refuse_phase(struct entities *e, const struct type *type, 
         if (slot.stored.phase == id) break;
 
     const struct word key = {cursor.key, cursor.key_bytes};
-    return why_say(e->why,
-                   "the phase %.32s is missing, but %s/%.*s is in it; keep the phase until all entities have left it",
-                   name, type->behaviour->type, WORD_SHOWN(key));
+    return reason_format(
+        e->why, "the phase %.32s is missing, but %s/%.*s is in it; keep the phase until all entities have left it",
+        name, type->behaviour->type, WORD_SHOWN(key));
 }
 
 static bool migration_match_phases(struct entities *e, struct type *type, const struct restored_type *old)
@@ -114,10 +114,10 @@ static bool migration_check_forgotten(struct entities *e, const struct type *typ
 
         const char *dot = strrchr(lost.text, '.');
         const int parent_bytes = dot != NULL ? (int)(dot + 1 - lost.text) : 0;
-        return why_say(e->why,
-                       "the field %s.%s is missing, but holds data; add .renamed = \"%s->%.*sNEW\" or .dropped = "
-                       "\"%s\" to the behaviour",
-                       type->behaviour->type, lost.text, lost.text, parent_bytes, lost.text, lost.text);
+        return reason_format(e->why,
+                             "the field %s.%s is missing, but holds data; add .renamed = \"%s->%.*sNEW\" or .dropped = "
+                             "\"%s\" to the behaviour",
+                             type->behaviour->type, lost.text, lost.text, parent_bytes, lost.text, lost.text);
     }
     return true;
 }
@@ -141,12 +141,12 @@ static bool migration_add_layout(struct entities *e, struct type *type, const st
                                  const struct timer_changes *timers)
 {
     if (type->old_layouts.count == OLD_LAYOUTS_MAX)
-        return why_say(e->why, "%d upgrades have changed %s during its backfill; wait until that has ended",
-                       OLD_LAYOUTS_MAX, type->behaviour->type);
+        return reason_format(e->why, "%d upgrades have changed %s during its backfill; wait until that has ended",
+                             OLD_LAYOUTS_MAX, type->behaviour->type);
 
     const char *renamed = type->behaviour->renamed != NULL ? type->behaviour->renamed : "";
     struct old_layout *layout = malloc(sizeof *layout + strlen(renamed) + 1);
-    if (layout == NULL) return why_say(e->why, "out of memory");
+    if (layout == NULL) return reason_format(e->why, "out of memory");
 
     layout->timers = *timers;
     layout->record = old->stored.record;
@@ -260,8 +260,9 @@ bool migration_run(struct entities *e, struct restored_type *types, uint32_t cou
     for (struct restored_type *old = types; old < types + count; old++) {
         const uint8_t number = types_find(e, word_of(old->stored.type));
         if (number == TYPE_UNKNOWN && rows_count(e->rows, old->state.id) > 0)
-            return why_say(e->why, "the type %s is missing, but has entities; keep the type until they have ended",
-                           old->stored.type);
+            return reason_format(e->why,
+                                 "the type %s is missing, but has entities; keep the type until they have ended",
+                                 old->stored.type);
         if (number == TYPE_UNKNOWN) continue;
 
         if (!migration_adopt_type(e, number, old, reader)) return false;
@@ -273,5 +274,5 @@ bool migration_run(struct entities *e, struct restored_type *types, uint32_t cou
         if ((matched >> number & 1) == 0) type_begin(e, number, migration_take_id(&used_ids));
 
     if (e->catalog.dropped_entries != dropped_before) indexes_delete_dropped(e, e->metadata.limits.turns);
-    return !entities_have_failed(e) || why_say(e->why, "out of memory");
+    return !entities_have_failed(e) || reason_format(e->why, "out of memory");
 }

@@ -130,7 +130,7 @@ static bool restore_bytes(struct entities *e, struct restoring *r, void *to, siz
 {
     for (size_t done = 0, count; done < bytes; done += count)
         if (r->reader->read(r->reader, (char *)to + done, bytes - done, &count) != 0 || count == 0)
-            return why_say(e->why, "the snapshot is truncated");
+            return reason_format(e->why, "the snapshot is truncated");
     return true;
 }
 
@@ -138,11 +138,11 @@ static bool restore_bytes(struct entities *e, struct restoring *r, void *to, siz
 static bool restore_nested(struct entities *e, struct restoring *r, struct lockstep_layout *record,
                            struct lockstep_layout nested[LOCKSTEP_NESTED_MAX], uint64_t count)
 {
-    if (count > LOCKSTEP_NESTED_MAX) return why_say(e->why, STATE_CORRUPT);
+    if (count > LOCKSTEP_NESTED_MAX) return reason_format(e->why, STATE_CORRUPT);
     if (!restore_bytes(e, r, nested, count * sizeof nested[0])) return false;
 
     (void)layout_attach(record, nested, nested + count);
-    return layout_check(record, e->why) || why_say(e->why, STATE_CORRUPT);
+    return layout_check(record, e->why) || reason_format(e->why, STATE_CORRUPT);
 }
 
 /* Read the description of the next type. */
@@ -154,14 +154,14 @@ static bool restore_type(struct entities *e, struct restoring *r)
     r->type_count++;
 
     if (!restore_bytes(e, r, stored, sizeof *stored)) return false;
-    if (!name_is_valid(stored->type)) return why_say(e->why, STATE_CORRUPT);
+    if (!name_is_valid(stored->type)) return reason_format(e->why, STATE_CORRUPT);
     for (const struct restored_type *other = r->types; other < type; other++)
-        if (strcmp(other->stored.type, stored->type) == 0) return why_say(e->why, STATE_CORRUPT);
+        if (strcmp(other->stored.type, stored->type) == 0) return reason_format(e->why, STATE_CORRUPT);
 
     uint8_t count = 0;
     for (; count < LOCKSTEP_PHASES_MAX && name_is_valid(stored->phases[count]); count++) {
         for (uint8_t other = 0; other < count; other++)
-            if (strcmp(stored->phases[other], stored->phases[count]) == 0) return why_say(e->why, STATE_CORRUPT);
+            if (strcmp(stored->phases[other], stored->phases[count]) == 0) return reason_format(e->why, STATE_CORRUPT);
     }
     type->phase_count = count;
 
@@ -174,7 +174,7 @@ static bool restore_old_layout(struct entities *e, struct restoring *r, struct o
     if (!restore_bytes(e, r, &stored, sizeof stored)) return false;
 
     struct old_layout *old = malloc(sizeof *old + stored.renamed_bytes + 1);
-    if (old == NULL) return why_say(e->why, "out of memory");
+    if (old == NULL) return reason_format(e->why, "out of memory");
 
     layouts->items[layouts->count++] = old;
     old->timers = stored.timers;
@@ -202,7 +202,7 @@ static bool restore_type_state(struct entities *e, struct restoring *r, struct r
     uint32_t layout_count;
     if (!restore_bytes(e, r, &type->state, sizeof type->state)) return false;
     if (!restore_bytes(e, r, &layout_count, sizeof layout_count)) return false;
-    if (layout_count > OLD_LAYOUTS_MAX || !restored_type_is_sound(e, type)) return why_say(e->why, STATE_CORRUPT);
+    if (layout_count > OLD_LAYOUTS_MAX || !restored_type_is_sound(e, type)) return reason_format(e->why, STATE_CORRUPT);
 
     while (type->layouts.count < layout_count)
         if (!restore_old_layout(e, r, &type->layouts)) return false;
@@ -215,7 +215,7 @@ static bool restore_store(struct entities *e, const struct store_head *store)
 
     const bool matches = rows_restore(e->rows, &store->entities) && rows_restore(e->system_rows, &store->system_rows) &&
                          rows_restore(e->kept_rows, &store->kept_rows);
-    return (matches && rewind_restore(e)) || why_say(e->why, STATE_CORRUPT);
+    return (matches && rewind_restore(e)) || reason_format(e->why, STATE_CORRUPT);
 }
 
 static bool restore_on_map(struct entities *e, struct restoring *r)
@@ -234,15 +234,15 @@ static bool restore_on_map(struct entities *e, struct restoring *r)
  * received is no obstacle, because the shard can decline it (SH7). */
 static bool restore_shard(struct entities *e)
 {
-    if (!shards_restore(e)) return why_say(e->why, e->has_failed ? "out of memory" : STATE_CORRUPT);
+    if (!shards_restore(e)) return reason_format(e->why, e->has_failed ? "out of memory" : STATE_CORRUPT);
 
     const uint64_t layouts = types_hash(e);
     for (uint32_t number = 0; e->shards != NULL && number < BUCKETS; number++) {
         const struct bucket *bucket = &e->shards->buckets[number];
         bool is_owned = bucket->state != BUCKET_STATE_AWAY && bucket->state != BUCKET_STATE_RECEIVING;
         if (is_owned && bucket->state != BUCKET_STATE_SERVED && bucket->layouts != layouts)
-            return why_say(e->why, "bucket %u is moving, and this version has other records; upgrade after the move",
-                           number);
+            return reason_format(
+                e->why, "bucket %u is moving, and this version has other records; upgrade after the move", number);
     }
     return true;
 }
@@ -251,9 +251,10 @@ static bool restore_all(struct entities *e, struct restoring *r)
 {
     if (!restore_bytes(e, r, &r->head, sizeof r->head) || r->head.magic != STATE_MAGIC ||
         r->head.type_count > LOCKSTEP_TYPES_MAX)
-        return why_say(e->why, "the snapshot was not written by the entity runtime");
-    if (!runtime_reads_format(&entities_runtime.version, r->head.version)) return why_say(e->why, RUNTIME_OTHER_FORMAT);
-    if (r->head.metadata.limits.turns == 0) return why_say(e->why, STATE_CORRUPT);
+        return reason_format(e->why, "the snapshot was not written by the entity runtime");
+    if (!runtime_reads_format(&entities_runtime.version, r->head.version))
+        return reason_format(e->why, RUNTIME_OTHER_FORMAT);
+    if (r->head.metadata.limits.turns == 0) return reason_format(e->why, STATE_CORRUPT);
 
     e->metadata = r->head.metadata;
     e->position = r->head.position;

@@ -16,7 +16,7 @@
 
 #define RESOURCE_EXACT_MAX ((UINT64_C(1) << 53) - 1) /* RFC 7493: a client may round larger numbers */
 
-#define REFUSE_REQUEST(status, why, ...) (why_say(why, __VA_ARGS__), status)
+#define REFUSE_REQUEST(status, why, ...) (reason_format(why, __VA_ARGS__), status)
 
 /* Undo the percent-encoding, and add a final 0. false = an escape is wrong, or the text is too long.
  * is_parameter  a '+' means a space, as in HTML's forms */
@@ -77,8 +77,8 @@ static bool resource_put_parameters(struct pb_builder *builder, struct word para
 
     while ((rc = resource_next_parameter(&parameters, name, value, builder->why)) == 1) {
         if (only != NULL && strcmp(name, only) != 0)
-            return why_say(builder->why, "this path has no parameter `%s`%s%s", name,
-                           only[0] != 0 ? "; it has " : ", nor any other", only);
+            return reason_format(builder->why, "this path has no parameter `%s`%s%s", name,
+                                 only[0] != 0 ? "; it has " : ", nor any other", only);
         if (!pb_builder_put(builder, word_of(only != NULL ? field : name), word_of(value))) return false;
     }
     return rc == 0;
@@ -118,9 +118,9 @@ static bool resource_put_binary_parameters(struct pb_builder *builder, struct wo
         char value[HTTP1_HEAD_BYTES_MAX];
         size_t bytes;
         if (!resource_decode_bytes(encoded, !is_base64, value, sizeof value, &bytes))
-            return why_say(builder->why, "`%.*s` has a wrong escape; write a %% as %%25", WORD_SHOWN(name));
+            return reason_format(builder->why, "`%.*s` has a wrong escape; write a %% as %%25", WORD_SHOWN(name));
         if (is_base64 && !resource_decode_base64(value, &bytes))
-            return why_say(builder->why, "`after_base64` is not valid base64");
+            return reason_format(builder->why, "`after_base64` is not valid base64");
 
         if (!pb_builder_put(builder, is_base64 ? word_of("after") : name, (struct word){value, bytes})) return false;
     }

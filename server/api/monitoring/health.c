@@ -112,7 +112,7 @@ static void health_watch_message(struct call *call, const uint8_t *bytes, size_t
     health_watch_writable(call);
 }
 
-void health_tell(struct api *api)
+void health_notify_watchers(struct api *api)
 {
     /* An upgrade can add or remove services without changing any status. */
     const struct service_table *table = node_service(api->node);

@@ -24,6 +24,6 @@ void shard_answers_free(struct shard_answer *answers);
 const char *member_role_text(unsigned role);
 
 /* health.c: notify the calls of Health.Watch if a status has changed. */
-void health_tell(struct api *api);
+void health_notify_watchers(struct api *api);
 
 #endif

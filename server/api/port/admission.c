@@ -46,7 +46,7 @@ void admission_begin(struct connection *connection)
 
 bool admission_welcome(struct connection *connection)
 {
-    const struct holder *holder = tls_other(connection->tls);
+    const struct holder *holder = tls_peer_holder(connection->tls);
     int64_t expires_s = tls_expires_s(connection->tls);
 
     admission_set_kind(connection, CONNECTION_SNIFFING);
@@ -87,7 +87,7 @@ int admission_read_client(struct connection *connection, struct word input)
     /* Without the line, the relay acts under its own name. */
     pass->may_work_for = false;
     pass->works_for = has_line;
-    pass->client = has_line ? (struct holder){.kind = HOLDER_CLIENT} : *tls_other(connection->tls);
+    pass->client = has_line ? (struct holder){.kind = HOLDER_CLIENT} : *tls_peer_holder(connection->tls);
     memcpy(pass->client.name, name.text, name.bytes);
     if (name.bytes > 0 && !command_client_is_valid(pass->client.name, name.bytes + 1)) return LOCKSTEP_EPROTO;
 
@@ -130,7 +130,7 @@ void admission_leave(struct connection *connection)
 static const struct holder *admission_holder(const struct connection *connection)
 {
     if (connection->pass.works_for) return connection->pass.client.name[0] != 0 ? &connection->pass.client : NULL;
-    return connection->tls != NULL ? tls_other(connection->tls) : NULL;
+    return connection->tls != NULL ? tls_peer_holder(connection->tls) : NULL;
 }
 
 const struct access_row *admission_row(const struct connection *connection)
@@ -146,7 +146,8 @@ static bool admission_relay_is_unauthorized(const struct connection *connection)
 {
     const unsigned needed = PERMISSION_READ | PERMISSION_WRITE | PERMISSION_SHARD;
     return connection->pass.works_for &&
-           (access_row_of(connection->api->options.access, tls_other(connection->tls))->permissions & needed) != needed;
+           (access_row_of(connection->api->options.access, tls_peer_holder(connection->tls))->permissions & needed) !=
+               needed;
 }
 
 /* The upper bound on a connection's permissions. A relay must not gain privileges by naming an operator (F12). */
@@ -192,7 +193,7 @@ struct admission_denial admission_deny_named(struct connection *connection, cons
     if (admission_relay_is_unauthorized(connection))
         snprintf(denial.text, sizeof denial.text,
                  "the relay %s needs the permissions read, write and shard at this shard; grant them under [access]",
-                 tls_other(connection->tls)->name);
+                 tls_peer_holder(connection->tls)->name);
     else if (holder == NULL)
         snprintf(denial.text, sizeof denial.text,
                  "this node requires TLS, but the request came in plain text; connect with the cluster's CA and a "

@@ -318,7 +318,7 @@ void api_audit_peer(struct api *api, const char *host, const char *why)
     audit_file_add(&api->audit.refusals, &fields);
 }
 
-void audit_second(struct audit *audit)
+void audit_tick(struct audit *audit)
 {
     if (audit->refusals_left + AUDIT_REFUSALS_PER_SECOND <= AUDIT_REFUSALS_BURST)
         audit->refusals_left += AUDIT_REFUSALS_PER_SECOND;

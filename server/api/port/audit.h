@@ -53,7 +53,7 @@ void audit_open(struct api *api);
 void audit_close(struct audit *audit);
 
 /* Call once a second. */
-void audit_second(struct audit *audit);
+void audit_tick(struct audit *audit);
 
 /* Keep the arguments of a call that needs `operate` or `backup`.
  * Returns false if the call must not run, because its line might be lost. */

@@ -218,7 +218,7 @@ void backlogs_shed(struct api *api)
     }
 }
 
-bool backlogs_make_way(struct api *api, const struct connection *newcomer)
+bool backlogs_evict_stalled(struct api *api, const struct connection *newcomer)
 {
     struct connection *next;
 

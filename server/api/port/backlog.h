@@ -39,7 +39,7 @@ void backlogs_open(struct api *api);
 void backlogs_shed(struct api *api);
 
 /* Close the longest stalled client connection to admit another (Z3). Returns false if there is none. */
-bool backlogs_make_way(struct api *api, const struct connection *newcomer);
+bool backlogs_evict_stalled(struct api *api, const struct connection *newcomer);
 
 /* Call this after serving a connection. Makes a system call at most once in 16 KiB of traffic. */
 void backlog_update(struct connection *connection);

@@ -689,7 +689,7 @@ bool connection_admit(struct connection *connection, const char *name)
     /* A client over its quota may replace only its own connections. At the node's limit, any idle or stalled
      * connection can go (Z3). */
     struct connection *idle = is_over_quota ? TAILQ_FIRST(&connection->quota->idle) : TAILQ_FIRST(&api->quotas.idle);
-    if (idle == NULL && !is_over_quota && backlogs_make_way(api, connection)) return true;
+    if (idle == NULL && !is_over_quota && backlogs_evict_stalled(api, connection)) return true;
     if (idle != NULL)
         connection_evict(idle);
     else if (is_over_quota)
@@ -752,7 +752,7 @@ static void connection_check_timeouts(struct connection *connection, uint64_t no
         api_connection_close(connection);
     } else if (grpc_conn_call_count(connection->grpc) > 0) {
         connection->active_ns = now_ns;
-        grpc_conn_second(connection->grpc);
+        grpc_conn_tick(connection->grpc);
     } else if (quiet_ns > idle_ns_max && !connection->drained) {
         api->counters.closed_idle++;
         connection->drained = true;

@@ -216,7 +216,7 @@ static bool queries_answer(struct apply *apply, const struct reply *reply)
     return true;
 }
 
-bool node_queries_blame(struct apply *apply, struct machine_fault fault)
+bool node_queries_fail_oldest(struct apply *apply, struct machine_fault fault)
 {
     struct node_answers *a = apply->answers;
     struct mailbox_record record;

@@ -136,7 +136,7 @@ void node_queries_abandon(struct apply *apply, uint32_t tag);
  * instead (SV21, H9). */
 void node_queries_rewind(struct apply *apply);
 /* The state machine failed in query(), so the oldest open query fails (X8). false = the state machine had no query. */
-bool node_queries_blame(struct apply *apply, struct machine_fault fault);
+bool node_queries_fail_oldest(struct apply *apply, struct machine_fault fault);
 
 /* Whether the state machine has published answers that the next iteration will hand out. */
 bool node_answers_wait(struct apply *apply);

@@ -30,7 +30,7 @@ void common_fail(struct common *common, int error, const char *format, ...)
     common->failed = error;
 }
 
-bool node_drop_machine_words(char *text, size_t capacity)
+bool node_redact_machine_text(char *text, size_t capacity)
 {
     char *words = strstr(text, NODE_MACHINE_SAYS);
     if (words == NULL) return false;
@@ -49,7 +49,7 @@ void node_warn_about(struct node_status *ret, unsigned peer, enum problem_code c
 
     /* The state machine's text is cut off together with everything after it, so only a fact remains. */
     struct problem_parts parts = text->parts;
-    if (node_drop_machine_words(line, NODE_WARNING_BYTES))
+    if (node_redact_machine_text(line, NODE_WARNING_BYTES))
         parts = (struct problem_parts){.fact.bytes = (uint16_t)strlen(line)};
 
     ret->warned[ret->warning_count] = (struct node_warned){.code = code, .peer = peer, .parts = parts};

@@ -115,7 +115,7 @@ void *node_reserve(struct common *common, size_t bytes);
 
 /* Cut off any text written by the state machine, because users without read permission can see problems and events.
  * Returns whether anything was cut. */
-bool node_drop_machine_words(char *text, size_t capacity);
+bool node_redact_machine_text(char *text, size_t capacity);
 
 /* Add a problem of the member with this peer number, or NODE_WARNING_OWN, to the status (O3). Problems beyond
  * NODE_WARNINGS_MAX are dropped. */

@@ -43,7 +43,7 @@ void node_event_log_add(struct common *common, enum problem_level level, const c
     vsnprintf(event->text, sizeof event->text, format, args);
     va_end(args);
 
-    if (node_drop_machine_words(event->text, sizeof event->text)) text_append(event->text, sizeof event->text, ".");
+    if (node_redact_machine_text(event->text, sizeof event->text)) text_append(event->text, sizeof event->text, ".");
     text_printable(event->text, sizeof event->text, event->text, strlen(event->text));
     text_printable(event->node, sizeof event->node, name, strlen(name));
 }

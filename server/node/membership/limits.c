@@ -48,7 +48,7 @@ static const struct configuration_member *smallest_ring(const struct membership 
 
 bool membership_limits_why(const struct membership *membership, char ret[TRANSPORT_REASON_BYTES_MAX])
 {
-    uint64_t bytes, agreed = node_agreed_bytes(&membership->replication);
+    uint64_t bytes, agreed = node_uncommitted_bytes_max(&membership->replication);
     if (node_ring_share(membership->options.ring_bytes) <= agreed) return false;
 
     const struct configuration_member *smallest = smallest_ring(membership, &bytes);
@@ -76,7 +76,7 @@ void node_limits_step(struct membership *membership)
     if (node_change_runs(membership)) return;
 
     (void)smallest_ring(membership, &bytes);
-    if (node_ring_share(bytes) <= node_agreed_bytes(&membership->replication)) return;
+    if (node_ring_share(bytes) <= node_uncommitted_bytes_max(&membership->replication)) return;
     if (node_configuration_prepare(&membership->requests, &next) != 0) return;
 
     next.uncommitted_bytes_max = node_ring_share(bytes);

@@ -91,7 +91,7 @@ void node_format_level_refuse(struct replication *replication, uint32_t level)
               format_refusal_by(replication->options.build.levels, level).text);
 }
 
-uint64_t node_agreed_bytes(const struct replication *replication)
+uint64_t node_uncommitted_bytes_max(const struct replication *replication)
 {
     const struct storage_configuration *newest = node_configuration_latest(replication);
     return newest != NULL ? newest->configuration.uncommitted_bytes_max : UINT64_MAX;
@@ -99,7 +99,7 @@ uint64_t node_agreed_bytes(const struct replication *replication)
 
 uint32_t node_entry_bytes_max(const struct replication *replication)
 {
-    uint64_t agreed = node_agreed_bytes(replication);
+    uint64_t agreed = node_uncommitted_bytes_max(replication);
     return agreed < replication->options.entry_bytes_max ? (uint32_t)agreed : replication->options.entry_bytes_max;
 }
 

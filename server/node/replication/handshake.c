@@ -193,7 +193,7 @@ int node_self_known(struct replication *replication, unsigned peer, const struct
 
     /* An old copy may not know a newer member, so the word of a provisional peer is enough to stop this process. But
      * only a known member can make the directory permanently unusable. */
-    storage_disown(replication->storage, is_member && known->from == node_peer_at(replication, peer)->id);
+    storage_fail_as_stale_copy(replication->storage, is_member && known->from == node_peer_at(replication, peer)->id);
     return LOCKSTEP_ECORRUPT;
 }
 

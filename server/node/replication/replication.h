@@ -189,7 +189,7 @@ uint32_t node_format_level(const struct replication *replication);
 /* The cluster has reached a level at which this build cannot run. Fail the node, and name the release to use. */
 void node_format_level_refuse(struct replication *replication, uint32_t level);
 /* How many bytes may be uncommitted, by the newest configuration (R10); UINT64_MAX = this node has no cluster yet. */
-uint64_t node_agreed_bytes(const struct replication *replication);
+uint64_t node_uncommitted_bytes_max(const struct replication *replication);
 /* The size of the largest entry that this node seals as a leader. */
 uint32_t node_entry_bytes_max(const struct replication *replication);
 

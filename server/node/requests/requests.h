@@ -77,7 +77,7 @@ void node_unknown_outcomes_add(struct requests *requests, const struct command_t
 
 /* --- events.c: keeps the state machine's newest events, and decides how far watchers may read them. */
 /* The next machine replaces the whole history, because the state that produced the history is given up. */
-void node_events_distrust(struct requests *requests);
+void node_events_invalidate(struct requests *requests);
 /* The answer to node_index_from() with NODE_ORIGIN_EVENTS. */
 void node_events_index(struct requests *requests, const struct reply *answer);
 

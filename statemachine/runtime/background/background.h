@@ -113,7 +113,7 @@ struct background {
 };
 
 /* Reject with this code and this reason: return REFUSE(b, LOCKSTEP_ABSENT, "there is no job %s", id); */
-#define REFUSE(b, code, ...) (why_say((b)->why, __VA_ARGS__), (int32_t)(code))
+#define REFUSE(b, code, ...) (reason_format((b)->why, __VA_ARGS__), (int32_t)(code))
 
 /* Append a message's fields to the reply, and evaluate to 0. Concatenated protobuf messages merge, so several calls
  * build one response, and repeated fields accumulate. For example:

@@ -191,7 +191,7 @@ static void job_remove(struct background *b, struct job *job)
 static void job_set_failure_reason(struct background *b, struct job *job, struct word why)
 {
     const size_t request_bytes = MIN(job_request(job).bytes, sizeof b->loaded_job - sizeof job->head - WHY_BYTES);
-    why_say(b->loaded_job + request_bytes, "%.*s", (int)MIN(why.bytes, WHY_BYTES), why.text);
+    reason_format(b->loaded_job + request_bytes, "%.*s", (int)MIN(why.bytes, WHY_BYTES), why.text);
     job->head.why_bytes = (uint16_t)strlen(b->loaded_job + request_bytes);
     job->text.bytes = request_bytes + job->head.why_bytes;
 }

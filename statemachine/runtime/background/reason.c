@@ -9,7 +9,7 @@
 #include "base/text.h"
 #include "lockstep/layout.h"
 
-bool why_say(char *why, const char *format, ...)
+bool reason_format(char *why, const char *format, ...)
 {
     char text[WHY_BYTES]; /* `why` may be among the arguments */
     va_list arguments;

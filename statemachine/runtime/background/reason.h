@@ -8,11 +8,11 @@
 enum { WHY_BYTES = 256 }; /* every `why` of a runtime has this size */
 
 /* Format a human-readable reason as UTF-8, with a space for each control character. Returns false, to allow `return
- * why_say(...)`.
+ * reason_format(...)`.
  *
  * Reasons end up in replies and dead letters. Rewording one therefore changes the reply hash or the replicated
  * state. */
-bool why_say(char *why, const char *format, ...) __attribute__((format(printf, 2, 3)));
+bool reason_format(char *why, const char *format, ...) __attribute__((format(printf, 2, 3)));
 
 /* Whether the text may name a type, a phase, a message, a field or a queue. Reads at most LOCKSTEP_WORD_BYTES;
  * accepts NULL. */

@@ -71,9 +71,9 @@ static struct pb_table_row managed_page_make_row(struct managed_page *page, stru
 {
     buffer_clear(&page->json);
     if (!managed_row_json_rewrite(json, &page->json)) {
-        why_say(error, "cannot be shown as a JSON object: %.*s", WORD_WHOLE(json));
+        reason_format(error, "cannot be shown as a JSON object: %.*s", WORD_WHOLE(json));
     } else if (page->json.incomplete || !managed_reply_has_space(page->managed, id.bytes + buffer_count(&page->json))) {
-        why_say(error, "too large for a reply of 2 MiB");
+        reason_format(error, "too large for a reply of 2 MiB");
     } else {
         return (struct pb_table_row){.id = id, .row = word_of_buffer(&page->json)};
     }

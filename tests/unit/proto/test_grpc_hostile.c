@@ -359,10 +359,10 @@ TEST(a_message_that_never_ends_ends_its_call)
     frame(DATA, 0, 1, "\0\0\1\0\0abc", 8); /* 64 KiB are announced */
     frame(DATA, 0, 3, "\0\0\0\0\3abc", 8);
     ck_assert_int_eq(feed(), 0);
-    for (unsigned i = 0; i < GRPC_MESSAGE_SECONDS_MAX; i++) grpc_conn_second(pair.server);
+    for (unsigned i = 0; i < GRPC_MESSAGE_SECONDS_MAX; i++) grpc_conn_tick(pair.server);
     listen_to_server();
     ck_assert_uint_eq(grpc_conn_call_count(pair.server), 2);
-    grpc_conn_second(pair.server);
+    grpc_conn_tick(pair.server);
     ck_assert_uint_eq(grpc_conn_call_count(pair.server), 1); /* the call with a complete message stays */
     listen_to_server();
     size_t n;

@@ -77,9 +77,9 @@ TEST_LOOP(both_ends_learn_the_name_and_a_client_may_be_nobody, 0, 2)
 {
     shake(HOLDER_CLIENT, _i == 0 ? "billing" : NULL, TLS_CLIENT_DIALS, TLS_CLIENT_PORT, NULL);
     ck_assert(tls_is_ready(dialler) && tls_is_ready(port));
-    ck_assert_str_eq(tls_other(dialler)->name, "n1");
-    ck_assert_int_eq(tls_other(port)->kind, _i == 0 ? HOLDER_CLIENT : HOLDER_NOBODY);
-    ck_assert_str_eq(tls_other(port)->name, _i == 0 ? "billing" : "");
+    ck_assert_str_eq(tls_peer_holder(dialler)->name, "n1");
+    ck_assert_int_eq(tls_peer_holder(port)->kind, _i == 0 ? HOLDER_CLIENT : HOLDER_NOBODY);
+    ck_assert_str_eq(tls_peer_holder(port)->name, _i == 0 ? "billing" : "");
 }
 
 static const struct refusal {
@@ -113,7 +113,7 @@ TEST_LOOP(each_refusal_has_a_sentence_at_both_ends, 0, sizeof refusals / sizeof 
     if (r->own.name != NULL) certificates_add(&made, r->own);
     shake(r->own.kind, r->own.name, r->is_client ? TLS_CLIENT_DIALS : TLS_PEER_DIALS, TLS_PEER_PORT, r->expects);
     ck_assert(!tls_is_ready(port) && !tls_is_ready(dialler));
-    ck_assert_int_eq(tls_other(port)->kind, HOLDER_NOBODY);
+    ck_assert_int_eq(tls_peer_holder(port)->kind, HOLDER_NOBODY);
     ck_assert_int_eq(port_takes("x", 1), LOCKSTEP_EHANDSHAKE);
     assert_says(tls_why(port), r->port_says);
     assert_says(tls_why(dialler), r->dialler_says);

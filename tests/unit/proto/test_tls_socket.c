@@ -101,7 +101,7 @@ TEST(tls_to_a_plain_port_is_explained_at_both_ends)
     pair_open(node, TLS_OFF);
     assert_fails(&port, tls_socket_receive(&port, received, 100), "has no [tls]");
     assert_fails(&dialler, tls_socket_receive(&dialler, received, 100), "answered TLS with plain text");
-    ck_assert(tls_met_plain(dialler.tls));
+    ck_assert(tls_peer_is_plaintext(dialler.tls));
 }
 
 TEST(a_write_after_a_refusal_reports_the_refusal)

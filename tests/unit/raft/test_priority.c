@@ -67,10 +67,10 @@ TEST(the_preferred_successor_is_never_spared) /* S9 */
     cores_elect(c, 1);
     cores_pass(c, 61 * MS, true);
     const struct raft *leader = cores_core(c, 1)->raft;
-    ck_assert(!raft_can_spare(leader, 2, (raft_member[]){3}, 1));
-    ck_assert(raft_can_spare(leader, 3, (raft_member[]){2}, 1));
+    ck_assert(!raft_has_quorum_without(leader, 2, (raft_member[]){3}, 1));
+    ck_assert(raft_has_quorum_without(leader, 3, (raft_member[]){2}, 1));
     ck_assert_int_eq(cores_transfer(cores_core(c, 1), 3), 0);
-    ck_assert(!raft_can_spare(leader, 3, (raft_member[]){2}, 1));
+    ck_assert(!raft_has_quorum_without(leader, 3, (raft_member[]){2}, 1));
     cores_close(c);
 }
 

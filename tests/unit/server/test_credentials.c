@@ -55,7 +55,7 @@ static bool starts(const char *text)
 
 static void look(int times)
 {
-    while (times-- > 0) now_ns = credentials_look(credentials, lines, false, now_ns);
+    while (times-- > 0) now_ns = credentials_poll(credentials, lines, false, now_ns);
 }
 
 static unsigned permissions_of_ops(enum holder_kind kind)
@@ -115,7 +115,7 @@ TEST(only_a_good_and_different_certificate_replaces_the_context)
     ck_assert_msg(starts(SECURED "peers = 'prefer'\n"), "%s", why);
     const struct tls_policy *policy = credentials_policy(credentials), first = *policy;
     ck_assert(policy->peers == TLS_PREFER && policy->clients == TLS_REQUIRE);
-    now_ns = credentials_look(credentials, lines, true, now_ns);
+    now_ns = credentials_poll(credentials, lines, true, now_ns);
     ck_assert_ptr_eq(policy->context, first.context);
     const struct certificate_request requests[] = {
         {.kind = HOLDER_NODE, .name = "n1", .begins_s = 1, .expires_s = 2},
@@ -167,7 +167,7 @@ static bool reload_is_refused(const char *text, const char *words)
 {
     char refused[NODE_RELOADS][NODE_WARNING_BYTES];
     configure(text);
-    now_ns = credentials_look(credentials, lines, true, now_ns);
+    now_ns = credentials_poll(credentials, lines, true, now_ns);
     credentials_refusals(credentials, refused);
     return strstr(refused[0], words) != NULL || strstr(refused[1], words) != NULL;
 }
@@ -182,10 +182,11 @@ TEST_LOOP(an_open_connection_loses_its_name_with_the_mapping, 0, 2) /* TL7 */
     ck_assert_int_eq(tls_open(node, TLS_CLIENT_PORT, NULL, &port), 0);
     certificates_handshake(dialler, port);
     ck_assert(!reload_is_refused(SECURED OPS_IS("['CN:new', 'CN:ops']"), "keeps"));
-    ck_assert_uint_eq(access_row_of(credentials_access(credentials), tls_other(port))->permissions, PERMISSION_READ);
+    ck_assert_uint_eq(access_row_of(credentials_access(credentials), tls_peer_holder(port))->permissions,
+                      PERMISSION_READ);
     ck_assert(tls_is_valid(port, node, time(NULL), why));
     ck_assert(!reload_is_refused(SECURED OPS_IS("'CN:new'"), "keeps"));
-    ck_assert_uint_eq(access_row_of(credentials_access(credentials), tls_other(port))->permissions, 0);
+    ck_assert_uint_eq(access_row_of(credentials_access(credentials), tls_peer_holder(port))->permissions, 0);
     ck_assert(!tls_is_valid(port, node, time(NULL), why));
     tls_close(dialler);
     tls_close(port);

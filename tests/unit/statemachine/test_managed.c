@@ -629,7 +629,7 @@ static const char *finish(const char *id, struct word answer)
     if (direct_method(&machine, KIND_FINISH, &(struct pb_finish_request){.id = word_of(id), .data = answer}) != 0)
         return "refused";
     ck_assert(pb_read(direct_reply(&machine), &response));
-    why_say(why, "%.*s", WORD_WHOLE(response.dead_letter));
+    reason_format(why, "%.*s", WORD_WHOLE(response.dead_letter));
     return why;
 }
 
@@ -865,7 +865,7 @@ int malloc_trim(size_t pad)
 static void says_and_tidies(const char *script)
 {
     says(script, 0, "");
-    map_tidy(machine.map);
+    map_release_memory(machine.map);
 }
 
 TEST(memory_goes_back_when_the_map_has_shrunk) /* MS12 */
@@ -899,7 +899,7 @@ TEST(deletes_pile_up_no_work_for_the_return_of_memory) /* MS12 */
         char command[32];
         snprintf(command, sizeof command, "delete key%u", i);
         lk_assert(direct_say(&machine, command) == 0); /* check's own assertions allocate memory */
-        map_tidy(machine.map);
+        map_release_memory(machine.map);
     }
     ck_assert_uint_lt(unsorted_free_chunks(), 100);
 }

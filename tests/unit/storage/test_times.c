@@ -245,7 +245,7 @@ TEST(directory_that_is_known_to_be_an_older_copy_refuses_every_start)
     make_identity();
     open_store();
     append(3, true);
-    storage_disown(store.storage, true);
+    storage_fail_as_stale_copy(store.storage, true);
     const char *why = "";
     ck_assert_int_eq(storage_failed(store.storage, &why), LOCKSTEP_ECORRUPT);
     ck_assert_ptr_nonnull(strstr(why, "older copy"));

@@ -117,9 +117,9 @@ void dispatcher_deliver_waiting(struct entities *e, bool is_blamed)
 /* A reply that is still in the queue has no waiting client, and becomes a dead letter (Y32). */
 static void dispatcher_keep_late_reply(struct entities *e, const struct envelope *reply, const void *record)
 {
-    why_say(e->why,
-            "no client waits for the reply %" PRIu64 ": it is late or repeated, or its number is not this entity's",
-            reply->reply_number);
+    reason_format(
+        e->why, "no client waits for the reply %" PRIu64 ": it is late or repeated, or its number is not this entity's",
+        reply->reply_number);
     dead_letters_add(e, reply, LOCKSTEP_NO_REPLY, dispatcher_format(e, reply, record));
 }
 

@@ -139,8 +139,8 @@ int32_t message_read(struct entities *e, struct word name, struct word fields, b
     if (envelope->kind == LOCKSTEP_RETURN)
         return REFUSE(e, LOCKSTEP_NO_RULE, "%s has no rule for a returned `%.*s`", type->behaviour->type,
                       WORD_SHOWN(name));
-    why_say(e->why, "%s has no %s `%.*s`; it takes", type->behaviour->type,
-            envelope->kind == LOCKSTEP_QUERY ? "query" : "message", WORD_SHOWN(name));
+    reason_format(e->why, "%s has no %s `%.*s`; it takes", type->behaviour->type,
+                  envelope->kind == LOCKSTEP_QUERY ? "query" : "message", WORD_SHOWN(name));
     message_name_choices(e, envelope, LOCKSTEP_ANY);
     if (is_kept) return LOCKSTEP_NO_RULE;
     return name.bytes > 0 ? LOCKSTEP_NO_SUCH_NAME : LOCKSTEP_MALFORMED;

@@ -251,7 +251,7 @@ bool replies_are_deferred(const struct entities *e)
 
 static int32_t replies_say_pending(struct entities *e, const struct address *address, uint64_t number)
 {
-    why_say(e->why, "it has taken the message, and has not replied yet");
+    reason_format(e->why, "it has taken the message, and has not replied yet");
     return entities_reply_error(
         e, (struct pb_error){.code = LOCKSTEP_PENDING, .pending = {address_text(address), number}});
 }

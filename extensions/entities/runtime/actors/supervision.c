@@ -66,7 +66,7 @@ static void supervision_report(struct entities *e, struct type *type, const stru
     if (e->time_ns < type->quiet_until_ns) return;
     type->quiet_until_ns = e->time_ns + LOCKSTEP_SECONDS(10);
 
-    why_say(address, "%.*s", WORD_SHOWN(address_text(&failed->to)));
+    reason_format(address, "%.*s", WORD_SHOWN(address_text(&failed->to)));
     snprintf(line, sizeof line, "fault of %.60s at %s: %s", address, failed->layout->name, e->why);
     e->host->log(e->host->context, line);
 }

@@ -146,7 +146,7 @@ static void turn_answer(struct lockstep_turn *handle, const struct lockstep_layo
 static void turn_explain(struct lockstep_turn *handle, const char *why)
 {
     struct entities *e = turn_machine(handle);
-    if (e->turn->code == 0 && why != NULL) why_say(e->why, "%.*s", WHY_BYTES - 1, why);
+    if (e->turn->code == 0 && why != NULL) reason_format(e->why, "%.*s", WHY_BYTES - 1, why);
 }
 
 static void turn_become(struct lockstep_turn *handle, uint32_t phase)
@@ -230,7 +230,7 @@ static void turn_refuse_deferred(struct lockstep_turn *handle, uint64_t number, 
     struct refusal refusal = {.code = code};
     if (code <= 0 || code >= LOCKSTEP_NO_RULE) turn_fail(e, "lockstep_refuse_deferred() takes a code of 1 to 999");
 
-    why_say(refusal.why, "%.*s", WHY_BYTES - 1, why != NULL ? why : "");
+    reason_format(refusal.why, "%.*s", WHY_BYTES - 1, why != NULL ? why : "");
     turn_post_reply(e, number, code, &refusal_layout, &refusal);
 }
 
@@ -240,8 +240,8 @@ static void turn_log(struct lockstep_turn *handle, const char *text)
     char line[2 * WHY_BYTES], address[WHY_BYTES], printable[WHY_BYTES];
     if (e->is_dry_run) return;
 
-    why_say(address, "%.*s", WORD_SHOWN(address_text(&e->turn->envelope->to)));
-    why_say(printable, "%.*s", WHY_BYTES - 1, text != NULL ? text : "");
+    reason_format(address, "%.*s", WORD_SHOWN(address_text(&e->turn->envelope->to)));
+    reason_format(printable, "%.*s", WHY_BYTES - 1, text != NULL ? text : "");
     snprintf(line, sizeof line, "%.200s: %s", address, printable);
     e->host->log(e->host->context, line);
 }
@@ -309,9 +309,9 @@ static int32_t turn_find_rule(struct entities *e, const struct envelope *envelop
     if (envelope_rule_kind(envelope) != LOCKSTEP_MESSAGE && envelope->kind != LOCKSTEP_QUERY)
         return REFUSE(e, LOCKSTEP_NO_RULE, "it is %s, and has no rule for that in this phase", phase_name);
     if (slot->row != NULL)
-        why_say(e->why, "it is %s, and takes", phase_name);
+        reason_format(e->why, "it is %s, and takes", phase_name);
     else
-        why_say(e->why, "it does not exist, and begins with");
+        reason_format(e->why, "it does not exist, and begins with");
     message_name_choices(e, envelope, phase);
     return LOCKSTEP_NO_RULE;
 }
@@ -347,7 +347,7 @@ static int32_t turn_outcome(struct entities *e, const struct type *type, int res
 {
     const struct turn *turn = e->turn;
     if (turn->code != 0) return turn->code;
-    if (result != 0 && e->why[0] == 0) why_say(e->why, "the handler returned %d", result);
+    if (result != 0 && e->why[0] == 0) reason_format(e->why, "the handler returned %d", result);
     if (result != 0) return result > 0 && result < LOCKSTEP_NO_RULE ? result : LOCKSTEP_FAULTED;
 
     if (turn->next_phase >= type->phase_count)

@@ -17,7 +17,7 @@ bool gather_begin(struct entities *e, struct gather *gather, const struct pb_lis
     const struct word covered = request->gathered.covered;
     *gather = (struct gather){.request = request, .missing = BUCKET_NONE};
     if (covered.bytes != 0 && covered.bytes != sizeof gather->covered)
-        return why_say(e->why, "`gathered` is no page of another shard");
+        return reason_format(e->why, "`gathered` is no page of another shard");
     memcpy(gather->covered, covered.text, covered.bytes);
 
     /* Counting down leaves the lowest uncovered bucket in `missing`. */

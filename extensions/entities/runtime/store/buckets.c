@@ -160,8 +160,8 @@ int32_t shards_refuse_fenced(struct entities *e)
  * the error message. */
 static int32_t shards_redirect(struct entities *e, struct pb_moved moved, const char *thing)
 {
-    why_say(e->why, "shard %" PRIu32 " has %s; it is at %s", moved.shard, thing,
-            shards_find(e, moved.shard)->endpoints);
+    reason_format(e->why, "shard %" PRIu32 " has %s; it is at %s", moved.shard, thing,
+                  shards_find(e, moved.shard)->endpoints);
     return entities_reply_error(e, (struct pb_error){.code = LOCKSTEP_MOVED, .moved = moved});
 }
 

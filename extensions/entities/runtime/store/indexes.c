@@ -16,7 +16,7 @@
 
 static bool index_refuse_field(const struct lockstep_layout *layout, char *why)
 {
-    why_say(why, "%s has no such field; write key, phase, FIELD or phase+FIELD; the fields are", layout->name);
+    reason_format(why, "%s has no such field; write key, phase, FIELD or phase+FIELD; the fields are", layout->name);
     for (uint32_t i = 0; i < layout->field_count; i++)
         text_append(why, WHY_BYTES, "%s %s", i > 0 ? "," : "", layout->fields[i].name);
     return false;
@@ -30,20 +30,21 @@ static bool index_find_field(const struct lockstep_layout *layout, struct word p
     const struct lockstep_field *field = layout->fields, *end = field + layout->field_count;
     while (field < end && !word_is(name, field->name)) field++;
     if (field == end) return index_refuse_field(layout, why);
-    if (field->items_max != 0) return why_say(why, "%s is a list, and an index needs a single value", field->name);
+    if (field->items_max != 0)
+        return reason_format(why, "%s is a list, and an index needs a single value", field->name);
 
     if (field->kind == LOCKSTEP_STRUCT) {
         if (path.bytes == 0)
-            return why_say(why, "%s is a struct; name a field of it, as in %s.FIELD", field->name, field->name);
+            return reason_format(why, "%s is a struct; name a field of it, as in %s.FIELD", field->name, field->name);
         if (!index_find_field(field->layout, path, ret, why)) return false;
         ret->offset += field->offset;
         return true;
     }
 
-    if (name.text[name.bytes] == '.') return why_say(why, "%s is not a struct", field->name);
+    if (name.text[name.bytes] == '.') return reason_format(why, "%s is not a struct", field->name);
     if (field->bytes > INDEX_TEXT_BYTES_MAX)
-        return why_say(why, "an indexed text may have %d bytes, and %s has %u", INDEX_TEXT_BYTES_MAX, field->name,
-                       field->bytes);
+        return reason_format(why, "an indexed text may have %d bytes, and %s has %u", INDEX_TEXT_BYTES_MAX, field->name,
+                             field->bytes);
 
     *ret = *field;
     return true;
@@ -61,7 +62,7 @@ static bool index_read(const struct lockstep_layout *layout, struct word item, s
         by = first.bytes < item.bytes ? word_between(first.text + first.bytes + 1, item.text + item.bytes)
                                       : word_of("key");
 
-    if (by.bytes >= sizeof ret->by) return why_say(why, "its name may have %zu bytes", sizeof ret->by - 1);
+    if (by.bytes >= sizeof ret->by) return reason_format(why, "its name may have %zu bytes", sizeof ret->by - 1);
     memcpy(ret->by, by.text, by.bytes);
     return word_is(by, "key") || index_find_field(layout, word_of(ret->by), &ret->field, why);
 }
@@ -77,13 +78,13 @@ bool indexes_read(const struct lockstep_behaviour *behaviour, struct index ret[I
         struct word item = {at, strcspn(at, ", ")};
         at += item.bytes;
 
-        if (count == INDEXES_MAX) return why_say(why, "it has more than %d indexes", INDEXES_MAX);
+        if (count == INDEXES_MAX) return reason_format(why, "it has more than %d indexes", INDEXES_MAX);
         if (!index_read(behaviour->record, item, &ret[count], why))
-            return why_say(why, "index `%.*s`: %s", WORD_SHOWN(item), why);
+            return reason_format(why, "index `%.*s`: %s", WORD_SHOWN(item), why);
 
         for (const struct index *other = ret; other < ret + count; other++)
             if (other->has_phase == ret[count].has_phase && strcmp(other->by, ret[count].by) == 0)
-                return why_say(why, "index `%.*s`: an earlier index is the same", WORD_SHOWN(item));
+                return reason_format(why, "index `%.*s`: an earlier index is the same", WORD_SHOWN(item));
     }
 
     *ret_count = count;

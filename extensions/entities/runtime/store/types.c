@@ -38,14 +38,14 @@ static bool phases_check(const struct lockstep_behaviour *behaviour, char *why)
 {
     uint32_t count = behaviour->phases != NULL ? behaviour_phase_count(behaviour) : 0;
     if (count == 0 || count > LOCKSTEP_PHASES_MAX)
-        return why_say(why, "`phases` needs 1 to %d names, and then NULL", LOCKSTEP_PHASES_MAX);
+        return reason_format(why, "`phases` needs 1 to %d names, and then NULL", LOCKSTEP_PHASES_MAX);
 
     for (uint32_t i = 0; i < count; i++) {
         if (!name_is_valid(behaviour->phases[i]))
-            return why_say(why, "the name of phase %u must have " NAME_FORM "; end the list with NULL", i);
+            return reason_format(why, "the name of phase %u must have " NAME_FORM "; end the list with NULL", i);
         for (uint32_t k = 0; k < i; k++)
             if (strcmp(behaviour->phases[i], behaviour->phases[k]) == 0)
-                return why_say(why, "two phases are named %s", behaviour->phases[i]);
+                return reason_format(why, "two phases are named %s", behaviour->phases[i]);
     }
     return true;
 }
@@ -59,29 +59,31 @@ static bool rules_answer_alike(const struct lockstep_rule *a, const struct locks
 static bool rule_check(const struct lockstep_behaviour *behaviour, const struct lockstep_rule *rule, char *why)
 {
     uint32_t phases = behaviour_phase_count(behaviour);
-    if (rule->kind > LOCKSTEP_QUERY) return why_say(why, "this is not a valid rule; end the rules with {0}");
+    if (rule->kind > LOCKSTEP_QUERY) return reason_format(why, "this is not a valid rule; end the rules with {0}");
     if ((rule->phase >= phases && rule->phase != LOCKSTEP_ANY) || (rule->next >= phases && rule->next != LOCKSTEP_SAME))
-        return why_say(why, "it names an unknown phase; `phases` has %u names", phases);
+        return reason_format(why, "it names an unknown phase; `phases` has %u names", phases);
 
     if (rule_has_message(rule) && !layout_check(rule->message, why)) return false;
     if ((rule->answer != NULL || rule->kind == LOCKSTEP_QUERY) && !layout_check(rule->answer, why)) return false;
     if (rule->access > (rule->kind == LOCKSTEP_MESSAGE ? LOCKSTEP_ENTITIES_ONLY : LOCKSTEP_PUBLIC))
-        return why_say(why, "`access` is only for a message, and is an enum lockstep_access");
-    if (rule->kind == LOCKSTEP_QUERY && rule->handler == NULL) return why_say(why, "a query needs a handler");
+        return reason_format(why, "`access` is only for a message, and is an enum lockstep_access");
+    if (rule->kind == LOCKSTEP_QUERY && rule->handler == NULL) return reason_format(why, "a query needs a handler");
     if (rule->after_ns > INT64_MAX || (rule->after_ns != 0 && rule->after_ns < LOCKSTEP_MILLISECONDS(1)))
-        return why_say(why, "a timer takes 1 ms to 290 years; write a duration such as LOCKSTEP_SECONDS(5)");
+        return reason_format(why, "a timer takes 1 ms to 290 years; write a duration such as LOCKSTEP_SECONDS(5)");
 
     /* Compare with the earlier rules for the same message. Clients do not know the phase, so layouts and answers
      * must agree across phases. */
     for (const struct lockstep_rule *other = behaviour->rules; other < rule; other++) {
         if (!rule_is_for(other, rule->kind, rule->message)) continue;
         if (other->phase == rule->phase)
-            return why_say(why, "rule %td is for the same case; remove one of the two", other - behaviour->rules + 1);
+            return reason_format(why, "rule %td is for the same case; remove one of the two",
+                                 other - behaviour->rules + 1);
         if (rule_has_message(rule) && !layout_equal(other->message, rule->message))
-            return why_say(why, "two different structs are named %s", rule->message->name);
+            return reason_format(why, "two different structs are named %s", rule->message->name);
         if (rule->access == LOCKSTEP_PUBLIC && other->access == LOCKSTEP_PUBLIC && !rules_answer_alike(other, rule))
-            return why_say(why, "rule %td declares another answer to the same message; declare the same in all phases",
-                           other - behaviour->rules + 1);
+            return reason_format(why,
+                                 "rule %td declares another answer to the same message; declare the same in all phases",
+                                 other - behaviour->rules + 1);
     }
     return true;
 }
@@ -89,14 +91,16 @@ static bool rule_check(const struct lockstep_behaviour *behaviour, const struct 
 static bool behaviour_check(const struct lockstep_behaviour *behaviour, char *why)
 {
     if (!layout_check(behaviour->record, why) || !phases_check(behaviour, why)) return false;
-    if (behaviour->rules == NULL) return why_say(why, "it has no `rules`");
+    if (behaviour->rules == NULL) return reason_format(why, "it has no `rules`");
 
     for (const struct lockstep_rule *rule = behaviour->rules; rule->kind != 0; rule++)
-        if (!rule_check(behaviour, rule, why)) return why_say(why, "rule %td: %s", rule - behaviour->rules + 1, why);
+        if (!rule_check(behaviour, rule, why))
+            return reason_format(why, "rule %td: %s", rule - behaviour->rules + 1, why);
 
-    if (behaviour->on_fault > LOCKSTEP_ESCALATE) return why_say(why, "`on_fault` is not an enum lockstep_strategy");
+    if (behaviour->on_fault > LOCKSTEP_ESCALATE)
+        return reason_format(why, "`on_fault` is not an enum lockstep_strategy");
     if ((behaviour->on_fault == LOCKSTEP_ESCALATE) != (behaviour->supervisor != NULL))
-        return why_say(why, "`supervisor` and `on_fault = LOCKSTEP_ESCALATE` need each other");
+        return reason_format(why, "`supervisor` and `on_fault = LOCKSTEP_ESCALATE` need each other");
     return indexes_read(behaviour, (struct index[INDEXES_MAX]){0}, &(uint32_t){0}, why);
 }
 
@@ -116,12 +120,12 @@ static bool supervisors_check(const struct lockstep_behaviour *const *all, const
     for (unsigned steps = 0; behaviour->supervisor != NULL; steps++) {
         const char *name = behaviour->supervisor;
         behaviour = all[behaviours_find(all, name)];
-        if (behaviour == NULL) return why_say(why, "the supervisor %.40s is not a known type", name);
-        if (steps == LOCKSTEP_TYPES_MAX) return why_say(why, "its supervisors form a cycle");
+        if (behaviour == NULL) return reason_format(why, "the supervisor %.40s is not a known type", name);
+        if (steps == LOCKSTEP_TYPES_MAX) return reason_format(why, "its supervisors form a cycle");
 
         const struct lockstep_rule *rule = behaviour->rules;
         while (rule->kind != 0 && rule->kind != LOCKSTEP_FAULT) rule++;
-        if (rule->kind == 0) return why_say(why, "the supervisor %s needs a rule LOCKSTEP_ON_FAULT", name);
+        if (rule->kind == 0) return reason_format(why, "the supervisor %s needs a rule LOCKSTEP_ON_FAULT", name);
     }
     return true;
 }
@@ -129,20 +133,21 @@ static bool supervisors_check(const struct lockstep_behaviour *const *all, const
 bool entities_check(const struct lockstep_entities *definition, char *why)
 {
     const struct lockstep_behaviour *const *all = definition->behaviours;
-    if (all == NULL || all[0] == NULL) return why_say(why, "it has no types");
+    if (all == NULL || all[0] == NULL) return reason_format(why, "it has no types");
 
     for (size_t i = 0; all[i] != NULL; i++) {
-        if (i == LOCKSTEP_TYPES_MAX) return why_say(why, "it has more than %d types", LOCKSTEP_TYPES_MAX);
+        if (i == LOCKSTEP_TYPES_MAX) return reason_format(why, "it has more than %d types", LOCKSTEP_TYPES_MAX);
         if (all[i]->size < sizeof *all[i])
-            return why_say(why, "behaviour %zu needs .size = sizeof(struct lockstep_behaviour)", i + 1);
-        if (!name_is_valid(all[i]->type)) return why_say(why, "the type of behaviour %zu must have " NAME_FORM, i + 1);
-        if (behaviours_find(all, all[i]->type) != i) return why_say(why, "two types are named %s", all[i]->type);
-        if (!behaviour_check(all[i], why)) return why_say(why, "type %s: %s", all[i]->type, why);
+            return reason_format(why, "behaviour %zu needs .size = sizeof(struct lockstep_behaviour)", i + 1);
+        if (!name_is_valid(all[i]->type))
+            return reason_format(why, "the type of behaviour %zu must have " NAME_FORM, i + 1);
+        if (behaviours_find(all, all[i]->type) != i) return reason_format(why, "two types are named %s", all[i]->type);
+        if (!behaviour_check(all[i], why)) return reason_format(why, "type %s: %s", all[i]->type, why);
     }
 
     /* Supervisors refer to other types, so check them once all types are known to be valid. */
     for (size_t i = 0; all[i] != NULL; i++)
-        if (!supervisors_check(all, all[i], why)) return why_say(why, "type %s: %s", all[i]->type, why);
+        if (!supervisors_check(all, all[i], why)) return reason_format(why, "type %s: %s", all[i]->type, why);
     return true;
 }
 
@@ -208,7 +213,7 @@ uint8_t types_find(const struct entities *e, struct word name)
 
 int32_t types_refuse_unknown(struct entities *e, struct word name)
 {
-    why_say(e->why, "there is no type %.*s; the types are", WORD_SHOWN(name));
+    reason_format(e->why, "there is no type %.*s; the types are", WORD_SHOWN(name));
     for (uint8_t i = 0; i < e->type_count; i++)
         text_append(e->why, WHY_BYTES, "%s %s", i > 0 ? "," : "", e->types[i].behaviour->type);
     return LOCKSTEP_NO_SUCH_NAME;

@@ -166,7 +166,7 @@ TEST(short_pause_does_not_cost_a_client_its_place) /* Z3 */
     const int fd = send_and_stall(stalls[2].request, stalls[2].body_bytes);
     rig_wait(&rig, 300); /* one lost packet */
 
-    ck_assert(!backlogs_make_way(rig.api, NULL));
+    ck_assert(!backlogs_evict_stalled(rig.api, NULL));
     close(fd);
     rig_close(&rig);
 }

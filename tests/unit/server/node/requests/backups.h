@@ -109,7 +109,7 @@ static inline int follow_round(void)
 {
     int rc = follow != NULL ? 0 : backup_follow_open(&options, &follow, why, sizeof why);
     if (rc == 0) rc = backup_follow_log(follow, why, sizeof why);
-    return rc == 0 ? backup_follow_tend(follow, why, sizeof why) : rc;
+    return rc == 0 ? backup_follow_maintain(follow, why, sizeof why) : rc;
 }
 
 static inline int create(const char *path, bool is_stale)

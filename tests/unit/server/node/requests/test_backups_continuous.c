@@ -358,7 +358,7 @@ TEST(a_full_disk_gets_space_from_expired_files_also_after_a_gap)
     sim_disk_capacity(disk, 1);
     for (int i = 0; i < 2; i++) {
         ck_assert_int_eq(follow_round(), LOCKSTEP_ENOSPC);
-        (void)backup_follow_tend(follow, why, sizeof why);
+        (void)backup_follow_maintain(follow, why, sizeof why);
     }
     ck_assert_uint_eq(events[FOLLOW_GAP], 1);
     ck_assert_uint_eq(ARCHIVE_COUNT(struct archive_base, archive_now()->bases), 1);
@@ -383,7 +383,7 @@ TEST_LOOP(files_expire_while_the_disk_is_full_also_if_a_new_incarnation_has_begu
         ck_assert_uint_eq(events[FOLLOW_EXPIRED], 0);
         if (i > 0) let_hold_end();
         ck_assert_int_eq(follow_round(), LOCKSTEP_ENOSPC);
-        (void)backup_follow_tend(follow, why, sizeof why);
+        (void)backup_follow_maintain(follow, why, sizeof why);
     }
     ck_assert_uint_eq(events[FOLLOW_EXPIRED], 1);
 }
@@ -400,13 +400,13 @@ TEST(a_backup_with_a_single_base_gets_over_a_full_disk) /* BK3 */
         if (backup_follow_log(follow, why, sizeof why) == 0) continue;
 
         failures++;
-        (void)backup_follow_tend(follow, why, sizeof why);
+        (void)backup_follow_maintain(follow, why, sizeof why);
         cluster_run(cluster, SECOND / 4);
     }
     for (int i = 0; i < 6; i++) {
         cluster_run(cluster, options.keep_ns / 2);
         (void)backup_follow_log(follow, why, sizeof why);
-        (void)backup_follow_tend(follow, why, sizeof why);
+        (void)backup_follow_maintain(follow, why, sizeof why);
     }
 
     expect_ok(follow_round());
@@ -427,7 +427,7 @@ TEST(a_backup_without_space_for_a_second_base_warns_follows_and_resumes) /* BK3 
     sim_disk_capacity(disk, size_bytes - free_bytes + archive_bases(archive_now())->snapshot_bytes);
     (void)outcome_of(propose_to(0));
     expect_ok(backup_follow_log(follow, why, sizeof why));
-    ck_assert_int_eq(backup_follow_tend(follow, why, sizeof why), LOCKSTEP_ENOSPC);
+    ck_assert_int_eq(backup_follow_maintain(follow, why, sizeof why), LOCKSTEP_ENOSPC);
     ck_assert_msg(strstr(why, "a second base needs about") != NULL, "%s", why);
 
     /* The disk fills up, and the members compact the log that the backup lacks. */
@@ -437,7 +437,7 @@ TEST(a_backup_without_space_for_a_second_base_warns_follows_and_resumes) /* BK3 
         let_hold_end();
         fill_log();
         ck_assert_int_eq(follow_round(), LOCKSTEP_ENOSPC);
-        ck_assert_int_eq(backup_follow_tend(follow, why, sizeof why), LOCKSTEP_ENOSPC);
+        ck_assert_int_eq(backup_follow_maintain(follow, why, sizeof why), LOCKSTEP_ENOSPC);
     }
     expect_restored("b", the_end, copied);
 
