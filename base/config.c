@@ -11,8 +11,8 @@
 
 #include "base/arena.h"
 #include "base/assert.h"
+#include "base/slice.h"
 #include "base/text.h"
-#include "base/word.h"
 #include "lockstep/errors.h"
 
 #include <errno.h>
@@ -41,7 +41,7 @@ struct parser {
 
 /* A name in a key or a table header. */
 struct name {
-    struct word word;
+    struct slice word;
     struct config_place place;
 };
 
@@ -129,7 +129,7 @@ static char peek(const struct parser *p)
 
 static bool starts_with(const struct parser *p, const char *prefix)
 {
-    return word_take(&(struct word){p->at, (size_t)(p->end - p->at)}, prefix);
+    return slice_take(&(struct slice){p->at, (size_t)(p->end - p->at)}, prefix);
 }
 
 static void skip_blanks(struct parser *p)
@@ -200,10 +200,10 @@ static void append_child(struct config_value *parent, struct config_value *child
     parent->as.children.count++;
 }
 
-static struct config_value *find_named(const struct config_value *table, struct word key)
+static struct config_value *find_named(const struct config_value *table, struct slice key)
 {
     struct config_value *child = table->as.children.first;
-    while (child != NULL && !word_is(key, child->key)) child = child->next;
+    while (child != NULL && !slice_is(key, child->key)) child = child->next;
     return child;
 }
 
@@ -257,7 +257,7 @@ static int parse_escape(struct parser *p, char *to, size_t *ret_bytes)
 
 /* Parse a "basic" or 'literal' string; `at` is on the opening quote. The text is stored in the arena
  * and ends with NUL. */
-static int parse_string(struct parser *p, struct word *ret)
+static int parse_string(struct parser *p, struct slice *ret)
 {
     char quote = *p->at;
     if (starts_with(p, "\"\"\"") || starts_with(p, "'''")) {
@@ -295,7 +295,7 @@ static int parse_string(struct parser *p, struct word *ret)
     lk_assert(p->at == close);
     p->at++;
     text[bytes] = '\0';
-    *ret = (struct word){text, bytes};
+    *ret = (struct slice){text, bytes};
     return 0;
 }
 
@@ -315,7 +315,7 @@ static int parse_name(struct parser *p, struct name *ret)
     while (is_bare(peek(p))) p->at++;
     if (p->at == start) return fail(p, "a name is missing; write letters, digits, - and _, or a \"quoted name\"");
 
-    ret->word = word_between(start, p->at);
+    ret->word = slice_between(start, p->at);
     return 0;
 }
 
@@ -324,10 +324,10 @@ static void add_named(struct parser *p, struct config_value *table, const struct
 {
     value->key_place = name->place;
 
-    char *key = arena_allocate(&p->config->arena, name->word.bytes + 1);
+    char *key = arena_allocate(&p->config->arena, name->word.size + 1);
     lk_assert(key != NULL); /* tree_bytes() reserved the memory */
-    memcpy(key, name->word.text, name->word.bytes);
-    key[name->word.bytes] = '\0';
+    memcpy(key, name->word.data, name->word.size);
+    key[name->word.size] = '\0';
 
     value->key = key;
     append_child(table, value);
@@ -423,12 +423,11 @@ static int parse_value(struct parser *p, uint32_t depth, struct config_value **r
     char c = peek(p);
 
     if (c == '"' || c == '\'') {
-        struct word string;
+        struct slice string;
         int rc = parse_string(p, &string);
         if (rc == 0) rc = new_value(p, CONFIG_STRING, place, ret);
         if (rc != 0) return rc;
-        (*ret)->as.string.text = string.text;
-        (*ret)->as.string.bytes = string.bytes;
+        (*ret)->as.string = string;
         return 0;
     }
 
@@ -458,14 +457,14 @@ static int parse_pair(struct parser *p)
 
     skip_blanks(p);
     if (peek(p) == '.') return fail(p, "dotted keys are not supported; write the key under a [table] header");
-    if (peek(p) != '=') return fail(p, "no = after the key '%.*s'; write key = value", WORD_WHOLE(name.word));
+    if (peek(p) != '=') return fail(p, "no = after the key '%.*s'; write key = value", SLICE_WHOLE(name.word));
     p->at++;
     skip_blanks(p);
 
     const struct config_value *earlier = find_named(p->table, name.word);
     if (earlier != NULL) {
         return fail_at(p, name.place, "'%.*s' is already set in line %u; keep only one of the two",
-                       WORD_WHOLE(name.word), earlier->key_place.line);
+                       SLICE_WHOLE(name.word), earlier->key_place.line);
     }
 
     struct config_value *value;
@@ -482,7 +481,7 @@ static int enter_table(struct parser *p, struct config_value *table, const struc
     struct config_value *below = find_named(table, name->word);
     if (below != NULL && below->type != CONFIG_TABLE) {
         return fail_at(p, name->place, "'%.*s' is already %s in line %u; choose another name for the table",
-                       WORD_WHOLE(name->word), config_type_name(below->type), below->key_place.line);
+                       SLICE_WHOLE(name->word), config_type_name(below->type), below->key_place.line);
     }
 
     if (below == NULL) {
@@ -668,7 +667,7 @@ const char *config_name(const struct config *config)
 const struct config_value *config_find(const struct config_value *table, const char *key)
 {
     lk_assert(table->type == CONFIG_TABLE);
-    return find_named(table, word_of(key));
+    return find_named(table, slice_of(key));
 }
 
 const char *config_type_name(enum config_type type)

@@ -15,6 +15,8 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#include "base/slice.h"
+
 enum {
     CONFIG_BYTES_MAX = 1 << 20,
     CONFIG_VALUES_MAX = 16384, /* tables, keys and array elements together */
@@ -36,10 +38,7 @@ struct config_value {
     const char *key;               /* UTF-8, ends with NUL; NULL for array elements and the root */
     struct config_value *next;     /* the next value in the same table or array, in file order; NULL = last */
     union {
-        struct {
-            const char *text; /* UTF-8, contains no NUL, ends with NUL */
-            size_t bytes;
-        } string;
+        struct slice string; /* UTF-8, contains no NUL, and a NUL follows it */
         int64_t integer;
         bool boolean;
         struct {

@@ -1,77 +1,81 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* word.h - a string view: borrowed bytes that need not be NUL-terminated. Pure functions; any thread. */
-#ifndef LOCKSTEP_BASE_WORD_H
-#define LOCKSTEP_BASE_WORD_H
+/* slice.h - borrowed bytes that need not be NUL-terminated. All internal code uses this type; the public headers have
+ * struct lockstep_bytes instead. Pure functions; any thread. */
+#ifndef LOCKSTEP_BASE_SLICE_H
+#define LOCKSTEP_BASE_SLICE_H
 
 #include <string.h>
 
-#include "base/buffer.h"
-
-struct word {
-    const char *text;
-    size_t bytes;
+struct slice {
+    const char *data;
+    size_t size; /* in bytes */
 };
 
-/* For "%.*s": the whole word; or at most 60 bytes, which end between two characters. */
-#define WORD_WHOLE(word) (int)(word).bytes, (word).text
-#define WORD_SHOWN(word) word_shown_bytes(word), (word).text
-static inline int word_shown_bytes(struct word word)
+/* C++ needs only the type. */
+#ifndef __cplusplus
+
+#include "base/buffer.h"
+
+/* For "%.*s": the whole slice; or at most 60 bytes, which end between two characters. */
+#define SLICE_WHOLE(slice) (int)(slice).size, (slice).data
+#define SLICE_SHOWN(slice) slice_shown_bytes(slice), (slice).data
+static inline int slice_shown_bytes(struct slice slice)
 {
     const size_t bytes_max = 60;
-    size_t bytes = word.bytes < bytes_max ? word.bytes : bytes_max;
+    size_t bytes = slice.size < bytes_max ? slice.size : bytes_max;
 
     /* Back up over UTF-8 continuation bytes, of which a character has at most three. */
-    while (bytes > bytes_max - 3 && bytes < word.bytes && (word.text[bytes] & 0xc0) == 0x80) bytes--;
+    while (bytes > bytes_max - 3 && bytes < slice.size && (slice.data[bytes] & 0xc0) == 0x80) bytes--;
     return (int)bytes;
 }
 
-static inline struct word word_of(const char *text)
+static inline struct slice slice_of(const char *text)
 {
-    return (struct word){text, strlen(text)};
+    return (struct slice){text, strlen(text)};
 }
 
 /* Takes NULL for no bytes. */
-static inline struct word word_of_bytes(const void *bytes, size_t count)
+static inline struct slice slice_of_bytes(const void *bytes, size_t count)
 {
-    return (struct word){count > 0 ? bytes : "", count};
+    return (struct slice){count > 0 ? bytes : "", count};
 }
 
-static inline struct word word_of_buffer(const struct buffer *buffer)
+static inline struct slice slice_of_buffer(const struct buffer *buffer)
 {
-    return word_of_bytes(buffer_bytes(buffer), buffer_count(buffer));
+    return slice_of_bytes(buffer_bytes(buffer), buffer_count(buffer));
 }
 
-static inline struct word word_between(const char *begin, const char *end)
+static inline struct slice slice_between(const char *begin, const char *end)
 {
-    return (struct word){begin, (size_t)(end - begin)};
+    return (struct slice){begin, (size_t)(end - begin)};
 }
 
 /* The text before the first `mark`, or the whole text. */
-static inline struct word word_before(struct word word, char mark)
+static inline struct slice slice_before(struct slice slice, char mark)
 {
-    const char *end = memchr(word.text, mark, word.bytes);
-    return end != NULL ? word_between(word.text, end) : word;
+    const char *end = memchr(slice.data, mark, slice.size);
+    return end != NULL ? slice_between(slice.data, end) : slice;
 }
 
 /* Split off the text before the separator, or all of it. */
-static inline struct word word_split(struct word *rest, char separator)
+static inline struct slice slice_split(struct slice *rest, char separator)
 {
-    const char *found = rest->bytes > 0 ? memchr(rest->text, separator, rest->bytes) : NULL;
-    struct word first = {rest->text, found != NULL ? (size_t)(found - rest->text) : rest->bytes};
-    *rest = found != NULL ? (struct word){found + 1, rest->bytes - first.bytes - 1} : word_of("");
+    const char *found = rest->size > 0 ? memchr(rest->data, separator, rest->size) : NULL;
+    struct slice first = {rest->data, found != NULL ? (size_t)(found - rest->data) : rest->size};
+    *rest = found != NULL ? (struct slice){found + 1, rest->size - first.size - 1} : slice_of("");
     return first;
 }
 
-/* Parse a decimal number. Returns 0 if the word is not a 64-bit number, or has a leading zero. */
-static inline uint64_t word_to_number(struct word word)
+/* Parse a decimal number. Returns 0 if the slice is not a 64-bit number, or has a leading zero. */
+static inline uint64_t slice_to_number(struct slice slice)
 {
     uint64_t number = 0;
-    if (word.bytes == 0 || word.bytes > 20 || word.text[0] == '0') return 0;
+    if (slice.size == 0 || slice.size > 20 || slice.data[0] == '0') return 0;
 
     /* Only 20 digits can overflow. Comparing them with UINT64_MAX here saves a check for every digit. */
-    if (word.bytes == 20 && memcmp(word.text, "18446744073709551615", 20) > 0) return 0;
+    if (slice.size == 20 && memcmp(slice.data, "18446744073709551615", 20) > 0) return 0;
 
-    for (const char *at = word.text; at < word.text + word.bytes; at++) {
+    for (const char *at = slice.data; at < slice.data + slice.size; at++) {
         unsigned digit = (unsigned)*at - '0';
         if (digit > 9) return 0;
         number = number * 10 + digit;
@@ -101,25 +105,29 @@ static inline char *format_number(char *to, uint64_t number)
     return end;
 }
 
-static inline bool word_is(struct word word, const char *name)
+/* Compares byte by byte. To compare with a long literal on a hot path, use slice_equals() with slice_of(), whose size
+ * the compiler knows. */
+static inline bool slice_is(struct slice slice, const char *name)
 {
     size_t i = 0;
-    while (i < word.bytes && name[i] != 0 && name[i] == word.text[i]) i++;
-    return i == word.bytes && name[i] == 0;
+    while (i < slice.size && name[i] != 0 && name[i] == slice.data[i]) i++;
+    return i == slice.size && name[i] == 0;
 }
 
-static inline bool word_equals(struct word a, struct word b)
+static inline bool slice_equals(struct slice a, struct slice b)
 {
-    return a.bytes == b.bytes && (a.bytes == 0 || memcmp(a.text, b.text, a.bytes) == 0);
+    return a.size == b.size && (a.size == 0 || memcmp(a.data, b.data, a.size) == 0);
 }
 
-/* If the word begins with this prefix, remove the prefix and return true. */
-static inline bool word_take(struct word *word, const char *text)
+/* If the slice begins with this prefix, remove the prefix and return true. */
+static inline bool slice_take(struct slice *slice, const char *text)
 {
     const size_t bytes = strlen(text);
-    if (word->bytes < bytes || memcmp(word->text, text, bytes) != 0) return false;
-    *word = (struct word){word->text + bytes, word->bytes - bytes};
+    if (slice->size < bytes || memcmp(slice->data, text, bytes) != 0) return false;
+    *slice = (struct slice){slice->data + bytes, slice->size - bytes};
     return true;
 }
+
+#endif
 
 #endif

@@ -17,9 +17,9 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "base/slice.h"
 #include "base/text.h"
 #include "base/tsan.h"
-#include "base/word.h"
 #include "cli/help/help.h"
 #include "cli/kit/call_server.h"
 #include "cli/kit/descriptor_filter.h"
@@ -75,10 +75,10 @@ static int no_such_command(const struct cli *cli, char **argv, int argc)
 /* --- flags --- */
 
 /* Return the flag's index, or -1 if it is not in the list. `flags` may be NULL. */
-static int find_flag(const struct cli_flag *flags, struct word name)
+static int find_flag(const struct cli_flag *flags, struct slice name)
 {
     for (int i = 0; flags != NULL && flags[i].name != NULL; i++)
-        if (word_is(name, flags[i].name)) return i;
+        if (slice_is(name, flags[i].name)) return i;
     return -1;
 }
 
@@ -185,16 +185,16 @@ static int read_flag(struct cli *cli, char **argv, int argc, int *at)
         return no_such_flag(cli, given);
 
     const char *equals = strchr(name, '=');
-    const struct word word = word_before(word_of(name), '=');
+    const struct slice word = slice_before(slice_of(name), '=');
     const struct command *command = cli->command;
 
-    if (word_is(word, "help")) {
+    if (slice_is(word, "help")) {
         cli_help(cli, command);
         exit(EXIT_OK);
     }
 
     int flag = find_flag(command->flags, word);
-    bool is_override = command->overrides && memchr(word.text, '.', word.bytes) != NULL;
+    bool is_override = command->overrides && memchr(word.data, '.', word.size) != NULL;
     if (flag >= 0 && command->flags[flag].text == NULL)
         return cli_fail(cli, EXIT_USAGE, command->name, "use a released lockstep, or build it with extensions/",
                         "this lockstep was built without the extension for %.60s", given);
@@ -210,13 +210,13 @@ static int read_flag(struct cli *cli, char **argv, int argc, int *at)
     if (value == NULL) return cli_fail(cli, EXIT_USAGE, given, help_of(command), "its value is missing");
 
     /* A command's own flag (flag >= 0) shadows a common one: in `backup create`, --to is a file. */
-    if (word_is(word, "output")) return set_output(cli, value);
-    if (flag < 0 && word_is(word, "timeout")) return set_timeout(cli, value);
-    if (flag < 0 && word_is(word, "shard")) return set_shard(cli, value);
+    if (slice_is(word, "output")) return set_output(cli, value);
+    if (flag < 0 && slice_is(word, "timeout")) return set_timeout(cli, value);
+    if (flag < 0 && slice_is(word, "shard")) return set_shard(cli, value);
 
     /* The TLS flags are stored in the environment, where every client that this process opens finds them. */
     for (const struct cli_tls_flag *tls = cli_tls_flags; flag < 0 && tls < cli_tls_flags + CLI_TLS_FLAGS; tls++)
-        if (word_is(word, tls->name))
+        if (slice_is(word, tls->name))
             return setenv(tls->variable, value, 1) == 0 ? EXIT_OK
                                                         : cli_fail(cli, EXIT_FAILED, given, "", "out of memory");
 
@@ -227,7 +227,7 @@ static int read_flag(struct cli *cli, char **argv, int argc, int *at)
         if (cli->override_count == CLI_OVERRIDES_MAX)
             return cli_fail(cli, EXIT_USAGE, given, "move them to the configuration file", "more than %d settings",
                             CLI_OVERRIDES_MAX);
-        char *key = strndup(word.text, word.bytes); /* never freed: needed until the process ends */
+        char *key = strndup(word.data, word.size); /* never freed: needed until the process ends */
         if (key == NULL) return cli_fail(cli, EXIT_FAILED, given, "", "out of memory");
         cli->overrides[cli->override_count++] = (struct cli_override){key, value};
     }

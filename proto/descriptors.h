@@ -7,7 +7,7 @@
 #ifndef LOCKSTEP_PROTO_DESCRIPTORS_H
 #define LOCKSTEP_PROTO_DESCRIPTORS_H
 
-#include "base/word.h"
+#include "base/slice.h"
 #include "lockstep/wire.h"
 
 /* The numbers of the fields. Every descriptor has its name in field 1. */
@@ -56,22 +56,22 @@ enum descriptor_kind { DESCRIBES_NOTHING, DESCRIBES_MESSAGE, DESCRIBES_ENUM, DES
 
 struct descriptor {
     enum descriptor_kind kind;
-    struct word file, element;
+    struct slice file, element;
 };
 
 /* The next field of bytes with this number. false = there is none. */
-bool descriptor_next(struct lockstep_wire *wire, uint32_t number, struct word *ret);
+bool descriptor_next(struct lockstep_wire *wire, uint32_t number, struct slice *ret);
 
 /* The first field of bytes with this number; empty if there is none. */
-struct word descriptor_field(struct word message, uint32_t number);
+struct slice descriptor_field(struct slice message, uint32_t number);
 
 /* The value of an integer, an enum or a bool with this number; 0 if there is none. */
-uint64_t descriptor_value(struct word message, uint32_t number);
+uint64_t descriptor_value(struct slice message, uint32_t number);
 
 /* Find a file by its name, such as "bank.proto". */
-bool descriptors_find_file(struct word set, struct word name, struct word *ret);
+bool descriptors_find_file(struct slice set, struct slice name, struct slice *ret);
 
 /* Find what a full name, such as "bank.v1.Bank.Deposit", stands for. */
-struct descriptor descriptors_find_symbol(struct word set, struct word symbol);
+struct descriptor descriptors_find_symbol(struct slice set, struct slice symbol);
 
 #endif

@@ -78,19 +78,19 @@ struct transcode_first_error : protobuf::DescriptorPool::ErrorCollector {
     }
 };
 
-static void transcode_add_files(transcoder *transcoder, transcode_bytes descriptors)
+static void transcode_add_files(transcoder *transcoder, slice descriptors)
 {
     protobuf::FileDescriptorSet set;
     transcode_first_error errors;
 
-    if (!set.ParseFromArray(descriptors.at, (int)descriptors.count))
+    if (!set.ParseFromArray(descriptors.data, (int)descriptors.size))
         throw transcode_error{LOCKSTEP_EINVAL, "the descriptor set is malformed"};
     for (const protobuf::FileDescriptorProto &file : set.file())
         if (transcoder->pool.BuildFileCollectingErrors(file, &errors) == nullptr)
             throw transcode_error{LOCKSTEP_EINVAL, errors.why};
 }
 
-static int transcode_open(transcode_bytes descriptors, transcoder **ret, char why[TRANSCODE_WHY_BYTES])
+static int transcode_open(slice descriptors, transcoder **ret, char why[TRANSCODE_WHY_BYTES])
 {
     /* Without this, the library would write a line to stderr for each bad message. */
 #if TRANSCODE_USES_ABSEIL
@@ -113,33 +113,33 @@ static void transcode_close(transcoder *transcoder)
 
 /* --- messages --- */
 
-static std::string transcode_text(transcode_bytes bytes)
+static std::string transcode_text(slice bytes)
 {
-    return std::string(bytes.at, bytes.at + bytes.count);
+    return std::string(bytes.data, bytes.data + bytes.size);
 }
 
-static std::string transcode_url(transcode_bytes type)
+static std::string transcode_url(slice type)
 {
     return TYPE_URL_PREFIX + ("/" + transcode_text(type));
 }
 
 /* Hand a result to the C caller. The transcoder owns the bytes until the next call. */
-static void transcode_return(transcoder *transcoder, std::string &result, transcode_bytes *ret)
+static void transcode_return(transcoder *transcoder, std::string &result, slice *ret)
 {
     transcoder->result.swap(result);
-    *ret = {(const uint8_t *)transcoder->result.data(), transcoder->result.size()};
+    *ret = {transcoder->result.data(), transcoder->result.size()};
 }
 
 /* Parse a message and write it again. That rejects garbage, drops default values, and joins the scattered parts of a field,
  * which the printer would write as several fields of the same name. */
-static std::string transcode_canonical(transcoder *transcoder, const std::string &type, transcode_bytes bytes)
+static std::string transcode_canonical(transcoder *transcoder, const std::string &type, slice bytes)
 {
     const protobuf::Descriptor *descriptor = transcoder->pool.FindMessageTypeByName(type);
     if (descriptor == nullptr) throw transcode_error{LOCKSTEP_EINVAL, "the descriptors have no message " + type};
 
     protobuf::Arena arena;
     protobuf::Message *message = transcoder->factory.GetPrototype(descriptor)->New(&arena);
-    if (!message->ParsePartialFromArray(bytes.at, (int)bytes.count))
+    if (!message->ParsePartialFromArray(bytes.data, (int)bytes.size))
         throw transcode_error{LOCKSTEP_EINVAL, "the bytes are not a valid " + type + ", or are nested too deeply"};
 
     message->DiscardUnknownFields();
@@ -164,18 +164,17 @@ static void transcode_check_once(const protobuf::Descriptor *type, const std::st
     }
 }
 
-static int transcode_to_protobuf(transcoder *transcoder, transcode_bytes type, transcode_bytes json,
-                                 transcode_bytes *ret, char why[TRANSCODE_WHY_BYTES])
+static int transcode_to_protobuf(transcoder *transcoder, slice type, slice json, slice *ret,
+                                 char why[TRANSCODE_WHY_BYTES])
 {
     return transcode_guard(why, [&] {
-        const std::string url = transcode_url(type), text = json.count > 0 ? transcode_text(json) : "{}";
+        const std::string url = transcode_url(type), text = json.size > 0 ? transcode_text(json) : "{}";
         std::string message;
         auto status = protobuf::util::JsonToBinaryString(transcoder->resolver.get(), url, text, &message);
         if (!status.ok()) throw transcode_error{LOCKSTEP_EINVAL, std::string(status.message())};
 
         /* Canonicalizing merges duplicates, so check for them in the original encoding. */
-        std::string canonical =
-            transcode_canonical(transcoder, transcode_text(type), {(const uint8_t *)message.data(), message.size()});
+        std::string canonical = transcode_canonical(transcoder, transcode_text(type), {message.data(), message.size()});
         transcode_check_once(transcoder->pool.FindMessageTypeByName(transcode_text(type)), message);
         transcode_return(transcoder, canonical, ret);
     });
@@ -194,8 +193,8 @@ struct transcode_output : protobuf::io::CopyingOutputStream {
     }
 };
 
-static int transcode_to_json(transcoder *transcoder, transcode_bytes type, transcode_bytes message,
-                             size_t json_bytes_max, transcode_bytes *ret, char why[TRANSCODE_WHY_BYTES])
+static int transcode_to_json(transcoder *transcoder, slice type, slice message, size_t json_bytes_max, slice *ret,
+                             char why[TRANSCODE_WHY_BYTES])
 {
     return transcode_guard(why, [&] {
         const std::string checked = transcode_canonical(transcoder, transcode_text(type), message);

@@ -10,6 +10,8 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#include "base/slice.h"
+
 #ifdef __cplusplus
 extern "C" {
 #endif
@@ -18,17 +20,11 @@ enum { TRANSCODE_WHY_BYTES = 256 };
 
 struct transcoder;
 
-/* An argument or a result of a transcoder. */
-struct transcode_bytes {
-    const uint8_t *at;
-    size_t count;
-};
-
 /* Each error comes with a text in `why`, which may quote the input. */
 struct transcode_module {
     /* descriptors  as protoc --include_imports --descriptor_set_out writes them; not needed after the call
      * Errors       EINVAL; ENOMEM */
-    int (*open)(struct transcode_bytes descriptors, struct transcoder **ret, char why[TRANSCODE_WHY_BYTES]);
+    int (*open)(struct slice descriptors, struct transcoder **ret, char why[TRANSCODE_WHY_BYTES]);
 
     /* Takes NULL. */
     void (*close)(struct transcoder *transcoder);
@@ -38,17 +34,17 @@ struct transcode_module {
      * type    "bank.v1.Account"
      * ret     valid until the transcoder's next call, and no input for that call
      * Errors  EINVAL; ENOMEM */
-    int (*to_protobuf)(struct transcoder *transcoder, struct transcode_bytes type, struct transcode_bytes json,
-                       struct transcode_bytes *ret, char why[TRANSCODE_WHY_BYTES]);
+    int (*to_protobuf)(struct transcoder *transcoder, struct slice type, struct slice json, struct slice *ret,
+                       char why[TRANSCODE_WHY_BYTES]);
 
     /* The JSON has no line break. Fields have their names from the .proto file, and default values are left out.
      * Errors  EINVAL; ENOMEM; ETOOBIG: the JSON would exceed json_bytes_max */
-    int (*to_json)(struct transcoder *transcoder, struct transcode_bytes type, struct transcode_bytes message,
-                   size_t json_bytes_max, struct transcode_bytes *ret, char why[TRANSCODE_WHY_BYTES]);
+    int (*to_json)(struct transcoder *transcoder, struct slice type, struct slice message, size_t json_bytes_max,
+                   struct slice *ret, char why[TRANSCODE_WHY_BYTES]);
 };
 
-/* The module's only symbol. Raise the number when this header changes: a node may load the module of a newer
- * package. */
+/* The module's only symbol. Raise the number when the binary interface changes: a node may load the module of a
+ * newer package. */
 extern const struct transcode_module transcode_module_1;
 
 /* Load the module from the binary's directory, or else from the install directory. The module stays loaded.

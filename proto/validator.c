@@ -31,7 +31,7 @@ struct validator_field {
     uint64_t owner; /* the type that has the field */
     uint32_t number;
     enum content content;
-    struct word name;
+    struct slice name;
     uint64_t type;          /* of a message or a group */
     struct validator inner; /* the fields of that type */
 };
@@ -39,17 +39,17 @@ struct validator_field {
 /* --- preparing --- */
 
 /* The hash of a scope's name, followed by a dot and this name. The outermost scope is 0. Source: FNV-1a. */
-static uint64_t validator_hash(uint64_t scope, struct word name)
+static uint64_t validator_hash(uint64_t scope, struct slice name)
 {
     const uint64_t prime = 0x100000001b3;
-    if (name.bytes == 0) return scope; /* a file without a package */
+    if (name.size == 0) return scope; /* a file without a package */
 
     uint64_t hash = (scope ^ '.') * prime;
-    for (size_t i = 0; i < name.bytes; i++) hash = (hash ^ (uint8_t)name.text[i]) * prime;
+    for (size_t i = 0; i < name.size; i++) hash = (hash ^ (uint8_t)name.data[i]) * prime;
     return hash;
 }
 
-static enum content validator_content_of(struct word field, bool is_proto3)
+static enum content validator_content_of(struct slice field, bool is_proto3)
 {
     const bool may_be_packed = descriptor_value(field, DESCRIPTOR_FIELD_LABEL) == DESCRIPTOR_LABEL_REPEATED;
     switch (descriptor_value(field, DESCRIPTOR_FIELD_TYPE)) {
@@ -73,14 +73,14 @@ struct validator_maker {
     bool is_proto3;
 };
 
-static void validator_add_field(struct validator_maker *maker, uint64_t owner, struct word field)
+static void validator_add_field(struct validator_maker *maker, uint64_t owner, struct slice field)
 {
     const enum content content = validator_content_of(field, maker->is_proto3);
     const uint32_t number = (uint32_t)descriptor_value(field, DESCRIPTOR_FIELD_NUMBER);
-    struct word type = descriptor_field(field, DESCRIPTOR_FIELD_TYPE_NAME);
+    struct slice type = descriptor_field(field, DESCRIPTOR_FIELD_TYPE_NAME);
     if (content == CONTENT_ANY || number == 0) return; /* nothing to check, so treat the field as unknown */
 
-    (void)word_split(&type, '.'); /* the name begins with a dot */
+    (void)slice_split(&type, '.'); /* the name begins with a dot */
     if (maker->fields != NULL)
         maker->fields[maker->count] = (struct validator_field){.owner = owner,
                                                                .number = number,
@@ -91,25 +91,25 @@ static void validator_add_field(struct validator_maker *maker, uint64_t owner, s
 }
 
 /* Add the types that a file or a type declares. */
-static void validator_add_types(struct validator_maker *maker, struct word parent, uint64_t scope, unsigned depth)
+static void validator_add_types(struct validator_maker *maker, struct slice parent, uint64_t scope, unsigned depth)
 {
     const uint32_t number = depth == 0 ? DESCRIPTOR_FILE_MESSAGE : DESCRIPTOR_MESSAGE_NESTED;
-    struct lockstep_wire types = lockstep_wire_of(parent.text, parent.bytes);
-    for (struct word type, field; depth < VALIDATOR_NESTING_MAX && descriptor_next(&types, number, &type);) {
+    struct lockstep_wire types = lockstep_wire_of(parent.data, parent.size);
+    for (struct slice type, field; depth < VALIDATOR_NESTING_MAX && descriptor_next(&types, number, &type);) {
         const uint64_t owner = validator_hash(scope, descriptor_field(type, DESCRIPTOR_NAME));
-        struct lockstep_wire fields = lockstep_wire_of(type.text, type.bytes);
+        struct lockstep_wire fields = lockstep_wire_of(type.data, type.size);
         while (descriptor_next(&fields, DESCRIPTOR_MESSAGE_FIELD, &field)) validator_add_field(maker, owner, field);
         validator_add_types(maker, type, owner, depth + 1);
     }
 }
 
 /* Collect the fields of all files in `to`, and return their number. If `to` is NULL, they are only counted. */
-static size_t validator_add_files(struct word set, struct validator_field *to)
+static size_t validator_add_files(struct slice set, struct validator_field *to)
 {
     struct validator_maker maker = {.fields = to};
-    struct lockstep_wire files = lockstep_wire_of(set.text, set.bytes);
-    for (struct word file; descriptor_next(&files, DESCRIPTOR_SET_FILE, &file);) {
-        maker.is_proto3 = word_is(descriptor_field(file, DESCRIPTOR_FILE_SYNTAX), "proto3");
+    struct lockstep_wire files = lockstep_wire_of(set.data, set.size);
+    for (struct slice file; descriptor_next(&files, DESCRIPTOR_SET_FILE, &file);) {
+        maker.is_proto3 = slice_is(descriptor_field(file, DESCRIPTOR_FILE_SYNTAX), "proto3");
         validator_add_types(&maker, file, validator_hash(0, descriptor_field(file, DESCRIPTOR_FILE_PACKAGE)), 0);
     }
     return maker.count;
@@ -143,12 +143,12 @@ static struct validator validator_range(struct validator whole, uint64_t owner)
     return (struct validator){whole.fields + first, validator_rank(whole, owner, UINT64_MAX) - first};
 }
 
-size_t validator_bytes(struct word set)
+size_t validator_bytes(struct slice set)
 {
     return validator_add_files(set, NULL) * sizeof(struct validator_field);
 }
 
-struct validator validator_make(struct word set, void *memory)
+struct validator validator_make(struct slice set, void *memory)
 {
     struct validator_field *fields = memory;
     const struct validator whole = {fields, validator_add_files(set, fields)};
@@ -159,7 +159,7 @@ struct validator validator_make(struct word set, void *memory)
     return whole;
 }
 
-struct validator validator_of_type(struct validator whole, struct word name)
+struct validator validator_of_type(struct validator whole, struct slice name)
 {
     return validator_range(whole, validator_hash(0, name));
 }
@@ -177,10 +177,10 @@ static const struct validator_field *validator_find(struct validator type, uint6
 }
 
 static const char *validator_check_fields(struct validator type, struct lockstep_wire *wire, uint64_t group,
-                                          unsigned depth, struct word *ret_name);
+                                          unsigned depth, struct slice *ret_name);
 
 static const char *validator_check_content(const struct validator_field *field, struct lockstep_wire content,
-                                           unsigned depth, struct word *ret_name)
+                                           unsigned depth, struct slice *ret_name)
 {
     const size_t count = (size_t)(content.end - content.at);
     uint64_t ignored;
@@ -208,7 +208,7 @@ static bool validator_take_short(struct lockstep_wire *wire, uint64_t *ret)
 /* Check the fields of a message if `group` is 0, and otherwise those of the proto2 group with that field number, up
  * to the end tag. On an error, *ret_name, which must start empty, names the field. */
 static const char *validator_check_fields(struct validator type, struct lockstep_wire *wire, uint64_t group,
-                                          unsigned depth, struct word *ret_name)
+                                          unsigned depth, struct slice *ret_name)
 {
     if (depth > VALIDATOR_NESTING_MAX) return "is nested more than 100 levels deep";
 
@@ -237,7 +237,7 @@ static const char *validator_check_fields(struct validator type, struct lockstep
 
         /* On the way out of the recursion, the innermost field supplies the name. */
         if (mistake == NULL) continue;
-        if (ret_name->bytes == 0) *ret_name = field->name;
+        if (ret_name->size == 0) *ret_name = field->name;
         return mistake;
     }
 
@@ -245,10 +245,10 @@ static const char *validator_check_fields(struct validator type, struct lockstep
     return group == 0 ? NULL : BROKEN;
 }
 
-bool validator_accepts(struct validator type, struct word message, struct validator_mistake *ret)
+bool validator_accepts(struct validator type, struct slice message, struct validator_mistake *ret)
 {
-    struct lockstep_wire wire = lockstep_wire_of(message.text, message.bytes);
-    ret->field = word_of("");
+    struct lockstep_wire wire = lockstep_wire_of(message.data, message.size);
+    ret->field = slice_of("");
     ret->text = validator_check_fields(type, &wire, 0, 0, &ret->field);
     return ret->text == NULL;
 }

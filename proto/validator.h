@@ -11,7 +11,7 @@
 #ifndef LOCKSTEP_PROTO_VALIDATOR_H
 #define LOCKSTEP_PROTO_VALIDATOR_H
 
-#include "base/word.h"
+#include "base/slice.h"
 
 enum { VALIDATOR_NESTING_MAX = 100 }; /* as in the libraries for C++ and Java */
 
@@ -22,22 +22,22 @@ struct validator {
 };
 
 struct validator_mistake {
-    const char *text;  /* static, such as "is not UTF-8" */
-    struct word field; /* name of the innermost field; empty = the top-level message */
+    const char *text;   /* static, such as "is not UTF-8" */
+    struct slice field; /* name of the innermost field; empty = the top-level message */
 };
 
 /* The memory that validator_make() needs for a set: at most 12 times the set's size. */
-size_t validator_bytes(struct word set);
+size_t validator_bytes(struct slice set);
 
 /* Prepare the checks for all types of a set, in O(n log n). The result points into `set` and `memory`.
  * memory  validator_bytes() bytes, aligned to 8 */
-struct validator validator_make(struct word set, void *memory);
+struct validator validator_make(struct slice set, void *memory);
 
 /* The validator for the type with this full name, such as "bank.v1.Account". O(log n). */
-struct validator validator_of_type(struct validator whole, struct word name);
+struct validator validator_of_type(struct validator whole, struct slice name);
 
 /* Whether the message is well-formed; otherwise *ret says why not. Takes time linear in the message, and never
  * allocates. */
-bool validator_accepts(struct validator type, struct word message, struct validator_mistake *ret);
+bool validator_accepts(struct validator type, struct slice message, struct validator_mistake *ret);
 
 #endif

@@ -15,8 +15,8 @@
 #include <sys/mman.h>
 #include <unistd.h>
 
+#include "base/slice.h"
 #include "base/text.h"
-#include "base/word.h"
 #include "lockstep/errors.h"
 #include "storage/directory/version_file.h"
 
@@ -57,9 +57,9 @@ static void crashes_log_frames(struct diagnostics *log, const struct frames *fra
     frames_append(frames, "\n", text, sizeof text);
 
     /* Every frame is preceded by a newline, so skip the first one. */
-    for (struct word rest = word_of(text + 1); rest.bytes > 0;) {
-        const struct word line = word_split(&rest, '\n');
-        diagnostics_format(log, NODE_LOG_WARN, NODE_MODULE_BACKTRACE, "%.*s", (int)line.bytes, line.text);
+    for (struct slice rest = slice_of(text + 1); rest.size > 0;) {
+        const struct slice line = slice_split(&rest, '\n');
+        diagnostics_format(log, NODE_LOG_WARN, NODE_MODULE_BACKTRACE, "%.*s", (int)line.size, line.data);
     }
 }
 

@@ -471,7 +471,7 @@ static int value_apply(struct reader *reader, unsigned number, const struct conf
     } else if (setting->kind == KIND_SWITCH && value->type == CONFIG_BOOLEAN) {
         text = value->as.boolean ? "true" : "false";
     } else if (setting->kind != KIND_COUNT && setting->kind != KIND_SWITCH && value->type == CONFIG_STRING) {
-        text = value->as.string.text;
+        text = value->as.string.data;
     } else {
         const char *form = setting_is_number(setting) ? kinds[setting->kind].form : "a string";
         if (setting->kind == KIND_COUNT) form = "a whole number without quotes";
@@ -503,7 +503,7 @@ static int key_read(struct reader *reader, const char *table, const struct confi
 static int advertised_address_store(struct reader *reader, const struct config_value *value, char *to,
                                     struct source *source)
 {
-    const char *address = value->as.string.text;
+    const char *address = value->as.string.data;
     *source = source_in_file(value->place);
 
     int rc = address_check(reader, source, value->key, address);
@@ -698,7 +698,7 @@ static int own_member_select(struct reader *reader, const char *name)
         if (!settings[i].is_of_node) continue;
         const struct config_value *value = config_find(table, settings[i].key);
         if (value != NULL)
-            rc = setting_apply(reader, i, value->as.string.text, source_in_file(value->place));
+            rc = setting_apply(reader, i, value->as.string.data, source_in_file(value->place));
         else if (i == SETTING(listen_client))
             rc = setting_apply(reader, i, self->client, reader->client[node->self]);
         else if (i == SETTING(listen_peer))

@@ -25,19 +25,19 @@ static struct {
 } known;
 
 /* Add a file descriptor to the set, if it is new and all its imports are present. Returns whether it was added. */
-static bool call_json_add_file(struct word file)
+static bool call_json_add_file(struct slice file)
 {
-    struct lockstep_wire imports = lockstep_wire_of(file.text, file.bytes);
-    struct word name, found;
+    struct lockstep_wire imports = lockstep_wire_of(file.data, file.size);
+    struct slice name, found;
     uint8_t head[2 * LOCKSTEP_WIRE_VARINT_BYTES_MAX];
 
-    if (descriptors_find_file(word_of_buffer(&known.set), descriptor_field(file, DESCRIPTOR_NAME), &found))
+    if (descriptors_find_file(slice_of_buffer(&known.set), descriptor_field(file, DESCRIPTOR_NAME), &found))
         return false;
     while (descriptor_next(&imports, DESCRIPTOR_FILE_IMPORT, &name))
-        if (!descriptors_find_file(word_of_buffer(&known.set), name, &found)) return false;
+        if (!descriptors_find_file(slice_of_buffer(&known.set), name, &found)) return false;
 
-    size_t head_bytes = (size_t)(lockstep_wire_put_head(head, DESCRIPTOR_SET_FILE, file.bytes) - head);
-    return buffer_append(&known.set, head, head_bytes) && buffer_append(&known.set, file.text, file.bytes);
+    size_t head_bytes = (size_t)(lockstep_wire_put_head(head, DESCRIPTOR_SET_FILE, file.size) - head);
+    return buffer_append(&known.set, head, head_bytes) && buffer_append(&known.set, file.data, file.size);
 }
 
 /* Add the file descriptors of a reflection response to the cache. After an error, the method simply stays unknown. */
@@ -45,25 +45,25 @@ static void call_json_take_files(void *context, const struct lockstep_result *re
 {
     (void)context;
     if (result->error != 0) return;
-    const struct word files =
-        descriptor_field(word_of_bytes(result->reply, result->reply_bytes), REFLECTION_TELL_FILES);
+    const struct slice files =
+        descriptor_field(slice_of_bytes(result->reply, result->reply_bytes), REFLECTION_TELL_FILES);
 
     /* Each file must come after its imports, whatever the order in the response. Repeat until a pass adds nothing. */
-    for (bool has_added = files.bytes > 0; has_added;) {
-        struct lockstep_wire wire = lockstep_wire_of(files.text, files.bytes);
+    for (bool has_added = files.size > 0; has_added;) {
+        struct lockstep_wire wire = lockstep_wire_of(files.data, files.size);
         has_added = false;
-        for (struct word file; descriptor_next(&wire, DESCRIPTOR_SET_FILE, &file);)
+        for (struct slice file; descriptor_next(&wire, DESCRIPTOR_SET_FILE, &file);)
             has_added |= call_json_add_file(file);
     }
 }
 
 /* Fetch the descriptors that define this symbol. Reflection is a streaming RPC, but the stream ends after the answer
  * to its only request, so a unary call works. */
-static void call_json_fetch(const struct cli *cli, struct word symbol)
+static void call_json_fetch(const struct cli *cli, struct slice symbol)
 {
     uint8_t request[LOCKSTEP_METHOD_PATH_BYTES_MAX + 2 * LOCKSTEP_WIRE_VARINT_BYTES_MAX];
     const size_t bytes =
-        (size_t)(lockstep_wire_put_bytes(request, REFLECTION_ASK_SYMBOL, symbol.text, symbol.bytes) - request);
+        (size_t)(lockstep_wire_put_bytes(request, REFLECTION_ASK_SYMBOL, symbol.data, symbol.size) - request);
     struct lockstep_client *client;
     char why[TRANSCODE_WHY_BYTES];
 
@@ -76,17 +76,16 @@ static void call_json_fetch(const struct cli *cli, struct word symbol)
     json_process_module.close(known.transcoder);
     known.transcoder = NULL;
     if (buffer_count(&known.set) > 0)
-        (void)json_process_module.open((struct transcode_bytes){buffer_bytes(&known.set), buffer_count(&known.set)},
-                                       &known.transcoder, why);
+        (void)json_process_module.open(slice_of_buffer(&known.set), &known.transcoder, why);
 }
 
 /* The full name of the type of a method's request or response, with a leading '.'; empty if it is not known. */
-static struct word call_json_type(const struct cli *cli, const char *path, enum call_part part)
+static struct slice call_json_type(const struct cli *cli, const char *path, enum call_part part)
 {
     char name[LOCKSTEP_METHOD_PATH_BYTES_MAX + 3];
     const size_t bytes =
         (size_t)snprintf(name, sizeof name, " %.*s ", LOCKSTEP_METHOD_PATH_BYTES_MAX, path + (path[0] == '/'));
-    const struct word symbol = {name + 1, bytes - 2};
+    const struct slice symbol = {name + 1, bytes - 2};
     for (char *slash; (slash = strchr(name, '/')) != NULL;) *slash = '.';
 
     if (cli_now_ns() >= known.fresh_until_ns) {
@@ -98,32 +97,29 @@ static struct word call_json_type(const struct cli *cli, const char *path, enum 
     if (memmem(buffer_bytes(&known.asked), buffer_count(&known.asked), name, bytes) == NULL) {
         const bool is_first = buffer_count(&known.asked) == 0;
         buffer_append(&known.asked, name, bytes);
-        if (descriptors_find_symbol(word_of_buffer(&known.set), symbol).kind != DESCRIBES_METHOD)
+        if (descriptors_find_symbol(slice_of_buffer(&known.set), symbol).kind != DESCRIBES_METHOD)
             call_json_fetch(cli, symbol);
         if (is_first) known.fresh_until_ns = cli_now_ns() + CALL_JSON_FRESH_NS;
     }
 
-    const struct descriptor method = descriptors_find_symbol(word_of_buffer(&known.set), symbol);
-    if (method.kind != DESCRIBES_METHOD || known.transcoder == NULL) return (struct word){0};
+    const struct descriptor method = descriptors_find_symbol(slice_of_buffer(&known.set), symbol);
+    if (method.kind != DESCRIBES_METHOD || known.transcoder == NULL) return (struct slice){0};
     return descriptor_field(method.element,
                             part == CALL_REQUEST ? DESCRIPTOR_METHOD_REQUEST : DESCRIPTOR_METHOD_RESPONSE);
 }
 
-struct word call_json(const struct cli *cli, const char *path, enum call_part part, struct word message)
+struct slice call_json(const struct cli *cli, const char *path, enum call_part part, struct slice message)
 {
     struct buffer *const buffers[] = {&known.set, &known.asked, &known.texts[part]}, *text = &known.texts[part];
-    struct transcode_bytes json;
+    struct slice json;
     char why[TRANSCODE_WHY_BYTES];
     for (size_t i = 0; i < sizeof buffers / sizeof *buffers; i++)
         if (buffers[i]->limit_bytes == 0) buffer_open(buffers[i], CALL_JSON_BYTES_MAX);
 
-    const struct word type = call_json_type(cli, path, part);
+    const struct slice type = call_json_type(cli, path, part);
     buffer_clear(text);
-    if (type.bytes == 0 ||
-        json_process_module.to_json(known.transcoder,
-                                    (struct transcode_bytes){(const uint8_t *)type.text + 1, type.bytes - 1},
-                                    (struct transcode_bytes){(const uint8_t *)message.text, message.bytes},
-                                    CALL_JSON_BYTES_MAX, &json, why) != 0)
+    if (type.size == 0 || json_process_module.to_json(known.transcoder, (struct slice){type.data + 1, type.size - 1},
+                                                      message, CALL_JSON_BYTES_MAX, &json, why) != 0)
         return message;
-    return buffer_append(text, json.at, json.count) ? word_of_buffer(text) : message;
+    return buffer_append(text, json.data, json.size) ? slice_of_buffer(text) : message;
 }

@@ -4,7 +4,7 @@
 #ifndef LOCKSTEP_CLI_CLIENT_CALL_JSON_H
 #define LOCKSTEP_CLI_CLIENT_CALL_JSON_H
 
-#include "base/word.h"
+#include "base/slice.h"
 #include "cli/common/cli.h"
 
 enum call_part { CALL_REQUEST, CALL_RESPONSE, CALL_PARTS };
@@ -12,6 +12,6 @@ enum call_part { CALL_REQUEST, CALL_RESPONSE, CALL_PARTS };
 /* Convert a request or response of the method `path`, such as "/bank.v1.Bank/Deposit", to JSON. The result is valid
  * until the next call for the same part. Returns the message unchanged if its descriptor is unavailable or
  * conversion fails. May block to fetch descriptors from the node in --to. */
-struct word call_json(const struct cli *cli, const char *path, enum call_part part, struct word message);
+struct slice call_json(const struct cli *cli, const char *path, enum call_part part, struct slice message);
 
 #endif

@@ -117,11 +117,11 @@ bool follow_should_continue(const struct follow *follow)
 
 void follow_print_bytes(const void *text, size_t count)
 {
-    for (struct word rest = word_of_bytes(text, count); rest.bytes > 0;) {
-        const size_t bytes = rest.bytes;
-        const struct word line = word_split(&rest, '\n');
-        show_reply(stdout, true, (const uint8_t *)line.text, line.bytes);
-        if (line.bytes < bytes) fputs("\\x0a", stdout);
+    for (struct slice rest = slice_of_bytes(text, count); rest.size > 0;) {
+        const size_t bytes = rest.size;
+        const struct slice line = slice_split(&rest, '\n');
+        show_reply(stdout, true, (const uint8_t *)line.data, line.size);
+        if (line.size < bytes) fputs("\\x0a", stdout);
     }
 }
 

@@ -103,11 +103,11 @@ static int propose_words(const struct cli *cli, struct lockstep_client *client, 
     buffer_open(&request, SIZE_MAX / 4);
     cli_join_words(cli, &text);
 
-    const bool is_notation = entity_text_is_for(client, word_of_buffer(&text));
-    if (is_notation) run.kind = entity_text_translate("propose", word_of_buffer(&text), propose_use(cli), &request);
-    const struct word command = word_of_buffer(is_notation ? &request : &text);
+    const bool is_notation = entity_text_is_for(client, slice_of_buffer(&text));
+    if (is_notation) run.kind = entity_text_translate("propose", slice_of_buffer(&text), propose_use(cli), &request);
+    const struct slice command = slice_of_buffer(is_notation ? &request : &text);
     const struct lockstep_proposal proposal = {
-        .command = command.text, .command_bytes = command.bytes, .kind = run.kind, .idempotency_key = key};
+        .command = command.data, .command_bytes = command.size, .kind = run.kind, .idempotency_key = key};
 
     /* A failed translation returns KIND_PLAIN. Nothing is sent then, and the exit code stays EXIT_USAGE. */
     int started = text.incomplete ? LOCKSTEP_ENOMEM : 0;
@@ -277,27 +277,27 @@ static bool read_some(struct lines *lines)
     return true;
 }
 
-static bool line_begins_with(struct word line, const char *words)
+static bool line_begins_with(struct slice line, const char *words)
 {
-    return line.bytes >= strlen(words) && strncasecmp(line.text, words, strlen(words)) == 0;
+    return line.size >= strlen(words) && strncasecmp(line.data, words, strlen(words)) == 0;
 }
 
 /* Whether the line is SQL that discards a table, a column, or all rows. */
-static bool line_discards_data(struct word line)
+static bool line_discards_data(struct slice line)
 {
-    while (word_take(&line, " ") || word_take(&line, "\t")) continue;
+    while (slice_take(&line, " ") || slice_take(&line, "\t")) continue;
     if (line_begins_with(line, "DROP TABLE") || line_begins_with(line, "ALTER TABLE")) return true;
     if (!line_begins_with(line, "DELETE FROM")) return false;
 
-    while (line.bytes > 0)
-        if (line_begins_with(word_split(&line, ' '), "WHERE")) return false;
+    while (line.size > 0)
+        if (line_begins_with(slice_split(&line, ' '), "WHERE")) return false;
     return true;
 }
 
 /* An SQL script discards data after it has made a copy. But as separate requests, its transaction, its temporary tables
  * and its statements of several lines are rejected. So such a line waits until all earlier lines have succeeded.
  * unsent_count  the lines that would precede it in the same message */
-static bool lines_hold_back(struct lines *lines, struct word line, uint32_t unsent_count)
+static bool lines_hold_back(struct lines *lines, struct slice line, uint32_t unsent_count)
 {
     if (!line_discards_data(line)) return false;
     if (unsent_count > 0 || lines->answered < lines->sent) return true;
@@ -317,12 +317,12 @@ static bool lines_hold_back(struct lines *lines, struct word line, uint32_t unse
 static uint32_t lines_split(struct lines *lines, size_t *ret_bytes)
 {
     uint32_t count = 0;
-    struct word rest = word_of_buffer(&lines->input);
+    struct slice rest = slice_of_buffer(&lines->input);
     buffer_clear(&lines->requests);
-    for (; count < LINES_COMMANDS_MAX && memchr(rest.text, '\n', rest.bytes) != NULL; count++) {
-        if (lines_hold_back(lines, word_before(rest, '\n'), count)) break;
+    for (; count < LINES_COMMANDS_MAX && memchr(rest.data, '\n', rest.size) != NULL; count++) {
+        if (lines_hold_back(lines, slice_before(rest, '\n'), count)) break;
 
-        struct word line = word_split(&rest, '\n');
+        struct slice line = slice_split(&rest, '\n');
         const size_t begin = buffer_count(&lines->requests);
         if (!lines->has_looked) lines->is_notation = entity_text_is_for(lines->client, line);
         lines->has_looked = true;
@@ -332,14 +332,14 @@ static uint32_t lines_split(struct lines *lines, size_t *ret_bytes)
             lines->is_notation ? entity_text_translate("propose", line, propose_use(lines->cli), &lines->requests)
                                : KIND_PLAIN;
         if (kind != KIND_PLAIN)
-            line = word_of_bytes(buffer_bytes(&lines->requests) + begin, buffer_count(&lines->requests) - begin);
+            line = slice_of_bytes(buffer_bytes(&lines->requests) + begin, buffer_count(&lines->requests) - begin);
 
         lines->proposals[count] =
-            (struct lockstep_proposal){.command = line.text, .command_bytes = line.bytes, .kind = kind};
+            (struct lockstep_proposal){.command = line.data, .command_bytes = line.size, .kind = kind};
         lines->kinds[(lines->sent + count) % sizeof lines->kinds] = (uint8_t)kind;
     }
 
-    *ret_bytes = buffer_count(&lines->input) - rest.bytes;
+    *ret_bytes = buffer_count(&lines->input) - rest.size;
     return count;
 }
 

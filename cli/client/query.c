@@ -135,18 +135,18 @@ static int query_run(struct cli *cli)
     else
         cli_join_words(cli, &text);
 
-    struct word bytes = word_of_buffer(&text);
+    struct slice bytes = slice_of_buffer(&text);
     rc = text.incomplete ? cli_fail(cli, EXIT_FAILED, "query", "", "out of memory") : cli_connect(cli, &client);
     if (rc == EXIT_OK && entity_text_is_for(client, bytes)) {
         query.kind = run.kind = entity_text_translate("query", bytes, NOTATION_QUERY, &request);
-        bytes = word_of_buffer(&request);
+        bytes = slice_of_buffer(&request);
         if (run.kind == KIND_PLAIN) rc = EXIT_USAGE;
     }
 
     if (rc == EXIT_OK && query.consistency == LOCKSTEP_FOLLOWER) rc = query_avoid_leader(cli, client);
 
-    query.query = bytes.text;
-    query.query_bytes = bytes.bytes;
+    query.query = bytes.data;
+    query.query_bytes = bytes.size;
     int started = rc == EXIT_OK ? lockstep_query(client, &query, query_ended, &run) : 0;
     if (started != 0) rc = cli_fail(cli, EXIT_USAGE, "query", "", "%s", lockstep_error_text(started));
     if (rc == EXIT_OK) cli_wait(cli, client);

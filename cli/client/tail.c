@@ -70,8 +70,8 @@ static void tail_show_text(const struct lockstep_tail_record *record, struct sho
     if (record->session != 0 && record->seq != 0 && !has_key) printf(" seq=%" PRIu64, record->seq);
     if (shown.method[0] != 0) printf(" method=%s", shown.method);
 
-    printf(" bytes=%zu%s", shown.bytes, shown.payload.bytes > 0 ? "  " : "");
-    follow_print_bytes((const uint8_t *)shown.payload.text, shown.payload.bytes);
+    printf(" bytes=%zu%s", shown.bytes, shown.payload.size > 0 ? "  " : "");
+    follow_print_bytes((const uint8_t *)shown.payload.data, shown.payload.size);
     if (result != NULL) tail_show_result(result);
     putchar('\n');
 }
@@ -81,7 +81,7 @@ static void tail_show(struct follow *follow, uint64_t cluster_id, const struct l
                       const struct lockstep_watched_command *result)
 {
     const bool is_call = record->kind == LOCKSTEP_COMMAND_CALL;
-    struct shown_command shown = show_command(record->kind, word_of_bytes(record->payload, record->payload_bytes));
+    struct shown_command shown = show_command(record->kind, slice_of_bytes(record->payload, record->payload_bytes));
     struct lockstep_watched_command copy;
     if (is_call) shown.payload = call_json(follow->cli, shown.method, CALL_REQUEST, shown.payload);
 
@@ -90,11 +90,11 @@ static void tail_show(struct follow *follow, uint64_t cluster_id, const struct l
         const struct lockstep_result text = entity_text_result(
             record->kind, &(struct lockstep_result){
                               .code = result->code, .reply = result->reply, .reply_bytes = result->reply_bytes});
-        struct word reply = word_of_bytes(text.reply, text.reply_bytes);
+        struct slice reply = slice_of_bytes(text.reply, text.reply_bytes);
         if (is_call && result->code == 0) reply = call_json(follow->cli, shown.method, CALL_RESPONSE, reply);
         copy = *result;
-        copy.reply = (const uint8_t *)reply.text;
-        copy.reply_bytes = reply.bytes;
+        copy.reply = (const uint8_t *)reply.data;
+        copy.reply_bytes = reply.size;
         result = &copy;
     }
 

@@ -38,10 +38,10 @@ struct watching {
     bool was_seen, reached, has_ended; /* --until: the entity has existed, is in a wanted phase, or has ended */
 };
 
-static bool watching_list_has(struct word list, char separator, struct word wanted)
+static bool watching_list_has(struct slice list, char separator, struct slice wanted)
 {
-    while (list.bytes > 0)
-        if (word_equals(word_split(&list, separator), wanted)) return true;
+    while (list.size > 0)
+        if (slice_equals(slice_split(&list, separator), wanted)) return true;
     return false;
 }
 
@@ -53,8 +53,8 @@ static void watching_show_text(const struct lockstep_event *event, const struct 
     printf("%10" PRIu64 ".%" PRIu32 "  ", event->at.position, event->at.number);
     if (entity != NULL) {
         entity_print(stdout, entity, cli_wall_ns());
-    } else if (word_is(word_of_bytes(event->name, event->name_bytes), EVENT_DEAD_LETTER) &&
-               pb_read(word_of_bytes(event->data, event->data_bytes), &dead_letter)) {
+    } else if (slice_is(slice_of_bytes(event->name, event->name_bytes), EVENT_DEAD_LETTER) &&
+               pb_read(slice_of_bytes(event->data, event->data_bytes), &dead_letter)) {
         dead_letter_print(stdout, &dead_letter);
     } else {
         follow_print_bytes(event->name, event->name_bytes);
@@ -66,17 +66,17 @@ static void watching_show_text(const struct lockstep_event *event, const struct 
 
 static Output__Event *watching_output_event(const struct watching *w, const struct lockstep_event *event)
 {
-    const struct word name = word_of_bytes(event->name, event->name_bytes),
-                      data = word_of_bytes(event->data, event->data_bytes);
+    const struct slice name = slice_of_bytes(event->name, event->name_bytes),
+                       data = slice_of_bytes(event->data, event->data_bytes);
     struct buffer text;
     buffer_open(&text, SIZE_MAX / 4);
     const bool is_encoded =
-        w->has_entities || (word_is(name, EVENT_DEAD_LETTER) && pb_read(data, &(struct pb_dead_letter){0}));
+        w->has_entities || (slice_is(name, EVENT_DEAD_LETTER) && pb_read(data, &(struct pb_dead_letter){0}));
     if (is_encoded) notation_write_event(&text, name, data);
 
     Output__Event *output =
         OUTPUT(Event, .position = event->at.position, .number = event->at.number, .cluster_id = event->at.cluster_id,
-               .name = output_word(name), .data = output_word(is_encoded ? word_of_buffer(&text) : data));
+               .name = output_slice(name), .data = output_slice(is_encoded ? slice_of_buffer(&text) : data));
     buffer_close(&text);
     return output;
 }
@@ -100,7 +100,7 @@ static void watching_show(struct watching *w, const struct lockstep_event *event
 
     if (w->until == NULL || entity == NULL) return;
     w->was_seen = true;
-    w->reached = watching_list_has(word_of(w->until), ',', entity->phase);
+    w->reached = watching_list_has(slice_of(w->until), ',', entity->phase);
     w->has_ended = entity->ended;
     if (w->reached || w->has_ended) w->follow.left = 0;
 }
@@ -108,8 +108,8 @@ static void watching_show(struct watching *w, const struct lockstep_event *event
 static void watching_event_came(void *context, const struct lockstep_event *event)
 {
     struct watching *w = context;
-    const struct word name = {(const char *)event->name, event->name_bytes},
-                      data = {(const char *)event->data, event->data_bytes};
+    const struct slice name = {(const char *)event->name, event->name_bytes},
+                       data = {(const char *)event->data, event->data_bytes};
     struct pb_entity entity;
     if (!follow_should_continue(&w->follow)) return;
     bool is_entity = w->has_entities && entity_event_read(name, data, &entity);
@@ -137,7 +137,7 @@ static int watching_query(struct watching *w, enum pb_kind kind, const void *req
     struct lockstep_result result;
     char bytes[LOCKSTEP_EVENT_NAME_BYTES_MAX + 16];
     const struct method_request call = {.kind = kind,
-                                        .bytes = word_between(bytes, pb_write_as(method->request, bytes, request))};
+                                        .bytes = slice_between(bytes, pb_write_as(method->request, bytes, request))};
 
     if (client_request_wait(w->client, &call, &result) != 0) return cli_fail_result(w->follow.cli, "watch", &result);
     w->follow.start.cluster_id = result.cluster_id;
@@ -154,19 +154,19 @@ static int watching_check_phases(struct watching *w)
     struct pb_type_summary type;
     char phases[LOCKSTEP_PHASES_MAX * LOCKSTEP_WORD_BYTES] = "";
     int rc =
-        watching_query(w, KIND_LIST_TYPES, &(struct pb_type_request){word_before(word_of(w->name), '/')}, &response);
+        watching_query(w, KIND_LIST_TYPES, &(struct pb_type_request){slice_before(slice_of(w->name), '/')}, &response);
     if (rc != EXIT_OK || !pb_next(&response.types, &type)) return rc;
 
-    for (struct word phase; pb_next_as(NULL, &type.phases, &phase);)
-        text_append(phases, sizeof phases, "%s%.*s", phases[0] != 0 ? " " : "", WORD_SHOWN(phase));
+    for (struct slice phase; pb_next_as(NULL, &type.phases, &phase);)
+        text_append(phases, sizeof phases, "%s%.*s", phases[0] != 0 ? " " : "", SLICE_SHOWN(phase));
 
-    struct word wanted = word_of(w->until);
+    struct slice wanted = slice_of(w->until);
     do {
-        const struct word phase = word_split(&wanted, ',');
-        if (!watching_list_has(word_of(phases), ' ', phase))
+        const struct slice phase = slice_split(&wanted, ',');
+        if (!watching_list_has(slice_of(phases), ' ', phase))
             return cli_fail(w->follow.cli, EXIT_USAGE, "--until", "", "%.*s has no phase '%.*s'; its phases are %s",
-                            WORD_SHOWN(type.name), WORD_SHOWN(phase), phases);
-    } while (wanted.bytes > 0);
+                            SLICE_SHOWN(type.name), SLICE_SHOWN(phase), phases);
+    } while (wanted.size > 0);
     return EXIT_OK;
 }
 
@@ -174,10 +174,10 @@ static int watching_check_phases(struct watching *w)
 static int watching_read_entity(struct watching *w)
 {
     struct pb_show_response shown;
-    int rc = watching_query(w, KIND_SHOW, &(struct pb_show_request){word_of(w->name), .allow_absent = true}, &shown);
+    int rc = watching_query(w, KIND_SHOW, &(struct pb_show_request){slice_of(w->name), .allow_absent = true}, &shown);
     if (rc != EXIT_OK) return rc;
 
-    const bool exists = shown.entity.address.bytes > 0;
+    const bool exists = shown.entity.address.size > 0;
     const uint64_t position = shown.position;
     w->epoch = shown.epoch;
     if (!exists && w->was_seen)

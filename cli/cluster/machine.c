@@ -15,8 +15,8 @@
 #include <sys/param.h>
 #include <unistd.h>
 
+#include "base/slice.h"
 #include "base/text.h"
-#include "base/word.h"
 #include "cli/cluster/backfills.h"
 #include "cli/common/admin.h"
 #include "cli/kit/check.h"
@@ -225,10 +225,10 @@ static int action_repeat(struct action *a)
 /* A result repeats the warnings of its plan, which the user has just read. */
 static void action_print_new_lines(const struct action *a, const char *text)
 {
-    for (struct word rest = word_of(text); rest.bytes > 0;) {
-        const struct word line = word_split(&rest, '\n');
-        if (a->plans == NULL || memmem(a->plans, strlen(a->plans), line.text, line.bytes) == NULL)
-            printf("%.*s\n", (int)line.bytes, line.text);
+    for (struct slice rest = slice_of(text); rest.size > 0;) {
+        const struct slice line = slice_split(&rest, '\n');
+        if (a->plans == NULL || memmem(a->plans, strlen(a->plans), line.data, line.size) == NULL)
+            printf("%.*s\n", (int)line.size, line.data);
     }
 }
 

@@ -44,9 +44,9 @@ static void machine_calls_print_call(const Lockstep__V1__ListedCall *call)
     if (call->spent_us > 0) printf(", took %s", show_duration(call->spent_us * 1000));
     printf("\n");
 
-    for (struct word rest = word_of(call->text); rest.bytes > 0;) {
-        const struct word line = word_split(&rest, '\n');
-        printf("  %.*s\n", (int)line.bytes, line.text);
+    for (struct slice rest = slice_of(call->text); rest.size > 0;) {
+        const struct slice line = slice_split(&rest, '\n');
+        printf("  %.*s\n", (int)line.size, line.data);
     }
 }
 

@@ -20,19 +20,19 @@ bool entity_text_probe(struct lockstep_client *client, struct lockstep_result *r
     return lockstep_query_wait(client, &probe, ret) == 0 && ret->code == 0;
 }
 
-bool entity_text_is_for(struct lockstep_client *client, struct word text)
+bool entity_text_is_for(struct lockstep_client *client, struct slice text)
 {
-    struct scan scan = scan_of(text.text, text.bytes, NULL);
-    const struct word first = scan_word(&scan);
+    struct scan scan = scan_of(text.data, text.size, NULL);
+    const struct slice first = scan_word(&scan);
     struct lockstep_result result;
 
     /* The notation starts with ".verb" or "type/key". Check that first, to spare other commands the probe's round
      * trip. */
-    if (first.bytes == 0 || (first.text[0] != '.' && word_before(first, '/').bytes == first.bytes)) return false;
+    if (first.size == 0 || (first.data[0] != '.' && slice_before(first, '/').size == first.size)) return false;
     return entity_text_probe(client, &result);
 }
 
-enum pb_kind entity_text_translate(const char *what, struct word line, enum notation_use use, struct buffer *to)
+enum pb_kind entity_text_translate(const char *what, struct slice line, enum notation_use use, struct buffer *to)
 {
     char why[WHY_BYTES];
     enum pb_kind kind = notation_read(line, use, to, why);
@@ -56,26 +56,26 @@ struct lockstep_result entity_text_result(uint32_t kind, const struct lockstep_r
     return shown;
 }
 
-bool entity_event_read(struct word name, struct word data, struct pb_entity *ret)
+bool entity_event_read(struct slice name, struct slice data, struct pb_entity *ret)
 {
     /* An entity's event is named after its address. The runtime's own events have names that start with a dot. */
-    bool is_entity = name.bytes > 0 && name.text[0] != '.' && pb_read(data, ret);
+    bool is_entity = name.size > 0 && name.data[0] != '.' && pb_read(data, ret);
     ret->address = name;
     return is_entity;
 }
 
 /* --- printing --- */
 
-static void word_print(FILE *to, const char *before, struct word word)
+static void word_print(FILE *to, const char *before, struct slice word)
 {
     fputs(before, to);
-    show_reply(to, true, (const uint8_t *)word.text, word.bytes);
+    show_reply(to, true, (const uint8_t *)word.data, word.size);
 }
 
-static void address_print(FILE *to, const char *before, struct word address)
+static void address_print(FILE *to, const char *before, struct slice address)
 {
     fputs(before, to);
-    show_word(to, (const uint8_t *)address.text, address.bytes);
+    show_word(to, (const uint8_t *)address.data, address.size);
 }
 
 static const char *entity_condition(const struct pb_entity *entity)
@@ -84,25 +84,25 @@ static const char *entity_condition(const struct pb_entity *entity)
     return entity->stopped ? "stopped" : "running";
 }
 
-struct word entity_text_bare_list(struct word value)
+struct slice entity_text_bare_list(struct slice value)
 {
-    if (value.bytes < 2 || value.text[0] != '[' || value.text[1] == '"' || value.text[1] == '{') return value;
-    return (struct word){value.text + 1, value.bytes - 2};
+    if (value.size < 2 || value.data[0] != '[' || value.data[1] == '"' || value.data[1] == '{') return value;
+    return (struct slice){value.data + 1, value.size - 2};
 }
 
 /* Strip the quotes from a string that has no spaces or escapes, and the brackets from a simple list. */
-static struct word value_shortened(struct word value)
+static struct slice value_shortened(struct slice value)
 {
-    if (value.bytes < 2 || value.text[0] != '"') return entity_text_bare_list(value);
-    if (memchr(value.text, ' ', value.bytes) != NULL || memchr(value.text, '\\', value.bytes) != NULL) return value;
-    return (struct word){value.text + 1, value.bytes - 2};
+    if (value.size < 2 || value.data[0] != '"') return entity_text_bare_list(value);
+    if (memchr(value.data, ' ', value.size) != NULL || memchr(value.data, '\\', value.size) != NULL) return value;
+    return (struct slice){value.data + 1, value.size - 2};
 }
 
-void entity_text_print_fields(FILE *to, struct word fields)
+void entity_text_print_fields(FILE *to, struct slice fields)
 {
-    if (fields.bytes == 0) return; /* the text may then be NULL */
-    struct scan scan = scan_of(fields.text, fields.bytes, (char[WHY_BYTES]){0});
-    for (struct word name, value; scan_any_field(&scan, &name, &value);) {
+    if (fields.size == 0) return; /* the text may then be NULL */
+    struct scan scan = scan_of(fields.data, fields.size, (char[WHY_BYTES]){0});
+    for (struct slice name, value; scan_any_field(&scan, &name, &value);) {
         word_print(to, " ", name);
         word_print(to, "=", value_shortened(value));
     }
@@ -143,7 +143,7 @@ void entity_print(FILE *to, const struct pb_entity *entity, uint64_t now_ns)
     address_print(to, "", entity->address);
     word_print(to, "  ", entity->phase);
     if (entity->stopped || entity->ended) fprintf(to, ", %s", entity_condition(entity));
-    if (!word_is(entity->record, "{}")) fputc(' ', to);
+    if (!slice_is(entity->record, "{}")) fputc(' ', to);
     entity_text_print_fields(to, entity->record);
     timer_print(to, entity->timer_ns, now_ns);
 }
@@ -152,20 +152,20 @@ void pair_print(FILE *to, const struct pb_stored_pair *pair, uint64_t now_ns)
 {
     address_print(to, "", pair->key);
     address_print(to, " ", pair->value);
-    if (pair->value.bytes < pair->size) fprintf(to, " ... (%s in all)", show_bytes(pair->size));
+    if (pair->value.size < pair->size) fprintf(to, " ... (%s in all)", show_bytes(pair->size));
     timer_print(to, pair->due_ns, now_ns);
 }
 
 void row_print(FILE *to, const struct pb_table_row *row)
 {
     address_print(to, "", row->id);
-    word_print(to, "  ", row->row.bytes > 0 ? row->row : row->error);
+    word_print(to, "  ", row->row.size > 0 ? row->row : row->error);
 }
 
 void job_print(FILE *to, const struct pb_job *job)
 {
     word_print(to, "job ", job->id);
-    if (job->origin.bytes == 0) {
+    if (job->origin.size == 0) {
         address_print(to, ": ", job->data);
         return;
     }
@@ -178,9 +178,9 @@ void job_print(FILE *to, const struct pb_job *job)
 static void dead_letter_print_managed(FILE *to, const struct pb_kept_message *kept)
 {
     word_print(to, " ", kept->kind);
-    if (kept->timer.bytes > 0) address_print(to, " ", kept->timer);
-    if (kept->timer.bytes == 0 || kept->data.bytes > 0) address_print(to, " ", kept->data);
-    if (kept->timer.bytes > 0) return;
+    if (kept->timer.size > 0) address_print(to, " ", kept->timer);
+    if (kept->timer.size == 0 || kept->data.size > 0) address_print(to, " ", kept->data);
+    if (kept->timer.size > 0) return;
 
     word_print(to, " to job ", kept->job);
     word_print(to, " of ", kept->queue);
@@ -189,15 +189,15 @@ static void dead_letter_print_managed(FILE *to, const struct pb_kept_message *ke
 
 static void dead_letter_print_message(FILE *to, const struct pb_kept_message *kept)
 {
-    bool is_reply = word_is(kept->kind, "reply"); /* its receiver is a client */
-    if (is_reply || word_is(kept->kind, "returned") || word_is(kept->kind, "answer")) word_print(to, " ", kept->kind);
+    bool is_reply = slice_is(kept->kind, "reply"); /* its receiver is a client */
+    if (is_reply || slice_is(kept->kind, "returned") || slice_is(kept->kind, "answer")) word_print(to, " ", kept->kind);
     word_print(to, " ", kept->message);
-    if (word_is_json_object(kept->fields)) /* an answer that could not be read has the worker's text instead */
+    if (slice_is_json_object(kept->fields)) /* an answer that could not be read has the worker's text instead */
         entity_text_print_fields(to, kept->fields);
-    else if (kept->fields.bytes > 0)
+    else if (kept->fields.size > 0)
         word_print(to, " ", kept->fields);
 
-    if (kept->from.bytes != 0 && !is_reply) address_print(to, " from ", kept->from);
+    if (kept->from.size != 0 && !is_reply) address_print(to, " from ", kept->from);
     address_print(to, is_reply ? " of " : " to ", kept->to);
 }
 
@@ -208,7 +208,7 @@ void dead_letter_print(FILE *to, const struct pb_dead_letter *dead_letter)
     if (dead_letter->copies > 1) fprintf(to, ", %s times", show_count(dead_letter->copies));
     fputc(':', to);
 
-    bool is_managed = kept->timer.bytes > 0 || kept->job.bytes > 0;
+    bool is_managed = kept->timer.size > 0 || kept->job.size > 0;
     if (is_managed)
         dead_letter_print_managed(to, kept);
     else
@@ -216,58 +216,58 @@ void dead_letter_print(FILE *to, const struct pb_dead_letter *dead_letter)
     word_print(to, ": ", dead_letter->why);
 }
 
-ProtobufCBinaryData output_word(struct word word)
+ProtobufCBinaryData output_slice(struct slice word)
 {
-    return output_bytes(word.text, word.bytes);
+    return output_bytes(word.data, word.size);
 }
 
-Output__Json *output_json(struct word text)
+Output__Json *output_json(struct slice text)
 {
-    return OUTPUT(Json, .text = output_word(text.bytes > 0 ? text : word_of("{}")));
+    return OUTPUT(Json, .text = output_slice(text.size > 0 ? text : slice_of("{}")));
 }
 
 Output__Entity *output_entity(const struct pb_entity *entity)
 {
-    return OUTPUT(Entity, .address = output_word(entity->address), .phase = output_word(entity->phase),
-                  .condition = output_word(word_of(entity_condition(entity))), .due_ns = entity->timer_ns,
+    return OUTPUT(Entity, .address = output_slice(entity->address), .phase = output_slice(entity->phase),
+                  .condition = output_slice(slice_of(entity_condition(entity))), .due_ns = entity->timer_ns,
                   .epoch = entity->epoch, .fields = output_json(entity->record));
 }
 
 Output__Job *output_job(const struct pb_job *job)
 {
-    if (job->origin.bytes == 0)
-        return OUTPUT(Job, .job = output_word(job->id), .attempt = job->attempt, .data = output_word(job->data));
-    return OUTPUT(Job, .job = output_word(job->id), .attempt = job->attempt, .address = output_word(job->origin),
-                  .message = output_word(job->message), .fields = output_json(job->fields));
+    if (job->origin.size == 0)
+        return OUTPUT(Job, .job = output_slice(job->id), .attempt = job->attempt, .data = output_slice(job->data));
+    return OUTPUT(Job, .job = output_slice(job->id), .attempt = job->attempt, .address = output_slice(job->origin),
+                  .message = output_slice(job->message), .fields = output_json(job->fields));
 }
 
 Output__DeadLetter *output_dead_letter(const struct pb_dead_letter *dead_letter)
 {
     static char id[24];
     const struct pb_kept_message *kept = &dead_letter->message;
-    const bool is_read = word_is_json_object(kept->fields);
+    const bool is_read = slice_is_json_object(kept->fields);
     Output__DeadLetter *ret =
-        OUTPUT(DeadLetter, .dead_letter = output_word(word_between(id, format_number(id, dead_letter->id))),
-               .count = dead_letter->copies, .kind = output_word(kept->kind), .code = kept->code,
-               .why = output_word(dead_letter->why));
+        OUTPUT(DeadLetter, .dead_letter = output_slice(slice_between(id, format_number(id, dead_letter->id))),
+               .count = dead_letter->copies, .kind = output_slice(kept->kind), .code = kept->code,
+               .why = output_slice(dead_letter->why));
 
     /* Dead letters of a managed state machine are timers or job results with raw data. Those of entities are
      * messages. */
-    if (kept->timer.bytes > 0) ret->timer = output_word(kept->timer);
-    if (kept->job.bytes > 0) {
-        ret->queue = output_word(kept->queue);
-        ret->job = output_word(kept->job);
-        ret->request = output_word(kept->request);
+    if (kept->timer.size > 0) ret->timer = output_slice(kept->timer);
+    if (kept->job.size > 0) {
+        ret->queue = output_slice(kept->queue);
+        ret->job = output_slice(kept->job);
+        ret->request = output_slice(kept->request);
     }
-    if (kept->timer.bytes + kept->job.bytes > 0) {
-        ret->data = output_word(kept->data);
+    if (kept->timer.size + kept->job.size > 0) {
+        ret->data = output_slice(kept->data);
         return ret;
     }
 
-    ret->to = output_word(kept->to);
-    ret->message = output_word(kept->message);
-    ret->fields = output_json(is_read ? kept->fields : word_of(""));
-    if (kept->from.bytes != 0) ret->from = output_word(kept->from);
-    if (!is_read) ret->text = output_word(kept->fields);
+    ret->to = output_slice(kept->to);
+    ret->message = output_slice(kept->message);
+    ret->fields = output_json(is_read ? kept->fields : slice_of(""));
+    if (kept->from.size != 0) ret->from = output_slice(kept->from);
+    if (!is_read) ret->text = output_slice(kept->fields);
     return ret;
 }

@@ -20,14 +20,14 @@
 /* Query whether the cluster's state machine has entities. *ret receives the query result. */
 bool entity_text_probe(struct lockstep_client *client, struct lockstep_result *ret);
 /* Return whether the text needs translating: it looks like entity notation, and the cluster has entities. */
-bool entity_text_is_for(struct lockstep_client *client, struct word text);
+bool entity_text_is_for(struct lockstep_client *client, struct slice text);
 /* Add the request for a line of the notation to `to`. Returns the kind; KIND_PLAIN after printing the error. */
-enum pb_kind entity_text_translate(const char *what, struct word line, enum notation_use use, struct buffer *to);
+enum pb_kind entity_text_translate(const char *what, struct slice line, enum notation_use use, struct buffer *to);
 /* The result of a request of this kind, with its reply in the notation. Valid until the next call. */
 struct lockstep_result entity_text_result(uint32_t kind, const struct lockstep_result *result);
 
 /* Read an event of a state machine of entities. false = the event is not about an entity. */
-bool entity_event_read(struct word name, struct word data, struct pb_entity *ret);
+bool entity_event_read(struct slice name, struct slice data, struct pb_entity *ret);
 
 /* --- printing; no function ends the line --- */
 
@@ -38,9 +38,9 @@ struct span_text {
 struct span_text entity_text_span(uint64_t ns);
 
 /* A list of numbers or of bools without its brackets. Any other JSON value stays as it is. */
-struct word entity_text_bare_list(struct word value);
+struct slice entity_text_bare_list(struct slice value);
 /* Print " NAME=VALUE" for each field. entity_text_from_line() reads that back. */
-void entity_text_print_fields(FILE *to, struct word fields);
+void entity_text_print_fields(FILE *to, struct slice fields);
 /* order/42  placed  customer=7 cents=1999  timer in 14m48s
  * now_ns  the time since 1970 from which the timer is counted */
 void entity_print(FILE *to, const struct pb_entity *entity, uint64_t now_ns);
@@ -55,7 +55,7 @@ void pair_print(FILE *to, const struct pb_stored_pair *pair, uint64_t now_ns);
 Output__Entity *output_entity(const struct pb_entity *entity);
 Output__Job *output_job(const struct pb_job *job);
 Output__DeadLetter *output_dead_letter(const struct pb_dead_letter *dead_letter);
-Output__Json *output_json(struct word text);
-ProtobufCBinaryData output_word(struct word word);
+Output__Json *output_json(struct slice text);
+ProtobufCBinaryData output_slice(struct slice word);
 
 #endif

@@ -275,18 +275,18 @@ static size_t plain_bytes(const uint8_t *at, const uint8_t *end)
     return n > 1 || *at == '\n' || *at == '\t' ? n : 0;
 }
 
-struct shown_command show_command(uint32_t kind, struct word payload)
+struct shown_command show_command(uint32_t kind, struct slice payload)
 {
     static struct buffer text;
     const struct pb_method *method = pb_method_of(kind);
-    struct shown_command shown = {"", payload, payload.bytes};
+    struct shown_command shown = {"", payload, payload.size};
     union pb_any request;
 
     if (kind == COMMAND_CALL) {
-        const struct call_view call = call_view_of((const uint8_t *)payload.text, payload.bytes);
+        const struct call_view call = call_view_of((const uint8_t *)payload.data, payload.size);
         text_printable(shown.method, sizeof shown.method, call.path, call.path_bytes);
         shown.bytes = call.request_bytes;
-        shown.payload = word_of_bytes(call.request, call.request_bytes);
+        shown.payload = slice_of_bytes(call.request, call.request_bytes);
     }
 
     if (method != NULL) strcpy(shown.method, method->path);
@@ -297,14 +297,14 @@ struct shown_command show_command(uint32_t kind, struct word payload)
     struct json json = json_to_buffer(&text);
     pb_json_write(&json, NULL, method->request, &request);
     if (!text.incomplete)
-        shown.payload = word_of_bytes(buffer_bytes(&text), buffer_count(&text) - 1); /* without the newline */
+        shown.payload = slice_of_bytes(buffer_bytes(&text), buffer_count(&text) - 1); /* without the newline */
     return shown;
 }
 
 Output__Command *output_command(Output__Command *command, struct shown_command shown)
 {
     if (shown.method[0] != 0) command->method = output_text(shown.method);
-    command->payload = output_bytes(shown.payload.text, shown.payload.bytes);
+    command->payload = output_bytes(shown.payload.data, shown.payload.size);
     return command;
 }
 
@@ -353,11 +353,11 @@ void show_word(FILE *to, const uint8_t *bytes, size_t count)
     fputc('"', to);
 }
 
-bool shown_word_read(const char *text, char *to, size_t capacity, struct word *ret)
+bool shown_word_read(const char *text, char *to, size_t capacity, struct slice *ret)
 {
-    for (*ret = (struct word){to, 0}; *text != 0;) {
+    for (*ret = (struct slice){to, 0}; *text != 0;) {
         uint8_t byte = (uint8_t)*text++;
-        if (ret->bytes == capacity) return false;
+        if (ret->size == capacity) return false;
         if (byte == '\\' && *text == 'x') {
             if (!text_parse_hex(text + 1, 2, &byte)) return false;
             text += 3;
@@ -368,7 +368,7 @@ bool shown_word_read(const char *text, char *to, size_t capacity, struct word *r
             if (byte == 't') byte = '\t';
             text++;
         }
-        to[ret->bytes++] = (char)byte;
+        to[ret->size++] = (char)byte;
     }
     return true;
 }

@@ -9,7 +9,7 @@
 #include <stdint.h>
 #include <stdio.h>
 
-#include "base/word.h"
+#include "base/slice.h"
 #include "cli/output.pb-c.h"
 #include "cli/output_types.h"
 #include "lockstep/service.h"
@@ -71,10 +71,10 @@ const char *show_command_kind(uint32_t kind);
  * call. */
 struct shown_command {
     char method[LOCKSTEP_METHOD_PATH_BYTES_MAX + 1]; /* "" = the command is no call */
-    struct word payload;
+    struct slice payload;
     size_t bytes; /* of the encoded command or request */
 };
-struct shown_command show_command(uint32_t kind, struct word payload);
+struct shown_command show_command(uint32_t kind, struct slice payload);
 Output__Command *output_command(Output__Command *command, struct shown_command shown);
 
 /* Print a reply: unchanged to a pipe; to a terminal, control characters and invalid UTF-8 become \xHH. */
@@ -85,7 +85,7 @@ void show_word(FILE *to, const uint8_t *bytes, size_t count);
 
 /* Undo the escapes of show_word(), in a text without the quotes. false = an escape is wrong, or the word is too
  * long. */
-bool shown_word_read(const char *text, char *to, size_t capacity, struct word *ret);
+bool shown_word_read(const char *text, char *to, size_t capacity, struct slice *ret);
 #define KEY_ADVICE "give up to 4096 bytes; the escapes are \\xHH, \\n, \\t, \\\" and \\\\"
 
 /* Draw a progress bar on standard error, at most ten times per second. *shown_ns holds the time of the last drawing,

@@ -208,7 +208,7 @@ static void commands_show(Output__Entry *output, const uint8_t *entry, const str
     struct command_view view;
     while (entry_cursor_next(&cursor, &view)) {
         const struct command_header *c = &view.header;
-        const struct shown_command shown = show_command(c->kind, word_of_bytes(view.payload, c->bytes));
+        const struct shown_command shown = show_command(c->kind, slice_of_bytes(view.payload, c->bytes));
         if (output != NULL) {
             Output__Command *command = OUTPUT(Command, .position = view.position, .kind = show_command_kind(c->kind),
                                               .session = c->session, .seq = c->seq, .client = view.client);
@@ -225,9 +225,9 @@ static void commands_show(Output__Entry *output, const uint8_t *entry, const str
         if (shown.method[0] != 0) printf(" method=%s", shown.method);
 
         enum { SHOWN_BYTES_MAX = 120 };
-        printf(" bytes=%zu%s", shown.bytes, shown.payload.bytes > 0 ? "  " : "");
-        show_reply(stdout, true, (const uint8_t *)shown.payload.text, MIN(shown.payload.bytes, SHOWN_BYTES_MAX));
-        puts(shown.payload.bytes > SHOWN_BYTES_MAX ? "..." : "");
+        printf(" bytes=%zu%s", shown.bytes, shown.payload.size > 0 ? "  " : "");
+        show_reply(stdout, true, (const uint8_t *)shown.payload.data, MIN(shown.payload.size, SHOWN_BYTES_MAX));
+        puts(shown.payload.size > SHOWN_BYTES_MAX ? "..." : "");
     }
 }
 

@@ -44,10 +44,10 @@ const char help_kv[] =
 
 const char *help_name_after(const struct command *command, const char *const *words, int count)
 {
-    struct word rest = word_of(command->name);
+    struct slice rest = slice_of(command->name);
     for (int i = 0; i < count; i++)
-        if (rest.bytes == 0 || !word_is(word_split(&rest, ' '), words[i])) return NULL;
-    return rest.text;
+        if (rest.size == 0 || !slice_is(slice_split(&rest, ' '), words[i])) return NULL;
+    return rest.data;
 }
 
 const struct command *help_find_command(const char *const *words, int count, int *ret_words)

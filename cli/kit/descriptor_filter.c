@@ -71,16 +71,16 @@ static void rewrite_nested(struct buffer *out, const struct lockstep_wire_field 
 
 /* --- the rules for protobuf-c; reflection and JSON use the original set, and the wire format is the same --- */
 
-static bool simplify_is_reserved(struct word name)
+static bool simplify_is_reserved(struct slice name)
 {
     for (size_t i = 0; i < sizeof reserved_names / sizeof reserved_names[0]; i++)
-        if (word_is(name, reserved_names[i])) return true;
+        if (slice_is(name, reserved_names[i])) return true;
     return false;
 }
 
 static bool simplify_field(struct buffer *out, const struct lockstep_wire_field *field)
 {
-    if (field->number == DESCRIPTOR_NAME && simplify_is_reserved(word_of_bytes(field->bytes, field->count))) {
+    if (field->number == DESCRIPTOR_NAME && simplify_is_reserved(slice_of_bytes(field->bytes, field->count))) {
         rewrite_append_head(out, DESCRIPTOR_NAME, field->count + 1);
         rewrite_append(out, field->bytes, field->count);
         rewrite_append(out, "_", 1);
@@ -107,7 +107,7 @@ static bool simplify_message(struct buffer *out, const struct lockstep_wire_fiel
     case DESCRIPTOR_MESSAGE_EXTENSION: return false;
     case DESCRIPTOR_MESSAGE_OPTIONS:
         /* String keys become bytes, which a map does not allow. So a map becomes a plain list of entries. */
-        return descriptor_value(word_of_bytes(field->bytes, field->count), DESCRIPTOR_OPTIONS_MAP_ENTRY) == 0;
+        return descriptor_value(slice_of_bytes(field->bytes, field->count), DESCRIPTOR_OPTIONS_MAP_ENTRY) == 0;
     default: return true;
     }
 }
@@ -133,30 +133,30 @@ static bool simplify_set(struct buffer *out, const struct lockstep_wire_field *f
 
 /* --- the filters --- */
 
-static void descriptor_filter_list(struct buffer *out, struct word descriptor)
+static void descriptor_filter_list(struct buffer *out, struct slice descriptor)
 {
-    struct word name = descriptor_field(descriptor, DESCRIPTOR_NAME);
-    rewrite_append(out, name.text, name.bytes);
+    struct slice name = descriptor_field(descriptor, DESCRIPTOR_NAME);
+    rewrite_append(out, name.data, name.size);
     rewrite_append(out, "\n", 1);
 }
 
-static void descriptor_filter_http_rules(struct buffer *out, struct word file)
+static void descriptor_filter_http_rules(struct buffer *out, struct slice file)
 {
-    struct lockstep_wire services = lockstep_wire_of(file.text, file.bytes);
-    struct word service, method, rule;
+    struct lockstep_wire services = lockstep_wire_of(file.data, file.size);
+    struct slice service, method, rule;
 
     while (descriptor_next(&services, DESCRIPTOR_FILE_SERVICE, &service)) {
-        struct lockstep_wire methods = lockstep_wire_of(service.text, service.bytes);
+        struct lockstep_wire methods = lockstep_wire_of(service.data, service.size);
         while (descriptor_next(&methods, DESCRIPTOR_SERVICE_METHOD, &method)) {
             rule = descriptor_field(descriptor_field(method, DESCRIPTOR_METHOD_OPTIONS), DESCRIPTOR_OPTIONS_HTTP_RULE);
-            if (rule.bytes > 0) descriptor_filter_list(out, method);
+            if (rule.size > 0) descriptor_filter_list(out, method);
         }
     }
 }
 
 static void descriptor_filter_run(struct buffer *out, const char *filter, struct lockstep_wire set)
 {
-    struct word file;
+    struct slice file;
 
     if (strcmp(filter, "files") == 0) {
         while (descriptor_next(&set, DESCRIPTOR_SET_FILE, &file)) descriptor_filter_list(out, file);
@@ -186,8 +186,8 @@ void descriptor_filter_main(int argc, char **argv)
 
     descriptor_filter_run(&out, argv[2], lockstep_wire_of(buffer_bytes(&set), buffer_count(&set)));
 
-    struct word result = word_of_buffer(&out);
-    if (fwrite(result.text, 1, result.bytes, stdout) != result.bytes || fflush(stdout) != 0)
+    struct slice result = slice_of_buffer(&out);
+    if (fwrite(result.data, 1, result.size, stdout) != result.size || fflush(stdout) != 0)
         descriptor_filter_fail("writing standard output failed");
 
     buffer_close(&out);

@@ -21,7 +21,7 @@ struct expectations {
  * the method.
  * method  NULL = the output is not that of a call */
 bool expectation_matches(const struct machine_under_test *machine, const struct service_method *method,
-                         const char *expected, struct word found, char why[WHY_BYTES]);
+                         const char *expected, struct slice found, char why[WHY_BYTES]);
 
 /* Returns the file for the output of the next line. The caller closes the file before the next expectation. */
 FILE *expectations_begin_output(struct expectations *all);

@@ -170,10 +170,10 @@ static const struct starter *starter_find(const struct cli *cli)
 }
 
 /* Append the name in the placeholder's case: my_shop for "NAME" or "bank", MyShop for "Bank", MY_SHOP for "BANK". */
-static void project_append_name(struct project *project, struct word placeholder)
+static void project_append_name(struct project *project, struct slice placeholder)
 {
-    bool is_upper = word_is(placeholder, "BANK");
-    bool is_camel = word_is(placeholder, "Bank");
+    bool is_upper = slice_is(placeholder, "BANK");
+    bool is_camel = slice_is(placeholder, "Bank");
 
     for (const char *at = project->name; *at != 0; at++) {
         if (is_camel && *at == '_') continue;
@@ -192,12 +192,12 @@ static const char *project_expand(struct project *project, const char *text)
     buffer_clear(&project->scratch);
     while (*text != 0) {
         if (strncmp(text, "NAME", PLACEHOLDER_BYTES) != 0 && strncasecmp(text, "bank", PLACEHOLDER_BYTES) != 0) {
-            kit_append(&project->scratch, (struct word){text, 1});
+            kit_append(&project->scratch, (struct slice){text, 1});
             text++;
             continue;
         }
 
-        project_append_name(project, (struct word){text, PLACEHOLDER_BYTES});
+        project_append_name(project, (struct slice){text, PLACEHOLDER_BYTES});
         text += PLACEHOLDER_BYTES;
 
         /* C and C++ share the Makefile and the steps, which call the source NAME.c. */
@@ -208,8 +208,8 @@ static const char *project_expand(struct project *project, const char *text)
         }
     }
 
-    kit_append(&project->scratch, (struct word){"", 1});
-    return word_of_buffer(&project->scratch).text;
+    kit_append(&project->scratch, (struct slice){"", 1});
+    return slice_of_buffer(&project->scratch).data;
 }
 
 /* Returns 0, or an errno. */

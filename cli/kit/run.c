@@ -22,14 +22,14 @@
 enum { FLAG_CALL_TIMEOUT, FLAG_GDB };
 enum { TICKS_PER_LINE = 100000 };
 
-static void prompt_print_bytes(FILE *to, struct word bytes)
+static void prompt_print_bytes(FILE *to, struct slice bytes)
 {
-    show_reply(to, true, (const uint8_t *)bytes.text, bytes.bytes);
+    show_reply(to, true, (const uint8_t *)bytes.data, bytes.size);
 }
 
 static void prompt_print_waiting(FILE *to, const struct pb_kept_message *kept)
 {
-    fprintf(to, "waiting: %s%.*s", word_is(kept->kind, "returned") ? "returned " : "", WORD_WHOLE(kept->message));
+    fprintf(to, "waiting: %s%.*s", slice_is(kept->kind, "returned") ? "returned " : "", SLICE_WHOLE(kept->message));
     entity_text_print_fields(to, kept->fields);
     fputs(" from ", to);
     prompt_print_bytes(to, kept->from);
@@ -49,13 +49,13 @@ static void prompt_print_item(FILE *to, const struct pb_type *type, const union 
     if (type == &pb_listed_job) {
         job_print(to, &item->listed_job.job);
         fprintf(to, "  %s%s", pb_enum_name(&pb_job_state, item->listed_job.state),
-                item->listed_job.why.bytes > 0 ? "; " : "");
+                item->listed_job.why.size > 0 ? "; " : "");
         prompt_print_bytes(to, item->listed_job.why);
     }
     if (type == &pb_queue) {
         const struct pb_queue *queue = &item->queue;
         fprintf(to, "%.*s jobs=%" PRIu64 " waiting=%" PRIu64 " failed=%" PRIu64 " attempts=%" PRIu32,
-                WORD_WHOLE(queue->settings.queue), queue->jobs, queue->waiting, queue->failed,
+                SLICE_WHOLE(queue->settings.queue), queue->jobs, queue->waiting, queue->failed,
                 queue->settings.attempts);
     }
     fputc('\n', to);
@@ -72,12 +72,12 @@ static void prompt_print_list(FILE *to, enum pb_kind kind, union pb_any *respons
     if (kind == KIND_LIST_KEYS && response->list_keys_response.left > 0)
         fprintf(to, "... and %s more\n", show_count(response->list_keys_response.left));
     if (kind == KIND_LIST_ROWS && response->list_rows_response.more) fputs("... and more\n", to);
-    if (kind == KIND_LIST && response->list_response.next.bytes > 0)
-        fprintf(to, "... and more with page=%.*s\n", WORD_WHOLE(response->list_response.next));
+    if (kind == KIND_LIST && response->list_response.next.size > 0)
+        fprintf(to, "... and more with page=%.*s\n", SLICE_WHOLE(response->list_response.next));
 }
 
 /* Returns false if this response has no special format. The caller then prints the notation. */
-static bool prompt_print_response(FILE *to, enum pb_kind kind, struct word reply, uint64_t now_ns)
+static bool prompt_print_response(FILE *to, enum pb_kind kind, struct slice reply, uint64_t now_ns)
 {
     const struct pb_type *type = pb_method_of(kind)->response;
     union pb_any response;
@@ -88,10 +88,10 @@ static bool prompt_print_response(FILE *to, enum pb_kind kind, struct word reply
     if (type->fields->is_repeated) {
         prompt_print_list(to, kind, &response, now_ns);
     } else if (type == &pb_ask_response) {
-        prompt_print_bytes(to, response.ask_response.phase.bytes > 0 ? response.ask_response.phase : word_of("ok"));
+        prompt_print_bytes(to, response.ask_response.phase.size > 0 ? response.ask_response.phase : slice_of("ok"));
         entity_text_print_fields(to, response.ask_response.answer);
         fputc('\n', to);
-    } else if (kind == KIND_SHOW && response.show_response.entity.address.bytes > 0) {
+    } else if (kind == KIND_SHOW && response.show_response.entity.address.size > 0) {
         prompt_print_item(to, &pb_entity, &(union pb_any){.entity = response.show_response.entity}, now_ns);
     } else if (type == &pb_usage && response.usage.managed) {
         fprintf(to, "{\"bytes\":%" PRIu64 ",\"quota\":%" PRIu64 ",\"keys\":%" PRIu64 "}\n", response.usage.bytes,
@@ -113,7 +113,7 @@ static void prompt_print_event(FILE *to, struct kit_message event, bool has_enti
 {
     struct pb_entity entity;
     struct pb_dead_letter dead_letter;
-    struct word queue = event.head;
+    struct slice queue = event.head;
     if (has_entities && event_reply_number(event) != 0) return; /* the reply itself follows */
 
     fputs("  * ", to);
@@ -121,11 +121,11 @@ static void prompt_print_event(FILE *to, struct kit_message event, bool has_enti
         entity_print(to, &entity, now_ns);
     } else if (event_read_dead_letter(event, &dead_letter)) {
         dead_letter_print(to, &dead_letter);
-    } else if (word_take(&queue, EVENT_QUEUE)) {
-        fprintf(to, "a job waits in the queue %.*s", WORD_WHOLE(queue));
+    } else if (slice_take(&queue, EVENT_QUEUE)) {
+        fprintf(to, "a job waits in the queue %.*s", SLICE_WHOLE(queue));
     } else {
         prompt_print_bytes(to, event.head);
-        fputs(event.body.bytes > 0 ? "  " : "", to);
+        fputs(event.body.size > 0 ? "  " : "", to);
         prompt_print_bytes(to, event.body);
     }
     fputc('\n', to);
@@ -153,7 +153,7 @@ static void prompt_print_interaction(FILE *to, const struct script_runner *runne
         fputs("pending: the reply comes later\n", to);
     } else if (has_response && prompt_print_response(to, interaction->request, result.head, time_ns)) {
         /* The response has been printed in its own format. */
-    } else if (result.number == 0 && shown.head.bytes == 0) {
+    } else if (result.number == 0 && shown.head.size == 0) {
         fputs("ok\n", to);
     } else {
         bool is_unknown = has_entities && (result.number == LOCKSTEP_NO_REPLY || result.number == LOCKSTEP_ENDED);
@@ -169,11 +169,11 @@ static void prompt_print_interaction(FILE *to, const struct script_runner *runne
 /* Begin the line of a deferred reply with the address and the message of its command. */
 static void prompt_print_deferring(FILE *to, const struct interaction *command)
 {
-    struct word line = word_of_buffer(&command->line);
+    struct slice line = slice_of_buffer(&command->line);
     fputs("reply to ", to);
-    prompt_print_bytes(to, word_split(&line, ' '));
+    prompt_print_bytes(to, slice_split(&line, ' '));
     fputc(' ', to);
-    prompt_print_bytes(to, word_split(&line, ' '));
+    prompt_print_bytes(to, slice_split(&line, ' '));
     fputs(": ", to);
 }
 
@@ -184,7 +184,7 @@ static void prompt_print_call(FILE *to, const struct machine_under_test *machine
     struct kit_message result = interaction_result(interaction);
     struct buffer text = {0};
     call_result_write(machine, method, result, &text);
-    prompt_print_bytes(to, word_of_buffer(&text));
+    prompt_print_bytes(to, slice_of_buffer(&text));
     buffer_close(&text);
 
     for (struct kit_message event; interaction->kind != INTERACTION_QUERY && kit_message_take(&result.body, &event);)
@@ -209,14 +209,14 @@ static void prompt_print_json(const struct interaction *interaction, struct kit_
                .command_position = deferring != NULL ? deferring->stamp.position : 0,
                .time_ns = interaction->stamp.time_ns, .code = rejection_of(result.number).status);
 
-    if (responses == NULL || result.number != 0) output->reply = output_word(result.head);
+    if (responses == NULL || result.number != 0) output->reply = output_slice(result.head);
     if (responses != NULL)
-        for (struct word rest = word_of_buffer(responses); rest.bytes > 0;)
-            OUTPUT_ADD(output, responses, output_json(word_split(&rest, '\n')));
+        for (struct slice rest = slice_of_buffer(responses); rest.size > 0;)
+            OUTPUT_ADD(output, responses, output_json(slice_split(&rest, '\n')));
 
     for (struct kit_message event; interaction->kind != INTERACTION_QUERY && kit_message_take(&result.body, &event);)
         OUTPUT_ADD(output, events,
-                   OUTPUT(Emitted, .name = output_word(event.head), .content = output_word(event.body)));
+                   OUTPUT(Emitted, .name = output_slice(event.head), .content = output_slice(event.body)));
     output_print(output);
 }
 

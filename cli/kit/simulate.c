@@ -34,9 +34,9 @@ void omissions_add(struct omissions *omissions, const char *format, ...)
     if (omissions->count < sizeof omissions->texts / sizeof text) strcpy(omissions->texts[omissions->count++], text);
 }
 
-static bool simulator_takes_text(struct word text)
+static bool simulator_takes_text(struct slice text)
 {
-    return memchr(text.text, 0, text.bytes) == NULL && memchr(text.text, '\n', text.bytes) == NULL;
+    return memchr(text.data, 0, text.size) == NULL && memchr(text.data, '\n', text.size) == NULL;
 }
 
 /* Write a call as kit/sim/call_lines.h describes. Each message of a stream of commands is an ordinary command. */
@@ -57,13 +57,13 @@ static void simulator_format_call(const struct machine_under_test *machine, cons
     char client[COMMAND_CLIENT_BYTES_MAX + 2] = "";
     if (call->client[0] != 0) snprintf(client, sizeof client, "@%s ", call->client);
 
-    const struct word request = interaction_request(method, call);
+    const struct slice request = interaction_request(method, call);
     kit_print(line, "%s%s %%", client, method->path);
-    for (size_t i = 0; i < request.bytes; i++) kit_print(line, " %02x", (uint8_t)request.text[i]);
+    for (size_t i = 0; i < request.size; i++) kit_print(line, " %02x", (uint8_t)request.data[i]);
 
-    const struct word json = call_request_to_json(machine, method, request);
+    const struct slice json = call_request_to_json(machine, method, request);
     kit_print(line, " # %s%s ", client, method_short_name(method));
-    kit_append(line, word_is_json_object(json) && simulator_takes_text(json) ? json : word_of("(malformed)"));
+    kit_append(line, slice_is_json_object(json) && simulator_takes_text(json) ? json : slice_of("(malformed)"));
 }
 
 /* Write a managed worker's answer or failure. The simulator replaces {job} by a job that a worker has taken. */
@@ -73,18 +73,18 @@ static void simulator_format_work(const struct interaction *work, struct buffer 
     struct pb_fail_request fail = {.why = NO_BYTES};
     const bool is_failure = work->request == KIND_FAIL;
     if (is_failure)
-        (void)pb_read(word_of_buffer(&work->payload), &fail);
+        (void)pb_read(slice_of_buffer(&work->payload), &fail);
     else
-        (void)pb_read(word_of_buffer(&work->payload), &finish);
+        (void)pb_read(slice_of_buffer(&work->payload), &finish);
 
-    const struct word data = is_failure ? fail.why : finish.data;
-    if (data.bytes > 0 && memchr(data.text, 0, data.bytes) != NULL) {
+    const struct slice data = is_failure ? fail.why : finish.data;
+    if (data.size > 0 && memchr(data.data, 0, data.size) != NULL) {
         omissions_add(omissions, ".work and .fail lines with a zero byte");
         return;
     }
 
     char text[SIMULATED_PAYLOAD_BYTES_MAX + 1], json[sizeof text * sizeof "\\u0000"];
-    snprintf(text, sizeof text, "%.*s", WORD_WHOLE(data));
+    snprintf(text, sizeof text, "%.*s", SLICE_WHOLE(data));
     *format_string(json, text) = 0;
 
     if (is_failure)
@@ -100,7 +100,7 @@ static void simulator_format(const struct machine_under_test *machine, const str
     const bool is_query = interaction->kind == INTERACTION_QUERY;
     const bool is_plain = interaction->request == KIND_PLAIN;
     const bool ends_job = interaction->request == KIND_FINISH || interaction->request == KIND_FAIL;
-    const struct word text = word_of_buffer(is_plain ? &interaction->payload : &interaction->line);
+    const struct slice text = slice_of_buffer(is_plain ? &interaction->payload : &interaction->line);
 
     if (interaction->client[0] != 0 && interaction->request != KIND_CALL)
         omissions_add(omissions, "the client names of lines that do not call a service");
@@ -109,15 +109,15 @@ static void simulator_format(const struct machine_under_test *machine, const str
         omissions_add(omissions, "requests of more than 2 KiB");
     } else if (interaction->request == KIND_CALL) {
         simulator_format_call(machine, interaction, line, omissions);
-    } else if (ends_job && text.bytes == 0) {
+    } else if (ends_job && text.size == 0) {
         simulator_format_work(interaction, line, omissions);
-    } else if (!is_plain && text.bytes == 0) {
+    } else if (!is_plain && text.size == 0) {
         omissions_add(omissions, "the queries .list, .rows and .timers");
-    } else if (text.bytes == 0 || !simulator_takes_text(text)) {
+    } else if (text.size == 0 || !simulator_takes_text(text)) {
         omissions_add(omissions, "requests that are empty, or have a zero byte or a newline");
     } else {
         const bool is_operators = !is_plain && !is_query && pb_method_of(interaction->request)->permission != 0;
-        kit_print(line, "%s%.*s", is_operators ? "! " : "", WORD_WHOLE(text));
+        kit_print(line, "%s%.*s", is_operators ? "! " : "", SLICE_WHOLE(text));
     }
 }
 
@@ -136,7 +136,7 @@ static int simulator_write(const struct script_runner *runner, int32_t kind, con
         struct buffer line = {0};
         simulator_format(runner->machine, interaction, &line, omissions);
         if (buffer_count(&line) > 0) {
-            fprintf(file, "%.*s\n", WORD_WHOLE(word_of_buffer(&line)));
+            fprintf(file, "%.*s\n", SLICE_WHOLE(slice_of_buffer(&line)));
             line_count++;
         }
         buffer_close(&line);

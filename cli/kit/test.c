@@ -62,19 +62,19 @@ static int test_choose_probes(struct machine_test *test)
     const struct cli *cli = test->cli;
     uint32_t skipped = 0;
 
-    for (struct word rest = word_of(cli->values[FLAG_SKIP] != NULL ? cli->values[FLAG_SKIP] : ""); rest.bytes > 0;) {
-        struct word name = word_split(&rest, ',');
+    for (struct slice rest = slice_of(cli->values[FLAG_SKIP] != NULL ? cli->values[FLAG_SKIP] : ""); rest.size > 0;) {
+        struct slice name = slice_split(&rest, ',');
         uint32_t named = 0;
         /* The first probe cannot be skipped: a crash ends the recording. */
         for (unsigned i = 1; probes[i].name != NULL; i++)
-            if (word_is(name, probes[i].name)) named |= 1u << i;
-        if (named == 0 && !word_is(name, "symbols"))
+            if (slice_is(name, probes[i].name)) named |= 1u << i;
+        if (named == 0 && !slice_is(name, "symbols"))
             return cli_fail(cli, EXIT_USAGE, "--skip", "choose from " SKIP_NAMES, "'%.*s' cannot be skipped",
-                            WORD_SHOWN(name));
+                            SLICE_SHOWN(name));
 
         test->skips_symbols |= named == 0;
-        test->machine.has_intended_faults |= word_is(name, "faults");
-        test->machine.info.has_invariant &= !word_is(name, "invariant"); /* for all probes */
+        test->machine.has_intended_faults |= slice_is(name, "faults");
+        test->machine.info.has_invariant &= !slice_is(name, "invariant"); /* for all probes */
         skipped |= named;
     }
 
@@ -183,7 +183,7 @@ static bool test_counts_dead_letter(const struct machine_test *test, struct kit_
 {
     struct pb_dead_letter dead_letter;
     return event_read_dead_letter(event, &dead_letter) &&
-           (SCRIPT_COUNT(test->patterns) > 0 || !word_is(dead_letter.message.kind, "answer"));
+           (SCRIPT_COUNT(test->patterns) > 0 || !slice_is(dead_letter.message.kind, "answer"));
 }
 
 /* Add an interaction to the coverage statistics, from which the report derives its warnings. */
@@ -211,7 +211,7 @@ static void test_count(struct machine_test *test, const struct interaction *inte
     for (struct kit_message event; kit_message_take(&result.body, &event);) {
         if (test_counts_dead_letter(test, event) && test->dead_letters++ == 0)
             kit_append(&test->first_dead_letter, event.body);
-        if (word_is(event.head, EVENT_DEAD_LETTER))
+        if (slice_is(event.head, EVENT_DEAD_LETTER))
             (void)dead_letter_examples_add(&test->dead_letter_examples, event.body);
         if (test->machine.info.type_count > 0 && entity_event_read(event.head, event.body, &entity) &&
             machine_under_test_locate(&test->machine, &entity, &type, &phase))
@@ -241,7 +241,7 @@ static void test_rounds(struct machine_test *test, struct machine_under_test *re
         recording_close(&recording);
         if (failure->probe == NULL) continue;
 
-        kit_append(&failure->lines, word_of_buffer(&test->script));
+        kit_append(&failure->lines, slice_of_buffer(&test->script));
         failure_shrink(failure, recorded, &test->machine, wanted);
 
         /* In an upgrade test, either version may have crashed. */
@@ -304,9 +304,9 @@ static void test_print_unreached(const struct machine_test *test, Output__Tested
 static void test_print_delayed(const struct machine_test *test)
 {
     struct buffer known = {0};
-    struct word rest = word_of_buffer(&test->delayed_dead_letters);
+    struct slice rest = slice_of_buffer(&test->delayed_dead_letters);
     struct pb_dead_letter dead_letter;
-    kit_append(&known, word_of_buffer(&test->dead_letter_examples));
+    kit_append(&known, slice_of_buffer(&test->dead_letter_examples));
 
     for (struct kit_message example; kit_message_take(&rest, &example);) {
         if (!dead_letter_examples_add(&known, example.body)) continue;
@@ -398,7 +398,7 @@ static void test_print_success(const struct machine_test *test)
         printf("warning: both files have the version %s, so convert() does not run\n", test->old.info.version);
 
     struct pb_dead_letter dead_letter;
-    if (test->dead_letters > 0 && pb_read(word_of_buffer(&test->first_dead_letter), &dead_letter)) {
+    if (test->dead_letters > 0 && pb_read(slice_of_buffer(&test->first_dead_letter), &dead_letter)) {
         printf("warning: %s dead letters, such as ", show_count(test->dead_letters));
         dead_letter_print(stdout, &dead_letter);
         putchar('\n');

@@ -361,7 +361,7 @@ static int bench_prepare_command(const struct cli *cli, struct report *r)
     int error = cli_open_client(r->endpoints, cli->timeout_ms, &client, why, sizeof why);
     if (error != 0) return cli_fail_open(cli, error, why);
 
-    const bool is_notation = entity_text_is_for(client, word_of(r->command));
+    const bool is_notation = entity_text_is_for(client, slice_of(r->command));
     lockstep_client_close(client);
 
     for (int digit = 0; digit < 2; digit++) {
@@ -371,7 +371,8 @@ static int bench_prepare_command(const struct cli *cli, struct report *r)
         const char placeholder = (char)('0' + digit);
         for (const char *at = r->command; *at != 0; at++) buffer_append(text, *at == '#' ? &placeholder : at, 1);
         if (is_notation)
-            r->options.kind = entity_text_translate("bench", word_of_buffer(&line), NOTATION_COMMAND, &r->forms[digit]);
+            r->options.kind =
+                entity_text_translate("bench", slice_of_buffer(&line), NOTATION_COMMAND, &r->forms[digit]);
         buffer_close(&line);
         if (is_notation && r->options.kind == KIND_PLAIN) return EXIT_USAGE;
     }

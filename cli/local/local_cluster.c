@@ -234,7 +234,7 @@ static int make_config(struct local_cluster *cluster, const struct cluster_optio
 static const char *text_of(const struct config_value *table, const char *key)
 {
     const struct config_value *value = table != NULL ? config_find(table, key) : NULL;
-    return value != NULL && value->type == CONFIG_STRING ? value->as.string.text : NULL;
+    return value != NULL && value->type == CONFIG_STRING ? value->as.string.data : NULL;
 }
 
 /* Read the nodes from the existing file. `serve` checks the other settings. */

@@ -196,10 +196,10 @@ static void reload_upgrade_exited(struct reload *r, int code)
     char text[RELOAD_TEXT_BYTES] = "";
     const off_t surplus_bytes = lseek(r->messages, 0, SEEK_END) - (RELOAD_TEXT_BYTES - 1);
     (void)!pread(r->messages, text, sizeof text - 1, surplus_bytes > 0 ? surplus_bytes : 0);
-    for (struct word rest = word_of(text); rest.bytes > 0;) {
-        const struct word line = word_split(&rest, '\n');
-        if (memmem(r->notes, strlen(r->notes), line.text, line.bytes) == NULL)
-            fprintf(stderr, "%.*s\n", (int)line.bytes, line.text);
+    for (struct slice rest = slice_of(text); rest.size > 0;) {
+        const struct slice line = slice_split(&rest, '\n');
+        if (memmem(r->notes, strlen(r->notes), line.data, line.size) == NULL)
+            fprintf(stderr, "%.*s\n", (int)line.size, line.data);
     }
 
     if (code == EXIT_OK) {

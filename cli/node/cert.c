@@ -134,7 +134,7 @@ static int cert_hosts(const struct cli *cli, const struct config_value *root, co
     struct certificate_file previous;
     char host[256], port[8], why[TLS_WHY_BYTES_MAX];
 
-    if (address != NULL && dial_address_split(address->as.string.text, host, port))
+    if (address != NULL && dial_address_split(address->as.string.data, host, port))
         text_append(hosts, capacity, "%s,", host);
     if (cli->values[HOST] != NULL)
         text_append(hosts, capacity, "%s", cli->values[HOST]);
@@ -163,7 +163,7 @@ static int cert_make(const struct cli *cli, enum holder_kind kind, const struct 
                                           .new_key = cli->values[NEW_KEY] != NULL};
 
     const struct config_value *cluster = cert_setting(root, "cluster", CONFIG_STRING);
-    if (request.cluster == NULL && cluster != NULL) request.cluster = cluster->as.string.text;
+    if (request.cluster == NULL && cluster != NULL) request.cluster = cluster->as.string.data;
     text_append(path, sizeof path, "%s/%s.pem", folder, request.name);
 
     uint64_t valid_ns = 0;

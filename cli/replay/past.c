@@ -143,7 +143,7 @@ struct interaction past_interaction(const struct replay_command *command, struct
     struct interaction interaction = {.kind = command_is_tick(kind) ? (int32_t)kind : LOCKSTEP_FROM_CLIENT,
                                       .request = command_is_for_machine(kind) ? (enum pb_kind)kind : KIND_PLAIN,
                                       .stamp = {.position = command->view.position, .time_ns = command->entry.time_ns}};
-    kit_append(&interaction.payload, word_of_bytes(command->view.payload, command->view.header.bytes));
+    kit_append(&interaction.payload, slice_of_bytes(command->view.payload, command->view.header.bytes));
     kit_message_put(&interaction.result, result.number, result.head, result.body);
     return interaction;
 }
@@ -157,14 +157,14 @@ void past_write_result(struct past *past, const struct interaction *interaction,
 
     (void)prompt_print(file, &(struct cli){.json = false}, &past->prompt.runner, interaction, 0, why);
     if (fclose(file) != 0) kit_out_of_memory();
-    kit_append(to, (struct word){text, bytes > 0 ? bytes - 1 : 0});
+    kit_append(to, (struct slice){text, bytes > 0 ? bytes - 1 : 0});
     free(text);
 }
 
 /* Prepare a command for display. A request for the state machine's own service becomes JSON. */
 static struct shown_command past_show_command(const struct machine_under_test *machine, const struct command_view *view)
 {
-    struct shown_command shown = show_command(view->header.kind, word_of_bytes(view->payload, view->header.bytes));
+    struct shown_command shown = show_command(view->header.kind, slice_of_bytes(view->payload, view->header.bytes));
     if (view->header.kind != COMMAND_CALL) return shown;
 
     const struct service_method *method = service_table_find(machine->service, lockstep_text(shown.method), false);
@@ -185,15 +185,15 @@ static void past_print_command(const struct replay_command *command, struct show
     if (!command_is_for_machine(kind)) {
         printf("(%s)", show_command_kind(kind));
     } else if ((kind == KIND_ASK || kind == KIND_ASK_AS_OPERATOR) &&
-               pb_read(word_of_bytes(view->payload, view->header.bytes), &ask)) {
+               pb_read(slice_of_bytes(view->payload, view->header.bytes), &ask)) {
         if (kind == KIND_ASK_AS_OPERATOR) fputs("! ", stdout);
-        show_word(stdout, (const uint8_t *)ask.address.text, ask.address.bytes);
+        show_word(stdout, (const uint8_t *)ask.address.data, ask.address.size);
         putchar(' ');
-        show_word(stdout, (const uint8_t *)ask.message.text, ask.message.bytes);
+        show_word(stdout, (const uint8_t *)ask.message.data, ask.message.size);
         entity_text_print_fields(stdout, ask.fields);
     } else {
         if (strrchr(shown.method, '/') != NULL) printf("%s ", strrchr(shown.method, '/') + 1);
-        show_reply(stdout, true, (const uint8_t *)shown.payload.text, shown.payload.bytes);
+        show_reply(stdout, true, (const uint8_t *)shown.payload.data, shown.payload.size);
     }
     putchar('\n');
 }

@@ -14,13 +14,13 @@
 #include "lockstep/errors.h"
 
 /* Print a labelled value below its command. Further lines of the value are indented alike. */
-static void search_print_value(const char *label, struct word text)
+static void search_print_value(const char *label, struct slice text)
 {
     do {
-        const struct word line = word_split(&text, '\n');
-        printf("  %-7s %.*s\n", label, WORD_WHOLE(line));
+        const struct slice line = slice_split(&text, '\n');
+        printf("  %-7s %.*s\n", label, SLICE_WHOLE(line));
         label = "";
-    } while (text.bytes > 0);
+    } while (text.size > 0);
 }
 
 /* Such as "1 command" or "2 commands"; valid until the next call. */
@@ -122,22 +122,22 @@ static void difference_print(struct comparison *comparison, log_position positio
     }
 
     past_print(past, "different", position,
-               OUTPUT(Replayed, .before = output_word(word_of_buffer(&texts[0])),
-                      .after = output_word(word_of_buffer(&texts[1]))),
+               OUTPUT(Replayed, .before = output_slice(slice_of_buffer(&texts[0])),
+                      .after = output_slice(slice_of_buffer(&texts[1]))),
                "%s", position == past->culprit ? "the answers first differ at this command:" : "and at this command:");
     for (int i = 0; i < 2; i++) {
-        if (!past->prompt.cli->json) search_print_value(i == 0 ? "ran" : "now", word_of_buffer(&texts[i]));
+        if (!past->prompt.cli->json) search_print_value(i == 0 ? "ran" : "now", slice_of_buffer(&texts[i]));
         buffer_close(&texts[i]);
     }
 }
 
 /* Count the results that differ, and print the first few. They belong to the commands from `position` on. */
-static void difference_find(struct comparison *comparison, log_position position, struct word results[2])
+static void difference_find(struct comparison *comparison, log_position position, struct slice results[2])
 {
     struct kit_message result[2];
     for (; kit_message_take(&results[0], &result[0]) && kit_message_take(&results[1], &result[1]); position++) {
-        if (result[0].number == result[1].number && word_equals(result[0].head, result[1].head) &&
-            word_equals(result[0].body, result[1].body))
+        if (result[0].number == result[1].number && slice_equals(result[0].head, result[1].head) &&
+            slice_equals(result[0].body, result[1].body))
             continue;
 
         comparison->differences++;
@@ -169,8 +169,8 @@ static int difference_compare(struct comparison *comparison)
             kit_append(&results, ran->answer);
         }
 
-        if (r->answer.bytes > 0 && ran->child->machine != NULL)
-            difference_find(comparison, first, (struct word[]){word_of_buffer(&results), r->answer});
+        if (r->answer.size > 0 && ran->child->machine != NULL)
+            difference_find(comparison, first, (struct slice[]){slice_of_buffer(&results), r->answer});
     }
 
     buffer_close(&results);
@@ -184,7 +184,7 @@ static void difference_print_same(const struct comparison *comparison, uint64_t 
     if (comparison->ran_error != 0) {
         remark = "; in the log, ";
         why = comparison->ran.why;
-    } else if (!word_equals(BYTES_OF(comparison->ran.child->state.hash), BYTES_OF(past->replay.child->state.hash))) {
+    } else if (!slice_equals(BYTES_OF(comparison->ran.child->state.hash), BYTES_OF(past->replay.child->state.hash))) {
         remark = ", but their states differ";
     }
 
@@ -262,7 +262,7 @@ static void watch_write_value(struct watch *watch, struct kit_message value, uin
     const bool has_responses = query->request == KIND_CALL && value.number == 0;
     if (has_responses) child_step_split(value.head, &responses);
     buffer_clear(&query->result);
-    kit_message_put(&query->result, value.number, has_responses ? NO_BYTES : value.head, word_of_buffer(&responses));
+    kit_message_put(&query->result, value.number, has_responses ? NO_BYTES : value.head, slice_of_buffer(&responses));
     query->stamp.time_ns = time_ns;
     past_write_result(watch->past, query, to);
     buffer_close(&responses);
@@ -275,35 +275,35 @@ static bool watch_is_absent(const struct watch *watch, struct kit_message value)
     return watch->query.request == KIND_SHOW && value.number == LOCKSTEP_ABSENT;
 }
 
-static void watch_print_value(const struct watch *watch, const char *label, struct kit_message value, struct word text)
+static void watch_print_value(const struct watch *watch, const char *label, struct kit_message value, struct slice text)
 {
     if (watch->past->prompt.cli->json) return;
     if (watch_is_absent(watch, value)) {
-        search_print_value(label, word_of("(absent)"));
+        search_print_value(label, slice_of("(absent)"));
     } else if (watch->query.kind == INTERACTION_QUERY) {
         search_print_value(label, text);
     } else {
         /* Quoting would make the JSON of a row unreadable. */
-        const bool is_row = text.bytes > 0 && text.text[0] == '{' && memchr(text.text, '\n', text.bytes) == NULL;
+        const bool is_row = text.size > 0 && text.data[0] == '{' && memchr(text.data, '\n', text.size) == NULL;
 
         printf("  %-7s ", label);
         if (is_row)
-            show_reply(stdout, true, (const uint8_t *)text.text, text.bytes);
+            show_reply(stdout, true, (const uint8_t *)text.data, text.size);
         else
-            show_word(stdout, (const uint8_t *)text.text, text.bytes);
+            show_word(stdout, (const uint8_t *)text.data, text.size);
         putchar('\n');
     }
 }
 
 /* Print the old and the new value, with the command or the upgrade that caused the change. */
 static void watch_print_change(struct watch *watch, struct child_change change, struct kit_message value,
-                               struct word text)
+                               struct slice text)
 {
     struct past *past = watch->past;
-    const struct kit_message old = kit_message_first(word_of_buffer(&watch->result));
+    const struct kit_message old = kit_message_first(slice_of_buffer(&watch->result));
     Output__Replayed *record = NULL;
     if (past->prompt.cli->json)
-        record = OUTPUT(Replayed, .before = output_word(word_of_buffer(&watch->text)), .after = output_word(text),
+        record = OUTPUT(Replayed, .before = output_slice(slice_of_buffer(&watch->text)), .after = output_slice(text),
                         .absent_before = watch_is_absent(watch, old), .absent_after = watch_is_absent(watch, value));
 
     const char *kind = watch->expected != NULL ? "wrong" : "change";
@@ -314,7 +314,7 @@ static void watch_print_change(struct watch *watch, struct child_change change, 
         past_print(past, kind, change.position, record, "%s",
                    watch->expected != NULL ? "the answer is wrong after this command:" : "");
 
-    watch_print_value(watch, "before", old, word_of_buffer(&watch->text));
+    watch_print_value(watch, "before", old, slice_of_buffer(&watch->text));
     watch_print_value(watch, "after", value, text);
     watch->changes++;
 }
@@ -327,13 +327,13 @@ static int watch_take_value(struct watch *watch, struct kit_message value)
     struct replay_command command;
     struct buffer text = {0};
     char why[WHY_BYTES] = "";
-    const struct kit_message old = kit_message_first(word_of_buffer(&watch->result));
-    if (value.body.bytes != sizeof change) return EXIT_OK;
+    const struct kit_message old = kit_message_first(slice_of_buffer(&watch->result));
+    if (value.body.size != sizeof change) return EXIT_OK;
 
     /* After an upgrade, the new process reports the value again even if nothing has changed. */
-    if (watch->has_value && old.number == value.number && word_equals(old.head, value.head)) return EXIT_OK;
+    if (watch->has_value && old.number == value.number && slice_equals(old.head, value.head)) return EXIT_OK;
 
-    memcpy(&change, value.body.text, sizeof change);
+    memcpy(&change, value.body.data, sizeof change);
     change.position = MIN(change.position, past->replay.position - 1);
     const log_position timed_by = change.is_first ? change.position + 1 : change.position;
     const bool has_command = replay_find(&past->replay, timed_by, &command);
@@ -342,13 +342,13 @@ static int watch_take_value(struct watch *watch, struct kit_message value)
     const struct machine_under_test *machine = past->prompt.runner.machine;
     const bool is_right =
         watch->expected != NULL && expectation_matches(machine, interaction_method(machine, &watch->query),
-                                                       watch->expected, word_of_buffer(&text), why);
+                                                       watch->expected, slice_of_buffer(&text), why);
 
     /* Only a change from right to wrong is a finding. The answer may be wrong at first simply because the data has
      * not been created yet. */
     const bool turns_wrong = watch->is_right && !is_right;
     if (turns_wrong || (watch->has_value && watch->expected == NULL))
-        watch_print_change(watch, change, value, word_of_buffer(&text));
+        watch_print_change(watch, change, value, slice_of_buffer(&text));
     if (turns_wrong && !change.is_first) past->culprit = change.position;
 
     buffer_close(&watch->text);
@@ -365,14 +365,14 @@ static int watch_take_value(struct watch *watch, struct kit_message value)
 /* Print the outcome of a watch that reached the end of its range, and return the exit code. */
 static int watch_print_summary(struct watch *watch)
 {
-    const struct kit_message value = kit_message_first(word_of_buffer(&watch->result));
-    const struct word text = word_of_buffer(&watch->text);
+    const struct kit_message value = kit_message_first(slice_of_buffer(&watch->result));
+    const struct slice text = slice_of_buffer(&watch->text);
     const bool is_absent = watch_is_absent(watch, value);
     if (watch->changes == 0 && watch->query.request == KIND_SHOW && value.number != 0 && !is_absent)
-        return cli_fail(watch->past->prompt.cli, EXIT_USAGE, "the address", "", "%.*s", WORD_WHOLE(text));
+        return cli_fail(watch->past->prompt.cli, EXIT_USAGE, "the address", "", "%.*s", SLICE_WHOLE(text));
 
     Output__Replayed *record =
-        OUTPUT(Replayed, .count = watch->changes, .after = output_word(text), .absent_after = is_absent);
+        OUTPUT(Replayed, .count = watch->changes, .after = output_slice(text), .absent_after = is_absent);
     if (watch->expected != NULL)
         past_print(watch->past, "summary", 0, record, "%s",
                    watch->is_right ? "no command makes the right answer wrong"
@@ -388,7 +388,7 @@ static int watch_print_summary(struct watch *watch)
 }
 
 /* Replay from the current position while watching a key, or the payload of watch->query. */
-static int watch_run(struct watch *watch, struct word watched)
+static int watch_run(struct watch *watch, struct slice watched)
 {
     struct past *past = watch->past;
     struct replay *r = &past->replay;
@@ -396,13 +396,13 @@ static int watch_run(struct watch *watch, struct word watched)
     r->orders.watches = watch->query.kind == INTERACTION_QUERY ? CHILD_WATCHES_QUERY : CHILD_WATCHES_KEY;
     r->orders.query.kind = watch->query.request;
     strcpy(r->orders.query.client, watch->query.client);
-    r->orders.watched_bytes = watched.bytes;
-    memcpy(r->orders.watched, watched.text, watched.bytes);
+    r->orders.watched_bytes = watched.size;
+    memcpy(r->orders.watched, watched.data, watched.size);
 
     for (r->has_arrived = false; rc == 0 && code == EXIT_OK && !r->has_arrived && !ferror(stdout);) {
         rc = replay_advance(r, past->until);
         past->prompt.runner.machine = r->child->machine;
-        struct word values = r->answer;
+        struct slice values = r->answer;
         for (struct kit_message value; code == EXIT_OK && kit_message_take(&values, &value);)
             code = watch_take_value(watch, value);
     }
@@ -431,7 +431,7 @@ static int search_line(struct past *past, const struct machine_under_test *machi
     const bool is_right = line_read_query(machine, line, &watch.query, why) &&
                           (buffer_count(&watch.query.payload) <= CHILD_WATCHED_BYTES_MAX ||
                            reason_format(why, "the query has more than 32 KiB"));
-    const int code = is_right ? watch_run(&watch, word_of_buffer(&watch.query.payload))
+    const int code = is_right ? watch_run(&watch, slice_of_buffer(&watch.query.payload))
                               : cli_fail(past->prompt.cli, EXIT_USAGE, flag, "", "%s", why);
     interaction_close(&watch.query);
     return code;
@@ -449,14 +449,14 @@ int search_key(struct past *past, const char *key)
     const struct cli *cli = past->prompt.cli;
     const struct machine_under_test *machine;
     char bytes[LOCKSTEP_STATE_KEY_BYTES_MAX];
-    struct word watched;
+    struct slice watched;
     const int code = search_choose_machine(past, &machine);
     if (code != EXIT_OK) return code;
 
     if (machine->info.type_count == 0 && !machine->info.finds_keys)
         return cli_fail(cli, EXIT_USAGE, "--key", "--query shows each change of a query's answer",
                         "lockstep cannot see the keys of this state machine");
-    if (!shown_word_read(key, bytes, sizeof bytes, &watched) || watched.bytes == 0)
+    if (!shown_word_read(key, bytes, sizeof bytes, &watched) || watched.size == 0)
         return cli_fail(cli, EXIT_USAGE, "--key", KEY_ADVICE, "'%.60s' is not a key", key);
 
     /* A key or a row of a managed state is read directly. An entity is watched through a Show query. */

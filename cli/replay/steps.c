@@ -182,14 +182,14 @@ static int steps_run_line(struct prompt *prompt, const char *line, unsigned numb
 {
     struct past *past = steps_past_of(prompt, offsetof(struct past, prompt));
     const log_position position = past->replay.position;
-    const struct word verb = word_before(word_of(line), ' ');
-    const char *argument = line + verb.bytes + strspn(line + verb.bytes, " ");
+    const struct slice verb = slice_before(slice_of(line), ' ');
+    const char *argument = line + verb.size + strspn(line + verb.size, " ");
     char where[32];
     snprintf(where, sizeof where, "line %u", number);
     fflush(stdout); /* errors come after their line */
 
-    if (word_is(verb, ".unskip") && argument[0] == 0) return steps_unskip(past, where, number);
-    if (word_is(verb, ".goto")) {
+    if (slice_is(verb, ".unskip") && argument[0] == 0) return steps_unskip(past, where, number);
+    if (slice_is(verb, ".goto")) {
         struct backup_until point;
         log_position target = 0;
         int code = past_point_read(prompt->cli, where, argument, &point);
@@ -197,15 +197,15 @@ static int steps_run_line(struct prompt *prompt, const char *line, unsigned numb
         return code == EXIT_OK ? steps_go_and_print(past, target) : code;
     }
 
-    if (!word_is(verb, ".log") && !word_is(verb, ".step") && !word_is(verb, ".back"))
+    if (!slice_is(verb, ".log") && !slice_is(verb, ".step") && !slice_is(verb, ".back"))
         return steps_run_own_line(past, line, number);
-    uint64_t count = word_is(verb, ".log") ? STEPS_LISTED_DEFAULT : 1;
+    uint64_t count = slice_is(verb, ".log") ? STEPS_LISTED_DEFAULT : 1;
     if (argument[0] != 0 && !text_parse_u64(argument, &count))
         return cli_fail(prompt->cli, EXIT_USAGE, where, "", "after %.*s, write a number of commands, or nothing",
-                        WORD_WHOLE(verb));
+                        SLICE_WHOLE(verb));
 
-    if (word_is(verb, ".log")) return steps_list(past, count);
-    if (word_is(verb, ".step")) return steps_step(past, count, number);
+    if (slice_is(verb, ".log")) return steps_list(past, count);
+    if (slice_is(verb, ".step")) return steps_step(past, count, number);
     return steps_go_and_print(past, position - MIN(count, position - past->first));
 }
 

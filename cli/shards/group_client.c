@@ -67,9 +67,9 @@ static void group_client_store_result(void *context, const struct lockstep_resul
 
 /* A client with only the backup permission cannot use Propose, Query or sessions, so call the method by its path. */
 static void group_client_call_path(struct group_client *client, struct lockstep_client *link, const char *path,
-                                   struct word bytes)
+                                   struct slice bytes)
 {
-    int rc = client_call_path(link, path, (const uint8_t *)bytes.text, bytes.bytes, group_client_store_result, client);
+    int rc = client_call_path(link, path, (const uint8_t *)bytes.data, bytes.size, group_client_store_result, client);
     if (rc == 0)
         cli_wait(NULL, link);
     else
@@ -77,7 +77,7 @@ static void group_client_call_path(struct group_client *client, struct lockstep_
 }
 
 /* Implements group_env.call. The answer points into the client's buffers, and is valid until the next call. */
-static int group_client_call(void *context, const char *endpoints, enum pb_kind kind, struct word bytes,
+static int group_client_call(void *context, const char *endpoints, enum pb_kind kind, struct slice bytes,
                              struct group_answer *ret)
 {
     struct group_client *client = context;
@@ -275,7 +275,7 @@ static int group_client_read_map(const struct cli *cli, struct lockstep_client *
     const bool lags = status.applied_index == 0 || status.applied_index < status.commit_index;
     if (status.shards == 0 && !lags) return EXIT_OK;
 
-    const struct method_request request = {.kind = KIND_GET_MAP, .bytes = word_of(""), .deadline_ms = MAP_TIMEOUT_MS};
+    const struct method_request request = {.kind = KIND_GET_MAP, .bytes = slice_of(""), .deadline_ms = MAP_TIMEOUT_MS};
     struct pb_shard_map message;
     const bool is_answered = client_request_wait(link, &request, &result) == 0 && result.code == 0;
     if (is_answered && pb_read(result_reply(&result), &message) && shard_map_read(map, &message)) return EXIT_OK;
@@ -335,7 +335,7 @@ static int group_client_check_limit(struct group_client *client, const char *end
     lockstep_wire_put_head(command, 15, PADDING);
 
     struct group_answer answer;
-    int error = group_client_call(client, endpoints, KIND_SET_LIMITS, word_of_bytes(command, sizeof command), &answer);
+    int error = group_client_call(client, endpoints, KIND_SET_LIMITS, slice_of_bytes(command, sizeof command), &answer);
     if (error != LOCKSTEP_ETOOBIG && error != LOCKSTEP_EINVAL)
         return error == 0 ? 0 : group_fail(&client->group, error, "%s", answer.why);
     return group_fail(&client->group, LOCKSTEP_EINVAL,

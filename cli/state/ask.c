@@ -24,16 +24,16 @@ static int ask_send(struct entity_client *entities, enum pb_kind kind, const str
     if (rc == EXIT_OK) rc = ENTITY_CALL(entities, kind, what, request);
     if (rc != EXIT_OK) return rc;
 
-    const struct word phase = entities->response.ask_response.phase;
-    const struct word answer = entities->response.ask_response.answer;
+    const struct slice phase = entities->response.ask_response.phase;
+    const struct slice answer = entities->response.ask_response.answer;
     if (!cli->json) {
-        printf("%.*s", WORD_WHOLE(phase));
+        printf("%.*s", SLICE_WHOLE(phase));
         entity_text_print_fields(stdout, answer);
         putchar('\n');
         return EXIT_OK;
     }
 
-    output_print(OUTPUT(Answer, .address = cli->words[0], .phase = output_word(phase), .answer = output_json(answer),
+    output_print(OUTPUT(Answer, .address = cli->words[0], .phase = output_slice(phase), .answer = output_json(answer),
                         .index = entities->result.index, .position = entities->result.position,
                         .cluster_id = entities->result.cluster_id));
     return EXIT_OK;
@@ -55,8 +55,8 @@ int entity_ask(const struct cli *cli, enum notation_use use, const char *key)
     if (text == NULL) return cli_fail(cli, EXIT_USAGE, name, "", "%s", why);
 
     struct scan scan = scan_of(text, strlen(text), why);
-    const struct word message = scan_word(&scan);
-    const struct pb_ask_request request = {word_of(cli->words[0]), message, scan_rest(&scan), 0};
+    const struct slice message = scan_word(&scan);
+    const struct pb_ask_request request = {slice_of(cli->words[0]), message, scan_rest(&scan), 0};
 
     enum pb_kind kind = KIND_ASK_AS_OPERATOR;
     if (use == NOTATION_QUERY) kind = KIND_READ;

@@ -61,7 +61,7 @@ static bool dead_letters_note(struct entity_list *list, const union pb_any *item
     struct listed_dead_letters *all = list->context;
     const struct pb_dead_letter *dead_letter = &item->dead_letter;
     const struct listed_dead_letter listed = {
-        .id = dead_letter->id, .count = dead_letter->copies, .is_timer = word_is(dead_letter->message.kind, "timer")};
+        .id = dead_letter->id, .count = dead_letter->copies, .is_timer = slice_is(dead_letter->message.kind, "timer")};
     all->count += listed.count;
     return buffer_append(&all->dead_letters, &listed, sizeof listed);
 }
@@ -95,8 +95,8 @@ static void dead_letters_take_result(struct dead_letters_batch *batch, const str
     } else if (!command->listed->has_failed) {
         command->listed->has_failed = true;
         fprintf(stderr, "lockstep: dead letter %" PRIu64 ": %s", command->listed->id, error != 0 ? result->text : "");
-        const struct word why = pb_error_of(result->code, result_reply(result)).message;
-        if (error == 0) show_reply(stderr, true, (const uint8_t *)why.text, why.bytes);
+        const struct slice why = pb_error_of(result->code, result_reply(result)).message;
+        if (error == 0) show_reply(stderr, true, (const uint8_t *)why.data, why.size);
         fputc('\n', stderr);
     }
 }
@@ -219,7 +219,7 @@ static int dead_letters_settle(struct entity_client *entities)
     const struct cli *cli = entities->cli;
     int flag = cli->values[AGAIN] != NULL ? AGAIN : DROP;
     const char *id = cli->values[flag];
-    const uint64_t number = word_to_number(word_of(id));
+    const uint64_t number = slice_to_number(slice_of(id));
     if (number == 0)
         return cli_fail(cli, EXIT_REFUSED, "dead-letters", "'lockstep dead-letters' shows the ids",
                         "there is no dead letter %.60s", id);
@@ -232,11 +232,11 @@ static int dead_letters_settle(struct entity_client *entities)
 
     if (cli->json) {
         output_print(OUTPUT(Settled, .target = id, .count = 1, .outcome = flag == AGAIN ? "handled" : "dropped",
-                            .phase = flag == AGAIN ? output_word(entities->response.ask_response.phase)
+                            .phase = flag == AGAIN ? output_slice(entities->response.ask_response.phase)
                                                    : (ProtobufCBinaryData){0}));
-    } else if (flag == AGAIN && entities->response.ask_response.phase.bytes > 0) {
+    } else if (flag == AGAIN && entities->response.ask_response.phase.size > 0) {
         printf("dead letter %s was handled; its entity is %.*s\n", id,
-               WORD_WHOLE(entities->response.ask_response.phase));
+               SLICE_WHOLE(entities->response.ask_response.phase));
     } else {
         printf("dead letter %s was %s\n", id, flag == AGAIN ? "handled" : "dropped");
     }

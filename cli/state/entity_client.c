@@ -25,9 +25,9 @@ int entity_fail_call(const struct entity_client *entities, const char *what)
                         "managed state machine",
                         "%s", entities->result.text);
 
-    const struct word why = word_of(entities->result.text);
+    const struct slice why = slice_of(entities->result.text);
     fprintf(stderr, "lockstep: %s: ", what);
-    show_reply(stderr, true, (const uint8_t *)why.text, why.bytes);
+    show_reply(stderr, true, (const uint8_t *)why.data, why.size);
     fprintf(stderr, " (code %" PRId32 ")%s\n", entities->result.code,
             entities->result.code == LOCKSTEP_INTERNAL ? TEXT_ADVICE_BREAK "to send it as an operator, add --operator"
                                                        : "");
@@ -36,7 +36,7 @@ int entity_fail_call(const struct entity_client *entities, const char *what)
     if (!entities->cli->json) return rc;
 
     char text[1024];
-    snprintf(text, sizeof text, "%.*s", WORD_WHOLE(why));
+    snprintf(text, sizeof text, "%.*s", SLICE_WHOLE(why));
     output_print_only(OUTPUT(Error, .error = explain_exit_name(rc), .what = what, .text = text,
                              .code = entities->result.code, .exit = rc));
     return rc;
@@ -55,7 +55,7 @@ int entity_call(struct entity_client *entities, enum pb_kind kind, const char *w
     if (pb_append_as(type, &bytes, request))
         (void)client_request_wait(
             entities->shard != NULL ? entities->shard : entities->client,
-            &(struct method_request){.kind = kind, .bytes = word_of_buffer(&bytes), .idempotency_key = entities->key},
+            &(struct method_request){.kind = kind, .bytes = slice_of_buffer(&bytes), .idempotency_key = entities->key},
             result);
     buffer_close(&bytes);
 
@@ -98,15 +98,15 @@ static int entity_list_compare(const void *one, const void *other)
 static int entity_list_visit(struct entity_list *list, const union pb_any *item, void **ids)
 {
     char number[24];
-    struct word name;
+    struct slice name;
     if (list->kind == KIND_LIST_JOBS)
         name = item->listed_job.job.id;
     else if (list->kind == KIND_LIST_QUEUES)
         name = item->queue.settings.queue;
     else
-        name = word_between(number, format_number(number, item->dead_letter.id));
+        name = slice_between(number, format_number(number, item->dead_letter.id));
 
-    char *id = strndup(name.text, name.bytes);
+    char *id = strndup(name.data, name.size);
     char **found = id != NULL ? tsearch(id, ids, entity_list_compare) : NULL;
     const bool is_new = found != NULL && *found == id;
     if (is_new)

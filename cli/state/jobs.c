@@ -44,7 +44,7 @@ static void queue_print(const struct cli *cli, const struct pb_queue *queue, boo
 {
     char backoff[2 * sizeof(struct span_text) + 4];
     if (cli->json) {
-        output_print(OUTPUT(Queue, .queue = output_word(queue->settings.queue), .jobs = queue->jobs,
+        output_print(OUTPUT(Queue, .queue = output_slice(queue->settings.queue), .jobs = queue->jobs,
                             .waiting = queue->waiting, .failed = queue->failed, .oldest_ns = queue->oldest_ns,
                             .attempts = queue->settings.attempts, .backoff_ms = queue->settings.backoff_ms,
                             .backoff_max_ms = queue->settings.backoff_max_ms));
@@ -52,10 +52,10 @@ static void queue_print(const struct cli *cli, const struct pb_queue *queue, boo
     }
 
     if (is_first)
-        printf(QUEUE_ROW, WORD_WHOLE(word_of("QUEUE")), "OPEN", "WAITING", "FAILED", "OLDEST", "ATTEMPTS", "BACKOFF");
+        printf(QUEUE_ROW, SLICE_WHOLE(slice_of("QUEUE")), "OPEN", "WAITING", "FAILED", "OLDEST", "ATTEMPTS", "BACKOFF");
     snprintf(backoff, sizeof backoff, "%s to %s", jobs_show_pause(queue->settings.backoff_ms).text,
              jobs_show_pause(queue->settings.backoff_max_ms).text);
-    printf(QUEUE_ROW, WORD_WHOLE(queue->settings.queue), show_count(queue->jobs), show_count(queue->waiting),
+    printf(QUEUE_ROW, SLICE_WHOLE(queue->settings.queue), show_count(queue->jobs), show_count(queue->waiting),
            show_count(queue->failed), queue->jobs > 0 ? jobs_show_age(queue->oldest_ns).text : "-",
            show_count(queue->settings.attempts), backoff);
 }
@@ -94,9 +94,9 @@ static bool jobs_visit_queue(struct entity_list *list, const union pb_any *item)
     struct named_queue *queue = calloc(1, sizeof *queue);
     if (queue == NULL) return false;
 
-    snprintf(queue->name, sizeof queue->name, "%.*s", WORD_SHOWN(item->queue.settings.queue));
+    snprintf(queue->name, sizeof queue->name, "%.*s", SLICE_SHOWN(item->queue.settings.queue));
     queue->sum = item->queue;
-    queue->sum.settings.queue = word_of(queue->name);
+    queue->sum.settings.queue = slice_of(queue->name);
 
     struct named_queue **found = tsearch(queue, &all->tree, named_queue_compare);
     if (found != NULL && *found == queue) {
@@ -148,9 +148,9 @@ static bool jobs_visit_job(struct entity_list *list, const union pb_any *item)
     const char *state = pb_enum_name(&pb_job_state, job.state);
     if (list->entities->cli->json) {
         Output__Job *output = output_job(&job.job);
-        output->state = output_word(word_of(state));
+        output->state = output_slice(slice_of(state));
         output->since_ns = job.since_ns;
-        output->why = output_word(job.why);
+        output->why = output_slice(job.why);
         output_print(output);
         return true;
     }
@@ -161,8 +161,8 @@ static bool jobs_visit_job(struct entity_list *list, const union pb_any *item)
     else
         printf("  open for %s, %s", jobs_show_age(job.since_ns).text, state);
     if (job.job.attempt > 0) printf(", attempt %" PRIu32, job.job.attempt);
-    if (job.why.bytes > 0) fputs(": ", stdout);
-    show_reply(stdout, true, (const uint8_t *)job.why.text, job.why.bytes);
+    if (job.why.size > 0) fputs(": ", stdout);
+    show_reply(stdout, true, (const uint8_t *)job.why.data, job.why.size);
     putchar('\n');
     return true;
 }
@@ -173,7 +173,7 @@ static int jobs_count_failed(struct entity_client *entities, const char *queue, 
 {
     *ret = 0;
     for (uint32_t nth = 0; entity_client_visit(entities, nth); nth++) {
-        int rc = ENTITY_CALL(entities, KIND_GET_QUEUE, "jobs", &(struct pb_queue_name){word_of(queue)});
+        int rc = ENTITY_CALL(entities, KIND_GET_QUEUE, "jobs", &(struct pb_queue_name){slice_of(queue)});
         if (rc != EXIT_OK) return rc;
 
         ret_each[nth] = entities->response.queue.failed;
@@ -190,7 +190,7 @@ static int jobs_list_queue(struct entity_client *entities)
     uint64_t failed = 0;
     struct entity_list list = {.entities = entities,
                                .kind = KIND_LIST_JOBS,
-                               .jobs = {word_of(queue), lists_failed, 0},
+                               .jobs = {slice_of(queue), lists_failed, 0},
                                .visit = jobs_visit_job};
 
     int rc = entity_list_read(&list);
@@ -238,9 +238,9 @@ static int jobs_settle_some(struct entity_client *entities, int flag, uint64_t w
         struct pb_job_choice choice = {.count = wanted - count};
         const char *target = entities->cli->values[flag];
         if (jobs_is_id(target))
-            choice.id = word_of(target);
+            choice.id = slice_of(target);
         else
-            choice.queue = word_of(target);
+            choice.queue = slice_of(target);
 
         int rc = ENTITY_CALL(entities, flag == RETRY ? KIND_RETRY : KIND_DISCARD, "jobs", &choice);
         if (rc != EXIT_OK) return rc;
@@ -297,7 +297,7 @@ static int jobs_run_configure(const struct cli *cli)
     if (rc == EXIT_OK) rc = cli_duration(cli, BACKOFF, min_ns, max_ns, &backoff_ns);
     if (rc == EXIT_OK) rc = cli_duration(cli, BACKOFF_MAX, min_ns, max_ns, &backoff_max_ns);
 
-    struct pb_queue_settings settings = {word_of(cli->words[0]), (uint32_t)attempts, (uint32_t)(backoff_ns / min_ns),
+    struct pb_queue_settings settings = {slice_of(cli->words[0]), (uint32_t)attempts, (uint32_t)(backoff_ns / min_ns),
                                          (uint32_t)(backoff_max_ns / min_ns)};
     return rc == EXIT_OK ? entity_client_run(cli, jobs_configure_queue, &settings) : rc;
 }

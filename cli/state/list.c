@@ -38,7 +38,7 @@ static void list_print_entity(const struct cli *cli, const struct pb_entity *ent
 
 static int show_entity_or_row(struct entity_client *entities, const char *address)
 {
-    const int rc = ENTITY_CALL(entities, KIND_SHOW, NULL, &(struct pb_show_request){.address = word_of(address)});
+    const int rc = ENTITY_CALL(entities, KIND_SHOW, NULL, &(struct pb_show_request){.address = slice_of(address)});
     if (entities->result.code == LOCKSTEP_NO_METHOD) return tables_show_row(entities, address);
     if (rc != EXIT_OK) return entity_fail_call(entities, "show");
 
@@ -81,10 +81,10 @@ static void list_print_type(const struct cli *cli, struct pb_type_summary *type)
 {
     char left[128], phases[LOCKSTEP_PHASES_MAX * LOCKSTEP_WORD_BYTES] = "";
     Output__EntityType *output =
-        cli->json ? OUTPUT(EntityType, .type = output_word(type->name), .entities = type->entities) : NULL;
-    for (struct word phase; pb_next_as(NULL, &type->phases, &phase);) {
-        text_append(phases, sizeof phases, " %.*s", WORD_SHOWN(phase));
-        if (cli->json) OUTPUT_ADD(output, phases, output_word(phase));
+        cli->json ? OUTPUT(EntityType, .type = output_slice(type->name), .entities = type->entities) : NULL;
+    for (struct slice phase; pb_next_as(NULL, &type->phases, &phase);) {
+        text_append(phases, sizeof phases, " %.*s", SLICE_SHOWN(phase));
+        if (cli->json) OUTPUT_ADD(output, phases, output_slice(phase));
     }
 
     if (cli->json) {
@@ -92,7 +92,7 @@ static void list_print_type(const struct cli *cli, struct pb_type_summary *type)
         return;
     }
 
-    int width = snprintf(left, sizeof left, "%-16.*s %9" PRIu64, WORD_SHOWN(type->name), type->entities);
+    int width = snprintf(left, sizeof left, "%-16.*s %9" PRIu64, SLICE_SHOWN(type->name), type->entities);
     prose_print_beside(left, width + 2, phases);
 }
 
@@ -112,10 +112,10 @@ static int list_types(struct entity_client *entities)
 
         if (is_last && !entities->cli->json) printf("%-16s %9s  %s\n", "TYPE", "ENTITIES", "PHASES");
         for (struct pb_type_summary type; pb_next(&entities->response.list_types_response.types, &type);) {
-            const struct word name = type.name;
+            const struct slice name = type.name;
             struct type_count *count = counts;
-            while (count < end && count->name[0] != 0 && !word_is(name, count->name)) count++;
-            snprintf(count->name, sizeof count->name, "%.*s", WORD_SHOWN(name));
+            while (count < end && count->name[0] != 0 && !slice_is(name, count->name)) count++;
+            snprintf(count->name, sizeof count->name, "%.*s", SLICE_SHOWN(name));
 
             count->entities += type.entities;
             type.entities = count->entities;
@@ -125,9 +125,9 @@ static int list_types(struct entity_client *entities)
     return EXIT_OK;
 }
 
-static struct word list_flag(const struct cli *cli, int flag)
+static struct slice list_flag(const struct cli *cli, int flag)
 {
-    return cli->values[flag] != NULL ? word_of(cli->values[flag]) : (struct word){NULL, 0};
+    return cli->values[flag] != NULL ? slice_of(cli->values[flag]) : (struct slice){NULL, 0};
 }
 
 /* Print the matching entities. Each page carries the cursor for the next page (Y18). */
@@ -135,8 +135,8 @@ static int list_entities(struct entity_client *entities)
 {
     const struct cli *cli = entities->cli;
     struct pb_list_response *page = &entities->response.list_response;
-    struct word prefix = word_of(cli->word_count > 0 ? cli->words[0] : "");
-    struct word type = word_split(&prefix, '/');
+    struct slice prefix = slice_of(cli->word_count > 0 ? cli->words[0] : "");
+    struct slice type = slice_split(&prefix, '/');
     struct pb_list_request request = {.type = type,
                                       .prefix = prefix,
                                       .phase = list_flag(cli, PHASE),
@@ -156,7 +156,7 @@ static int list_entities(struct entity_client *entities)
         for (struct pb_entity entity; count < count_max && pb_next(&page->entities, &entity); count++)
             list_print_entity(cli, &entity);
         request.page = page->next;
-    } while (request.page.bytes > 0 && count < count_max && !ferror(stdout));
+    } while (request.page.size > 0 && count < count_max && !ferror(stdout));
 
     if (count == 0 && !cli->json) fputs("no such entities\n", stderr);
     return EXIT_OK;
@@ -178,12 +178,12 @@ static int list_tables_or_rows(struct entity_client *entities)
         return tables_list(entities);
     }
 
-    struct word id = word_of(cli->words[0]);
-    const struct row_listing listing = {.table = word_split(&id, '/'),
+    struct slice id = slice_of(cli->words[0]);
+    const struct row_listing listing = {.table = slice_split(&id, '/'),
                                         .count_max = *(const uint64_t *)entities->context,
                                         .reverse = cli->values[REVERSE] != NULL,
                                         .exports = cli->values[EXPORT] != NULL};
-    if (id.bytes > 0)
+    if (id.size > 0)
         return cli_fail(cli, EXIT_USAGE, "list", "use 'lockstep show TABLE/ID', or 'lockstep state list PREFIX'",
                         "a prefix is only for entities");
     return tables_list_rows(entities, &listing);

@@ -189,11 +189,11 @@ static void state_pair_print(const struct cli *cli, const struct pb_stored_pair 
         pair_print(stdout, pair, cli_wall_ns());
         putchar('\n');
     } else if (pair->due_ns != 0) {
-        output_print(OUTPUT(Timer, .timer = output_word(pair->key), .due_ns = pair->due_ns,
-                            .data = output_word(pair->value), .data_bytes = pair->size));
+        output_print(OUTPUT(Timer, .timer = output_slice(pair->key), .due_ns = pair->due_ns,
+                            .data = output_slice(pair->value), .data_bytes = pair->size));
     } else {
-        output_print(
-            OUTPUT(Pair, .key = output_word(pair->key), .value = output_word(pair->value), .value_bytes = pair->size));
+        output_print(OUTPUT(Pair, .key = output_slice(pair->key), .value = output_slice(pair->value),
+                            .value_bytes = pair->size));
     }
 }
 
@@ -220,7 +220,7 @@ static int state_list_pages(struct entity_client *entities, struct pb_list_keys_
     fflush(stdout);
     if (!output_is_read(false) || cli->json) return EXIT_OK;
     if (count == 0)
-        fprintf(stderr, request.prefix.bytes > 0 ? "no %s has this prefix\n" : "the state has no %ss\n",
+        fprintf(stderr, request.prefix.size > 0 ? "no %s has this prefix\n" : "the state has no %ss\n",
                 request.timers ? "timer" : "key");
     if (page->left > 0) fprintf(stderr, "... and %s more\n", show_count(page->left));
     return EXIT_OK;

@@ -23,20 +23,20 @@ static int tables_read(struct entity_client *client, struct pb_list *ret)
 }
 
 /* Check that the table exists, and get its number of rows; 0 if that is unknown. */
-static int tables_find(struct entity_client *client, struct word name, uint64_t *ret_row_count)
+static int tables_find(struct entity_client *client, struct slice name, uint64_t *ret_row_count)
 {
     struct pb_list tables = {0};
     const int rc = tables_read(client, &tables);
     if (rc != EXIT_OK) return rc;
 
     for (struct pb_table_summary table; pb_next(&tables, &table);) {
-        if (!word_equals(table.name, name)) continue;
+        if (!slice_equals(table.name, name)) continue;
 
         *ret_row_count = table.rows;
         return EXIT_OK;
     }
     return cli_fail(client->cli, EXIT_REFUSED, client->cli->command->name, "'lockstep list' prints the tables",
-                    "there is no table '%.*s'", WORD_SHOWN(name));
+                    "there is no table '%.*s'", SLICE_SHOWN(name));
 }
 
 int tables_list(struct entity_client *client)
@@ -49,12 +49,12 @@ int tables_list(struct entity_client *client)
     for (struct pb_table_summary table; pb_next(&tables, &table);) {
         if (client->cli->json) {
             output_print(
-                OUTPUT(Table, .table = output_word(table.name), .rows = table.rows, .uncounted = table.uncounted));
+                OUTPUT(Table, .table = output_slice(table.name), .rows = table.rows, .uncounted = table.uncounted));
             continue;
         }
 
-        const int padding = NAME_COLUMNS - (int)MIN(table.name.bytes, NAME_COLUMNS);
-        show_reply(stdout, true, (const uint8_t *)table.name.text, table.name.bytes);
+        const int padding = NAME_COLUMNS - (int)MIN(table.name.size, NAME_COLUMNS);
+        show_reply(stdout, true, (const uint8_t *)table.name.data, table.name.size);
         printf("%*s %13s\n", padding, "", table.uncounted ? "-" : show_count(table.rows));
     }
     return EXIT_OK;
@@ -63,21 +63,21 @@ int tables_list(struct entity_client *client)
 /* Returns false if the row has an error, which then goes to standard error. */
 static bool tables_print_row(const struct cli *cli, const struct row_listing *listing, const struct pb_table_row *row)
 {
-    if (row->row.bytes == 0) {
-        fprintf(stderr, "lockstep: %s: %.*s/", cli->command->name, WORD_WHOLE(listing->table));
+    if (row->row.size == 0) {
+        fprintf(stderr, "lockstep: %s: %.*s/", cli->command->name, SLICE_WHOLE(listing->table));
         row_print(stderr, row);
         fputc('\n', stderr);
         return false;
     }
 
     if (listing->exports) {
-        show_reply(stdout, cli->terminal, (const uint8_t *)row->row.text, row->row.bytes);
+        show_reply(stdout, cli->terminal, (const uint8_t *)row->row.data, row->row.size);
         putchar('\n');
     } else if (cli->json) {
-        output_print(OUTPUT(Row, .table = output_word(listing->table), .id = output_word(row->id),
+        output_print(OUTPUT(Row, .table = output_slice(listing->table), .id = output_slice(row->id),
                             .row = output_json(row->row)));
     } else {
-        printf("%.*s/", WORD_WHOLE(listing->table));
+        printf("%.*s/", SLICE_WHOLE(listing->table));
         row_print(stdout, row);
         putchar('\n');
     }
@@ -132,8 +132,8 @@ int tables_show_row(struct entity_client *client, const char *address)
     char bytes[ROW_ADDRESS_BYTES_MAX];
     struct pb_list_rows_request request = {0};
     const bool is_read = shown_word_read(address, bytes, sizeof bytes, &request.id);
-    if (is_read) request.table = word_split(&request.id, '/');
-    if (!is_read || request.id.bytes == 0)
+    if (is_read) request.table = slice_split(&request.id, '/');
+    if (!is_read || request.id.size == 0)
         return cli_fail(client->cli, EXIT_USAGE, "show", "write the id as 'lockstep list TABLE' prints it",
                         "'%.60s' is not TABLE/ID", address);
 

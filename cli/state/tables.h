@@ -7,7 +7,7 @@
 #include "cli/state/entity_client.h"
 
 struct row_listing {
-    struct word table;
+    struct slice table;
     uint64_t count_max;
     bool reverse;
     bool exports; /* print only each row's JSON */

@@ -130,8 +130,8 @@ static bool work_check_result(struct work *work)
 /* --- the end of a job --- */
 
 struct task_end {
-    const char *outcome;        /* done, dead_letter, late, failed or unreported */
-    struct word answer, fields; /* answer.bytes 0 = none */
+    const char *outcome;         /* done, dead_letter, late, failed or unreported */
+    struct slice answer, fields; /* answer.bytes 0 = none */
     char why[2 * WHY_BYTES];
 };
 
@@ -140,15 +140,15 @@ static void task_print(const struct cli *cli, const struct pb_job *job, const st
     if (cli->json) {
         Output__Job *output = output_job(job);
         output->outcome = end->outcome;
-        output->answer = output_word(end->answer);
+        output->answer = output_slice(end->answer);
         output->why = output_bytes(end->why, strlen(end->why));
         output_print(output);
         return;
     }
     job_print(stdout, job);
-    struct word result = end->answer.bytes > 0 ? end->answer : word_of(end->outcome);
+    struct slice result = end->answer.size > 0 ? end->answer : slice_of(end->outcome);
     fputs(" -> ", stdout);
-    show_word(stdout, (const uint8_t *)result.text, result.bytes);
+    show_word(stdout, (const uint8_t *)result.data, result.size);
     entity_text_print_fields(stdout, end->fields);
     printf("%s%s\n", end->why[0] != 0 ? ": " : "", end->why);
     fflush(stdout);
@@ -159,12 +159,12 @@ static void task_print(const struct cli *cli, const struct pb_job *job, const st
 static bool task_report_failure(struct work *work, const struct task *task)
 {
     char why[FAIL_WHY_BYTES];
-    struct task_end end = {.outcome = "failed", .answer = word_of(""), .fields = word_of("")};
+    struct task_end end = {.outcome = "failed", .answer = slice_of(""), .fields = slice_of("")};
     snprintf(why, sizeof why, "%.*s", FAIL_WHY_BYTES - 1, task->program.failure);
 
     int rc = ENTITY_CALL(
         work->entities, KIND_FAIL, NULL,
-        &(struct pb_fail_request){word_of(work->cli->words[0]), task->job.id, task->job.attempt, word_of(why)});
+        &(struct pb_fail_request){slice_of(work->cli->words[0]), task->job.id, task->job.attempt, slice_of(why)});
     const uint64_t again_ms = work->entities->response.fail_response.again_ms;
     if (!work_check_result(work)) return false;
 
@@ -190,10 +190,10 @@ static void task_answer_bytes(struct task *task, struct pb_finish_request *ret)
 {
     const struct work_program *program = &task->program;
     if (task->refusals < REFUSALS_BEFORE_SHORT)
-        ret->data = (struct word){program->output, program->output_bytes};
+        ret->data = (struct slice){program->output, program->output_bytes};
     else
-        ret->fields = (struct word){program->output, MIN(program->output_bytes, DEAD_LETTER_BYTES_SHORT)};
-    ret->dead_letter = word_of(task->remark);
+        ret->fields = (struct slice){program->output, MIN(program->output_bytes, DEAD_LETTER_BYTES_SHORT)};
+    ret->dead_letter = slice_of(task->remark);
 }
 
 /* Fill in the answer for an entity. Returns the memory to which the answer points, for free(); may be NULL. */
@@ -216,16 +216,16 @@ static char *task_answer(struct task *task, struct pb_finish_request *ret)
     /* Keep the message form if possible, so that a dead letter can be resent once the state machine is fixed. */
     struct scan scan = text != NULL ? scan_of(text, strlen(text), why)
                                     : scan_of(program->output, MIN(program->output_bytes, bytes_max), why);
-    ret->message = text != NULL ? scan_word(&scan) : word_of(program->output_bytes > bytes_max ? "(truncated)" : "");
+    ret->message = text != NULL ? scan_word(&scan) : slice_of(program->output_bytes > bytes_max ? "(truncated)" : "");
     ret->fields = scan_rest(&scan);
-    ret->dead_letter = word_of(task->remark);
+    ret->dead_letter = slice_of(task->remark);
     return text;
 }
 
 /* The work is done, but the cluster will not learn that. The user needs the answer to end the job by hand. */
 static void task_print_unreported(const struct work *work, const struct task *task, const char *why)
 {
-    struct task_end end = {.outcome = "unreported", .answer = word_of(""), .fields = word_of("")};
+    struct task_end end = {.outcome = "unreported", .answer = slice_of(""), .fields = slice_of("")};
     char output[FAIL_WHY_BYTES];
     if (task->program.pid != 0 || task->program.failure[0] != 0) return;
 
@@ -241,7 +241,7 @@ static bool task_report_answer(struct work *work, struct task *task, const struc
     struct entity_client *entities = work->entities;
     struct task_end end = {.outcome = "done"};
     int rc = ENTITY_CALL(entities, KIND_FINISH, NULL, answer);
-    const struct word why = entities->response.finish_response.dead_letter;
+    const struct slice why = entities->response.finish_response.dead_letter;
     if (!work_check_result(work)) return false;
 
     if (entities->result.code == LOCKSTEP_ABSENT) {
@@ -254,17 +254,17 @@ static bool task_report_answer(struct work *work, struct task *task, const struc
 
         task_print_unreported(work, task, "the cluster rejects the answer for this job");
         return true;
-    } else if (why.bytes > 0) {
+    } else if (why.size > 0) {
         end.outcome = "dead_letter";
-        snprintf(end.why, sizeof end.why, "a dead letter: %.*s", WORD_WHOLE(why));
+        snprintf(end.why, sizeof end.why, "a dead letter: %.*s", SLICE_WHOLE(why));
     }
 
     if (task->remark[0] == 0) {
-        end.answer = answer->data.bytes > 0 ? answer->data : answer->message;
+        end.answer = answer->data.size > 0 ? answer->data : answer->message;
         end.fields = answer->fields;
     } else {
-        end.answer = word_of("");
-        end.fields = word_of("");
+        end.answer = slice_of("");
+        end.fields = slice_of("");
     }
     task_print(work->cli, &task->job, &end);
     return true;
@@ -276,9 +276,9 @@ static bool task_report(struct work *work, struct task *task)
 {
     if (task->program.failure[0] != 0) return task_report_failure(work, task);
 
-    struct pb_finish_request answer = {.queue = word_of(work->cli->words[0]), .id = task->job.id};
-    char *text = task->job.origin.bytes > 0 ? task_answer(task, &answer) : NULL;
-    if (task->job.origin.bytes == 0) task_answer_bytes(task, &answer);
+    struct pb_finish_request answer = {.queue = slice_of(work->cli->words[0]), .id = task->job.id};
+    char *text = task->job.origin.size > 0 ? task_answer(task, &answer) : NULL;
+    if (task->job.origin.size == 0) task_answer_bytes(task, &answer);
 
     bool is_reported = task_report_answer(work, task, &answer);
     free(text);
@@ -295,9 +295,9 @@ static uint32_t work_lease_ms(const struct work *work)
 /* Renew the lease. If it is lost, the program keeps running, because its answer may still arrive first. */
 static void task_renew_lease(struct work *work, struct task *task)
 {
-    int rc = ENTITY_CALL(
-        work->entities, KIND_RENEW, NULL,
-        &(struct pb_renew_request){word_of(work->cli->words[0]), task->job.id, task->job.attempt, work_lease_ms(work)});
+    int rc = ENTITY_CALL(work->entities, KIND_RENEW, NULL,
+                         &(struct pb_renew_request){slice_of(work->cli->words[0]), task->job.id, task->job.attempt,
+                                                    work_lease_ms(work)});
     if (work_check_result(work))
         task->renew_at_ns = rc == EXIT_OK ? cli_now_ns() + work->lease_ns / RENEWALS_PER_LEASE : UINT64_MAX;
 }
@@ -338,7 +338,7 @@ static bool work_renew_task(struct work *work, const struct pb_job *job)
 {
     for (uint32_t i = 0; i < work->task_count; i++) {
         struct task *task = work->tasks[i];
-        if (!word_equals(task->job.id, job->id)) continue;
+        if (!slice_equals(task->job.id, job->id)) continue;
         task->job.attempt = job->attempt;
         task->renew_at_ns = cli_now_ns() + work->lease_ns / RENEWALS_PER_LEASE;
         return true;
@@ -354,7 +354,7 @@ static int task_start(struct work *work, const struct pb_job *job)
     if (task == NULL) return cli_fail(work->cli, EXIT_FAILED, "work", "", "out of memory");
 
     /* The job points into a reply that the next call overwrites. Encoding and decoding it makes a deep copy. */
-    (void)pb_read(word_between(task->bytes, pb_write(task->bytes, job)), &task->job);
+    (void)pb_read(slice_between(task->bytes, pb_write(task->bytes, job)), &task->job);
     task->started_ns = cli_now_ns();
     task->renew_at_ns = task->started_ns + work->lease_ns / RENEWALS_PER_LEASE;
 
@@ -377,7 +377,7 @@ static int work_take_jobs(struct work *work)
     struct entity_client *entities = work->entities;
     int rc = ENTITY_CALL(
         entities, KIND_TAKE, NULL,
-        &(struct pb_take_request){word_of(work->cli->words[0]), (uint32_t)work_capacity(work), work_lease_ms(work)});
+        &(struct pb_take_request){slice_of(work->cli->words[0]), (uint32_t)work_capacity(work), work_lease_ms(work)});
     if (!work_check_result(work)) return EXIT_OK; /* jobs in a lost reply return when their lease ends */
     if (rc != EXIT_OK)
         return cli_fail(work->cli, rc, "work", "see 'lockstep status'", "no job could be taken: %s",
@@ -432,10 +432,10 @@ static void work_name_other_queues(struct work *work)
     if (rc != EXIT_OK) return;
 
     for (struct pb_queue queue; pb_next(&entities->response.list_queues_response.queues, &queue);) {
-        const struct word name = queue.settings.queue;
+        const struct slice name = queue.settings.queue;
         if (queue.jobs == 0) continue;
-        if (word_is(name, work->cli->words[0])) return; /* the first job has just come */
-        text_append(names, sizeof names, "%s%.*s", names[0] != 0 ? ", " : "", WORD_SHOWN(name));
+        if (slice_is(name, work->cli->words[0])) return; /* the first job has just come */
+        text_append(names, sizeof names, "%s%.*s", names[0] != 0 ? ", " : "", SLICE_SHOWN(name));
     }
 
     work->has_named_queues = names[0] != 0;
@@ -451,7 +451,7 @@ static int work_poll_shard(struct work *work, uint64_t *jobs)
     struct entity_client *entities = work->entities;
     const struct pb_queue *queue = &entities->response.queue;
     bool is_read =
-        ENTITY_CALL(entities, KIND_GET_QUEUE, NULL, &(struct pb_queue_name){word_of(work->cli->words[0])}) == EXIT_OK;
+        ENTITY_CALL(entities, KIND_GET_QUEUE, NULL, &(struct pb_queue_name){slice_of(work->cli->words[0])}) == EXIT_OK;
     if (work_check_result(work) && !is_read)
         return cli_fail(work->cli, EXIT_FAILED, "work", "", "%s", entities->result.text);
 

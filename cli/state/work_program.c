@@ -20,35 +20,35 @@ enum { SHELL_CANNOT_RUN = 126, SHELL_NOT_FOUND = 127 };
 
 /* --- in the child --- */
 
-static bool program_export(const char *prefix, struct word name, struct word value)
+static bool program_export(const char *prefix, struct slice name, struct slice value)
 {
     char *variable; /* becomes part of the environment */
-    return asprintf(&variable, "%s%.*s=%.*s", prefix, WORD_WHOLE(name), WORD_WHOLE(value)) >= 0 &&
+    return asprintf(&variable, "%s%.*s=%.*s", prefix, SLICE_WHOLE(name), SLICE_WHOLE(value)) >= 0 &&
            putenv(variable) == 0;
 }
 
 /* A text is exported without quotes and escapes, and a list of numbers without brackets. */
-static bool program_export_field(struct word name, struct word value)
+static bool program_export_field(struct slice name, struct slice value)
 {
     char text[LOCKSTEP_RECORD_BYTES_MAX];
-    struct scan scan = scan_of(value.text, value.bytes, NULL);
+    struct scan scan = scan_of(value.data, value.size, NULL);
     return program_export("FIELD_", name,
-                          scan_string(&scan, text, sizeof text) ? word_of(text) : entity_text_bare_list(value));
+                          scan_string(&scan, text, sizeof text) ? slice_of(text) : entity_text_bare_list(value));
 }
 
 static bool program_export_job(const struct pb_job *job)
 {
     char attempt[24], why[WHY_BYTES];
-    struct scan scan = scan_of(job->fields.text, job->fields.bytes, why);
-    for (struct word name, value; scan_any_field(&scan, &name, &value);)
+    struct scan scan = scan_of(job->fields.data, job->fields.size, why);
+    for (struct slice name, value; scan_any_field(&scan, &name, &value);)
         if (!program_export_field(name, value)) return false;
 
     snprintf(attempt, sizeof attempt, "%" PRIu32, job->attempt);
-    return program_export("JOB_", word_of("ID"), job->id) &&
-           program_export("JOB_", word_of("ATTEMPT"), word_of(attempt)) &&
-           program_export("JOB_", word_of("ENTITY"), job->origin) &&
-           program_export("JOB_", word_of("MESSAGE"), job->message) &&
-           program_export("JOB_", word_of("FIELDS"), job->fields);
+    return program_export("JOB_", slice_of("ID"), job->id) &&
+           program_export("JOB_", slice_of("ATTEMPT"), slice_of(attempt)) &&
+           program_export("JOB_", slice_of("ENTITY"), job->origin) &&
+           program_export("JOB_", slice_of("MESSAGE"), job->message) &&
+           program_export("JOB_", slice_of("FIELDS"), job->fields);
 }
 
 /* Use an in-memory file for standard input. Unlike a pipe, it cannot block if the program does not read. */
@@ -58,10 +58,10 @@ static bool program_write_input(const struct pb_job *job)
     FILE *input = fd >= 0 ? fdopen(fd, "w") : NULL;
     if (input == NULL) return false;
 
-    fprintf(input, "%.*s", WORD_WHOLE(job->message));
+    fprintf(input, "%.*s", SLICE_WHOLE(job->message));
     entity_text_print_fields(input, job->fields);
-    if (job->origin.bytes > 0) fputc('\n', input);
-    fwrite(job->data.text, 1, job->data.bytes, input);
+    if (job->origin.size > 0) fputc('\n', input);
+    fwrite(job->data.data, 1, job->data.size, input);
     return fflush(input) == 0 && lseek(fd, 0, SEEK_SET) == 0 && dup2(fd, STDIN_FILENO) >= 0;
 }
 

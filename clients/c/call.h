@@ -23,15 +23,15 @@ int client_call(struct lockstep_client *client, enum rpc rpc, const uint8_t *req
 int client_call_path(struct lockstep_client *client, const char *path, const uint8_t *request, size_t request_bytes,
                      lockstep_result_callback *callback, void *context);
 
-static inline struct word result_reply(const struct lockstep_result *result)
+static inline struct slice result_reply(const struct lockstep_result *result)
 {
-    return word_of_bytes(result->reply, result->reply_bytes);
+    return slice_of_bytes(result->reply, result->reply_bytes);
 }
 
 /* The request of a method of proto/api/methods.h. */
 struct method_request {
     enum pb_kind kind;
-    struct word bytes;
+    struct slice bytes;
     uint32_t deadline_ms;        /* 0 = the client's default */
     const char *idempotency_key; /* NULL = none; at most 128 bytes */
     bool key_is_brief;           /* the key may be forgotten after a minute */

@@ -121,12 +121,12 @@ static void endpoint_read_referral(struct endpoint *endpoint, const struct grpc_
 
     for (size_t i = 0; i < result->pair_count; i++) {
         const struct grpc_pair *pair = &result->pairs[i];
-        if (grpc_text_equals(pair->name, "lockstep-leader"))
-            snprintf(leader, sizeof leader, "%.*s", (int)pair->value.bytes, pair->value.at);
-        else if (grpc_text_equals(pair->name, "lockstep-referrer"))
-            snprintf(referrer, sizeof referrer, "%.*s", (int)pair->value.bytes, pair->value.at);
-        else if (grpc_text_equals(pair->name, "lockstep-cause"))
-            endpoint->is_foreign = grpc_text_equals(pair->value, "referrer");
+        if (slice_equals(pair->name, slice_of("lockstep-leader")))
+            snprintf(leader, sizeof leader, "%.*s", (int)pair->value.size, pair->value.data);
+        else if (slice_equals(pair->name, slice_of("lockstep-referrer")))
+            snprintf(referrer, sizeof referrer, "%.*s", (int)pair->value.size, pair->value.data);
+        else if (slice_equals(pair->name, slice_of("lockstep-cause")))
+            endpoint->is_foreign = slice_equals(pair->value, slice_of("referrer"));
     }
 
     if (referrer[0] != 0) (void)endpoint_learn(endpoint->client, leader, strtoull(referrer, NULL, 16));
@@ -171,7 +171,7 @@ static void ping_send(struct endpoint *endpoint, uint64_t now_ns)
 {
     struct endpoint_ping *ping = &endpoint->ping;
     struct grpc_client_call *call;
-    int rc = endpoint_start_unary(endpoint, rpc_path(RPC_PING), 0, NULL, 0, word_of(""), &ping_owner, &call);
+    int rc = endpoint_start_unary(endpoint, rpc_path(RPC_PING), 0, NULL, 0, slice_of(""), &ping_owner, &call);
     ping->is_running = rc == 0;
     ping->sent_ns = now_ns;
 
@@ -267,7 +267,7 @@ void endpoint_fail(struct endpoint *endpoint, const char *phase, const char *cau
 
     endpoint_close(endpoint);
     struct lockstep_client *client = endpoint->client;
-    if (&client->endpoints[client->current] == endpoint) endpoint_redirect(endpoint, (struct grpc_text){NULL, 0});
+    if (&client->endpoints[client->current] == endpoint) endpoint_redirect(endpoint, (struct slice){NULL, 0});
 }
 
 /* Close the connection after a read or a write has failed with the errno `error`. A failed TLS handshake is recorded
@@ -521,15 +521,15 @@ void endpoint_ready(struct endpoint *endpoint, uint32_t events)
 
 /* --- choosing an endpoint --- */
 
-void endpoint_redirect(struct endpoint *endpoint, struct grpc_text leader)
+void endpoint_redirect(struct endpoint *endpoint, struct slice leader)
 {
     struct lockstep_client *client = endpoint->client;
     uint32_t self = (uint32_t)(endpoint - client->endpoints);
     char address[LOCKSTEP_ENDPOINT_BYTES_MAX];
 
-    if (leader.bytes > 0 && leader.bytes < sizeof address) {
-        memcpy(address, leader.at, leader.bytes);
-        address[leader.bytes] = 0;
+    if (leader.size > 0 && leader.size < sizeof address) {
+        memcpy(address, leader.data, leader.size);
+        address[leader.size] = 0;
         struct endpoint *to = NULL;
         /* The address comes from a server: if it is not valid, ignore it. */
         if (endpoint_add(client, address, false, &to, NULL, 0) == 0 && to != endpoint) {
@@ -790,21 +790,21 @@ int endpoint_start_call(struct endpoint *endpoint, const char *path, uint64_t ti
     /* Name the expected cluster. If another shard's or cluster's node has this address, it rejects the call instead of
      * serving it. */
     if (cluster_id[0] != 0)
-        all[pair_count++] = (struct grpc_pair){grpc_text("lockstep-cluster-id"), grpc_text(cluster_id)};
+        all[pair_count++] = (struct grpc_pair){slice_of("lockstep-cluster-id"), slice_of(cluster_id)};
     else if (endpoint->referrer[0] != 0)
-        all[pair_count++] = (struct grpc_pair){grpc_text("lockstep-referrer"), grpc_text(endpoint->referrer)};
+        all[pair_count++] = (struct grpc_pair){slice_of("lockstep-referrer"), slice_of(endpoint->referrer)};
     return grpc_client_start(endpoint->codec, path, timeout_ns, all, pair_count, owner, ret);
 }
 
 int endpoint_start_unary(struct endpoint *endpoint, const char *path, uint64_t timeout_ns,
-                         const struct grpc_pair *pairs, size_t pair_count, struct word request, void *owner,
+                         const struct grpc_pair *pairs, size_t pair_count, struct slice request, void *owner,
                          struct grpc_client_call **ret)
 {
     struct grpc_client_call *call;
     int rc = endpoint_start_call(endpoint, path, timeout_ns, pairs, pair_count, owner, &call);
     if (rc != 0) return rc;
 
-    rc = grpc_client_message(call, (const uint8_t *)request.text, request.bytes);
+    rc = grpc_client_message(call, (const uint8_t *)request.data, request.size);
     if (rc != 0) {
         grpc_client_cancel(call);
         return rc;

@@ -400,7 +400,7 @@ struct shard_routes *shards_routes(struct lockstep_client *root);
 struct lockstep_client *shards_client(struct lockstep_client *root, uint32_t number);
 
 /* The client for a request. NULL = the request must wait for the map. */
-struct lockstep_client *shards_choose(struct lockstep_client *root, uint32_t kind, struct word request);
+struct lockstep_client *shards_choose(struct lockstep_client *root, uint32_t kind, struct slice request);
 bool shards_have_cluster(const struct lockstep_client *root, uint64_t cluster_id);
 
 /* Whether the first request for the map has not ended yet. */
@@ -435,7 +435,7 @@ void endpoint_dial(struct endpoint *endpoint, uint64_t now_ns);
 
 /* This endpoint does not lead or cannot serve now: use the leader for the next call. If the leader is not known (""),
  * use the next endpoint. */
-void endpoint_redirect(struct endpoint *endpoint, struct grpc_text leader);
+void endpoint_redirect(struct endpoint *endpoint, struct slice leader);
 
 /* Find or add an address that this cluster advertises. Unless the application has listed that address, no other
  * cluster may serve the calls there (C15). Returns NULL if the address is invalid, or the array is full. */
@@ -452,7 +452,7 @@ void endpoint_drain(struct endpoint *endpoint);
 int endpoint_start_call(struct endpoint *endpoint, const char *path, uint64_t timeout_ns, const struct grpc_pair *pairs,
                         size_t pair_count, void *owner, struct grpc_client_call **ret);
 int endpoint_start_unary(struct endpoint *endpoint, const char *path, uint64_t timeout_ns,
-                         const struct grpc_pair *pairs, size_t pair_count, struct word request, void *owner,
+                         const struct grpc_pair *pairs, size_t pair_count, struct slice request, void *owner,
                          struct grpc_client_call **ret);
 
 /* Handle the events that epoll reported. */
@@ -514,7 +514,7 @@ struct attempt {
     bool is_foreign;   /* the node is not a member of the shard that the call has named */
     uint64_t position; /* with ESKIPPED; for a watch, the oldest position */
     uint32_t retry_after_ms;
-    struct grpc_text leader; /* the leader's address from the trailer; empty = none */
+    struct slice leader; /* the leader's address from the trailer; empty = none */
     char text[LOCKSTEP_TEXT_BYTES_MAX];
 };
 
@@ -646,6 +646,6 @@ int message_results_read(const uint8_t *bytes, size_t n, struct lockstep_result 
                          struct result_texts *texts);
 
 /* Decode the answer to Locate. false = the bytes are malformed. */
-bool status_read(struct word bytes, struct lockstep_status *ret);
+bool status_read(struct slice bytes, struct lockstep_status *ret);
 
 #endif

@@ -24,7 +24,7 @@ static void members_locate_answer(void *owner, struct endpoint *endpoint, const 
     struct lockstep_status status;
 
     /* A node without a cluster has only the addresses in its configuration file, and no id to protect them (C15). */
-    if (status_read(word_of_bytes(bytes, n), &status) && status.cluster_id != 0)
+    if (status_read(slice_of_bytes(bytes, n), &status) && status.cluster_id != 0)
         client_members_learn(endpoint->client, &status);
 }
 
@@ -48,7 +48,7 @@ void client_members_step(struct lockstep_client *client, uint64_t now_ns)
         if (e->state != ENDPOINT_READY || e->draining || e->lists_members) continue;
         if (e->answered_ns < client->members_ns) continue;
 
-        int rc = endpoint_start_unary(e, rpc_path(RPC_LOCATE), 0, NULL, 0, word_of(""), &members_owner,
+        int rc = endpoint_start_unary(e, rpc_path(RPC_LOCATE), 0, NULL, 0, slice_of(""), &members_owner,
                                       &(struct grpc_client_call *){0});
         e->lists_members = rc == 0;
         client->members_ns = now_ns + CLIENT_MEMBERS_MS * CLIENT_MS_NS;

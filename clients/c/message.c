@@ -30,7 +30,7 @@ int attempt_error(enum grpc_status status)
 
 struct pb_propose_request message_of_proposal(const struct lockstep_proposal *proposal)
 {
-    return (struct pb_propose_request){word_of_bytes(proposal->command, proposal->command_bytes), proposal->session,
+    return (struct pb_propose_request){slice_of_bytes(proposal->command, proposal->command_bytes), proposal->session,
                                        proposal->session != 0 ? proposal->seq : 0, proposal->kind};
 }
 
@@ -66,8 +66,8 @@ struct lockstep_result result_of_response(const struct pb_propose_response *resp
         .position = response->position,
         .cluster_id = response->cluster_id,
         .repeated = response->is_repeated,
-        .reply = (const uint8_t *)response->reply.text,
-        .reply_bytes = response->reply.bytes,
+        .reply = (const uint8_t *)response->reply.data,
+        .reply_bytes = response->reply.size,
         .endpoint = endpoint,
         .text = "",
     };
@@ -102,7 +102,7 @@ static enum lockstep_fate fate_of(const struct pb_propose_result *result)
 static const char *result_text(struct result_texts *texts, const struct pb_propose_result *result)
 {
     char text[LOCKSTEP_TEXT_BYTES_MAX];
-    snprintf(text, sizeof text, "%.*s", WORD_WHOLE(result->error));
+    snprintf(text, sizeof text, "%.*s", SLICE_WHOLE(result->error));
     for (unsigned i = 0; i < texts->count; i++)
         if (strcmp(texts->texts[i], text) == 0) return texts->texts[i];
 
@@ -137,7 +137,7 @@ int message_results_read(const uint8_t *bytes, size_t n, struct lockstep_result 
 
     /* Surplus results would mean that the answer belongs to a different message. */
     struct pb_propose_stream_response rest;
-    const struct word unread = word_of_bytes(results.rest.at, (size_t)(results.rest.end - results.rest.at));
+    const struct slice unread = slice_of_bytes(results.rest.at, (size_t)(results.rest.end - results.rest.at));
     if (!pb_read(unread, &rest) || rest.results.count != 0) return LOCKSTEP_EPROTO;
     return 0;
 }
@@ -148,7 +148,7 @@ size_t lockstep_ask_write(void *to, size_t capacity, const char *address, const 
                       (int)LOCKSTEP_QUERY_READ == KIND_READ,
                   "as in the API");
 
-    const struct pb_ask_request request = {word_of(address), word_of(message), word_of(fields), 0};
+    const struct pb_ask_request request = {slice_of(address), slice_of(message), slice_of(fields), 0};
     const size_t bytes = pb_bytes(&request);
     if (bytes <= capacity) (void)pb_write(to, &request);
     return bytes;
@@ -160,7 +160,7 @@ int lockstep_answer_read(const struct lockstep_result *result, struct lockstep_a
     if (result->error != 0 || result->code != 0) return LOCKSTEP_EINVAL;
     if (!pb_read(result_reply(result), &response)) return LOCKSTEP_EPROTO;
 
-    *ret = (struct lockstep_answer){response.phase.text, response.answer.text, response.phase.bytes,
-                                    response.answer.bytes};
+    *ret =
+        (struct lockstep_answer){response.phase.data, response.answer.data, response.phase.size, response.answer.size};
     return 0;
 }

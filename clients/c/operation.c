@@ -258,11 +258,11 @@ static void result_take_first(struct lockstep_result *result, const struct opera
 
 /* Return the command or query inside the encoded request. Decoding cannot fail, because this file has encoded the
  * request. */
-static struct word operation_payload(const struct operation *operation)
+static struct slice operation_payload(const struct operation *operation)
 {
     union pb_any request;
     const struct pb_type *type = operation_appends(operation) ? &pb_propose_request : &pb_query_request;
-    lk_assert(pb_read_as(type, word_of_bytes(operation->request, operation->request_bytes), &request));
+    lk_assert(pb_read_as(type, slice_of_bytes(operation->request, operation->request_bytes), &request));
     return operation_appends(operation) ? request.propose_request.command : request.query_request.query;
 }
 
@@ -272,7 +272,7 @@ static struct word operation_payload(const struct operation *operation)
 static void result_fail_pending(struct lockstep_result *result, const struct operation *operation,
                                 char error[PENDING_ERROR_BYTES_MAX])
 {
-    struct pb_error pending = {.code = LOCKSTEP_PENDING, .message = word_of("the reply has not come yet")};
+    struct pb_error pending = {.code = LOCKSTEP_PENDING, .message = slice_of("the reply has not come yet")};
     result->fate = result->error == LOCKSTEP_ENOTFOUND ? LOCKSTEP_UNKNOWN : LOCKSTEP_APPLIED;
     if (result->fate == LOCKSTEP_UNKNOWN) {
         result->text = "the cluster was restored or recovered while the reply was pending";
@@ -322,14 +322,14 @@ static int operation_propose(struct lockstep_client *client, struct pb_propose_r
 
 /* Start an operation of the same kind as `old` on another client. A proposal loses its session and seq, which are
  * valid only in the old shard. */
-static int operation_copy_request(const struct operation *old, struct lockstep_client *to, struct word payload,
+static int operation_copy_request(const struct operation *old, struct lockstep_client *to, struct slice payload,
                                   struct operation **ret)
 {
     struct pb_query_request query;
     if (operation_appends(old))
         return operation_propose(to, (struct pb_propose_request){payload, .kind = old->kind}, 0, true, ret);
 
-    lk_assert(pb_read(word_of_bytes(old->request, old->request_bytes), &query));
+    lk_assert(pb_read(slice_of_bytes(old->request, old->request_bytes), &query));
     query.query = payload;
     return operation_query(to, query_for_shard(to, query), 0, true, NULL, NULL, ret);
 }
@@ -351,7 +351,7 @@ static void operation_await_map(struct operation *operation)
 /* Replace the operation with a new one on another shard's client, which starts after a pause. This is safe only if
  * the old shard has certainly not applied the command, or if the command has an idempotency key, which moves with
  * its bucket (C9). Returns false if the old operation stays in place. */
-static bool operation_move(struct operation *old, struct lockstep_client *to, struct word payload, uint32_t pause_ms)
+static bool operation_move(struct operation *old, struct lockstep_client *to, struct slice payload, uint32_t pause_ms)
 {
     struct operation *new;
     if (to == NULL || operation_copy_request(old, to, payload, &new) != 0) return false;
@@ -400,7 +400,7 @@ static bool operation_may_move(const struct operation *operation)
 static void operation_reroute(struct operation *operation)
 {
     struct lockstep_client *client = operation->client, *root = client_root(client);
-    const struct word payload = operation_payload(operation);
+    const struct slice payload = operation_payload(operation);
 
     /* A list walks through the shards by following redirects. The map would send it back to its starting shard, so a
      * list stays where it is. */
@@ -560,7 +560,7 @@ static int attempt_start(struct operation *operation, struct endpoint *endpoint,
     size_t pair_count = attempt_metadata(operation, pairs);
     int rc =
         endpoint_start_unary(endpoint, path, timeout_ns, pairs, pair_count,
-                             word_of_bytes(operation->request, operation->request_bytes), operation, &operation->call);
+                             slice_of_bytes(operation->request, operation->request_bytes), operation, &operation->call);
     if (rc != 0) return rc;
 
     TAILQ_REMOVE(&client->waiting, operation, link);
@@ -701,7 +701,7 @@ static void attempt_check_silence(struct operation *operation, uint64_t now_ns)
     snprintf(operation->at->cause, sizeof operation->at->cause, "%s", failed.text);
     grpc_client_cancel(operation->call);
     operation->call = NULL;
-    endpoint_redirect(operation->at, (struct grpc_text){NULL, 0});
+    endpoint_redirect(operation->at, (struct slice){NULL, 0});
     attempt_failed(operation, &failed, false);
 }
 
@@ -811,11 +811,11 @@ void operation_step(struct lockstep_client *client, uint64_t now_ns)
 }
 
 /* Parse a decimal trailer. To prevent overflow, further digits are ignored once the value has reached `enough`. */
-static uint64_t trailer_number(struct grpc_text text, uint64_t enough)
+static uint64_t trailer_number(struct slice text, uint64_t enough)
 {
     uint64_t value = 0;
-    for (size_t i = 0; i < text.bytes && text.at[i] >= '0' && text.at[i] <= '9' && value < enough; i++)
-        value = value * 10 + (uint64_t)(text.at[i] - '0');
+    for (size_t i = 0; i < text.size && text.data[i] >= '0' && text.data[i] <= '9' && value < enough; i++)
+        value = value * 10 + (uint64_t)(text.data[i] - '0');
     return value;
 }
 
@@ -826,18 +826,18 @@ void attempt_read(const struct grpc_client_result *result, struct attempt *ret)
 
     for (size_t i = 0; i < result->pair_count; i++) {
         const struct grpc_pair *pair = &result->pairs[i];
-        if (grpc_text_equals(pair->name, "lockstep-outcome")) {
-            ret->not_appended = grpc_text_equals(pair->value, "not-appended");
-            ret->is_pending = grpc_text_equals(pair->value, "pending");
-            skipped = grpc_text_equals(pair->value, "skipped");
-        } else if (grpc_text_equals(pair->name, "lockstep-position")) {
+        if (slice_equals(pair->name, slice_of("lockstep-outcome"))) {
+            ret->not_appended = slice_equals(pair->value, slice_of("not-appended"));
+            ret->is_pending = slice_equals(pair->value, slice_of("pending"));
+            skipped = slice_equals(pair->value, slice_of("skipped"));
+        } else if (slice_equals(pair->name, slice_of("lockstep-position"))) {
             ret->position = trailer_number(pair->value, UINT64_MAX / 10);
-        } else if (grpc_text_equals(pair->name, "lockstep-cause")) {
-            by_machine = grpc_text_equals(pair->value, "machine");
-            ret->is_foreign = grpc_text_equals(pair->value, "cluster");
-        } else if (grpc_text_equals(pair->name, "lockstep-leader")) {
+        } else if (slice_equals(pair->name, slice_of("lockstep-cause"))) {
+            by_machine = slice_equals(pair->value, slice_of("machine"));
+            ret->is_foreign = slice_equals(pair->value, slice_of("cluster"));
+        } else if (slice_equals(pair->name, slice_of("lockstep-leader"))) {
             ret->leader = pair->value;
-        } else if (grpc_text_equals(pair->name, "lockstep-retry-after-ms")) {
+        } else if (slice_equals(pair->name, slice_of("lockstep-retry-after-ms"))) {
             ret->retry_after_ms = (uint32_t)trailer_number(pair->value, 100000);
             retry_after = true;
         }
@@ -845,7 +845,7 @@ void attempt_read(const struct grpc_client_result *result, struct attempt *ret)
 
     /* Several errors share a gRPC status, and the trailers distinguish them. */
     ret->error = attempt_error((enum grpc_status)result->status);
-    bool not_leader = ret->leader.bytes > 0 || ret->not_appended;
+    bool not_leader = ret->leader.size > 0 || ret->not_appended;
     if (result->status == GRPC_FAILED_PRECONDITION && !not_leader) ret->error = LOCKSTEP_EINVAL;
     if (result->status == GRPC_RESOURCE_EXHAUSTED && !retry_after) ret->error = LOCKSTEP_ETOOBIG;
     if (result->status == GRPC_ABORTED && skipped) ret->error = LOCKSTEP_ESKIPPED;
@@ -853,8 +853,8 @@ void attempt_read(const struct grpc_client_result *result, struct attempt *ret)
     if (result->status == GRPC_INTERNAL && by_machine) ret->error = LOCKSTEP_EMACHINE;
 
     if (ret->error == 0) return;
-    if (result->message.bytes > 0)
-        snprintf(ret->text, sizeof ret->text, "%.*s", (int)result->message.bytes, result->message.at);
+    if (result->message.size > 0)
+        snprintf(ret->text, sizeof ret->text, "%.*s", (int)result->message.size, result->message.data);
     else
         snprintf(ret->text, sizeof ret->text, "%s (%s)", lockstep_error_text(ret->error),
                  grpc_status_name(result->status));
@@ -951,7 +951,7 @@ static void operation_retry(struct operation *operation, const struct attempt *f
 
     /* Follow the first redirects without a pause. During an election, nodes may name each other as leader, so
      * further redirects back off. */
-    bool immediately = failed->leader.bytes > 0 && operation->redirects++ < CLIENT_REDIRECTS_AT_ONCE;
+    bool immediately = failed->leader.size > 0 && operation->redirects++ < CLIENT_REDIRECTS_AT_ONCE;
     if (immediately) {
         operation_schedule(operation, UINT64_MAX);
         wait_for_connection(operation->client, operation);
@@ -1022,7 +1022,7 @@ static void operation_answer(void *owner, struct endpoint *from, const uint8_t *
 static bool read_answer(const struct operation *operation, struct lockstep_result *result,
                         struct lockstep_status *status)
 {
-    const struct word bytes = word_of_bytes(operation->answer, operation->answer_bytes);
+    const struct slice bytes = slice_of_bytes(operation->answer, operation->answer_bytes);
     struct pb_propose_response response = {.reply = bytes};
 
     if (!operation->raw && operation->rpc == RPC_LOCATE) return status_read(bytes, status);
@@ -1058,7 +1058,7 @@ static void operation_await_reply(struct operation *operation, struct lockstep_r
     /* With min_index, a lagging node waits until it has applied the command before it looks for the reply. */
     char bytes[PENDING_ERROR_BYTES_MAX];
     const char *end = pb_bytes(&reply) <= sizeof bytes ? pb_write(bytes, &reply) : bytes;
-    const struct pb_query_request query = {.query = word_between(bytes, end),
+    const struct pb_query_request query = {.query = slice_between(bytes, end),
                                            .kind = KIND_AWAIT_REPLY,
                                            .consistency = CONSISTENCY_FOLLOWER,
                                            .min_index = pending->index,
@@ -1110,8 +1110,8 @@ static void operation_leave_shard(struct operation *operation, const struct lock
     struct lockstep_client *to = is_moved ? shards_client(root, moved.shard) : NULL;
 
     /* A redirect that carries a new request is progress, as when a list continues at the next shard. */
-    const uint32_t hops = moved.request.bytes > 0 ? 0 : operation->hops;
-    const struct word payload = moved.request.bytes > 0 ? moved.request : operation_payload(operation);
+    const uint32_t hops = moved.request.size > 0 ? 0 : operation->hops;
+    const struct slice payload = moved.request.size > 0 ? moved.request : operation_payload(operation);
 
     /* A session returns the stored result for a repeated seq. This rejection therefore proves that no earlier
      * attempt was applied either, so the command can safely get a new seq at another shard. */
@@ -1188,7 +1188,7 @@ static void operation_call_end(void *owner, struct endpoint *from, const struct 
     const int32_t code = operation->kind != KIND_PLAIN ? result.code : 0;
     char why[LOCKSTEP_TEXT_BYTES_MAX];
     if (code != 0) {
-        snprintf(why, sizeof why, "%.*s", WORD_WHOLE(pb_error_of(code, result_reply(&result)).message));
+        snprintf(why, sizeof why, "%.*s", SLICE_WHOLE(pb_error_of(code, result_reply(&result)).message));
         result.text = why;
     }
 
@@ -1283,7 +1283,7 @@ int client_propose(struct lockstep_client *client, const struct lockstep_proposa
     bool is_routed = client->root == NULL && proposal->session == 0 && kind_is_routed(proposal->kind);
     struct lockstep_client *to = client;
     if (is_routed)
-        to = shards_choose(client, proposal->kind, word_of_bytes(proposal->command, proposal->command_bytes));
+        to = shards_choose(client, proposal->kind, slice_of_bytes(proposal->command, proposal->command_bytes));
     if (to != NULL) client = to;
 
     const char *key = proposal->idempotency_key;
@@ -1324,7 +1324,7 @@ static int client_query(struct lockstep_client *client, const struct lockstep_qu
     if (query->min_index != 0 && query->cluster_id == 0) return LOCKSTEP_EINVAL;
 
     const bool is_routed = client->root == NULL && kind_is_routed(query->kind);
-    struct pb_query_request request = {.query = word_of_bytes(query->query, query->query_bytes),
+    struct pb_query_request request = {.query = slice_of_bytes(query->query, query->query_bytes),
                                        .kind = query->kind,
                                        .consistency = (enum pb_consistency)query->consistency,
                                        .min_index = query->min_index,
@@ -1350,11 +1350,11 @@ int lockstep_query(struct lockstep_client *client, const struct lockstep_query *
 int client_request(struct lockstep_client *client, const struct method_request *request,
                    lockstep_result_callback *callback, void *context)
 {
-    const struct word bytes = request->bytes;
+    const struct slice bytes = request->bytes;
     const struct lockstep_query query = {
-        .query = bytes.text, .query_bytes = bytes.bytes, .kind = request->kind, .deadline_ms = request->deadline_ms};
-    const struct lockstep_proposal proposal = {.command = bytes.text,
-                                               .command_bytes = bytes.bytes,
+        .query = bytes.data, .query_bytes = bytes.size, .kind = request->kind, .deadline_ms = request->deadline_ms};
+    const struct lockstep_proposal proposal = {.command = bytes.data,
+                                               .command_bytes = bytes.size,
                                                .kind = request->kind,
                                                .deadline_ms = request->deadline_ms,
                                                .idempotency_key = request->idempotency_key};

@@ -48,7 +48,7 @@ static bool search_want(struct endpoint *endpoint, uint64_t now_ns)
 
 static void search_ask(struct endpoint *endpoint)
 {
-    int rc = endpoint_start_unary(endpoint, rpc_path(RPC_LOCATE), 0, NULL, 0, word_of(""), &locate_owner,
+    int rc = endpoint_start_unary(endpoint, rpc_path(RPC_LOCATE), 0, NULL, 0, slice_of(""), &locate_owner,
                                   &(struct grpc_client_call *){0});
     endpoint->locate = rc == 0 ? LOCATE_SENT : LOCATE_NONE;
 }
@@ -118,7 +118,7 @@ static void search_answer(void *owner, struct endpoint *endpoint, const uint8_t 
     struct lockstep_client *client = endpoint->client;
     uint64_t now_ns = client_now_ns();
     struct lockstep_status status;
-    if (!status_read(word_of_bytes(bytes, n), &status)) return;
+    if (!status_read(slice_of_bytes(bytes, n), &status)) return;
 
     endpoint->member_id = status.member_id;
 

@@ -148,7 +148,7 @@ void session_close(struct client_session *session)
     session->state = SESSION_NONE;
     struct lockstep_client *client = session->client;
     char bytes[16]; /* CloseSessionRequest has the form of KeepAliveRequest */
-    const struct word request = word_between(bytes, pb_write(bytes, &(struct pb_keep_alive_request){session->id}));
+    const struct slice request = slice_between(bytes, pb_write(bytes, &(struct pb_keep_alive_request){session->id}));
 
     /* Best effort: use an existing connection, and never dial. */
     for (uint32_t i = 0; i < client->endpoint_count; i++) {

@@ -49,7 +49,7 @@ struct lockstep_client *shards_client(struct lockstep_client *root, uint32_t num
     return *client;
 }
 
-struct lockstep_client *shards_choose(struct lockstep_client *root, uint32_t kind, struct word request)
+struct lockstep_client *shards_choose(struct lockstep_client *root, uint32_t kind, struct slice request)
 {
     const struct shard_routes *routes = root->routes;
     if (routes != NULL && routes->has_asked && routes->map.last == 0)

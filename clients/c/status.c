@@ -5,9 +5,9 @@
 
 #include "clients/c/internal.h"
 
-#define COPY_TEXT(to, word) (void)snprintf(to, sizeof(to), "%.*s", WORD_WHOLE(word))
+#define COPY_TEXT(to, word) (void)snprintf(to, sizeof(to), "%.*s", SLICE_WHOLE(word))
 
-bool status_read(struct word bytes, struct lockstep_status *ret)
+bool status_read(struct slice bytes, struct lockstep_status *ret)
 {
     struct pb_locate_response from;
     if (!pb_read(bytes, &from)) return false;

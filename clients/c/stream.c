@@ -241,7 +241,7 @@ static void stream_located(void *context, const struct lockstep_result *result, 
     if (status->leader_client[0] == 0)
         snprintf(endpoint->cause, sizeof endpoint->cause, "no leader is known (%s)", status->role);
     (void)endpoint_learn(stream->client, status->leader_client, status->cluster_id);
-    endpoint_redirect(endpoint, grpc_text(status->leader_client));
+    endpoint_redirect(endpoint, slice_of(status->leader_client));
     /* client_may_be_forwarded() looks at the leader that endpoint_redirect() has just stored */
     if (status->leader_client[0] != 0 && client_may_be_forwarded(stream->client)) {
         open_call(stream, endpoint, false);
@@ -275,7 +275,7 @@ static bool stream_give_up(struct lockstep_stream *stream, uint64_t now_ns)
 
     snprintf(stream->at->cause, sizeof stream->at->cause, "%s", text);
     grpc_client_cancel(stream->call);
-    endpoint_redirect(stream->at, (struct grpc_text){NULL, 0});
+    endpoint_redirect(stream->at, (struct slice){NULL, 0});
     stream_lose_call(stream, late ? LOCKSTEP_ETIMEDOUT : LOCKSTEP_EUNKNOWN, LOCKSTEP_UNKNOWN, text, false);
     stream->quiet_ms *= 2; /* for the next call: do not send the same messages to a slow cluster again and again */
     return true;
@@ -474,7 +474,7 @@ static void stream_answer(void *owner, struct endpoint *from, const uint8_t *byt
     /* Resend the whole message on a new call. The session deduplicates the commands that were applied. */
     if (stream->in_session && open != NULL) {
         grpc_client_cancel(stream->call);
-        endpoint_redirect(stream->at, (struct grpc_text){NULL, 0});
+        endpoint_redirect(stream->at, (struct slice){NULL, 0});
         stream_lose_call(stream, LOCKSTEP_EUNKNOWN, LOCKSTEP_UNKNOWN, open->text, false);
         return;
     }
@@ -521,5 +521,5 @@ static void stream_call_end(void *owner, struct endpoint *from, const struct grp
     enum lockstep_fate fate = attempt.not_appended && !stream->in_session ? LOCKSTEP_NOT_APPENDED : LOCKSTEP_UNKNOWN;
     bool transient = attempt.error == LOCKSTEP_ENOTLEADER || attempt.error == LOCKSTEP_EUNAVAILABLE;
     if (transient && !attempt.not_appended && stream->message_count > 0) attempt.error = LOCKSTEP_EUNKNOWN;
-    stream_lose_call(stream, attempt.error, fate, attempt.text, attempt.leader.bytes > 0);
+    stream_lose_call(stream, attempt.error, fate, attempt.text, attempt.leader.size > 0);
 }

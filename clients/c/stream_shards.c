@@ -413,10 +413,10 @@ static struct routed_command *routed_set_command(struct routed_message *message,
                                                  struct lockstep_proposal proposal, uint8_t **end)
 {
     struct routed_command *command = &message->commands[nth];
-    const struct word bytes = word_of_bytes(proposal.command, proposal.command_bytes);
-    proposal.command = memcpy(*end, bytes.text, bytes.bytes);
-    uint8_t *copy_end = *end + bytes.bytes;
-    *end += bytes.bytes + EPOCH_BYTES;
+    const struct slice bytes = slice_of_bytes(proposal.command, proposal.command_bytes);
+    proposal.command = memcpy(*end, bytes.data, bytes.size);
+    uint8_t *copy_end = *end + bytes.size;
+    *end += bytes.size + EPOCH_BYTES;
     proposal.deadline_ms = message->routed->stream->options.deadline_ms;
 
     *command = (struct routed_command){.message = message,
@@ -465,7 +465,7 @@ bool routed_adopt(struct routed_stream *routed, const struct stream_message *ans
         struct routed_command *command = routed_set_command(
             message, i,
             (struct lockstep_proposal){
-                .command = request.command.text, .command_bytes = request.command.bytes, .kind = request.kind},
+                .command = request.command.data, .command_bytes = request.command.size, .kind = request.kind},
             &end);
 
         routed_keep_result(command, &results[i]);

@@ -185,7 +185,7 @@ static void watch_move(struct lockstep_watch *watch, int error, const char *text
     if (watch->call != NULL) grpc_client_cancel(watch->call);
     watch->call = NULL;
     if (watch->at->state == ENDPOINT_READY) snprintf(watch->at->cause, sizeof watch->at->cause, "%s", text);
-    endpoint_redirect(watch->at, (struct grpc_text){NULL, 0});
+    endpoint_redirect(watch->at, (struct slice){NULL, 0});
     watch_pause(watch, error, text);
 }
 
@@ -371,9 +371,9 @@ static void watch_await_response(struct lockstep_watch *watch, uint32_t quiet_pe
 static void watch_deliver(const struct lockstep_watch_options *o, const struct pb_event *event)
 {
     const struct pb_command *logged = &event->command;
-    const uint8_t *data = (const uint8_t *)event->data.text;
+    const uint8_t *data = (const uint8_t *)event->data.data;
     char client[LOCKSTEP_NAME_BYTES_MAX] = "";
-    if (o->commands) snprintf(client, sizeof client, "%.*s", WORD_WHOLE(logged->client));
+    if (o->commands) snprintf(client, sizeof client, "%.*s", SLICE_WHOLE(logged->client));
 
     const struct lockstep_watched_command command = {
         .record = {.index = logged->index,
@@ -385,18 +385,18 @@ static void watch_deliver(const struct lockstep_watch_options *o, const struct p
                    .kind = logged->kind,
                    .client = client,
                    .payload = data,
-                   .payload_bytes = (uint32_t)event->data.bytes},
+                   .payload_bytes = (uint32_t)event->data.size},
         .effect = (enum lockstep_effect)logged->effect,
         .code = logged->code,
-        .reply = logged->reply_left_out ? NULL : (const uint8_t *)logged->reply.text,
-        .reply_bytes = logged->reply_left_out ? 0 : logged->reply.bytes,
+        .reply = logged->reply_left_out ? NULL : (const uint8_t *)logged->reply.data,
+        .reply_bytes = logged->reply_left_out ? 0 : logged->reply.size,
     };
 
     o->event(o->context, &(struct lockstep_event){.at = {o->start.cluster_id, event->position, event->number},
-                                                  .name = (const uint8_t *)event->name.text,
-                                                  .name_bytes = event->name.bytes,
+                                                  .name = (const uint8_t *)event->name.data,
+                                                  .name_bytes = event->name.size,
                                                   .data = data,
-                                                  .data_bytes = event->data.bytes,
+                                                  .data_bytes = event->data.size,
                                                   .command = o->commands ? &command : NULL});
 }
 
@@ -409,7 +409,7 @@ static void watch_answer(void *owner, struct endpoint *from, const uint8_t *byte
     struct lockstep_watch_options *o = &watch->options;
 
     struct pb_watch_response response;
-    if (!pb_read(word_of_bytes(bytes, n), &response) || pb_bytes(&response.next) == 0) {
+    if (!pb_read(slice_of_bytes(bytes, n), &response) || pb_bytes(&response.next) == 0) {
         watch_move(watch, LOCKSTEP_EPROTO, "protocol: the response to Watch is malformed");
         return;
     }
@@ -435,14 +435,14 @@ static void watch_answer(void *owner, struct endpoint *from, const uint8_t *byte
 static int watch_call_start(struct lockstep_watch *watch)
 {
     const struct lockstep_watch_options *o = &watch->options;
-    const struct pb_watch_request request = {.prefix = word_of_bytes(watch->prefix, o->prefix_bytes),
+    const struct pb_watch_request request = {.prefix = slice_of_bytes(watch->prefix, o->prefix_bytes),
                                              .start = {o->start.cluster_id, o->start.position, o->start.number},
                                              .commands = o->commands,
                                              .exact = o->exact};
     char bytes[WATCH_PREFIX_BYTES_MAX + 64];
     if (watch->at->state != ENDPOINT_READY) return LOCKSTEP_ECLOSED;
     return endpoint_start_unary(watch->at, rpc_path(RPC_WATCH), 0, NULL, 0,
-                                word_between(bytes, pb_write(bytes, &request)), watch, &watch->call);
+                                slice_between(bytes, pb_write(bytes, &request)), watch, &watch->call);
 }
 
 /* Handle the result of Locate, and start the Watch call at the member that has answered. */

@@ -406,12 +406,12 @@ static void child_main_watch(void)
         code = CHILD_UNANSWERED;
     }
 
-    const struct kit_message before = kit_message_first(word_of_buffer(&self.watched));
-    if (!change.is_first && before.number == code && word_equals(before.head, word_of_bytes(body.at, body.count)))
+    const struct kit_message before = kit_message_first(slice_of_buffer(&self.watched));
+    if (!change.is_first && before.number == code && slice_equals(before.head, slice_of_bytes(body.at, body.count)))
         return;
 
     buffer_clear(&self.watched);
-    kit_message_put(&self.watched, code, word_of_bytes(body.at, body.count), BYTES_OF(change));
+    kit_message_put(&self.watched, code, slice_of_bytes(body.at, body.count), BYTES_OF(change));
     child_main_send(&runner_channel(self.runner)->state, buffer_bytes(&self.watched), buffer_count(&self.watched));
 }
 
@@ -482,7 +482,7 @@ static void child_main_do_work(void)
 static struct lockstep_layout child_main_describe_layout(const struct lockstep_layout *layout, struct buffer *layouts)
 {
     struct lockstep_layout copy = *layout, nested[LOCKSTEP_NESTED_MAX];
-    kit_append(layouts, word_between((char *)nested, (char *)layout_detach(&copy, nested)));
+    kit_append(layouts, slice_between((char *)nested, (char *)layout_detach(&copy, nested)));
     return copy;
 }
 

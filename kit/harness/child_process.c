@@ -181,22 +181,22 @@ static void child_process_take_event(struct child_process *child, struct mailbox
     if (record.type != RECORD_EVENT || record.count < sizeof head) return;
     memcpy(&head, record.bytes, sizeof head);
 
-    struct word all = {(const char *)record.bytes + sizeof head, record.count - sizeof head};
-    if (head.name_bytes <= all.bytes)
-        kit_message_put(&child->events, (int32_t)head.position, (struct word){all.text, head.name_bytes},
-                        (struct word){all.text + head.name_bytes, all.bytes - head.name_bytes});
+    struct slice all = {(const char *)record.bytes + sizeof head, record.count - sizeof head};
+    if (head.name_bytes <= all.size)
+        kit_message_put(&child->events, (int32_t)head.position, (struct slice){all.data, head.name_bytes},
+                        (struct slice){all.data + head.name_bytes, all.size - head.name_bytes});
 }
 
-void child_step_split(struct word responses, struct buffer *to)
+void child_step_split(struct slice responses, struct buffer *to)
 {
-    for (struct word rest = responses; rest.bytes >= STEP_PREFIX_BYTES;) {
+    for (struct slice rest = responses; rest.size >= STEP_PREFIX_BYTES;) {
         /* The gRPC prefix is a flag byte and a big-endian length. */
         size_t count = 0;
-        for (int i = 1; i < STEP_PREFIX_BYTES; i++) count = count << 8 | (uint8_t)rest.text[i];
+        for (int i = 1; i < STEP_PREFIX_BYTES; i++) count = count << 8 | (uint8_t)rest.data[i];
 
-        const struct word response = {rest.text + STEP_PREFIX_BYTES, MIN(count, rest.bytes - STEP_PREFIX_BYTES)};
+        const struct slice response = {rest.data + STEP_PREFIX_BYTES, MIN(count, rest.size - STEP_PREFIX_BYTES)};
         kit_message_put(to, CHILD_STEP_RESPONSE, NO_BYTES, response);
-        rest = (struct word){response.text + response.bytes, rest.bytes - STEP_PREFIX_BYTES - response.bytes};
+        rest = (struct slice){response.data + response.size, rest.size - STEP_PREFIX_BYTES - response.size};
     }
 }
 
@@ -207,7 +207,7 @@ static void child_process_take_chunk(struct child_process *child, const struct r
     struct step_chunk chunk = {.status = LOCKSTEP_GRPC_INTERNAL, .text = lockstep_text("the step has no result")};
     struct buffer parts = {0};
     if (reply->error == 0) (void)step_chunk_read(reply->body, reply->body_bytes, &chunk);
-    kit_append(&child->responses, (struct word){chunk.responses.at, chunk.responses.count});
+    kit_append(&child->responses, (struct slice){chunk.responses.at, chunk.responses.count});
     if (reply->is_partial) return;
 
     /* A response that comes in parts is delivered whole or not at all (SV22). */
@@ -215,17 +215,17 @@ static void child_process_take_chunk(struct child_process *child, const struct r
     child->rest_bytes = chunk.rest_bytes;
     if (chunk.rest_bytes > 0) {
         buffer_clear(&child->cursor);
-        kit_append(&child->cursor, (struct word){chunk.cursor.at, chunk.cursor.count});
+        kit_append(&child->cursor, (struct slice){chunk.cursor.at, chunk.cursor.count});
         return;
     }
 
-    child_step_split(word_of_buffer(&child->responses), &parts);
-    const struct word text = {chunk.text.at, chunk.text.count};
+    child_step_split(slice_of_buffer(&child->responses), &parts);
+    const struct slice text = {chunk.text.at, chunk.text.count};
     if (chunk.status == 0 && chunk.next != STEP_NEXT_NONE && chunk.next != STEP_NEXT_WITH_REQUEST)
         kit_message_put(&parts, chunk.next == STEP_NEXT_AT_ONCE ? CHILD_STEP_CONTINUES : CHILD_STEP_WAITS, text,
                         NO_BYTES);
     kit_message_put(&child->output, chunk.status == 0 || chunk.is_refusal ? chunk.status : CHILD_UNANSWERED,
-                    chunk.status != 0 ? text : NO_BYTES, word_of_buffer(&parts));
+                    chunk.status != 0 ? text : NO_BYTES, slice_of_buffer(&parts));
 
     buffer_close(&parts);
     buffer_clear(&child->responses);
@@ -236,15 +236,15 @@ static void child_process_take_chunk(struct child_process *child, const struct r
  * at the front of child->events. */
 static void child_process_take_answer(struct child_process *child, const struct runner_answer *answer)
 {
-    struct word events = word_of_buffer(&child->events), later = events;
+    struct slice events = slice_of_buffer(&child->events), later = events;
     while (kit_message_first(later).number == (int32_t)answer->position &&
            kit_message_take(&later, &(struct kit_message){0}))
         continue;
-    events.bytes -= later.bytes;
+    events.size -= later.size;
 
     kit_message_put(&child->output, answer->reply.error != 0 ? CHILD_UNANSWERED : answer->reply.code,
-                    (struct word){(const char *)answer->reply.body, answer->reply.body_bytes}, events);
-    if (events.bytes > 0) buffer_consume(&child->events, events.bytes);
+                    (struct slice){(const char *)answer->reply.body, answer->reply.body_bytes}, events);
+    if (events.size > 0) buffer_consume(&child->events, events.size);
 }
 
 /* Handle a record of the snapshot mailbox. During an upgrade the bytes go straight to the next version's process, so
@@ -260,7 +260,7 @@ static void child_process_take_state(struct child_process *child, struct mailbox
     } else if (record.type == RECORD_STATE && child->successor != NULL) {
         (void)child_process_put_state(child->successor, record.bytes, record.count);
     } else if (record.type == RECORD_STATE) {
-        kit_append(&child->output, (struct word){(const char *)record.bytes, record.count});
+        kit_append(&child->output, (struct slice){(const char *)record.bytes, record.count});
     }
 }
 
@@ -334,7 +334,7 @@ static bool child_process_finish(struct child_process *child, enum child_request
     buffer_close(&child->finished);
     child->finished = child->output;
     child->output = (struct buffer){0};
-    child->answer = word_of_buffer(&child->finished);
+    child->answer = slice_of_buffer(&child->finished);
 
     /* The plugin can write to the shared page, so copy the reports, and then terminate and bound the copies. */
     struct broken_invariant *broken = &child->page->broken;
@@ -563,12 +563,12 @@ static bool child_process_seal_entry(struct child_process *child)
 }
 
 bool child_process_add_command(struct child_process *child, enum pb_kind kind, const char *client,
-                               struct child_stamp stamp, struct word payload)
+                               struct child_stamp stamp, struct slice payload)
 {
-    const struct command_header command = {.bytes = (uint32_t)payload.bytes,
+    const struct command_header command = {.bytes = (uint32_t)payload.size,
                                            .kind = (uint16_t)kind,
                                            .client_bytes = (uint16_t)(client[0] != 0 ? strlen(client) + 1 : 0)};
-    size_t bytes = ENTRY_HEADER_BYTES + command_bytes(payload.bytes + command.client_bytes);
+    size_t bytes = ENTRY_HEADER_BYTES + command_bytes(payload.size + command.client_bytes);
     if (bytes > ENTRY_BYTES_MAX) return child_process_fail(child, "the command is too long for a log entry");
     if (child->pid == 0) return false;
 
@@ -593,10 +593,10 @@ bool child_process_add_command(struct child_process *child, enum pb_kind kind, c
 
     /* Pad before a command instead of after, so that the end marker can directly follow the last payload. */
     const size_t padding_bytes = (8 - buffer_count(&child->entry) % 8) % 8;
-    kit_append(&child->entry, (struct word){"\0\0\0\0\0\0\0", padding_bytes});
+    kit_append(&child->entry, (struct slice){"\0\0\0\0\0\0\0", padding_bytes});
     kit_append(&child->entry, BYTES_OF(command));
     kit_append(&child->entry, payload);
-    kit_append(&child->entry, (struct word){client, command.client_bytes});
+    kit_append(&child->entry, (struct slice){client, command.client_bytes});
     header->count++;
     return true;
 }
@@ -608,9 +608,9 @@ bool child_process_apply(struct child_process *child)
 
 /* Send a query and wait for the answer, which may be only the first part of a large response. */
 static bool child_process_query_once(struct child_process *child, enum pb_kind kind, const char *client,
-                                     struct word query)
+                                     struct slice query)
 {
-    size_t bytes = sizeof(struct query_record) + query.bytes;
+    size_t bytes = sizeof(struct query_record) + query.size;
     if (bytes > ENTRY_BYTES_MAX) return child_process_fail(child, "the query is too long");
     if (child->pid == 0) return false;
 
@@ -622,7 +622,7 @@ static bool child_process_query_once(struct child_process *child, enum pb_kind k
     memset(place, 0, sizeof(struct query_record));
     memcpy(place + offsetof(struct query_record, kind), &(uint64_t){kind}, sizeof(uint64_t));
     strcpy((char *)place + offsetof(struct query_record, client), client);
-    if (query.bytes > 0) memcpy(place + sizeof(struct query_record), query.text, query.bytes);
+    if (query.size > 0) memcpy(place + sizeof(struct query_record), query.data, query.size);
     child_process_mark_end(child, place + bytes);
     mailbox_publish(&child->channel.queries, RECORD_QUERY, bytes);
     child->awaits_step = kind == KIND_CALL;
@@ -633,7 +633,7 @@ static bool child_process_query_once(struct child_process *child, enum pb_kind k
     return child_process_run(child, CHILD_WORK) && child_process_apply(child);
 }
 
-bool child_process_query(struct child_process *child, enum pb_kind kind, const char *client, struct word query)
+bool child_process_query(struct child_process *child, enum pb_kind kind, const char *client, struct slice query)
 {
     struct buffer next;
     buffer_open(&next, ENTRY_BYTES_MAX);
@@ -641,13 +641,13 @@ bool child_process_query(struct child_process *child, enum pb_kind kind, const c
 
     /* A large response comes in parts. Ask for each part, as the API server would (SV22). */
     while (is_alive && child->rest_bytes > 0) {
-        const struct step step = {.path = {query.text, strnlen(query.text, query.bytes)},
+        const struct step step = {.path = {query.data, strnlen(query.data, query.size)},
                                   .cursor = {buffer_bytes(&child->cursor), buffer_count(&child->cursor)},
                                   .rest_bytes = child->rest_bytes};
         buffer_clear(&next);
         if (!step_write(&step, &next)) kit_out_of_memory();
         child->page->report = child->state.report; /* the parts have one report */
-        is_alive = child_process_query_once(child, kind, client, word_of_buffer(&next));
+        is_alive = child_process_query_once(child, kind, client, slice_of_buffer(&next));
     }
 
     buffer_close(&next);
@@ -683,7 +683,7 @@ bool child_process_start(struct child_process *child, const struct machine_under
     return child_process_open(child, test_setup) && child_process_apply(child);
 }
 
-bool child_process_restore(struct child_process *child, const struct machine_under_test *writer, struct word snapshot)
+bool child_process_restore(struct child_process *child, const struct machine_under_test *writer, struct slice snapshot)
 {
     static struct runner_configuration none;
     struct runner_setup setup = test_setup;
@@ -693,8 +693,8 @@ bool child_process_restore(struct child_process *child, const struct machine_und
     memcpy(setup.written_by, writer->info.version, sizeof setup.written_by);
 
     /* Take the log position from the snapshot, so that the next generated entry directly follows the restored state. */
-    (void)runner_snapshot_peek((const uint8_t *)snapshot.text, snapshot.bytes, writer->info.name, &child->base, &none);
-    return child_process_open(child, setup) && child_process_put_state(child, snapshot.text, snapshot.bytes) &&
+    (void)runner_snapshot_peek((const uint8_t *)snapshot.data, snapshot.size, writer->info.name, &child->base, &none);
+    return child_process_open(child, setup) && child_process_put_state(child, snapshot.data, snapshot.size) &&
            child_process_end_state(child);
 }
 
@@ -727,22 +727,22 @@ static void machine_under_test_attach_layouts(struct machine_under_test *machine
 }
 
 /* Parse the answer to CHILD_DESCRIBE. Plugin code has run in the child, so every size is clamped. */
-static bool machine_under_test_parse(struct machine_under_test *machine, struct word description, char *why,
+static bool machine_under_test_parse(struct machine_under_test *machine, struct slice description, char *why,
                                      size_t why_capacity)
 {
-    if (description.bytes < sizeof machine->info) return false;
-    memcpy(&machine->info, description.text, sizeof machine->info);
+    if (description.size < sizeof machine->info) return false;
+    memcpy(&machine->info, description.data, sizeof machine->info);
     machine->info.type_count = MIN(machine->info.type_count, LOCKSTEP_TYPES_MAX);
     machine->info.name[sizeof machine->info.name - 1] = 0;
     machine->info.version[sizeof machine->info.version - 1] = 0;
     linkage_terminate(&machine->info.linkage);
 
-    const char *service = description.text + sizeof machine->info, *end = description.text + description.bytes;
+    const char *service = description.data + sizeof machine->info, *end = description.data + description.size;
     size_t service_bytes = MIN(machine->info.service_bytes, (size_t)(end - service));
     const char *layouts = service + service_bytes;
     const char *rules = layouts + MIN(machine->info.layouts_bytes, (size_t)(end - layouts));
-    kit_append(&machine->layouts, word_between(layouts, rules));
-    kit_append(&machine->rules, word_between(rules, end));
+    kit_append(&machine->layouts, slice_between(layouts, rules));
+    kit_append(&machine->rules, slice_between(rules, end));
 
     machine->info.has_only_service &= service_bytes != 0;
     if (service_bytes == 0) return true;
@@ -751,7 +751,7 @@ static bool machine_under_test_parse(struct machine_under_test *machine, struct 
 
     /* A failure here is not fatal: commands that need no JSON work without the transcoder. */
     const struct lockstep_bytes descriptors = machine->service->descriptors;
-    (void)json_process_module.open((struct transcode_bytes){descriptors.at, descriptors.count}, &machine->transcoder,
+    (void)json_process_module.open((struct slice){descriptors.at, descriptors.count}, &machine->transcoder,
                                    machine->transcoder_failure);
     return true;
 }

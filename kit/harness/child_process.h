@@ -196,7 +196,7 @@ struct child_process {
     struct buffer cursor;    /* for its next part */
 
     struct child_state state;
-    struct word answer;         /* valid until the next call */
+    struct slice answer;        /* valid until the next call */
     char failure[1024];         /* why a function returned false, such as "apply() returned -1" */
     bool has_hung;              /* that failure is a call beyond the timeout */
     bool has_used_late;         /* that failure is a use of bytes from an earlier call */
@@ -249,23 +249,23 @@ bool child_process_start(struct child_process *child, const struct machine_under
 
 /* Replace the state machine of a child process by a state machine that has restored this snapshot of the version
  * `writer`. */
-bool child_process_restore(struct child_process *child, const struct machine_under_test *writer, struct word snapshot);
+bool child_process_restore(struct child_process *child, const struct machine_under_test *writer, struct slice snapshot);
 
 /* Add a command to the next batch. A process that pauses in a real log leaves that log, and the command follows
  * child->base. */
 bool child_process_add_command(struct child_process *child, enum pb_kind kind, const char *client,
-                               struct child_stamp stamp, struct word payload);
+                               struct child_stamp stamp, struct slice payload);
 
 /* Apply the batch. Like child_process_work(). */
 bool child_process_apply(struct child_process *child);
 
 /* Like child_process_work(). A query that the state machine does not answer has the code CHILD_UNANSWERED. client
  * "" = no name */
-bool child_process_query(struct child_process *child, enum pb_kind kind, const char *client, struct word query);
+bool child_process_query(struct child_process *child, enum pb_kind kind, const char *client, struct slice query);
 enum { CHILD_UNANSWERED = -1 };
 
 /* Add a message CHILD_STEP_RESPONSE for each of a step's responses, which have the prefixes of gRPC. */
-void child_step_split(struct word responses, struct buffer *to);
+void child_step_split(struct slice responses, struct buffer *to);
 
 /* A step, which is a query of KIND_CALL, has these messages in place of events. Its reply is the text of its status. */
 enum {

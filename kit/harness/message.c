@@ -24,17 +24,17 @@ _Noreturn void kit_out_of_memory(void)
     exit(EXIT_FAILURE);
 }
 
-void kit_append(struct buffer *to, struct word bytes)
+void kit_append(struct buffer *to, struct slice bytes)
 {
     if (to->limit_bytes == 0) buffer_open(to, KIT_BUFFER_BYTES_MAX);
-    if (bytes.bytes > 0 && !buffer_append(to, bytes.text, bytes.bytes)) kit_out_of_memory();
+    if (bytes.size > 0 && !buffer_append(to, bytes.data, bytes.size)) kit_out_of_memory();
 }
 
-struct word kit_encode_as(const struct pb_type *type, struct buffer *to, const void *message)
+struct slice kit_encode_as(const struct pb_type *type, struct buffer *to, const void *message)
 {
     kit_append(to, NO_BYTES); /* opens a zeroed buffer */
     if (!pb_append_as(type, to, message)) kit_out_of_memory();
-    return word_of_buffer(to);
+    return slice_of_buffer(to);
 }
 
 void kit_print(struct buffer *to, const char *format, ...)
@@ -45,35 +45,35 @@ void kit_print(struct buffer *to, const char *format, ...)
     if (vasprintf(&text, format, arguments) < 0) kit_out_of_memory();
     va_end(arguments);
 
-    kit_append(to, word_of(text));
+    kit_append(to, slice_of(text));
     free(text);
 }
 
-void kit_message_put(struct buffer *to, int32_t number, struct word head, struct word body)
+void kit_message_put(struct buffer *to, int32_t number, struct slice head, struct slice body)
 {
-    struct kit_message_header header = {number, (uint32_t)head.bytes, (uint32_t)body.bytes};
+    struct kit_message_header header = {number, (uint32_t)head.size, (uint32_t)body.size};
     kit_append(to, BYTES_OF(header));
     kit_append(to, head);
     kit_append(to, body);
 }
 
-bool kit_message_take(struct word *from, struct kit_message *ret)
+bool kit_message_take(struct slice *from, struct kit_message *ret)
 {
     struct kit_message_header header;
-    if (from->bytes < sizeof header) return false;
-    memcpy(&header, from->text, sizeof header);
+    if (from->size < sizeof header) return false;
+    memcpy(&header, from->data, sizeof header);
 
     size_t bytes = sizeof header + header.head_bytes + header.body_bytes;
-    if (from->bytes < bytes) return false;
+    if (from->size < bytes) return false;
 
-    const char *head = from->text + sizeof header;
+    const char *head = from->data + sizeof header;
     *ret =
         (struct kit_message){header.number, {head, header.head_bytes}, {head + header.head_bytes, header.body_bytes}};
-    *from = (struct word){from->text + bytes, from->bytes - bytes};
+    *from = (struct slice){from->data + bytes, from->size - bytes};
     return true;
 }
 
-struct kit_message kit_message_first(struct word bytes)
+struct kit_message kit_message_first(struct slice bytes)
 {
     struct kit_message first = {0, NO_BYTES, NO_BYTES};
     (void)kit_message_take(&bytes, &first);

@@ -7,18 +7,18 @@
 #include <stdlib.h>
 
 #include "base/buffer.h"
-#include "base/word.h"
+#include "base/slice.h"
 #include "proto/api/methods.h"
 
-#define NO_BYTES         ((struct word){"", 0})
-#define BYTES_OF(object) ((struct word){(const char *)&(object), sizeof(object)})
+#define NO_BYTES         ((struct slice){"", 0})
+#define BYTES_OF(object) ((struct slice){(const char *)&(object), sizeof(object)})
 
 /* Append to a buffer, which may be zeroed instead of opened. The process exits if memory runs out. */
-void kit_append(struct buffer *to, struct word bytes);
+void kit_append(struct buffer *to, struct slice bytes);
 void kit_print(struct buffer *to, const char *format, ...) __attribute__((format(printf, 2, 3)));
 
 /* The same for a message of proto/api/pb.h. Returns all bytes of the buffer. */
-struct word kit_encode_as(const struct pb_type *type, struct buffer *to, const void *message);
+struct slice kit_encode_as(const struct pb_type *type, struct buffer *to, const void *message);
 #define KIT_ENCODE(to, ...) kit_encode_as(PB_TYPE_OF((__VA_ARGS__)), to, __VA_ARGS__)
 
 _Noreturn void kit_out_of_memory(void);
@@ -31,15 +31,15 @@ _Noreturn void kit_out_of_memory(void);
  * a position, a name and the content. */
 struct kit_message {
     int32_t number;
-    struct word head, body;
+    struct slice head, body;
 };
 
-void kit_message_put(struct buffer *to, int32_t number, struct word head, struct word body);
+void kit_message_put(struct buffer *to, int32_t number, struct slice head, struct slice body);
 
 /* Remove the first message from untrusted bytes. false = they do not begin with a whole message. */
-bool kit_message_take(struct word *from, struct kit_message *ret);
+bool kit_message_take(struct slice *from, struct kit_message *ret);
 
 /* The first message of the bytes, or an empty message. */
-struct kit_message kit_message_first(struct word bytes);
+struct kit_message kit_message_first(struct slice bytes);
 
 #endif

@@ -124,7 +124,7 @@ static int replay_plan_file(void *context, const struct version_file *file)
     machine->call_timeout_ns = r->call_timeout_ns;
     machine->shows_output = r->shows_output;
     snprintf(machine->path, sizeof machine->path, "%.12s", version_hex(&file->id).text);
-    kit_append(&r->machines, (struct word){(const char *)&machine, sizeof(struct machine_under_test *)});
+    kit_append(&r->machines, (struct slice){(const char *)&machine, sizeof(struct machine_under_test *)});
     return 0;
 }
 
@@ -560,7 +560,7 @@ static int replay_apply(struct replay *r, log_position until)
         r->position = reached;
     } else {
         /* Only the child knows where the failure was. Clamp that claim to the range that was sent. */
-        r->answer = word_of_buffer(&child->output);
+        r->answer = slice_of_buffer(&child->output);
         r->position = MIN(reached, MAX(r->position, child->status.applied_position + 1));
     }
 

@@ -46,7 +46,7 @@ struct replay {
     /* Results. */
     log_position position; /* of the next command */
     bool has_arrived; /* at the position that replay_advance() was given last; the state machine then answers queries */
-    struct word answer; /* of the child process in the last replay_advance(), also after a failure */
+    struct slice answer; /* of the child process in the last replay_advance(), also after a failure */
     struct replay_version substituted;
     uint64_t commands; /* that earlier versions have applied */
     char why[REPLAY_WHY_BYTES];

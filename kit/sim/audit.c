@@ -43,14 +43,13 @@ static void audit_answer(struct lockstep_replies *replies, enum lockstep_outcome
 }
 
 /* Query the state machine directly, without going through the node. The reply is valid until the next query. */
-static struct word audit_send(const struct audit *audit, enum pb_kind kind, struct word request)
+static struct slice audit_send(const struct audit *audit, enum pb_kind kind, struct slice request)
 {
     struct lockstep_replies replies = {
         .size = sizeof replies, .answer = audit_answer, .client = world_client_name(audit->m->world)};
-    int rc =
-        audit->table->runtime->answer(audit->machine, kind, (const uint8_t *)request.text, request.bytes, &replies);
+    int rc = audit->table->runtime->answer(audit->machine, kind, (const uint8_t *)request.data, request.size, &replies);
     lk_assert(rc == 0);
-    return word_of_bytes(query_reply, query_reply_bytes);
+    return slice_of_bytes(query_reply, query_reply_bytes);
 }
 
 void audit_call(const struct audit *audit, enum pb_kind kind, const void *request, void *ret)
@@ -59,8 +58,8 @@ void audit_call(const struct audit *audit, enum pb_kind kind, const void *reques
     char bytes[AUDIT_REQUEST_BYTES];
     lk_assert(pb_bytes_as(method->request, request) <= sizeof bytes);
 
-    const struct word response =
-        audit_send(audit, kind, word_between(bytes, pb_write_as(method->request, bytes, request)));
+    const struct slice response =
+        audit_send(audit, kind, slice_between(bytes, pb_write_as(method->request, bytes, request)));
     if (reply_code != 0 || !pb_read_as(method->response, response, ret))
         world_violated(audit->m->world, "n%u's state machine gives no response to %s, with the code %d",
                        audit->m->i + 1, method->path, reply_code);
@@ -69,11 +68,11 @@ void audit_call(const struct audit *audit, enum pb_kind kind, const void *reques
 char *audit_query(const struct audit *audit, const char *query, int32_t *ret_code)
 {
     struct workload_operation operation = {.query = true};
-    workload_translate(&operation, word_of(query));
+    workload_translate(&operation, slice_of(query));
     lk_assert(operation.kind != KIND_PLAIN);
 
-    const struct word response =
-        audit_send(audit, operation.kind, word_of_bytes(operation.payload, operation.payload_bytes));
+    const struct slice response =
+        audit_send(audit, operation.kind, slice_of_bytes(operation.payload, operation.payload_bytes));
     free(operation.payload);
 
     *ret_code = reply_code;
@@ -107,10 +106,10 @@ struct audit_sum {
 };
 
 /* The money in a record, or in the fields of a message. */
-static int64_t audit_cents_in(struct word json)
+static int64_t audit_cents_in(struct slice json)
 {
     char text[AUDIT_LINE_BYTES];
-    snprintf(text, sizeof text, "%.*s", WORD_WHOLE(json));
+    snprintf(text, sizeof text, "%.*s", SLICE_WHOLE(json));
     return audit_number_after(text, "\"cents\":") + audit_number_after(text, "\"sum\":") +
            audit_number_after(text, "\"amount\":") + audit_number_after(text, "\"tip\":");
 }
@@ -118,9 +117,9 @@ static int64_t audit_cents_in(struct word json)
 /* A worker's answer holds the cent of its job, and a timer of the locks holds a cent, too. */
 static void audit_add_message(struct audit_sum *sum, const struct pb_kept_message *message, uint64_t copies)
 {
-    const bool is_of_worker = word_is(message->kind, "answer") && message->from.bytes == 0;
+    const bool is_of_worker = slice_is(message->kind, "answer") && message->from.size == 0;
     sum->items += (int64_t)copies;
-    sum->cents += (int64_t)copies * (is_of_worker || message->timer.bytes > 0 ? 1 : audit_cents_in(message->fields));
+    sum->cents += (int64_t)copies * (is_of_worker || message->timer.size > 0 ? 1 : audit_cents_in(message->fields));
 }
 
 /* Check one entity's timer against the time that its handlers expect, and check the counters in which the handlers
@@ -129,8 +128,8 @@ static void audit_entity(const struct audit *audit, const struct pb_entity *enti
 {
     const struct member *m = audit->m;
     char line[AUDIT_LINE_BYTES];
-    snprintf(line, sizeof line, "%.*s %" PRIu64 " %.*s", WORD_WHOLE(entity->address), entity->timer_ns,
-             WORD_WHOLE(entity->record));
+    snprintf(line, sizeof line, "%.*s %" PRIu64 " %.*s", SLICE_WHOLE(entity->address), entity->timer_ns,
+             SLICE_WHOLE(entity->record));
 
     /* Skipped ticks excuse some deviations (Y12). After one skip, a tick runs a single timer. After two, a timer may
      * be turned off, and a client may resend its dead letter at any time. */
@@ -152,14 +151,14 @@ static void audit_entity(const struct audit *audit, const struct pb_entity *enti
 static struct audit_sum audit_add_up_entities(const struct audit *audit)
 {
     struct audit_sum sum = {0};
-    struct pb_list_response page = {.next = word_of("")};
+    struct pb_list_response page = {.next = slice_of("")};
     do {
         audit_call(audit, KIND_LIST, &(struct pb_list_request){.page = page.next}, &page);
         for (struct pb_entity entity; pb_next(&page.entities, &entity); sum.items++) {
             audit_entity(audit, &entity);
             sum.cents += audit_cents_in(entity.record);
         }
-    } while (page.next.bytes != 0);
+    } while (page.next.size != 0);
     return sum;
 }
 
@@ -189,15 +188,15 @@ static struct audit_sum audit_add_up_dead_letters(const struct audit *audit, con
 }
 
 /* Count the open or the failed jobs with this id, or all of them if `id` is empty. Each job holds one cent. */
-static int64_t audit_count_jobs(const struct audit *audit, bool failed, struct word id)
+static int64_t audit_count_jobs(const struct audit *audit, bool failed, struct slice id)
 {
     int64_t count = 0;
     struct pb_list_jobs_response page = {.next = 0};
     do {
-        audit_call(audit, KIND_LIST_JOBS, &(struct pb_list_jobs_request){word_of(AUDIT_QUEUE), failed, page.next},
+        audit_call(audit, KIND_LIST_JOBS, &(struct pb_list_jobs_request){slice_of(AUDIT_QUEUE), failed, page.next},
                    &page);
         for (struct pb_listed_job listed; pb_next(&page.jobs, &listed);)
-            count += id.bytes == 0 || word_equals(listed.job.id, id);
+            count += id.size == 0 || slice_equals(listed.job.id, id);
     } while (page.next != 0);
     return count;
 }
@@ -230,8 +229,8 @@ void audit_state(const struct audit *audit, log_position position, int64_t dropp
     const struct audit_sum entities = audit_add_up_entities(audit);
     const struct audit_sum waiting = audit_add_up_waiting(audit);
     const struct audit_sum letters = audit_add_up_dead_letters(audit, NULL);
-    const int64_t open_jobs = audit_count_jobs(audit, false, word_of(""));
-    const int64_t failed_jobs = audit_count_jobs(audit, true, word_of(""));
+    const int64_t open_jobs = audit_count_jobs(audit, false, slice_of(""));
+    const int64_t failed_jobs = audit_count_jobs(audit, true, slice_of(""));
     const int64_t cents = dropped_cents + entities.cents + waiting.cents + letters.cents + open_jobs + failed_jobs;
     const int64_t work = waiting.items + letters.items + open_jobs + failed_jobs;
 
@@ -259,11 +258,11 @@ static struct audit_sum audit_find_dropped(const struct audit *audit, uint32_t k
 {
     const struct pb_job_choice *choice = &request->job_choice;
     if (kind == KIND_DROP_DEAD_LETTER) return audit_add_up_dead_letters(audit, &request->drop_dead_letter_request.id);
-    if (kind != KIND_DISCARD || (choice->id.bytes == 0 && !word_is(choice->queue, AUDIT_QUEUE)))
+    if (kind != KIND_DISCARD || (choice->id.size == 0 && !slice_is(choice->queue, AUDIT_QUEUE)))
         return (struct audit_sum){0};
 
     const int64_t jobs = audit_count_jobs(audit, true, choice->id) +
-                         (choice->id.bytes != 0 ? audit_count_jobs(audit, false, choice->id) : 0);
+                         (choice->id.size != 0 ? audit_count_jobs(audit, false, choice->id) : 0);
     return (struct audit_sum){jobs, jobs};
 }
 
@@ -287,8 +286,9 @@ int64_t audit_begin(struct audit *audit, const struct lockstep_command *command,
     union pb_any request;
     if (!audit_is_of(audit, AUDIT_ACCOUNTS) && !audit_is_of(audit, AUDIT_LOCKS)) return 0;
 
-    const bool is_read = method != NULL &&
-                         pb_read_as(method->request, word_of_bytes(command->payload, command->payload_bytes), &request);
+    const bool is_read =
+        method != NULL &&
+        pb_read_as(method->request, slice_of_bytes(command->payload, command->payload_bytes), &request);
     const uint32_t kind = is_read ? command->kind : KIND_PLAIN;
     *c = (struct audit_command){.is_open = true,
                                 .is_first = counts && command->position > checks_applied_last(world),
@@ -299,7 +299,7 @@ int64_t audit_begin(struct audit *audit, const struct lockstep_command *command,
                                 .usage = audit_read_usage(audit),
                                 .hash = audit->table->hash(audit->machine),
                                 .has_backfill = audit_is_of(audit, AUDIT_ACCOUNTS) && audit_has_backfill(audit, NULL)};
-    if (c->kind == AUDIT_MESSAGE) snprintf(c->text, sizeof c->text, "%.*s", WORD_WHOLE(request.ask_request.fields));
+    if (c->kind == AUDIT_MESSAGE) snprintf(c->text, sizeof c->text, "%.*s", SLICE_WHOLE(request.ask_request.fields));
 
     /* Count the money now, because the command is about to delete the evidence. */
     struct audit_sum dropped = audit_find_dropped(audit, kind, &request);
@@ -330,8 +330,8 @@ void audit_event(struct audit *audit, struct lockstep_payload name, struct locks
 
     snprintf(title, sizeof title, "%.*s", (int)name.count, (const char *)name.bytes);
     buffer_open(&text, LOCKSTEP_EVENT_BYTES_MAX);
-    notation_write_event(&text, word_of(title), word_of_bytes(content.bytes, content.count));
-    snprintf(line, sizeof line, "%.*s", WORD_WHOLE(word_of_buffer(&text)));
+    notation_write_event(&text, slice_of(title), slice_of_bytes(content.bytes, content.count));
+    snprintf(line, sizeof line, "%.*s", SLICE_WHOLE(slice_of_buffer(&text)));
     buffer_close(&text);
 
     if (audit_is_of(audit, AUDIT_LOCKS)) {
@@ -350,7 +350,8 @@ void audit_answered(struct audit *audit, int32_t code, const void *bytes, size_t
 {
     struct audit_command *c = &audit->command;
     c->code = code;
-    if (c->is_first) (void)workload_copy_reply(c->method, code, word_of_bytes(bytes, count), c->reply, sizeof c->reply);
+    if (c->is_first)
+        (void)workload_copy_reply(c->method, code, slice_of_bytes(bytes, count), c->reply, sizeof c->reply);
 }
 
 /* Return how many bytes this command may add above the quota by keeping replies. Kept replies have an allowance of

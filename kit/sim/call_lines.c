@@ -6,16 +6,16 @@
 #include <stdlib.h>
 
 #include "base/assert.h"
+#include "base/slice.h"
 #include "base/text.h"
-#include "base/word.h"
 #include "statemachine/runner/step.h"
 
 /* A method's last name counts too, so that a line of a test script is rejected instead of being sent as plain bytes. */
-static const struct lockstep_method *call_line_find_method(const struct lockstep_service *service, struct word name)
+static const struct lockstep_method *call_line_find_method(const struct lockstep_service *service, struct slice name)
 {
     for (uint32_t i = 0; service != NULL && i < service->method_count; i++) {
         const char *path = service->methods[i].path;
-        if (word_is(name, path) || word_is(name, strrchr(path, '/') + 1)) return &service->methods[i];
+        if (slice_is(name, path) || slice_is(name, strrchr(path, '/') + 1)) return &service->methods[i];
     }
     return NULL;
 }
@@ -42,7 +42,7 @@ bool call_lines_add(struct call_line **list, const struct lockstep_service *serv
     const char *text = client_bytes > 0 ? line + 1 + client_bytes : line;
     text += strspn(text, " ");
 
-    const struct word name = {text, strcspn(text, " {")};
+    const struct slice name = {text, strcspn(text, " {")};
     const struct lockstep_method *method = call_line_find_method(service, name);
     if (method == NULL) return true;
 
@@ -57,7 +57,7 @@ bool call_lines_add(struct call_line **list, const struct lockstep_service *serv
 
     const bool has_query_kind = method->kind == LOCKSTEP_METHOD_QUERY || method->kind == LOCKSTEP_METHOD_NODE_QUERY;
     const char *mistake = NULL;
-    if (!word_is(name, method->path) || !call_line_read_request(call, text + name.bytes))
+    if (!slice_is(name, method->path) || !call_line_read_request(call, text + name.size))
         mistake = "write a call as PATH % HEXADECIMAL, or give your script to `lockstep machine test --simulate`";
     else if (has_query_kind != is_query)
         mistake = has_query_kind ? "this method belongs in --queries" : "this method belongs in --commands";
@@ -87,8 +87,8 @@ const char *call_lines_label(const struct call_line *list, const char *client, c
     const char *label = path;
 
     for (const struct call_line *call = list; call != NULL; call = call->next) {
-        const struct word bytes = word_of_bytes(call->request, call->request_bytes);
-        if (!word_equals(bytes, word_of_bytes(request.at, request.count)) || strcmp(call->path, path) != 0) continue;
+        const struct slice bytes = slice_of_bytes(call->request, call->request_bytes);
+        if (!slice_equals(bytes, slice_of_bytes(request.at, request.count)) || strcmp(call->path, path) != 0) continue;
 
         /* A line without a client runs under the name that the seed has chosen. */
         if (strcmp(call->client, client) == 0) return call->label;

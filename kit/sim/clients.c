@@ -479,7 +479,7 @@ static void call_record_result(struct world *world, uint32_t number, int error, 
 
     const struct workload_operation *what = &world->operations[c->operation].what;
     c->reply_bytes =
-        (uint32_t)workload_copy_reply(error == 0 ? what->kind : KIND_PLAIN, code, word_of_bytes(reply, reply_bytes),
+        (uint32_t)workload_copy_reply(error == 0 ? what->kind : KIND_PLAIN, code, slice_of_bytes(reply, reply_bytes),
                                       (char *)c->reply, sizeof c->reply);
     uint64_t reply_number = what->reply_number;
     if (error == 0 && reply_number != 0) transfers_answered(world, reply_number, code, (const char *)c->reply);

@@ -38,7 +38,7 @@ static struct pb_list notes_list_pairs(const struct audit *audit, const char *pr
 {
     struct pb_list_keys_response page;
     struct pb_stored_pair pair;
-    audit_call(audit, KIND_LIST_KEYS, &(struct pb_list_keys_request){.prefix = word_of(prefix), .timers = timers},
+    audit_call(audit, KIND_LIST_KEYS, &(struct pb_list_keys_request){.prefix = slice_of(prefix), .timers = timers},
                &page);
     lk_assert(page.left == 0);
 
@@ -55,8 +55,8 @@ static struct notes notes_read(const struct audit *audit, const char *rule, cons
     lk_assert(note != NULL);
 
     for (struct pb_stored_pair pair; pb_next(&pairs, &pair); note++) {
-        memcpy(note->key, pair.key.text + strlen(prefix), pair.key.bytes - strlen(prefix));
-        note->time_ns = word_to_number(pair.value);
+        memcpy(note->key, pair.key.data + strlen(prefix), pair.key.size - strlen(prefix));
+        note->time_ns = slice_to_number(pair.value);
     }
     return notes;
 }
@@ -66,20 +66,20 @@ static int notes_compare(const void *key, const void *note)
     return strcmp(key, ((const struct note *)note)->key);
 }
 
-static void notes_expect(const struct notes *notes, bool holds, struct word key, const char *otherwise)
+static void notes_expect(const struct notes *notes, bool holds, struct slice key, const char *otherwise)
 {
     const struct member *m = notes->audit->m;
     if (!holds)
-        world_violated(m->world, "%s: %s%.*s on n%u %s", notes->rule, notes->prefix, WORD_WHOLE(key), m->i + 1,
+        world_violated(m->world, "%s: %s%.*s on n%u %s", notes->rule, notes->prefix, SLICE_WHOLE(key), m->i + 1,
                        otherwise);
 }
 
 /* Mark the note of a timer or job that the runtime lists. Fails if there is no such note, or if the note was already
  * marked. */
-static const struct note *notes_match(struct notes *notes, struct word key)
+static const struct note *notes_match(struct notes *notes, struct slice key)
 {
     char text[NOTE_KEY_BYTES];
-    snprintf(text, sizeof text, "%.*s", WORD_WHOLE(key));
+    snprintf(text, sizeof text, "%.*s", SLICE_WHOLE(key));
     struct note *note = bsearch(text, notes->list, notes->count, sizeof *note, notes_compare);
     notes_expect(notes, note != NULL, key, "is listed, though the machine has ended it");
     notes_expect(notes, !note->is_listed, key, "is listed twice");
@@ -106,7 +106,7 @@ static uint64_t notes_match_jobs(struct notes *jobs, bool failed)
 {
     const size_t before = jobs->listed_count;
     struct pb_list_jobs_response page;
-    audit_call(jobs->audit, KIND_LIST_JOBS, &(struct pb_list_jobs_request){word_of(AUDIT_QUEUE), failed, 0}, &page);
+    audit_call(jobs->audit, KIND_LIST_JOBS, &(struct pb_list_jobs_request){slice_of(AUDIT_QUEUE), failed, 0}, &page);
     lk_assert(page.next == 0);
     for (struct pb_listed_job listed; pb_next(&page.jobs, &listed);) (void)notes_match(jobs, listed.job.id);
     return jobs->listed_count - before;
@@ -117,8 +117,8 @@ static uint64_t notes_match_jobs(struct notes *jobs, bool failed)
 static bool notes_excuse_timer(const struct world *world, const struct pb_kept_message *timer)
 {
     if (timer->code != LOCKSTEP_FAULTED)
-        return timer->code == LOCKS_CODE_REFUSED && timer->data.text[0] == LOCKS_REFUSES;
-    return timer->data.text[0] == LOCKS_CRASHES || world->ticks.has_failure;
+        return timer->code == LOCKS_CODE_REFUSED && timer->data.data[0] == LOCKS_REFUSES;
+    return timer->data.data[0] == LOCKS_CRASHES || world->ticks.has_failure;
 }
 
 static uint64_t notes_match_dead_letters(struct notes *timers, struct notes *jobs)
@@ -130,7 +130,7 @@ static uint64_t notes_match_dead_letters(struct notes *timers, struct notes *job
 
     for (struct pb_dead_letter letter; pb_next(&page.dead_letters, &letter); copies += letter.copies) {
         const struct pb_kept_message *message = &letter.message;
-        const bool is_timer = word_is(message->kind, "timer");
+        const bool is_timer = slice_is(message->kind, "timer");
         (void)notes_match(is_timer ? timers : jobs, is_timer ? message->data : message->job);
         notes_expect(timers, !is_timer || notes_excuse_timer(jobs->audit->m->world, message), message->data,
                      "is a dead letter without a fault of its own");
@@ -186,7 +186,7 @@ static bool notes_are_drained(const struct audit *audit, const struct pb_usage *
 {
     struct pb_queue queue;
     if (usage->quota != AUDIT_QUOTA_LAST || usage->timers != 0 || usage->waiting_messages != 0) return false;
-    audit_call(audit, KIND_GET_QUEUE, &(struct pb_queue_name){word_of(AUDIT_QUEUE)}, &queue);
+    audit_call(audit, KIND_GET_QUEUE, &(struct pb_queue_name){slice_of(AUDIT_QUEUE)}, &queue);
     return queue.waiting == usage->jobs;
 }
 

@@ -250,7 +250,7 @@ bool transfers_make_query(struct world *world, struct workload_operation *ret)
     char line[64];
     snprintf(line, sizeof line, REPLY_QUERY, awaited->teller, awaited->number);
     *ret = (struct workload_operation){.query = true, .consistency = NODE_FOLLOWER, .reply_number = awaited->number};
-    workload_translate(ret, word_of(line));
+    workload_translate(ret, slice_of(line));
     return true;
 }
 

@@ -298,7 +298,7 @@ static void payload_set(struct workload_operation *op, const void *bytes, size_t
     op->payload_bytes = (uint32_t)count;
 }
 
-void workload_translate(struct workload_operation *op, struct word line)
+void workload_translate(struct workload_operation *op, struct slice line)
 {
     enum notation_use use = op->is_of_operator ? NOTATION_OPERATORS_COMMAND : NOTATION_COMMAND;
     if (op->query) use = NOTATION_QUERY;
@@ -307,22 +307,22 @@ void workload_translate(struct workload_operation *op, struct word line)
     struct buffer request;
     buffer_open(&request, 2 * WORKLOAD_LINE_BYTES);
     op->kind = notation_read(line, use, &request, why);
-    const struct word payload = op->kind != KIND_PLAIN ? word_of_buffer(&request) : line;
-    payload_set(op, payload.text, payload.bytes);
+    const struct slice payload = op->kind != KIND_PLAIN ? slice_of_buffer(&request) : line;
+    payload_set(op, payload.data, payload.size);
     buffer_close(&request);
 }
 
-size_t workload_copy_reply(uint32_t kind, int32_t code, struct word reply, char *ret, size_t capacity)
+size_t workload_copy_reply(uint32_t kind, int32_t code, struct slice reply, char *ret, size_t capacity)
 {
     struct buffer lines;
     buffer_open(&lines, INT32_MAX);
     if (command_is_method(kind)) {
         notation_write_reply(&lines, (enum pb_kind)kind, code, reply);
-        reply = word_of_buffer(&lines);
+        reply = slice_of_buffer(&lines);
     }
 
-    const size_t bytes = MIN(reply.bytes, capacity - 1);
-    memcpy(ret, reply.text, bytes);
+    const size_t bytes = MIN(reply.size, capacity - 1);
+    memcpy(ret, reply.data, bytes);
     ret[bytes] = 0;
     buffer_close(&lines);
     return bytes;
@@ -502,7 +502,7 @@ static void workload_make_from_lines(struct workload *workload, struct random *r
     }
 
     if (line != NULL && (workload->has_entities || op->is_of_operator || (workload->is_managed && line[0] == '.')))
-        workload_translate(op, word_of_bytes(workload->text, bytes));
+        workload_translate(op, slice_of_bytes(workload->text, bytes));
     else
         payload_set(op, workload->text, bytes);
 }

@@ -67,9 +67,9 @@ void workload_repeat(struct workload *workload, const char *line);
 void workload_make(struct workload *workload, struct random *r, const struct sim_plan *plan, uint32_t number,
                    struct workload_operation *ret);
 /* Give the operation the kind and the payload for a line in the notation. Allocates the payload. */
-void workload_translate(struct workload_operation *operation, struct word line);
+void workload_translate(struct workload_operation *operation, struct slice line);
 /* Copy the beginning of a reply, for a method in the notation, and add a final zero. Returns the length. */
-size_t workload_copy_reply(uint32_t kind, int32_t code, struct word reply, char *ret, size_t capacity);
+size_t workload_copy_reply(uint32_t kind, int32_t code, struct slice reply, char *ret, size_t capacity);
 /* Parse the reply into operation->seen, for an operation that has a history. */
 void workload_understand(struct workload *workload, struct workload_operation *operation, int32_t code,
                          const uint8_t *reply, uint32_t reply_bytes);

@@ -24,17 +24,17 @@ const char *method_short_name(const struct service_method *method)
 
 /* --- lines --- */
 
-static struct word call_line_name(const char *text)
+static struct slice call_line_name(const char *text)
 {
-    return (struct word){text, strcspn(text, " {")};
+    return (struct slice){text, strcspn(text, " {")};
 }
 
 /* A name is a suffix of the path: Deposit, Bank/Deposit or /bank.v1.Bank/Deposit. */
-static bool method_has_name(const struct service_method *method, struct word name)
+static bool method_has_name(const struct service_method *method, struct slice name)
 {
-    if (name.bytes < strlen(method_short_name(method)) || name.bytes > method->path_bytes) return false;
-    const char *end = method->path + method->path_bytes - name.bytes;
-    return word_is(name, end) && (end == method->path || end[-1] == '/' || end[-1] == '.');
+    if (name.size < strlen(method_short_name(method)) || name.size > method->path_bytes) return false;
+    const char *end = method->path + method->path_bytes - name.size;
+    return slice_is(name, end) && (end == method->path || end[-1] == '/' || end[-1] == '.');
 }
 
 bool call_line_is_meant(const struct machine_under_test *machine, const char *text)
@@ -49,7 +49,7 @@ const struct service_method *call_line_take_method(const struct machine_under_te
 {
     const struct service_table *service = machine->service;
     const struct service_method *found = NULL;
-    struct word name = call_line_name(*text);
+    struct slice name = call_line_name(*text);
 
     for (size_t i = 0; i < service->method_count; i++) {
         if (!method_has_name(&service->methods[i], name)) continue;
@@ -65,61 +65,59 @@ const struct service_method *call_line_take_method(const struct machine_under_te
             why,
             "there is no method '%.*s'; write METHOD {JSON}, with a method that 'lockstep machine check' lists, "
             "such as %s",
-            WORD_SHOWN(name), method_short_name(service->methods));
+            SLICE_SHOWN(name), method_short_name(service->methods));
 
-    *text += name.bytes + strspn(*text + name.bytes, " ");
+    *text += name.size + strspn(*text + name.size, " ");
     return found;
 }
 
 /* Encode JSON as the protobuf message type with this name, and append the bytes. Returns false after writing `why`. */
-static bool call_encode_json(const struct machine_under_test *machine, struct lockstep_bytes type, struct word json,
+static bool call_encode_json(const struct machine_under_test *machine, struct lockstep_bytes type, struct slice json,
                              struct buffer *to, char why[WHY_BYTES])
 {
     char cause[TRANSCODE_WHY_BYTES];
-    struct transcode_bytes message;
+    struct slice message;
     if (machine->transcoder == NULL) return reason_format(why, "JSON cannot be used: %s", machine->transcoder_failure);
 
-    if (json_process_module.to_protobuf(machine->transcoder, (struct transcode_bytes){type.at, type.count},
-                                        (struct transcode_bytes){(const uint8_t *)json.text, json.bytes}, &message,
+    if (json_process_module.to_protobuf(machine->transcoder, (struct slice){type.at, type.count}, json, &message,
                                         cause) != 0)
         return reason_format(why, "the JSON is not a %.*s: %s", TYPE_WHOLE(type), cause);
 
-    kit_append(to, (struct word){(const char *)message.at, message.count});
+    kit_append(to, message);
     return true;
 }
 
 bool call_request_from_json(const struct machine_under_test *machine, const struct service_method *method,
                             const char *json, struct buffer *to, char why[WHY_BYTES])
 {
-    return call_encode_json(machine, method->request_type, word_of(json), to, why);
+    return call_encode_json(machine, method->request_type, slice_of(json), to, why);
 }
 
-struct word call_request_to_json(const struct machine_under_test *machine, const struct service_method *method,
-                                 struct word request)
+struct slice call_request_to_json(const struct machine_under_test *machine, const struct service_method *method,
+                                  struct slice request)
 {
     char cause[TRANSCODE_WHY_BYTES];
-    struct transcode_bytes json;
+    struct slice json;
     if (machine->transcoder == NULL) return request;
 
-    const struct transcode_bytes type = {method->request_type.at, method->request_type.count};
-    const struct transcode_bytes message = {(const uint8_t *)request.text, request.bytes};
-    int rc = json_process_module.to_json(machine->transcoder, type, message, CALL_JSON_BYTES_MAX, &json, cause);
-    return rc == 0 ? word_of_bytes(json.at, json.count) : request;
+    const struct slice type = {method->request_type.at, method->request_type.count};
+    int rc = json_process_module.to_json(machine->transcoder, type, request, CALL_JSON_BYTES_MAX, &json, cause);
+    return rc == 0 ? slice_of_bytes(json.data, json.size) : request;
 }
 
-void call_payload_write(const struct service_method *method, struct word request, struct buffer *to)
+void call_payload_write(const struct service_method *method, struct slice request, struct buffer *to)
 {
     kit_append(to, NO_BYTES); /* opens the buffer */
 
     if (method->kind != LOCKSTEP_METHOD_COMMAND) {
         const struct step step = {
-            .path = lockstep_text(method->path), .request = {request.text, request.bytes}, .has_request = true};
+            .path = lockstep_text(method->path), .request = {request.data, request.size}, .has_request = true};
         if (!step_write(&step, to)) kit_out_of_memory();
         return;
     }
 
     /* A command is the path, a NUL, and the request (SV2). */
-    kit_append(to, (struct word){method->path, method->path_bytes + 1});
+    kit_append(to, (struct slice){method->path, method->path_bytes + 1});
     kit_append(to, request);
 }
 
@@ -133,14 +131,14 @@ const struct service_method *interaction_method(const struct machine_under_test 
     return service_table_find(machine->service, (struct lockstep_bytes){view.path, view.path_bytes}, false);
 }
 
-struct word interaction_request(const struct service_method *method, const struct interaction *interaction)
+struct slice interaction_request(const struct service_method *method, const struct interaction *interaction)
 {
     const uint8_t *bytes = buffer_bytes(&interaction->payload);
     const size_t count = buffer_count(&interaction->payload);
     const struct call_view view = call_view_of(bytes, count);
     struct step step = {.request = {view.request, view.request_bytes}};
     if (method->kind != LOCKSTEP_METHOD_COMMAND) (void)step_read(bytes, count, &step);
-    return (struct word){step.request.at, step.request.count};
+    return (struct slice){step.request.at, step.request.count};
 }
 
 bool interaction_is_well_formed(const struct service_method *method, const struct interaction *interaction)
@@ -152,26 +150,25 @@ bool interaction_is_well_formed(const struct service_method *method, const struc
 /* Append a response as a line of JSON, or as hexadecimal digits if the conversion fails. Returns false after writing
  * `why` if the response is not a valid message. */
 static bool call_response_write(const struct machine_under_test *machine, const struct service_method *method,
-                                struct word response, struct buffer *to, char why[WHY_BYTES])
+                                struct slice response, struct buffer *to, char why[WHY_BYTES])
 {
     char cause[TRANSCODE_WHY_BYTES];
-    struct transcode_bytes json;
+    struct slice json;
     int rc = LOCKSTEP_EUNAVAILABLE;
     if (machine->transcoder != NULL)
-        rc = json_process_module.to_json(
-            machine->transcoder, (struct transcode_bytes){method->response_type.at, method->response_type.count},
-            (struct transcode_bytes){(const uint8_t *)response.text, response.bytes}, CALL_JSON_BYTES_MAX, &json,
-            cause);
+        rc = json_process_module.to_json(machine->transcoder,
+                                         (struct slice){method->response_type.at, method->response_type.count},
+                                         response, CALL_JSON_BYTES_MAX, &json, cause);
 
     if (rc == 0) {
-        kit_print(to, "%.*s\n", (int)json.count, (const char *)json.at);
+        kit_print(to, "%.*s\n", (int)json.size, json.data);
         return true;
     }
 
     kit_print(to, "\"%%");
-    for (size_t i = 0; i < response.bytes && i < CALL_HEX_BYTES_MAX; i++)
-        kit_print(to, " %02x", (uint8_t)response.text[i]);
-    kit_print(to, "%s\"\n", response.bytes > CALL_HEX_BYTES_MAX ? " ..." : "");
+    for (size_t i = 0; i < response.size && i < CALL_HEX_BYTES_MAX; i++)
+        kit_print(to, " %02x", (uint8_t)response.data[i]);
+    kit_print(to, "%s\"\n", response.size > CALL_HEX_BYTES_MAX ? " ..." : "");
 
     /* Only a malformed response is the state machine's mistake. A missing transcoder is not. */
     return rc != LOCKSTEP_EINVAL ||
@@ -179,11 +176,11 @@ static bool call_response_write(const struct machine_under_test *machine, const 
 }
 
 bool call_response_respell(const struct machine_under_test *machine, const struct service_method *method,
-                           struct word json, struct buffer *to, char why[WHY_BYTES])
+                           struct slice json, struct buffer *to, char why[WHY_BYTES])
 {
     struct buffer response = {0};
     const bool is_valid = call_encode_json(machine, method->response_type, json, &response, why) &&
-                          call_response_write(machine, method, word_of_buffer(&response), to, why);
+                          call_response_write(machine, method, slice_of_buffer(&response), to, why);
     buffer_close(&response);
     return is_valid;
 }
@@ -199,7 +196,7 @@ bool call_responses_write(const struct machine_under_test *machine, const struct
         if (part.number == CHILD_STEP_RESPONSE) is_valid &= call_response_write(machine, method, part.body, to, why);
 
     if (result.number == CHILD_UNANSWERED)
-        return reason_format(why, "%s fails: %.*s", method_short_name(method), WORD_WHOLE(result.head));
+        return reason_format(why, "%s fails: %.*s", method_short_name(method), SLICE_WHOLE(result.head));
     if (result.number > LOCKSTEP_GRPC_UNAUTHENTICATED && result.number <= MANAGED_CODE_MAX)
         return reason_format(why, "%s rejects with the code %d, which is not a gRPC status", method_short_name(method),
                              result.number);
@@ -215,11 +212,11 @@ void call_result_write(const struct machine_under_test *machine, const struct se
     const struct rejection rejection = rejection_of(result.number);
     if (rejection.has_code)
         kit_print(to, "refused (%s, code %d): %.*s\n", grpc_status_name(rejection.status), rejection.code,
-                  WORD_WHOLE(result.head));
+                  SLICE_WHOLE(result.head));
     else if (result.number > 0 && result.number <= LOCKSTEP_GRPC_UNAUTHENTICATED)
-        kit_print(to, "refused (%s): %.*s\n", grpc_status_name(result.number), WORD_WHOLE(result.head));
+        kit_print(to, "refused (%s): %.*s\n", grpc_status_name(result.number), SLICE_WHOLE(result.head));
     else if (result.number > 0)
-        kit_print(to, "refused (code %d): %.*s\n", result.number, WORD_WHOLE(result.head));
+        kit_print(to, "refused (code %d): %.*s\n", result.number, SLICE_WHOLE(result.head));
 
     for (struct kit_message part; method->kind != LOCKSTEP_METHOD_COMMAND && kit_message_take(&result.body, &part);) {
         if (part.number == CHILD_STEP_CONTINUES) kit_print(to, "the stream would go on at once\n");

@@ -21,18 +21,18 @@ bool call_request_from_json(const struct machine_under_test *machine, const stru
                             const char *json, struct buffer *to, char why[WHY_BYTES]);
 
 /* The JSON of a request, which is valid until the transcoder's next use; or the request itself, if it has no JSON. */
-struct word call_request_to_json(const struct machine_under_test *machine, const struct service_method *method,
-                                 struct word request);
+struct slice call_request_to_json(const struct machine_under_test *machine, const struct service_method *method,
+                                  struct slice request);
 
 /* Add the payload of the call's command, or of its first step, to the buffer. */
-void call_payload_write(const struct service_method *method, struct word request, struct buffer *to);
+void call_payload_write(const struct service_method *method, struct slice request, struct buffer *to);
 
 /* The method that the interaction calls; NULL = the interaction is not a call. */
 const struct service_method *interaction_method(const struct machine_under_test *machine,
                                                 const struct interaction *interaction);
 
 /* The request message of a call, within the interaction's payload. */
-struct word interaction_request(const struct service_method *method, const struct interaction *interaction);
+struct slice interaction_request(const struct service_method *method, const struct interaction *interaction);
 
 /* Whether a node would pass the request of this call on to the state machine. */
 bool interaction_is_well_formed(const struct service_method *method, const struct interaction *interaction);
@@ -45,7 +45,7 @@ bool call_responses_write(const struct machine_under_test *machine, const struct
 /* Append the canonical form of a response's JSON. Returns false after writing `why` if the JSON is not a valid
  * response of the method. */
 bool call_response_respell(const struct machine_under_test *machine, const struct service_method *method,
-                           struct word json, struct buffer *to, char why[WHY_BYTES]);
+                           struct slice json, struct buffer *to, char why[WHY_BYTES]);
 
 /* Append the readable result: the responses, and the rejection or the stream's next step. */
 void call_result_write(const struct machine_under_test *machine, const struct service_method *method,

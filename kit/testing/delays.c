@@ -21,19 +21,19 @@ struct delays_run {
     bool is_delivering;
 };
 
-bool dead_letter_examples_add(struct buffer *examples, struct word encoded)
+bool dead_letter_examples_add(struct buffer *examples, struct slice encoded)
 {
     struct pb_dead_letter dead_letter;
     char sort[4 * LOCKSTEP_WORD_BYTES];
-    if (!pb_read(encoded, &dead_letter) || dead_letter.message.from.bytes == 0) return false;
+    if (!pb_read(encoded, &dead_letter) || dead_letter.message.from.size == 0) return false;
 
-    snprintf(sort, sizeof sort, "%.*s %.*s %.*s", WORD_SHOWN(dead_letter.message.kind),
-             WORD_SHOWN(word_before(dead_letter.message.to, '/')), WORD_SHOWN(dead_letter.message.message));
-    struct word rest = word_of_buffer(examples);
+    snprintf(sort, sizeof sort, "%.*s %.*s %.*s", SLICE_SHOWN(dead_letter.message.kind),
+             SLICE_SHOWN(slice_before(dead_letter.message.to, '/')), SLICE_SHOWN(dead_letter.message.message));
+    struct slice rest = slice_of_buffer(examples);
     for (struct kit_message example; kit_message_take(&rest, &example);)
-        if (word_is(example.head, sort)) return false;
+        if (slice_is(example.head, sort)) return false;
 
-    kit_message_put(examples, 0, word_of(sort), encoded);
+    kit_message_put(examples, 0, slice_of(sort), encoded);
     return true;
 }
 
@@ -67,7 +67,7 @@ static void delays_deliver(struct delays_run *run, unsigned count)
     while (delays_are_passing(run) && delays_choose(run) && count-- > 0) {
         size_t at = HISTORY_COUNT(*runner);
         run->is_delivering = true;
-        if (!script_runner_operate(runner, KIND_DELIVER, word_of_buffer(&run->delivery)) || !delays_are_passing(run))
+        if (!script_runner_operate(runner, KIND_DELIVER, slice_of_buffer(&run->delivery)) || !delays_are_passing(run))
             return;
 
         const struct kit_message result = interaction_result(&HISTORY(*runner)[at]);
@@ -84,12 +84,12 @@ static void delays_name_message(const struct delays_run *run, struct violation *
     struct pb_batch batch;
     struct pb_carried_message carried;
     const struct pb_kept_message *message = &carried.description;
-    if (!pb_read(word_of_buffer(&run->delivery), &batch) || !pb_next(&batch.messages, &carried))
+    if (!pb_read(slice_of_buffer(&run->delivery), &batch) || !pb_next(&batch.messages, &carried))
         text_append(ret->text, sizeof ret->text, "after earlier messages were delayed, ");
     else
         text_append(ret->text, sizeof ret->text, "%s %s`%.*s` from %.*s to %.*s %s, ",
-                    run->is_delivering ? "when" : "while", word_is(message->kind, "returned") ? "the returned " : "",
-                    WORD_SHOWN(message->message), WORD_SHOWN(message->from), WORD_SHOWN(message->to),
+                    run->is_delivering ? "when" : "while", slice_is(message->kind, "returned") ? "the returned " : "",
+                    SLICE_SHOWN(message->message), SLICE_SHOWN(message->from), SLICE_SHOWN(message->to),
                     run->is_delivering ? "arrives after a delay" : "is still delayed");
 }
 
@@ -114,9 +114,9 @@ static void delays_explain(struct delays_run *run, struct violation *ret)
 static void delays_collect_dead_letters(const struct script_runner *runner, struct buffer *examples)
 {
     for (size_t at = 0; at < HISTORY_COUNT(*runner); at++) {
-        struct word events = interaction_result(&HISTORY(*runner)[at]).body;
+        struct slice events = interaction_result(&HISTORY(*runner)[at]).body;
         for (struct kit_message event; kit_message_take(&events, &event);)
-            if (word_is(event.head, EVENT_DEAD_LETTER)) (void)dead_letter_examples_add(examples, event.body);
+            if (slice_is(event.head, EVENT_DEAD_LETTER)) (void)dead_letter_examples_add(examples, event.body);
     }
 }
 
@@ -124,7 +124,7 @@ static void delays_collect_dead_letters(const struct script_runner *runner, stru
 static bool delays_make_shard(struct script_runner *runner)
 {
     const struct pb_shard_record shard = {
-        .number = 1, .status = SHARD_STATUS_ACTIVE, .version = 1, .endpoints = word_of("kit")};
+        .number = 1, .status = SHARD_STATUS_ACTIVE, .version = 1, .endpoints = slice_of("kit")};
     const struct pb_owned_range range = {.count = BUCKETS, .shard = 1};
     const struct pb_join_request join = {
         .map = {.self = 1, .application = 1, .shards = PB_ITEMS(&shard, 1), .ranges = PB_ITEMS(&range, 1)}};

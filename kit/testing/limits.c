@@ -60,22 +60,22 @@ static uint64_t limits_count_dead_letters(struct child_process *child)
 }
 
 /* Call a function with the name of each queue. */
-static void limits_visit_queues(struct limits_run *run, void (*visit)(struct limits_run *run, struct word queue))
+static void limits_visit_queues(struct limits_run *run, void (*visit)(struct limits_run *run, struct slice queue))
 {
     struct pb_list_queues_response page = {0};
     struct buffer names = {0};
     do {
         (void)child_process_call(&run->runner.child, KIND_LIST_QUEUES, &(struct pb_page_request){page.next}, &page);
         for (struct pb_queue queue; pb_next(&page.queues, &queue);)
-            kit_print(&names, "%.*s ", WORD_WHOLE(queue.settings.queue));
+            kit_print(&names, "%.*s ", SLICE_WHOLE(queue.settings.queue));
     } while (page.next != 0);
 
     /* Visit only now, because each call to the child invalidates the previous response. */
-    for (struct word rest = word_of_buffer(&names); rest.bytes > 0;) visit(run, word_split(&rest, ' '));
+    for (struct slice rest = slice_of_buffer(&names); rest.size > 0;) visit(run, slice_split(&rest, ' '));
     buffer_close(&names);
 }
 
-static uint64_t limits_count_queue(struct child_process *child, struct word queue, bool failed)
+static uint64_t limits_count_queue(struct child_process *child, struct slice queue, bool failed)
 {
     struct pb_list_jobs_response page = {0};
     uint64_t count = 0;
@@ -87,7 +87,7 @@ static uint64_t limits_count_queue(struct child_process *child, struct word queu
     return count;
 }
 
-static void limits_count_jobs(struct limits_run *run, struct word queue)
+static void limits_count_jobs(struct limits_run *run, struct slice queue)
 {
     run->listed.jobs += limits_count_queue(&run->runner.child, queue, false);
     run->listed.failed_jobs += limits_count_queue(&run->runner.child, queue, true);
@@ -95,10 +95,10 @@ static void limits_count_jobs(struct limits_run *run, struct word queue)
 
 /* Make one job fail permanently: allow a single attempt, take the job as a worker, and let the lease expire. In a
  * script, "!" marks an operator's command, "." a verb of the runtime, and "+" advances the clock. */
-static void limits_lose_job(struct limits_run *run, struct word queue)
+static void limits_lose_job(struct limits_run *run, struct slice queue)
 {
-    if (!limits_run_format(run, "! .configure %.*s attempts=1", WORD_WHOLE(queue))) return;
-    if (!limits_run_format(run, ".take %.*s lease_ms=1", WORD_WHOLE(queue))) return;
+    if (!limits_run_format(run, "! .configure %.*s attempts=1", SLICE_WHOLE(queue))) return;
+    if (!limits_run_format(run, ".take %.*s lease_ms=1", SLICE_WHOLE(queue))) return;
     (void)limits_run_format(run, "+ 1ms");
 }
 
@@ -162,8 +162,8 @@ static bool limits_run_line(struct limits_run *run, const struct script_line *li
     for (const struct interaction *interactions = HISTORY(*runner); at < HISTORY_COUNT(*runner); at++) {
         if (interaction_result(&interactions[at]).number != LOCKSTEP_OVER_QUOTA) continue;
         counts->refusals++;
-        if (interaction_result(&interactions[at]).body.bytes != 0 ||
-            !word_equals(BYTES_OF(interactions[at].state.hash), BYTES_OF(interactions[at - 1].state.hash)))
+        if (interaction_result(&interactions[at]).body.size != 0 ||
+            !slice_equals(BYTES_OF(interactions[at].state.hash), BYTES_OF(interactions[at - 1].state.hash)))
             return limits_fail(run,
                                "lockstep has rejected the command for the quota, and the command has had an effect");
     }

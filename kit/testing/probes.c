@@ -106,29 +106,29 @@ static bool excerpt_is_plain(char byte)
 }
 
 /* Show a line of the bytes, from a little before the first difference. */
-static void excerpt_write(char *to, size_t capacity, struct word bytes, size_t difference)
+static void excerpt_write(char *to, size_t capacity, struct slice bytes, size_t difference)
 {
     size_t at = difference;
-    for (size_t columns = 0; at > 0 && bytes.text[at - 1] != '\n' && columns < EXCERPT_COLUMNS_BEFORE; at--)
-        columns += excerpt_is_plain(bytes.text[at - 1]) ? 1 : strlen("\\x00");
+    for (size_t columns = 0; at > 0 && bytes.data[at - 1] != '\n' && columns < EXCERPT_COLUMNS_BEFORE; at--)
+        columns += excerpt_is_plain(bytes.data[at - 1]) ? 1 : strlen("\\x00");
 
-    if (at == bytes.bytes)
+    if (at == bytes.size)
         text_append(to, capacity, "(nothing)");
-    else if (at > 0 && bytes.text[at - 1] != '\n')
+    else if (at > 0 && bytes.data[at - 1] != '\n')
         text_append(to, capacity, "...");
 
-    for (; at < bytes.bytes && strlen(to) + 1 < capacity && (at <= difference || bytes.text[at] != '\n'); at++) {
-        text_append(to, capacity, excerpt_is_plain(bytes.text[at]) ? "%c" : "\\x%02x", (uint8_t)bytes.text[at]);
+    for (; at < bytes.size && strlen(to) + 1 < capacity && (at <= difference || bytes.data[at] != '\n'); at++) {
+        text_append(to, capacity, excerpt_is_plain(bytes.data[at]) ? "%c" : "\\x%02x", (uint8_t)bytes.data[at]);
     }
 }
 
 /* Compare two byte strings. If they differ, report `text` with an excerpt of each around the first difference. */
-static bool rerun_expect(struct rerun *r, size_t at, const char *text, struct word expected, struct word found)
+static bool rerun_expect(struct rerun *r, size_t at, const char *text, struct slice expected, struct slice found)
 {
     size_t same = 0;
-    if (word_equals(expected, found)) return true;
+    if (slice_equals(expected, found)) return true;
 
-    while (same < expected.bytes && same < found.bytes && expected.text[same] == found.text[same]) same++;
+    while (same < expected.size && same < found.size && expected.data[same] == found.data[same]) same++;
     rerun_report(r, at, text);
     excerpt_write(r->violation->expected, sizeof r->violation->expected, expected, same);
     excerpt_write(r->violation->found, sizeof r->violation->found, found, same);
@@ -139,18 +139,18 @@ static bool rerun_expect(struct rerun *r, size_t at, const char *text, struct wo
 
 static bool results_are_equal(struct kit_message a, struct kit_message b)
 {
-    return a.number == b.number && word_equals(a.head, b.head) && word_equals(a.body, b.body);
+    return a.number == b.number && slice_equals(a.head, b.head) && slice_equals(a.body, b.body);
 }
 
-static struct word result_format(struct buffer *to, struct kit_message result)
+static struct slice result_format(struct buffer *to, struct kit_message result)
 {
     if (result.number != 0) kit_print(to, "refused (code %d): ", result.number);
     kit_append(to, result.head);
     for (struct kit_message event; kit_message_take(&result.body, &event);) {
-        const struct word parts[] = {word_of("\n"), event.head, word_of(" "), event.body};
+        const struct slice parts[] = {slice_of("\n"), event.head, slice_of(" "), event.body};
         for (size_t i = 0; i < sizeof parts / sizeof parts[0]; i++) kit_append(to, parts[i]);
     }
-    return word_of_buffer(to);
+    return slice_of_buffer(to);
 }
 
 /* Whether each type of the old version has the same fields in the new version. */
@@ -191,21 +191,21 @@ static void result_mask(const struct rerun *r, size_t at, struct kit_message *re
         buffer_close(&masked);
     }
 
-    result->body = word_of_buffer(scratch);
+    result->body = slice_of_buffer(scratch);
 }
 
 /* Whether both lists have events of the same names, but in another order. */
-static bool events_are_reordered(struct word these, struct word those)
+static bool events_are_reordered(struct slice these, struct slice those)
 {
     /* A sum of checksums does not depend on the order. */
     uint32_t balance = 0;
     bool differs = false;
     for (struct kit_message a, b; kit_message_take(&these, &a);) {
         if (!kit_message_take(&those, &b)) return false;
-        differs |= !word_equals(a.head, b.head);
-        balance += crc32c(a.head.text, a.head.bytes) - crc32c(b.head.text, b.head.bytes);
+        differs |= !slice_equals(a.head, b.head);
+        balance += crc32c(a.head.data, a.head.size) - crc32c(b.head.data, b.head.size);
     }
-    return differs && balance == 0 && those.bytes == 0;
+    return differs && balance == 0 && those.size == 0;
 }
 
 /* Compare the results of a call as JSON. Other differences, such as in events, are left to the comparison of the
@@ -218,7 +218,7 @@ static bool rerun_compare_responses(struct rerun *r, size_t at, struct kit_messa
 
     call_result_write(r->recorded, method, expected, &texts[0]);
     call_result_write(r->recorded, method, found, &texts[1]);
-    bool is_same = rerun_expect(r, at, "the response differs", word_of_buffer(&texts[0]), word_of_buffer(&texts[1]));
+    bool is_same = rerun_expect(r, at, "the response differs", slice_of_buffer(&texts[0]), slice_of_buffer(&texts[1]));
     buffer_close(&texts[0]);
     buffer_close(&texts[1]);
     return is_same;
@@ -249,7 +249,7 @@ static bool rerun_compare_result(struct rerun *r, size_t at, struct kit_message 
     }
 
     /* A different reply is the clearer symptom, so show the events only if the replies are equal. */
-    bool has_same_reply = expected.number == found.number && word_equals(expected.head, found.head);
+    bool has_same_reply = expected.number == found.number && slice_equals(expected.head, found.head);
     if (!has_same_reply) expected.body = found.body = NO_BYTES;
     const bool blames_event = has_same_reply && r->interactions[at].kind != INTERACTION_QUERY;
     bool is_same = rerun_expect(r, at, blames_event ? "an event differs" : "the reply differs",
@@ -260,11 +260,11 @@ static bool rerun_compare_result(struct rerun *r, size_t at, struct kit_message 
 }
 
 /* All due times up to the next nanosecond mean "immediately", and compare as equal. */
-static struct word child_state_format(char to[128], const struct child_state *state, uint64_t now_ns)
+static struct slice child_state_format(char to[128], const struct child_state *state, uint64_t now_ns)
 {
     snprintf(to, 128, "hash %016" PRIx64 "%016" PRIx64 "\ndue_ns %" PRIu64, state->hash.high, state->hash.low,
              state->due_ns > now_ns ? state->due_ns : now_ns + 1);
-    return word_of(to);
+    return slice_of(to);
 }
 
 /* Compare the child's state hash and next due time with the expected ones. */
@@ -274,9 +274,9 @@ static bool rerun_expect_state(struct rerun *r, size_t at, const struct child_st
     uint64_t now_ns = r->interactions[at].stamp.time_ns;
 
     /* For a managed state machine, the puts explain a difference better than two hashes do. */
-    if (!word_equals(BYTES_OF(expected->hash), BYTES_OF(found->hash))) {
-        const struct word expected_puts = {expected->report.puts, expected->report.puts_bytes};
-        const struct word found_puts = {found->report.puts, found->report.puts_bytes};
+    if (!slice_equals(BYTES_OF(expected->hash), BYTES_OF(found->hash))) {
+        const struct slice expected_puts = {expected->report.puts, expected->report.puts_bytes};
+        const struct slice found_puts = {found->report.puts, found->report.puts_bytes};
         if (!rerun_expect(r, at, "a key or a value differs", expected_puts, found_puts)) return false;
     }
 
@@ -317,7 +317,7 @@ static bool rerun_batch(struct rerun *r, size_t first, size_t end)
 {
     if (!rerun_send(r, first, end)) return false;
 
-    struct word results = r->child.answer;
+    struct slice results = r->child.answer;
     for (size_t at = first; at < end; at++) {
         struct kit_message result = kit_message_first(NO_BYTES);
         if (at > first && r->interactions[at].kind == INTERACTION_QUERY)
@@ -354,13 +354,13 @@ static bool rerun_restore_snapshot(struct rerun *r, size_t at, bool changes_proc
 
     const struct lockstep_hash before = r->child.state.hash;
     bool has_worked = (!changes_process || child_process_load(&r->child, r->machine, r->setup)) &&
-                      child_process_restore(&r->child, writer, word_of_buffer(&r->snapshot));
+                      child_process_restore(&r->child, writer, slice_of_buffer(&r->snapshot));
 
     if (writer != r->machine) {
         r->upgrade = (struct upgrade_note){.has_happened = true, .line_count = r->origins[at].line_count};
         r->upgrade_at = at;
         /* lockstep computes the hash of a managed state machine, so here two versions can be compared. */
-        if (writer->info.is_managed && word_equals(BYTES_OF(before), BYTES_OF(r->child.state.hash)))
+        if (writer->info.is_managed && slice_equals(BYTES_OF(before), BYTES_OF(r->child.state.hash)))
             r->upgrade.cause = upgrade_explain(&writer->info, &r->machine->info);
     }
     return rerun_check(r, at, has_worked);
@@ -447,7 +447,7 @@ static bool probe_exceptions(struct rerun *r)
 {
     for (size_t at = 0; at < r->count; at++) {
         struct kit_message result = interaction_result(&r->interactions[at]);
-        struct word why = result.number == LOCKSTEP_FAULTED ? result.head : word_of("");
+        struct slice why = result.number == LOCKSTEP_FAULTED ? result.head : slice_of("");
         struct pb_dead_letter dead_letter;
         char text[4 * WHY_BYTES];
 
@@ -456,8 +456,8 @@ static bool probe_exceptions(struct rerun *r)
             if (event_read_dead_letter(event, &dead_letter) && dead_letter.message.code == LOCKSTEP_FAULTED)
                 why = dead_letter.why;
 
-        snprintf(text, sizeof text, "a handler fails: %.*s", WORD_WHOLE(why));
-        if (why.bytes > 0) return rerun_report(r, at, text);
+        snprintf(text, sizeof text, "a handler fails: %.*s", SLICE_WHOLE(why));
+        if (why.size > 0) return rerun_report(r, at, text);
     }
     return true;
 }
@@ -466,16 +466,16 @@ static bool probe_exceptions(struct rerun *r)
 static bool probe_addresses(struct rerun *r)
 {
     for (size_t at = 0; at < r->count; at++) {
-        struct word events = interaction_result(&r->interactions[at]).body;
+        struct slice events = interaction_result(&r->interactions[at]).body;
         struct pb_dead_letter dead_letter;
         char text[2 * WHY_BYTES];
         for (struct kit_message event; kit_message_take(&events, &event);) {
             const struct pb_kept_message *kept = &dead_letter.message;
-            if (!event_read_dead_letter(event, &dead_letter) || kept->from.bytes == 0) continue;
+            if (!event_read_dead_letter(event, &dead_letter) || kept->from.size == 0) continue;
             if (kept->code != LOCKSTEP_MALFORMED && kept->code != LOCKSTEP_NO_SUCH_NAME) continue;
 
-            snprintf(text, sizeof text, "a message of %.*s can never arrive: %.*s", WORD_SHOWN(kept->from),
-                     WORD_WHOLE(dead_letter.why));
+            snprintf(text, sizeof text, "a message of %.*s can never arrive: %.*s", SLICE_SHOWN(kept->from),
+                     SLICE_WHOLE(dead_letter.why));
             return rerun_report(r, at, text);
         }
     }
@@ -489,9 +489,9 @@ static bool probe_cycles(struct rerun *r)
         struct pb_dead_letter dead_letter;
         char text[3 * WHY_BYTES];
         if (!interaction_find_cycle(&r->interactions[at], &dead_letter)) continue;
-        snprintf(text, sizeof text, "%.*s still sends `%.*s` to %.*s: %.*s", WORD_SHOWN(dead_letter.message.from),
-                 WORD_WHOLE(dead_letter.message.message), WORD_SHOWN(dead_letter.message.to),
-                 WORD_WHOLE(dead_letter.why));
+        snprintf(text, sizeof text, "%.*s still sends `%.*s` to %.*s: %.*s", SLICE_SHOWN(dead_letter.message.from),
+                 SLICE_WHOLE(dead_letter.message.message), SLICE_SHOWN(dead_letter.message.to),
+                 SLICE_WHOLE(dead_letter.why));
         return rerun_report(r, at, text);
     }
     return true;
@@ -595,9 +595,9 @@ static bool rerun_list(struct rerun *r, size_t at, struct buffer *to, bool *has_
         if (!child_process_call(&r->child, KIND_LIST, &(struct pb_list_request){.page = page.next}, &page))
             return rerun_check(r, at, false);
         for (struct pb_entity entity; pb_next(&page.entities, &entity);)
-            kit_print(to, "%.*s %.*s %s %" PRIu64 " %.*s\n", WORD_WHOLE(entity.address), WORD_WHOLE(entity.phase),
-                      entity.stopped ? "stopped" : "running", entity.timer_ns, WORD_WHOLE(entity.record));
-    } while (page.next.bytes > 0);
+            kit_print(to, "%.*s %.*s %s %" PRIu64 " %.*s\n", SLICE_WHOLE(entity.address), SLICE_WHOLE(entity.phase),
+                      entity.stopped ? "stopped" : "running", entity.timer_ns, SLICE_WHOLE(entity.record));
+    } while (page.next.size > 0);
     return true;
 }
 
@@ -612,7 +612,7 @@ static bool probe_order(struct rerun *r)
     for (size_t at = 0; passes && at < r->count && comparisons < SAMPLES_MAX; at++) {
         r->child.page->setup.mix_seed = r->origins[at].draw;
         passes = rerun_send(r, at, at + 1);
-        if (!passes || word_equals(BYTES_OF(r->child.state.hash), BYTES_OF(r->interactions[at].state.hash))) continue;
+        if (!passes || slice_equals(BYTES_OF(r->child.state.hash), BYTES_OF(r->interactions[at].state.hash))) continue;
 
         comparisons++;
         bool has_waiting = false;
@@ -622,7 +622,7 @@ static bool probe_order(struct rerun *r)
         if (passes) passes = rerun_start(r, at, r->machine) && rerun_singly(r, 0, at + 1);
         if (passes) passes = rerun_list(r, at, &in_order, &has_waiting);
         if (passes && !has_waiting)
-            passes = rerun_expect(r, at, "an entity differs", word_of_buffer(&in_order), word_of_buffer(&mixed));
+            passes = rerun_expect(r, at, "an entity differs", slice_of_buffer(&in_order), slice_of_buffer(&mixed));
 
         buffer_close(&mixed);
         buffer_close(&in_order);
@@ -685,7 +685,7 @@ static bool quota_repeat_span(struct rerun *r, struct quota_span span, unsigned 
         const struct interaction *call = &r->interactions[at];
         const bool is_command =
             call->kind == LOCKSTEP_FROM_CLIENT && (call->request == KIND_PLAIN || call->request == KIND_CALL);
-        const bool keeps_state = word_equals(BYTES_OF(call->state.hash), BYTES_OF(r->child.state.hash));
+        const bool keeps_state = slice_equals(BYTES_OF(call->state.hash), BYTES_OF(r->child.state.hash));
         if (is_command && keeps_state && interaction_result(call).number != 0) {
             /* Setting the same quota again changes nothing, and fills the command's position in the log. */
             struct interaction filler = r->interactions[span.lowered_at];
@@ -802,7 +802,7 @@ static bool probe_convert_twice(struct rerun *r)
     /* Convert the same snapshot again, in a process with poisoned memory. */
     r->setup.poison_seed = r->origins[at].draw | 1;
     const bool has_converted = child_process_load(&r->child, r->machine, r->setup) &&
-                               child_process_restore(&r->child, r->recorded, word_of_buffer(&r->snapshot));
+                               child_process_restore(&r->child, r->recorded, slice_of_buffer(&r->snapshot));
     return rerun_check(r, at, has_converted) && rerun_expect_state(r, at, &first);
 }
 

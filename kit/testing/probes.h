@@ -93,6 +93,6 @@ bool delays_are_tolerated(const struct recording *recording, struct violation *r
 /* `examples` has a kit_message for each sort of dead letter, whose body is the first such DeadLetter. Dead letters
  * are of the same sort if their kinds, their messages' names and their receivers' types are equal. Returns whether
  * this dead letter was added. */
-bool dead_letter_examples_add(struct buffer *examples, struct word encoded);
+bool dead_letter_examples_add(struct buffer *examples, struct slice encoded);
 
 #endif

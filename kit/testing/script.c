@@ -16,7 +16,7 @@
 /* Append a line, taking ownership of the buffer's memory. Returns the line's text. */
 static const char *script_add(struct buffer *script, struct buffer text, uint64_t seed)
 {
-    kit_append(&text, (struct word){"", 1});
+    kit_append(&text, (struct slice){"", 1});
     struct script_line line = {(char *)text.memory, seed};
     kit_append(script, BYTES_OF(line));
     return line.text;
@@ -45,7 +45,7 @@ static struct buffer pattern_fill(const char *pattern, struct random *random, si
             kit_print(&text, "%zu", id);
             bytes = 4;
         } else {
-            kit_append(&text, (struct word){pattern, 1});
+            kit_append(&text, (struct slice){pattern, 1});
             bytes = 1;
         }
     }
@@ -75,7 +75,7 @@ unsigned script_read(struct buffer *patterns, const struct machine_under_test *m
         if (line[0] == 0 || line_is_expectation(line)) continue;
 
         struct buffer text = {0};
-        kit_append(&text, word_of(line));
+        kit_append(&text, slice_of(line));
         if (!pattern_check(machine, script_add(patterns, text, 0), why)) invalid_line = number;
     }
 
@@ -129,11 +129,11 @@ struct generator {
 bool machine_under_test_locate(const struct machine_under_test *machine, const struct pb_entity *entity,
                                uint32_t *ret_type, uint32_t *ret_phase)
 {
-    struct word name = word_before(entity->address, '/');
+    struct slice name = slice_before(entity->address, '/');
     for (uint32_t t = 0; t < machine->info.type_count; t++) {
         const struct type_info *type = &machine->info.types[t];
-        for (uint32_t phase = 0; word_is(name, type->name) && phase < type->phase_count; phase++) {
-            if (!word_is(entity->phase, type->phases[phase])) continue;
+        for (uint32_t phase = 0; slice_is(name, type->name) && phase < type->phase_count; phase++) {
+            if (!slice_is(entity->phase, type->phases[phase])) continue;
             *ret_type = t;
             *ret_phase = phase;
             return true;
@@ -179,7 +179,7 @@ static void generate_text(struct generator *g, uint32_t bytes_max)
     if (bytes_max > GENERATED_ITEMS_MAX || random_chance(g->random, 9, 10))
         kit_print(&g->line, "%.*s", (int)bytes_max, key);
     else
-        for (uint32_t i = 0; i < bytes_max; i++) kit_append(&g->line, word_of("x"));
+        for (uint32_t i = 0; i < bytes_max; i++) kit_append(&g->line, slice_of("x"));
 }
 
 static void generate_fields(struct generator *g, const struct lockstep_layout *layout, bool is_json);
@@ -263,7 +263,7 @@ static void generate_message(struct generator *g)
 
     snprintf(address, sizeof address, "%s/%" PRIu64, g->machine->info.types[type].name, generate_key(g));
     bool exists = child_process_call(&g->runner.child, KIND_SHOW,
-                                     &(struct pb_show_request){.address = word_of(address)}, &shown) &&
+                                     &(struct pb_show_request){.address = slice_of(address)}, &shown) &&
                   machine_under_test_locate(g->machine, &shown.entity, &type, &phase);
 
     /* Prefer a message that the entity accepts in its current phase. */
@@ -308,13 +308,13 @@ static void generate_pause(struct generator *g)
 static void generator_learn_queues(struct generator *g)
 {
     for (; g->interactions_seen < HISTORY_COUNT(g->runner); g->interactions_seen++) {
-        struct word events = interaction_result(&HISTORY(g->runner)[g->interactions_seen]).body;
+        struct slice events = interaction_result(&HISTORY(g->runner)[g->interactions_seen]).body;
         for (struct kit_message event; kit_message_take(&events, &event);) {
             size_t i = 0;
-            if (!word_take(&event.head, EVENT_QUEUE)) continue;
-            while (i < g->queue_count && !word_is(event.head, g->queues[i])) i++;
+            if (!slice_take(&event.head, EVENT_QUEUE)) continue;
+            while (i < g->queue_count && !slice_is(event.head, g->queues[i])) i++;
             if (i == g->queue_count && i < QUEUES_MAX)
-                text_printable(g->queues[g->queue_count++], LOCKSTEP_WORD_BYTES, event.head.text, event.head.bytes);
+                text_printable(g->queues[g->queue_count++], LOCKSTEP_WORD_BYTES, event.head.data, event.head.size);
         }
     }
 }

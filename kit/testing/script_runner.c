@@ -80,30 +80,30 @@ static bool line_parse_hex(const char *text, struct buffer *payload, char *why)
 /* Parse `.list`, `.rows` or `.timers`, which the managed runtime answers (MS8). Returns false for any other text. */
 static bool line_parse_listing(const char *text, struct line *ret)
 {
-    struct word prefix = word_of(text), verb = word_split(&prefix, ' ');
-    if (word_is(verb, ".rows")) {
+    struct slice prefix = slice_of(text), verb = slice_split(&prefix, ' ');
+    if (slice_is(verb, ".rows")) {
         struct pb_list_rows_request request = {.id = prefix};
-        request.table = word_split(&request.id, '/');
+        request.table = slice_split(&request.id, '/');
 
         ret->request = KIND_LIST_ROWS;
         KIT_ENCODE(&ret->payload, &request);
         return true;
     }
 
-    if (!word_is(verb, ".list") && !word_is(verb, ".timers")) return false;
+    if (!slice_is(verb, ".list") && !slice_is(verb, ".timers")) return false;
 
     ret->request = KIND_LIST_KEYS;
-    KIT_ENCODE(&ret->payload, &(struct pb_list_keys_request){.prefix = prefix, .timers = word_is(verb, ".timers")});
+    KIT_ENCODE(&ret->payload, &(struct pb_list_keys_request){.prefix = prefix, .timers = slice_is(verb, ".timers")});
     return true;
 }
 
 /* Whether the line of a managed state machine is in the notation, like every line of entities. */
 static bool line_is_for_runtime(const struct line *line, const char *text)
 {
-    const struct word verb = word_before(word_of(text), ' ');
+    const struct slice verb = slice_before(slice_of(text), ' ');
     return line->kind == LINE_OPERATOR ||
-           (line->kind == LINE_QUERY && (word_is(verb, ".usage") || word_is(verb, ".jobs") ||
-                                         word_is(verb, ".queues") || word_is(verb, ".dead-letters")));
+           (line->kind == LINE_QUERY && (slice_is(verb, ".usage") || slice_is(verb, ".jobs") ||
+                                         slice_is(verb, ".queues") || slice_is(verb, ".dead-letters")));
 }
 
 /* The notation becomes the queue's name, and the payload becomes the worker's answer or the reason of the failure. */
@@ -111,10 +111,10 @@ static bool line_parse_worker(const char *text, struct line *ret, char *why)
 {
     const size_t queue_bytes = strcspn(text, " ");
     const char *rest = text + queue_bytes + strspn(text + queue_bytes, " ");
-    kit_append(&ret->notation, (struct word){text, queue_bytes});
+    kit_append(&ret->notation, (struct slice){text, queue_bytes});
 
     if (rest[0] == '%') return line_parse_hex(rest + 1, &ret->payload, why);
-    kit_append(&ret->payload, word_of(rest));
+    kit_append(&ret->payload, slice_of(rest));
     return true;
 }
 
@@ -141,7 +141,7 @@ static bool line_translate(struct line *ret, char *why)
     if (ret->kind == LINE_OPERATOR) use = NOTATION_OPERATORS_COMMAND;
 
     kit_append(&ret->payload, NO_BYTES);
-    ret->request = notation_read(word_of_buffer(&ret->notation), use, &ret->payload, why);
+    ret->request = notation_read(slice_of_buffer(&ret->notation), use, &ret->payload, why);
 
     /* notation_read() reports an error as KIND_PLAIN. */
     if (ret->request == KIND_PLAIN) return false;
@@ -187,13 +187,13 @@ static bool line_parse(const struct machine_under_test *machine, const char *tex
         return reason_format(why, "the state machine has no query()");
     if (text[0] == '%') return line_parse_hex(text + 1, &ret->payload, why);
     if (machine->info.type_count == 0 && !is_for_runtime) {
-        kit_append(&ret->payload, word_of(text));
+        kit_append(&ret->payload, slice_of(text));
         return ret->kind != LINE_WORK || reason_format(why, "a plain state machine has no jobs");
     }
 
     char *command = entity_text_from_line(text, why);
     if (command == NULL) return false;
-    kit_append(&ret->notation, word_of(command));
+    kit_append(&ret->notation, slice_of(command));
     free(command);
     return ret->kind == LINE_WORK || line_translate(ret, why);
 }
@@ -209,11 +209,11 @@ bool line_check(const struct machine_under_test *machine, const char *text, char
 static struct interaction line_interaction(const struct line *line, int32_t kind)
 {
     struct interaction interaction = {.kind = kind, .request = line->request};
-    kit_append(&interaction.line, word_of_buffer(&line->notation));
+    kit_append(&interaction.line, slice_of_buffer(&line->notation));
     if (line->method != NULL)
-        call_payload_write(line->method, word_of_buffer(&line->payload), &interaction.payload);
+        call_payload_write(line->method, slice_of_buffer(&line->payload), &interaction.payload);
     else
-        kit_append(&interaction.payload, word_of_buffer(&line->payload));
+        kit_append(&interaction.payload, slice_of_buffer(&line->payload));
     return interaction;
 }
 
@@ -227,9 +227,9 @@ bool line_read_query(const struct machine_under_test *machine, const char *text,
     /* Insert the question mark after the optional @NAME, so that the ordinary parser applies. */
     kit_print(&marked, "%.*s%s? %s", client_bytes, text, client_bytes > 0 ? " " : "",
               text + client_bytes + strspn(text + client_bytes, " ?"));
-    kit_append(&marked, (struct word){"", 1});
+    kit_append(&marked, (struct slice){"", 1});
 
-    const bool is_valid = line_parse(machine, word_of_buffer(&marked).text, &line, why);
+    const bool is_valid = line_parse(machine, slice_of_buffer(&marked).data, &line, why);
     *ret = line_interaction(&line, INTERACTION_QUERY);
     strcpy(ret->client, line.client);
 
@@ -244,8 +244,8 @@ bool line_truncate_call(const struct machine_under_test *machine, struct buffer 
     struct line line;
     if (machine->service == NULL) return false;
 
-    kit_append(text, (struct word){"", 1});
-    bool is_call = line_parse(machine, word_of_buffer(text).text, &line, why) && line.method != NULL &&
+    kit_append(text, (struct slice){"", 1});
+    bool is_call = line_parse(machine, slice_of_buffer(text).data, &line, why) && line.method != NULL &&
                    buffer_count(&line.payload) > 0;
 
     if (is_call) {
@@ -268,14 +268,14 @@ bool line_truncate_call(const struct machine_under_test *machine, struct buffer 
 bool interactions_send(struct child_process *child, const struct interaction *first, size_t count)
 {
     if (first->kind == INTERACTION_QUERY)
-        return child_process_query(child, first->request, first->client, word_of_buffer(&first->payload));
+        return child_process_query(child, first->request, first->client, slice_of_buffer(&first->payload));
 
     for (const struct interaction *interaction = first; interaction < first + count; interaction++) {
         if (interaction->kind == INTERACTION_QUERY) continue;
 
         const bool is_tick = interaction->kind != LOCKSTEP_FROM_CLIENT;
         const enum pb_kind kind = is_tick ? (enum pb_kind)interaction->kind : interaction->request;
-        const struct word payload = word_of_buffer(&interaction->payload);
+        const struct slice payload = slice_of_buffer(&interaction->payload);
         if (!child_process_add_command(child, kind, interaction->client, interaction->stamp, payload)) return false;
     }
     return child_process_apply(child);
@@ -290,7 +290,7 @@ void interaction_close(struct interaction *interaction)
 
 struct kit_message interaction_result(const struct interaction *interaction)
 {
-    return kit_message_first(word_of_buffer(&interaction->result));
+    return kit_message_first(slice_of_buffer(&interaction->result));
 }
 
 struct kit_message interaction_show(const struct machine_under_test *machine, const struct interaction *interaction,
@@ -313,13 +313,13 @@ struct kit_message interaction_show(const struct machine_under_test *machine, co
             notation_write_event(&text, event.head, event.body);
         else
             kit_append(&text, event.body);
-        kit_message_put(to, event.number, event.head, word_of_buffer(&text));
+        kit_message_put(to, event.number, event.head, slice_of_buffer(&text));
     }
     buffer_close(&text);
 
     /* Take pointers only now, because appending may have moved the buffer. */
-    const struct word all = word_of_buffer(to);
-    return (struct kit_message){result.number, {all.text, head_bytes}, {all.text + head_bytes, all.bytes - head_bytes}};
+    const struct slice all = slice_of_buffer(to);
+    return (struct kit_message){result.number, {all.data, head_bytes}, {all.data + head_bytes, all.size - head_bytes}};
 }
 
 bool interaction_is_pending(const struct interaction *interaction)
@@ -329,30 +329,30 @@ bool interaction_is_pending(const struct interaction *interaction)
 
 uint64_t event_reply_number(struct kit_message event)
 {
-    return word_take(&event.head, EVENT_REPLY) ? word_to_number(event.head) : 0;
+    return slice_take(&event.head, EVENT_REPLY) ? slice_to_number(event.head) : 0;
 }
 
 bool event_read_dead_letter(struct kit_message event, struct pb_dead_letter *ret)
 {
-    return word_is(event.head, EVENT_DEAD_LETTER) && pb_read(event.body, ret);
+    return slice_is(event.head, EVENT_DEAD_LETTER) && pb_read(event.body, ret);
 }
 
 void interaction_explain_fault(const struct interaction *interaction, const char *type, char *text, size_t capacity)
 {
     struct kit_message result = interaction_result(interaction);
-    struct word why = result.number == LOCKSTEP_FAULTED ? pb_error_of(result.number, result.head).message
-                                                        : word_of("its message went back to the sender");
+    struct slice why = result.number == LOCKSTEP_FAULTED ? pb_error_of(result.number, result.head).message
+                                                         : slice_of("its message went back to the sender");
 
     struct pb_dead_letter dead_letter;
     for (struct kit_message event; result.number == 0 && kit_message_take(&result.body, &event);)
         if (event_read_dead_letter(event, &dead_letter) && dead_letter.message.code == LOCKSTEP_FAULTED)
             why = dead_letter.why;
-    text_append(text, capacity, "a handler of %s has a fault: %.*s", type, WORD_WHOLE(why));
+    text_append(text, capacity, "a handler of %s has a fault: %.*s", type, SLICE_WHOLE(why));
 }
 
 bool interaction_find_cycle(const struct interaction *interaction, struct pb_dead_letter *ret)
 {
-    struct word events = interaction_result(interaction).body;
+    struct slice events = interaction_result(interaction).body;
     for (struct kit_message event; kit_message_take(&events, &event);)
         if (event_read_dead_letter(event, ret) && ret->message.code == LOCKSTEP_CYCLE) return true;
     return false;
@@ -361,15 +361,15 @@ bool interaction_find_cycle(const struct interaction *interaction, struct pb_dea
 /* No client sees that a managed timer's handler was rejected, so report the dead letter as a mistake. */
 static void interaction_check_tick(struct interaction *interaction)
 {
-    struct word events = interaction_result(interaction).body;
+    struct slice events = interaction_result(interaction).body;
     struct guard_report *report = &interaction->state.report;
     struct pb_dead_letter dead_letter;
     for (struct kit_message event; report->mistake == MISTAKE_NONE && kit_message_take(&events, &event);) {
         if (!event_read_dead_letter(event, &dead_letter) || dead_letter.message.code == LOCKSTEP_FAULTED) continue;
 
         report->mistake = MISTAKE_TICK;
-        reason_format(report->text, "on_%.*s() is rejected with code %u: %.*s", WORD_SHOWN(dead_letter.message.kind),
-                      dead_letter.message.code, WORD_WHOLE(dead_letter.why));
+        reason_format(report->text, "on_%.*s() is rejected with code %u: %.*s", SLICE_SHOWN(dead_letter.message.kind),
+                      dead_letter.message.code, SLICE_WHOLE(dead_letter.why));
     }
 }
 
@@ -412,7 +412,7 @@ static size_t script_runner_find_deferring(const struct script_runner *runner, u
 }
 
 /* Ask for each deferred reply that these events announce, as its waiting client would. */
-static bool script_runner_fetch_replies(struct script_runner *runner, struct word events)
+static bool script_runner_fetch_replies(struct script_runner *runner, struct slice events)
 {
     for (struct kit_message event; kit_message_take(&events, &event);) {
         uint64_t number = event_reply_number(event);
@@ -470,7 +470,7 @@ static bool script_runner_deliver(struct script_runner *runner)
     for (bool has_changed = true; has_changed && !runner->leaves_waiting && script_runner_has_waiting(runner);) {
         struct lockstep_hash before = runner->child.state.hash;
         if (!script_runner_tick(runner)) return false;
-        has_changed = !word_equals(BYTES_OF(before), BYTES_OF(runner->child.state.hash));
+        has_changed = !slice_equals(BYTES_OF(before), BYTES_OF(runner->child.state.hash));
     }
     return runner->child.pid != 0;
 }
@@ -502,12 +502,12 @@ static bool script_runner_wait(struct script_runner *runner, uint64_t duration_n
 }
 
 /* Send a command of the notation: the verb, and then both words. A command that is wrong does nothing. */
-static bool script_runner_submit_verb(struct script_runner *runner, const char *verb, struct word first,
-                                      struct word rest)
+static bool script_runner_submit_verb(struct script_runner *runner, const char *verb, struct slice first,
+                                      struct slice rest)
 {
     char why[WHY_BYTES];
     struct line line = {.kind = LINE_COMMAND};
-    kit_print(&line.notation, "%s %.*s %.*s", verb, WORD_WHOLE(first), WORD_WHOLE(rest));
+    kit_print(&line.notation, "%s %.*s %.*s", verb, SLICE_WHOLE(first), SLICE_WHOLE(rest));
     bool is_alive = !line_translate(&line, why) || script_runner_submit(runner, LOCKSTEP_FROM_CLIENT, &line);
     line_close(&line);
     return is_alive;
@@ -518,11 +518,11 @@ static bool script_runner_submit_verb(struct script_runner *runner, const char *
 static bool script_runner_work(struct script_runner *runner, const struct line *line)
 {
     const size_t at = HISTORY_COUNT(*runner);
-    struct word reply = word_of_buffer(&line->notation);
+    struct slice reply = slice_of_buffer(&line->notation);
     struct pb_take_response taken;
     struct pb_job job;
 
-    if (!script_runner_submit_verb(runner, ".take", word_split(&reply, ' '), NO_BYTES)) return false;
+    if (!script_runner_submit_verb(runner, ".take", slice_split(&reply, ' '), NO_BYTES)) return false;
     if (at == HISTORY_COUNT(*runner)) return true;
 
     const struct kit_message result = interaction_result(&HISTORY(*runner)[at]);
@@ -532,9 +532,9 @@ static bool script_runner_work(struct script_runner *runner, const struct line *
     struct line end = {.request = line->kind == LINE_FAIL ? KIND_FAIL : KIND_FINISH};
     if (line->kind == LINE_FAIL)
         KIT_ENCODE(&end.payload, &(struct pb_fail_request){
-                                     .id = job.id, .attempt = job.attempt, .why = word_of_buffer(&line->payload)});
+                                     .id = job.id, .attempt = job.attempt, .why = slice_of_buffer(&line->payload)});
     else
-        KIT_ENCODE(&end.payload, &(struct pb_finish_request){.id = job.id, .data = word_of_buffer(&line->payload)});
+        KIT_ENCODE(&end.payload, &(struct pb_finish_request){.id = job.id, .data = slice_of_buffer(&line->payload)});
 
     const bool is_alive = script_runner_submit(runner, LOCKSTEP_FROM_CLIENT, &end);
     line_close(&end);
@@ -593,7 +593,7 @@ bool script_runner_run_line(struct script_runner *runner, const char *text)
            script_runner_wait(runner, line.duration_ns, line.kind == LINE_JUMP);
 }
 
-bool script_runner_operate(struct script_runner *runner, enum pb_kind kind, struct word request)
+bool script_runner_operate(struct script_runner *runner, enum pb_kind kind, struct slice request)
 {
     struct line line = {.request = kind};
     kit_append(&line.payload, request);

@@ -82,7 +82,7 @@ bool script_runner_open_test(struct script_runner *runner, const struct machine_
 bool script_runner_run_line(struct script_runner *runner, const char *line);
 
 /* Send the encoded request of a method that is a command. */
-bool script_runner_operate(struct script_runner *runner, enum pb_kind kind, struct word request);
+bool script_runner_operate(struct script_runner *runner, enum pb_kind kind, struct slice request);
 
 /* Start again after a failure, and apply the history. So the failed command is skipped, as in a cluster (X5). */
 bool script_runner_restart(struct script_runner *runner);

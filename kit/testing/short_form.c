@@ -34,7 +34,7 @@ static bool draft_add_address(struct draft *draft, const char *word, bool is_quo
     if (draft->has_fields || word[strcspn(word, "/={\"" BLANKS)] != '/') return false;
 
     if (draft->end > draft->text) *draft->end++ = ' ';
-    address_set(&address, word_of(word));
+    address_set(&address, slice_of(word));
     draft->end = format_address(draft->end, &address);
     return true;
 }

@@ -65,7 +65,7 @@ static bool shrink_hang(struct shrinker *s)
 {
     struct failure whole = {s->failure->probe, s->failure->violation, {0}};
     uint64_t call_timeout_ns = s->machine->call_timeout_ns;
-    kit_append(&whole.lines, word_of_buffer(&s->failure->lines));
+    kit_append(&whole.lines, slice_of_buffer(&s->failure->lines));
 
     s->machine->call_timeout_ns /= HANG_TIMEOUT_DIVISOR;
     shrink_search(s);

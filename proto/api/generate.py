@@ -50,8 +50,8 @@ SCALARS = {
     FieldDescriptorProto.TYPE_UINT64: ("uint64_t", "PB_UINT64"),
     FieldDescriptorProto.TYPE_FIXED64: ("uint64_t", "PB_FIXED64"),
     FieldDescriptorProto.TYPE_BOOL: ("bool", "PB_BOOL"),
-    FieldDescriptorProto.TYPE_STRING: ("struct word", "PB_STRING"),
-    FieldDescriptorProto.TYPE_BYTES: ("struct word", "PB_BYTES"),
+    FieldDescriptorProto.TYPE_STRING: ("struct slice", "PB_STRING"),
+    FieldDescriptorProto.TYPE_BYTES: ("struct slice", "PB_BYTES"),
 }
 
 FIELDS_MAX = 32  # the reader tracks the fields that it has seen in a 32-bit mask

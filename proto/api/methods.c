@@ -86,10 +86,10 @@ const struct pb_method *pb_method_of(uint32_t kind)
     return kind < KINDS && methods[kind].path != NULL ? &methods[kind] : NULL;
 }
 
-const struct pb_method *pb_method_at(struct word path)
+const struct pb_method *pb_method_at(struct slice path)
 {
     for (const struct pb_method *method = methods + KIND_ASK; method < methods + KINDS; method++)
-        if (method->path != NULL && word_is(path, method->path)) return method;
+        if (method->path != NULL && slice_is(path, method->path)) return method;
     return NULL;
 }
 
@@ -100,13 +100,13 @@ enum pb_kind pb_method_kind(const struct pb_method *method)
 
 /* Extract the bucket from a job id, which ends with a '-' and the bucket's number. Returns BUCKET_NONE if there is
  * no dash. */
-static uint32_t bucket_of_job(struct word id)
+static uint32_t bucket_of_job(struct slice id)
 {
-    const char *dash = memrchr(id.text, '-', id.bytes);
-    return dash != NULL ? word_to_number(word_between(dash + 1, id.text + id.bytes)) % BUCKETS : BUCKET_NONE;
+    const char *dash = memrchr(id.data, '-', id.size);
+    return dash != NULL ? slice_to_number(slice_between(dash + 1, id.data + id.size)) % BUCKETS : BUCKET_NONE;
 }
 
-struct target target_of_request(uint32_t kind, struct word bytes)
+struct target target_of_request(uint32_t kind, struct slice bytes)
 {
     const struct pb_method *method = pb_method_of(kind);
     struct target target = {TARGET_STATE, {"", 0}, BUCKET_NONE};
@@ -117,37 +117,37 @@ struct target target_of_request(uint32_t kind, struct word bytes)
         return target;
 
     /* Every request with a target begins with the same members: the name, and for a job the id. */
-    struct word names[2];
+    struct slice names[2];
     memcpy(names, &request, sizeof names);
     if (method->target != TARGET_NOTHING) target.name = names[0];
     if (method->target == TARGET_JOB) target.bucket = bucket_of_job(names[1]);
     if (method->target == TARGET_ADDRESS) {
-        target.name = word_split(&names[0], '/');
-        target.bucket = bucket_of_key(names[0].text, names[0].bytes);
+        target.name = slice_split(&names[0], '/');
+        target.bucket = bucket_of_key(names[0].data, names[0].size);
     }
 
-    if (target.name.bytes > 0 || method->target == TARGET_NOTHING) target.kind = method->target;
+    if (target.name.size > 0 || method->target == TARGET_NOTHING) target.kind = method->target;
     return target;
 }
 
 /* A prefix is limited to one type only if it includes the slash: `order` also matches the type `orders`. Likewise,
  * `.queue/pay` also matches the queue `payments`, unless the match is exact. */
-struct target target_of_events(struct word prefix, bool exact)
+struct target target_of_events(struct slice prefix, bool exact)
 {
-    struct word rest = prefix;
-    if (word_take(&rest, EVENT_QUEUE)) return (struct target){exact ? TARGET_QUEUE : TARGET_STATE, rest, BUCKET_NONE};
+    struct slice rest = prefix;
+    if (slice_take(&rest, EVENT_QUEUE)) return (struct target){exact ? TARGET_QUEUE : TARGET_STATE, rest, BUCKET_NONE};
 
-    const struct word type = word_before(prefix, '/');
-    return (struct target){type.bytes < prefix.bytes ? TARGET_TYPE : TARGET_STATE, type, BUCKET_NONE};
+    const struct slice type = slice_before(prefix, '/');
+    return (struct target){type.size < prefix.size ? TARGET_TYPE : TARGET_STATE, type, BUCKET_NONE};
 }
 
-struct pb_error pb_error_of(int32_t code, struct word reply)
+struct pb_error pb_error_of(int32_t code, struct slice reply)
 {
     struct pb_error error;
-    if (!pb_read(reply, &error) || error.message.bytes == 0) {
+    if (!pb_read(reply, &error) || error.message.size == 0) {
         /* Decoding an empty message resets any fields that the failed attempt has set. */
-        (void)pb_read(word_of(""), &error);
-        error.message = word_of("the reason is no longer kept, or cannot be read");
+        (void)pb_read(slice_of(""), &error);
+        error.message = slice_of("the reason is no longer kept, or cannot be read");
     }
     error.code = (uint32_t)code;
     return error;

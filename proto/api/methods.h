@@ -28,19 +28,19 @@ struct pb_method {
 
 /* NULL = no method has this kind or this path. */
 const struct pb_method *pb_method_of(uint32_t kind);
-const struct pb_method *pb_method_at(struct word path);
+const struct pb_method *pb_method_at(struct slice path);
 enum pb_kind pb_method_kind(const struct pb_method *method);
 
 /* The part of the state that a request touches, for routing and permission checks (Y29). */
 struct target {
     enum target_kind kind; /* TARGET_STATE also for a request that names no type or queue, or cannot be read */
-    struct word name;      /* of the type or the queue, which need not exist */
+    struct slice name;     /* of the type or the queue, which need not exist */
     uint32_t bucket;       /* BUCKET_NONE = none, or several */
 };
-struct target target_of_request(uint32_t kind, struct word request);
+struct target target_of_request(uint32_t kind, struct slice request);
 
 /* The same for all events whose names have this prefix. exact  the prefix is the whole name */
-struct target target_of_events(struct word prefix, bool exact);
+struct target target_of_events(struct slice prefix, bool exact);
 
 /* The names of the events that are about no entity. */
 #define EVENT_QUEUE       ".queue/" /* and the queue's name: a job waits in a queue in which none was waiting */
@@ -49,6 +49,6 @@ struct target target_of_events(struct word prefix, bool exact);
 #define EVENT_RELAY       ".relay" /* a shard has new work for its relay */
 
 /* Decode the Error in a rejection. An unreadable reply yields an Error that says so. */
-struct pb_error pb_error_of(int32_t code, struct word reply);
+struct pb_error pb_error_of(int32_t code, struct slice reply);
 
 #endif

@@ -58,7 +58,7 @@ const char *pb_enum_name(const struct pb_enum *values, uint32_t value)
 static bool pb_read_field(const struct pb_field *field, const struct lockstep_wire_field *found,
                           struct lockstep_wire from_here, void *ret)
 {
-    const struct word content = {(const char *)found->bytes, found->count};
+    const struct slice content = {(const char *)found->bytes, found->count};
     void *member = (char *)ret + field->offset;
     struct pb_list *list = member;
     union pb_any item;
@@ -70,15 +70,15 @@ static bool pb_read_field(const struct pb_field *field, const struct lockstep_wi
      * fail. */
     if (field->is_repeated && list->count++ == 0) *list = (struct pb_list){1, NULL, from_here, field->number};
     if (field->kind == PB_MESSAGE) return pb_read_as(field->message, content, field->is_repeated ? &item : member);
-    if (!field->is_repeated) *(struct word *)member = content;
+    if (!field->is_repeated) *(struct slice *)member = content;
     return true;
 }
 
 /* Decode a message, skipping unknown fields. Unlike standard protobuf, a singular field that occurs twice is an
  * error. */
-static bool read_pb_any(const struct pb_type *type, struct word bytes, void *ret)
+static bool read_pb_any(const struct pb_type *type, struct slice bytes, void *ret)
 {
-    struct lockstep_wire wire = lockstep_wire_of(bytes.text, bytes.bytes), before = wire;
+    struct lockstep_wire wire = lockstep_wire_of(bytes.data, bytes.size), before = wire;
     struct lockstep_wire_field found;
     uint32_t seen = 0; /* one bit per singular field */
     int rc;
@@ -97,7 +97,7 @@ static bool read_pb_any(const struct pb_type *type, struct word bytes, void *ret
     return rc == 0;
 }
 
-bool pb_read_as(const struct pb_type *type, struct word bytes, void *ret)
+bool pb_read_as(const struct pb_type *type, struct slice bytes, void *ret)
 {
     return type->read(type, bytes, ret);
 }
@@ -108,10 +108,10 @@ bool pb_next_as(const struct pb_type *type, struct pb_list *list, void *ret)
         if (found.number != list->number) continue;
         if (found.type != LOCKSTEP_WIRE_BYTES) return false;
 
-        const struct word content = {(const char *)found.bytes, found.count};
+        const struct slice content = {(const char *)found.bytes, found.count};
         list->count--;
         if (type != NULL) return pb_read_as(type, content, ret);
-        *(struct word *)ret = content;
+        *(struct slice *)ret = content;
         return true;
     }
     return false;
@@ -119,14 +119,14 @@ bool pb_next_as(const struct pb_type *type, struct pb_list *list, void *ret)
 
 /* --- writing. With counts = true these functions write nothing. They return `at` plus the number of bytes. --- */
 
-static size_t pb_put_word(bool counts, uint8_t *to, size_t at, uint32_t number, struct word word)
+static size_t pb_put_slice(bool counts, uint8_t *to, size_t at, uint32_t number, struct slice word)
 {
     /* Field numbers above 15 need a second tag byte. */
-    if (counts) return at + (number > 15) + lockstep_wire_head_bytes(word.bytes) + word.bytes;
+    if (counts) return at + (number > 15) + lockstep_wire_head_bytes(word.size) + word.size;
 
-    uint8_t *content = lockstep_wire_put_head(to + at, number, word.bytes);
-    if (word.bytes > 0) memcpy(content, word.text, word.bytes);
-    return (size_t)(content - to) + word.bytes;
+    uint8_t *content = lockstep_wire_put_head(to + at, number, word.size);
+    if (word.size > 0) memcpy(content, word.data, word.size);
+    return (size_t)(content - to) + word.size;
 }
 
 static size_t pb_put_nested(bool counts, uint8_t *to, size_t at, const struct pb_field *field, const void *message)
@@ -136,7 +136,7 @@ static size_t pb_put_nested(bool counts, uint8_t *to, size_t at, const struct pb
     const size_t count = type->count(type, message);
     if (count == 0 && !field->is_repeated) return at;
 
-    if (counts) return pb_put_word(true, to, at, field->number, (struct word){NULL, count});
+    if (counts) return pb_put_slice(true, to, at, field->number, (struct slice){NULL, count});
     return (size_t)(type->put(type, lockstep_wire_put_head(to + at, field->number, count), message) - to);
 }
 
@@ -145,11 +145,11 @@ static size_t pb_put_list(bool counts, uint8_t *to, size_t at, const struct pb_f
     for (size_t i = 0; list.items != NULL && i < list.count; i++)
         at = field->kind == PB_MESSAGE
                  ? pb_put_nested(counts, to, at, field, (const char *)list.items + i * field->message->bytes)
-                 : pb_put_word(counts, to, at, field->number, ((const struct word *)list.items)[i]);
+                 : pb_put_slice(counts, to, at, field->number, ((const struct slice *)list.items)[i]);
 
     /* A decoded list has no array, so copy the encoded items. */
-    for (struct word item; list.items == NULL && pb_next_as(NULL, &list, &item);)
-        at = pb_put_word(counts, to, at, field->number, item);
+    for (struct slice item; list.items == NULL && pb_next_as(NULL, &list, &item);)
+        at = pb_put_slice(counts, to, at, field->number, item);
     return at;
 }
 
@@ -172,15 +172,15 @@ static size_t pb_put_fields(bool counts, uint8_t *to, const struct pb_type *type
     FOR_EACH_FIELD(field, type)
     {
         const void *member = (const char *)message + field->offset;
-        const struct word *word = member;
+        const struct slice *word = member;
         if (field->kind <= PB_FIXED64)
             at = pb_put_number(counts, to, at, field, pb_number(field, message));
         else if (field->is_repeated)
             at = pb_put_list(counts, to, at, field, *(const struct pb_list *)member);
         else if (field->kind == PB_MESSAGE)
             at = pb_put_nested(counts, to, at, field, member);
-        else if (word->bytes > 0 || (field->is_optional && word->text != NULL))
-            at = pb_put_word(counts, to, at, field->number, *word);
+        else if (word->size > 0 || (field->is_optional && word->data != NULL))
+            at = pb_put_slice(counts, to, at, field->number, *word);
     }
     return at;
 }
@@ -223,7 +223,7 @@ bool pb_append_as(const struct pb_type *type, struct buffer *to, const void *mes
 /* --- the tables --- */
 
 #define PB_SPECIALIZE(name)                                                                                            \
-    __attribute__((flatten)) static bool read_##name(const struct pb_type *type, struct word bytes, void *ret)         \
+    __attribute__((flatten)) static bool read_##name(const struct pb_type *type, struct slice bytes, void *ret)        \
     {                                                                                                                  \
         return (void)type, read_pb_any(&name, bytes, ret);                                                             \
     }                                                                                                                  \

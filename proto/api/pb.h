@@ -15,7 +15,7 @@
 #define LOCKSTEP_PROTO_API_PB_H
 
 #include "base/buffer.h"
-#include "base/word.h"
+#include "base/slice.h"
 #include "lockstep/wire.h"
 
 struct pb_enum {
@@ -50,7 +50,7 @@ struct pb_type {
     uint32_t bytes, field_count;
     const struct pb_field *fields;
     const void *empty; /* the result of decoding zero bytes; strings are "" */
-    bool (*read)(const struct pb_type *type, struct word bytes, void *ret);
+    bool (*read)(const struct pb_type *type, struct slice bytes, void *ret);
     size_t (*count)(const struct pb_type *type, const void *message);
     uint8_t *(*put)(const struct pb_type *type, uint8_t *to, const void *message);
 };
@@ -70,11 +70,11 @@ struct pb_list {
 
 /* Decode a message, skipping unknown fields. Returns false if the bytes are malformed, a number overflows its field,
  * or a singular field occurs twice. This strictness ensures that no two decoders disagree about a request. */
-bool pb_read_as(const struct pb_type *type, struct word bytes, void *ret);
+bool pb_read_as(const struct pb_type *type, struct slice bytes, void *ret);
 #define pb_read(bytes, ret) pb_read_as(PB_TYPE_OF(ret), bytes, ret)
 
 /* Decode the next item of a list. Returns false at the end. If `type` is NULL, the item is a string, and *ret a
- * struct word. */
+ * struct slice. */
 bool pb_next_as(const struct pb_type *type, struct pb_list *list, void *ret);
 #define pb_next(list, ret) pb_next_as(PB_TYPE_OF(ret), list, ret)
 

@@ -42,11 +42,11 @@ bool shard_map_read(struct shard_map *map, const struct pb_shard_map *message)
     for (struct pb_shard_record shard; pb_next(&shards, &shard);) {
         if (shard.number == 0 || shard.number > SHARDS_MAX || shard.version == 0) return false;
         if (shard.status == SHARD_STATUS_UNKNOWN || shard.status >= pb_shard_status.count) return false;
-        if (!shard_endpoints_are_valid(shard.endpoints.text, shard.endpoints.bytes)) return false;
+        if (!shard_endpoints_are_valid(shard.endpoints.data, shard.endpoints.size)) return false;
 
         map->shards[shard.number] =
             (struct shard){shard.status, shard.returns, shard.last_position, shard.version, shard.cluster_id, ""};
-        memcpy(map->shards[shard.number].endpoints, shard.endpoints.text, shard.endpoints.bytes);
+        memcpy(map->shards[shard.number].endpoints, shard.endpoints.data, shard.endpoints.size);
         if (shard.number > map->last) map->last = shard.number;
     }
 
@@ -67,7 +67,7 @@ struct pb_shard_record shard_map_record(const struct shard_map *map, uint32_t nu
                                     (enum pb_shard_status)shard->status,
                                     shard->version,
                                     shard->cluster_id,
-                                    word_of(shard->endpoints),
+                                    slice_of(shard->endpoints),
                                     shard->last_position,
                                     shard->returns};
 }

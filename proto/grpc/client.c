@@ -73,7 +73,7 @@ static void end_call(struct grpc_client_call *call, const struct grpc_client_res
  * the request, so a retry is safe. */
 static void end_locally(struct grpc_client_call *call, int status, const char *message, bool untouched)
 {
-    struct grpc_client_result result = {.status = status, .message = grpc_text(message), .untouched = untouched};
+    struct grpc_client_result result = {.status = status, .message = slice_of(message), .untouched = untouched};
     end_call(call, &result);
 }
 
@@ -124,7 +124,7 @@ static void client_call_reset(struct grpc_client_call *call)
 
 /* ---- receiving ---- */
 
-static int keep_message(struct grpc_client_call *call, struct grpc_text value)
+static int keep_message(struct grpc_client_call *call, struct slice value)
 {
     if (call->message == NULL) {
         call->message = pool_take(&call->client->session.protocol, MESSAGE_BYTES_MAX);
@@ -135,13 +135,13 @@ static int keep_message(struct grpc_client_call *call, struct grpc_text value)
 }
 
 /* Parse up to three decimal digits. Returns `fallback` for any other text. */
-static int small_number(struct grpc_text text, int fallback)
+static int small_number(struct slice text, int fallback)
 {
     int value = 0;
-    if (text.bytes < 1 || text.bytes > 3) return fallback;
-    for (size_t i = 0; i < text.bytes; i++) {
-        if (text.at[i] < '0' || text.at[i] > '9') return fallback;
-        value = value * 10 + (text.at[i] - '0');
+    if (text.size < 1 || text.size > 3) return fallback;
+    for (size_t i = 0; i < text.size; i++) {
+        if (text.data[i] < '0' || text.data[i] > '9') return fallback;
+        value = value * 10 + (text.data[i] - '0');
     }
     return value;
 }
@@ -161,8 +161,8 @@ static int client_on_header(nghttp2_session *session, const nghttp2_frame *frame
 {
     (void)session;
     (void)flags;
-    struct grpc_text name = {(const char *)name_bytes, name_count};
-    struct grpc_text value = {(const char *)value_bytes, value_count};
+    struct slice name = {(const char *)name_bytes, name_count};
+    struct slice value = {(const char *)value_bytes, value_count};
 
     struct grpc_client *client = user;
     struct grpc_client_call *call = grpc_session_find(&client->session, frame->hd.stream_id);
@@ -172,11 +172,11 @@ static int client_on_header(nghttp2_session *session, const nghttp2_frame *frame
     call->stream.header_bytes += name_count + value_count + 32;
     if (call->stream.header_bytes > GRPC_HEADER_LIST_BYTES_MAX) return 0;
 
-    if (grpc_text_equals(name, "grpc-status"))
+    if (slice_equals(name, slice_of("grpc-status")))
         call->status = small_number(value, GRPC_UNKNOWN);
-    else if (grpc_text_equals(name, ":status"))
+    else if (slice_equals(name, slice_of(":status")))
         call->http_status = small_number(value, 0);
-    else if (grpc_text_equals(name, "grpc-message"))
+    else if (slice_equals(name, slice_of("grpc-message")))
         return keep_message(call, value);
     else
         return grpc_stream_keep_header(&client->session, &call->stream, name, value);
@@ -331,8 +331,8 @@ int grpc_client_start(struct grpc_client *client, const char *path, uint64_t tim
     nv[count++] = grpc_nv_static("content-type", "application/grpc");
     nv[count++] = grpc_nv_static("user-agent", "lockstep-c");
     if (timeout_ns != 0) {
-        struct grpc_text value = {timeout, grpc_timeout_format(timeout_ns, timeout)};
-        nv[count++] = grpc_nv_copied(grpc_text("grpc-timeout"), value);
+        struct slice value = {timeout, grpc_timeout_format(timeout_ns, timeout)};
+        nv[count++] = grpc_nv_copied(slice_of("grpc-timeout"), value);
     }
     for (size_t i = 0; i < pair_count; i++) nv[count++] = grpc_nv_copied(pairs[i].name, pairs[i].value);
 

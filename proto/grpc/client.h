@@ -27,8 +27,8 @@ struct grpc_client_limits {
 
 /* The result of a call. The texts are valid during the callback. */
 struct grpc_client_result {
-    int status;               /* enum grpc_status, or another number that the server sent */
-    struct grpc_text message; /* already percent-decoded */
+    int status;           /* enum grpc_status, or another number that the server sent */
+    struct slice message; /* already percent-decoded */
     /* True: the server sent this status. False: this side made it after a lost connection or a reset. */
     bool from_server;
     bool untouched;                /* the server has certainly not processed the call (refused, or after a GOAWAY) */

@@ -18,13 +18,13 @@ const char *grpc_status_name(int status)
     return names[status];
 }
 
-size_t grpc_percent_encode(struct grpc_text text, char *to, size_t capacity)
+size_t grpc_percent_encode(struct slice text, char *to, size_t capacity)
 {
     static const char hex[] = "0123456789ABCDEF";
     size_t used = 0;
 
-    for (size_t i = 0; i < text.bytes; i++) {
-        uint8_t byte = (uint8_t)text.at[i];
+    for (size_t i = 0; i < text.size; i++) {
+        uint8_t byte = (uint8_t)text.data[i];
         if (byte >= 0x20 && byte <= 0x7e && byte != '%') {
             if (capacity - used < 1) break;
             to[used++] = (char)byte;
@@ -38,18 +38,18 @@ size_t grpc_percent_encode(struct grpc_text text, char *to, size_t capacity)
     return used;
 }
 
-size_t grpc_percent_decode(struct grpc_text text, char *to, size_t capacity)
+size_t grpc_percent_decode(struct slice text, char *to, size_t capacity)
 {
     size_t used = 0;
-    for (size_t i = 0; i < text.bytes && used < capacity; i++) {
+    for (size_t i = 0; i < text.size && used < capacity; i++) {
         uint8_t byte;
 
         /* An invalid escape is kept as it is, because a decoder must not fail on a status message. */
-        if (text.at[i] == '%' && text.bytes - i > 2 && text_parse_hex(text.at + i + 1, 2, &byte)) {
+        if (text.data[i] == '%' && text.size - i > 2 && text_parse_hex(text.data + i + 1, 2, &byte)) {
             to[used++] = (char)byte;
             i += 2;
         } else {
-            to[used++] = text.at[i];
+            to[used++] = text.data[i];
         }
     }
     return used;
@@ -64,19 +64,19 @@ static const struct {
     {'H', 3600000000000u}, {'M', 60000000000u}, {'S', 1000000000u}, {'m', 1000000u}, {'u', 1000u}, {'n', 1u},
 };
 
-int grpc_timeout_parse(struct grpc_text text, uint64_t *ret_ns)
+int grpc_timeout_parse(struct slice text, uint64_t *ret_ns)
 {
     /* A timeout has one to eight digits, followed by a unit. */
-    if (text.bytes < 2 || text.bytes > 9) return LOCKSTEP_EINVAL;
+    if (text.size < 2 || text.size > 9) return LOCKSTEP_EINVAL;
 
     uint64_t value = 0;
-    for (size_t i = 0; i + 1 < text.bytes; i++) {
-        if (text.at[i] < '0' || text.at[i] > '9') return LOCKSTEP_EINVAL;
-        value = value * 10 + (uint64_t)(text.at[i] - '0');
+    for (size_t i = 0; i + 1 < text.size; i++) {
+        if (text.data[i] < '0' || text.data[i] > '9') return LOCKSTEP_EINVAL;
+        value = value * 10 + (uint64_t)(text.data[i] - '0');
     }
 
     for (size_t i = 0; i < sizeof timeout_units / sizeof timeout_units[0]; i++) {
-        if (timeout_units[i].unit != text.at[text.bytes - 1]) continue;
+        if (timeout_units[i].unit != text.data[text.size - 1]) continue;
         uint64_t ns;
         *ret_ns = __builtin_mul_overflow(value, timeout_units[i].ns, &ns) ? UINT64_MAX : ns;
         return 0;

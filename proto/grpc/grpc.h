@@ -10,6 +10,8 @@
 #include <stdint.h>
 #include <string.h>
 
+#include "base/slice.h"
+
 enum grpc_status {
     GRPC_OK = 0,
     GRPC_CANCELLED = 1,
@@ -38,29 +40,11 @@ enum {
     GRPC_PAIRS_BYTES_MAX = 432,          /* of all names and values of a call */
 };
 
-/* A borrowed string without a terminator. */
-struct grpc_text {
-    const char *at;
-    size_t bytes;
-};
-
 /* A metadata entry. Names are lower case. */
 struct grpc_pair {
-    struct grpc_text name;
-    struct grpc_text value;
+    struct slice name;
+    struct slice value;
 };
-
-/* Inline, so that the compiler knows the length of a literal. */
-static inline struct grpc_text grpc_text(const char *terminated)
-{
-    return (struct grpc_text){terminated, strlen(terminated)};
-}
-
-static inline bool grpc_text_equals(struct grpc_text text, const char *terminated)
-{
-    size_t bytes = strlen(terminated);
-    return text.bytes == bytes && (bytes == 0 || memcmp(text.at, terminated, bytes) == 0);
-}
 
 /* For example "UNAVAILABLE" for 14. "UNKNOWN" for codes that gRPC does not define. */
 const char *grpc_status_name(int status);
@@ -68,17 +52,17 @@ const char *grpc_status_name(int status);
 /* Percent-encode a text for grpc-message: '%' and all bytes except printable ASCII. (grpc-js drops a message with a
  * raw UTF-8 byte.) A text that does not fit is truncated, but never inside an encoded byte.
  * Returns the number of bytes written, at most `capacity`. */
-size_t grpc_percent_encode(struct grpc_text text, char *to, size_t capacity);
+size_t grpc_percent_encode(struct slice text, char *to, size_t capacity);
 
-/* Decode a percent-encoded text. A '%' without two hex digits is kept. `to` may be text.at. Returns the number of
- * bytes written, at most text.bytes and at most `capacity`. */
-size_t grpc_percent_decode(struct grpc_text text, char *to, size_t capacity);
+/* Decode a percent-encoded text. A '%' without two hex digits is kept. `to` may be text.data. Returns the number of
+ * bytes written, at most text.size and at most `capacity`. */
+size_t grpc_percent_decode(struct slice text, char *to, size_t capacity);
 
 enum { GRPC_TIMEOUT_TEXT_BYTES_MAX = 10 };
 
 /* Parse grpc-timeout: 1 to 8 digits and a unit, H M S m u or n. Returns 0, or LOCKSTEP_EINVAL with *ret_ns
  * unchanged. */
-int grpc_timeout_parse(struct grpc_text text, uint64_t *ret_ns);
+int grpc_timeout_parse(struct slice text, uint64_t *ret_ns);
 
 /* Write a grpc-timeout, rounded up if necessary. Returns the number of bytes written, at most
  * GRPC_TIMEOUT_TEXT_BYTES_MAX, without a terminator. */

@@ -23,7 +23,7 @@
 #include <nghttp2/nghttp2.h>
 
 #include "base/assert.h"
-#include "base/word.h"
+#include "base/slice.h"
 #include "lockstep/errors.h"
 #include "proto/grpc/message.h"
 #include "proto/grpc/session.h"
@@ -110,7 +110,7 @@ static const char CONTENT_TYPE[] = "application/grpc";
 
 static size_t nv_add_label(nghttp2_nv *nv, size_t count, const struct grpc_pair *label)
 {
-    if (label != NULL && label->value.bytes > 0) nv[count++] = grpc_nv_copied(label->name, label->value);
+    if (label != NULL && label->value.size > 0) nv[count++] = grpc_nv_copied(label->name, label->value);
     return count;
 }
 
@@ -126,7 +126,8 @@ static size_t nv_add_trailers(nghttp2_nv *nv, size_t count, enum grpc_status sta
 
         /* Every command has another position. In HPACK's table, positions would evict the headers that repeat, and
          * each would be compared with all earlier ones. */
-        if (grpc_text_equals(pairs->pair[i].name, "lockstep-position")) nv[count].flags |= NGHTTP2_NV_FLAG_NO_INDEX;
+        if (slice_equals(pairs->pair[i].name, slice_of("lockstep-position")))
+            nv[count].flags |= NGHTTP2_NV_FLAG_NO_INDEX;
     }
     return count;
 }
@@ -225,12 +226,12 @@ static void end_by_codec(struct grpc_call *call, enum grpc_status status, const 
     server_call_cancel(call);
     grpc_inbox_close(&call->stream.inbox, &call->conn->session.messages);
 
-    grpc_pairs_add_message(&pairs, grpc_text(message));
-    if (status == GRPC_UNIMPLEMENTED) grpc_pairs_add(&pairs, grpc_text("grpc-accept-encoding"), grpc_text("identity"));
+    grpc_pairs_add_message(&pairs, slice_of(message));
+    if (status == GRPC_UNIMPLEMENTED) grpc_pairs_add(&pairs, slice_of("grpc-accept-encoding"), slice_of("identity"));
 
     /* If no message has reached the owner, add the trailer that tells the client that a retry is safe. */
     struct grpc_pair untouched = call->conn->limits.untouched;
-    if (!call->delivered && untouched.name.bytes > 0) grpc_pairs_add(&pairs, untouched.name, untouched.value);
+    if (!call->delivered && untouched.name.size > 0) grpc_pairs_add(&pairs, untouched.name, untouched.value);
     end_answer(call, status, &pairs);
 }
 
@@ -256,12 +257,12 @@ static int server_on_begin_headers(nghttp2_session *session, const nghttp2_frame
 }
 
 /* "application/grpc" or "application/grpc+proto", with or without parameters. */
-static bool content_type_is_grpc(struct grpc_text value)
+static bool content_type_is_grpc(struct slice value)
 {
-    struct word rest = {value.at, value.bytes};
-    if (!word_take(&rest, CONTENT_TYPE)) return false;
-    (void)word_take(&rest, "+proto");
-    return rest.bytes == 0 || rest.text[0] == ';' || rest.text[0] == ' ';
+    struct slice rest = {value.data, value.size};
+    if (!slice_take(&rest, CONTENT_TYPE)) return false;
+    (void)slice_take(&rest, "+proto");
+    return rest.size == 0 || rest.data[0] == ';' || rest.data[0] == ' ';
 }
 
 /* Record one request header. Problems are only noted here, and reported once all headers have arrived. */
@@ -271,8 +272,8 @@ static int server_on_header(nghttp2_session *session, const nghttp2_frame *frame
 {
     (void)flags;
     struct grpc_conn *conn = user;
-    struct grpc_text name = {(const char *)name_bytes, name_count};
-    struct grpc_text value = {(const char *)value_bytes, value_count};
+    struct slice name = {(const char *)name_bytes, name_count};
+    struct slice value = {(const char *)value_bytes, value_count};
 
     /* Stop HPACK bombs; see HEADERS_TIMES_MAX. HTTP/2 counts 32 bytes of overhead per header. */
     size_t bytes = name_count + value_count + 32;
@@ -293,35 +294,35 @@ static int server_on_header(nghttp2_session *session, const nghttp2_frame *frame
 
     switch (name_count) { /* by length first, so that each name costs a single comparison */
     case 5:
-        if (!grpc_text_equals(name, ":path")) return 0;
+        if (!slice_equals(name, slice_of(":path"))) return 0;
         call->has_bad_header |= call->path_bytes > 0 || call->path_long; /* a proxy may have checked the other path */
         call->path_long = value_count > PATH_BYTES_MAX;
         if (call->path_long) return 0;
-        memcpy(call->path, value.at, value_count);
+        memcpy(call->path, value.data, value_count);
         call->path_bytes = (uint8_t)value_count;
         return 0;
     case 7:
-        if (grpc_text_equals(name, ":method")) call->is_post = grpc_text_equals(value, "POST");
+        if (slice_equals(name, slice_of(":method"))) call->is_post = slice_equals(value, slice_of("POST"));
         return 0;
     case 12:
-        if (grpc_text_equals(name, "content-type"))
+        if (slice_equals(name, slice_of("content-type")))
             call->is_grpc = content_type_is_grpc(value);
-        else if (grpc_text_equals(name, "grpc-timeout"))
+        else if (slice_equals(name, slice_of("grpc-timeout")))
             call->timeout_bad = grpc_timeout_parse(value, &call->timeout_ns) != 0;
         return 0;
     case 13:
-        if (!grpc_text_equals(name, "grpc-encoding")) break;
+        if (!slice_equals(name, slice_of("grpc-encoding"))) break;
         if (value_count > ENCODING_BYTES_MAX) value_count = ENCODING_BYTES_MAX;
-        memcpy(call->encoding, value.at, value_count);
+        memcpy(call->encoding, value.data, value_count);
         call->encoding_bytes = (uint8_t)value_count;
         return 0;
     case 15:
-        if (!grpc_text_equals(name, "idempotency-key")) break;
+        if (!slice_equals(name, slice_of("idempotency-key"))) break;
 
         /* A repeated or overlong key is passed on as empty, which the owner rejects. */
         call->key_bytes = call->has_key || value_count > sizeof call->key ? 0 : (uint8_t)value_count;
         call->has_key = true;
-        memcpy(call->key, value.at, call->key_bytes);
+        memcpy(call->key, value.data, call->key_bytes);
         return 0;
     default: break;
     }
@@ -351,7 +352,7 @@ static void request_complete(struct grpc_call *call)
         end_by_codec(call, GRPC_INVALID_ARGUMENT, "grpc-timeout is not 1 to 8 digits and a unit");
     } else {
         struct grpc_request request = {.path = {call->path, call->path_bytes}, .timeout_ns = call->timeout_ns};
-        if (call->has_key) request.idempotency_key = (struct grpc_text){call->key, call->key_bytes};
+        if (call->has_key) request.idempotency_key = (struct slice){call->key, call->key_bytes};
         if (call->stream.metadata != NULL) {
             request.pairs = call->stream.metadata->pair;
             request.pair_count = call->stream.metadata->count;
@@ -393,7 +394,7 @@ static int server_on_frame(nghttp2_session *session, const nghttp2_frame *frame,
 /* End a call because grpc_inbox_next() has rejected a message with this error. */
 static void request_refused(struct grpc_call *call, int error)
 {
-    struct grpc_text encoding = {call->encoding, call->encoding_bytes};
+    struct slice encoding = {call->encoding, call->encoding_bytes};
     if (error == LOCKSTEP_ETOOBIG)
         end_by_codec(call, GRPC_RESOURCE_EXHAUSTED, "the message is over this server's limit; send a smaller one");
     else if (error == LOCKSTEP_ENOMEM)
@@ -401,7 +402,7 @@ static void request_refused(struct grpc_call *call, int error)
                      "this connection has too many unfinished messages under way; send fewer at a time");
     else if (call->stream.inbox.prefix[0] != 1)
         end_by_codec(call, GRPC_INTERNAL, "the message has unknown flags");
-    else if (encoding.bytes == 0 || grpc_text_equals(encoding, "identity"))
+    else if (encoding.size == 0 || slice_equals(encoding, slice_of("identity")))
         end_by_codec(call, GRPC_INTERNAL, "the message is compressed, and grpc-encoding names no compression");
     else
         end_by_codec(call, GRPC_UNIMPLEMENTED, "compressed messages are not supported; send identity");
@@ -620,7 +621,7 @@ int grpc_call_reply(struct grpc_call *call, const uint8_t *bytes, size_t n)
     return 0;
 }
 
-void grpc_call_finish(struct grpc_call *call, enum grpc_status status, struct grpc_text message,
+void grpc_call_finish(struct grpc_call *call, enum grpc_status status, struct slice message,
                       const struct grpc_pair *pairs, size_t pair_count)
 {
     struct grpc_pairs all;
@@ -628,7 +629,7 @@ void grpc_call_finish(struct grpc_call *call, enum grpc_status status, struct gr
     server_call_detach_owner(call);
 
     grpc_pairs_init(&all);
-    if (message.bytes > 0) grpc_pairs_add_message(&all, message);
+    if (message.size > 0) grpc_pairs_add_message(&all, message);
     for (size_t i = 0; i < pair_count; i++) grpc_pairs_add(&all, pairs[i].name, pairs[i].value);
     end_answer(call, status, &all);
 }

@@ -41,12 +41,12 @@ struct grpc_conn_limits {
 
 /* The request's headers. The texts are valid until the call ends. */
 struct grpc_request {
-    struct grpc_text path;         /* "/lockstep.v1.Lockstep/Propose" */
+    struct slice path;             /* "/lockstep.v1.Lockstep/Propose" */
     uint64_t timeout_ns;           /* 0 = no timeout */
     const struct grpc_pair *pairs; /* metadata with the prefix "lockstep-" */
     size_t pair_count;
     /* The metadata "idempotency-key". `at` is NULL if there is none. Empty if the key is too long or came twice. */
-    struct grpc_text idempotency_key;
+    struct slice idempotency_key;
 };
 
 struct grpc_conn_ops {
@@ -130,7 +130,7 @@ bool grpc_call_is_full(struct grpc_call *call);
 /* End the call after the waiting replies were sent. The pointer is invalid for the owner afterwards.
  * message  UTF-8, may be empty
  * pairs    at most GRPC_PAIRS_MAX trailers. Both are copied, and truncated at the limits of grpc.h. */
-void grpc_call_finish(struct grpc_call *call, enum grpc_status status, struct grpc_text message,
+void grpc_call_finish(struct grpc_call *call, enum grpc_status status, struct slice message,
                       const struct grpc_pair *pairs, size_t pair_count);
 
 /* Give the flow-control credit for one received message of n bytes back, with that of its prefix. */

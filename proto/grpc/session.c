@@ -9,7 +9,7 @@
 #include <string.h>
 #include <sys/param.h>
 
-#include "base/word.h"
+#include "base/slice.h"
 
 /* Flow-control credit of the whole connection. The credit is given back as bytes arrive, so it only needs to cover
  * the bytes on their way. */
@@ -89,11 +89,11 @@ size_t grpc_session_send(struct grpc_session *session, uint8_t *to, size_t capac
     return used;
 }
 
-int grpc_stream_keep_header(struct grpc_session *session, struct grpc_stream *stream, struct grpc_text name,
-                            struct grpc_text value)
+int grpc_stream_keep_header(struct grpc_session *session, struct grpc_stream *stream, struct slice name,
+                            struct slice value)
 {
     /* Keep only lockstep's own metadata. Most calls have none, so the table is allocated on first use. */
-    if (!word_take(&(struct word){name.at, name.bytes}, "lockstep-")) return 0;
+    if (!slice_take(&(struct slice){name.data, name.size}, "lockstep-")) return 0;
 
     if (stream->metadata == NULL) {
         stream->metadata = pool_take(&session->protocol, sizeof *stream->metadata);
@@ -130,47 +130,47 @@ void grpc_pairs_init(struct grpc_pairs *pairs)
     pairs->is_incomplete = false;
 }
 
-static char *pairs_append_text(struct grpc_pairs *pairs, struct grpc_text text)
+static char *pairs_append_text(struct grpc_pairs *pairs, struct slice text)
 {
     char *to = pairs->text + pairs->bytes;
-    memcpy(to, text.at, text.bytes);
-    pairs->bytes += (uint32_t)text.bytes;
+    memcpy(to, text.data, text.size);
+    pairs->bytes += (uint32_t)text.size;
     return to;
 }
 
-void grpc_pairs_add(struct grpc_pairs *pairs, struct grpc_text name, struct grpc_text value)
+void grpc_pairs_add(struct grpc_pairs *pairs, struct slice name, struct slice value)
 {
     const bool is_full = pairs->count == sizeof pairs->pair / sizeof pairs->pair[0];
     const size_t capacity = sizeof pairs->text - pairs->bytes;
-    if (is_full || name.bytes > capacity || value.bytes > capacity - name.bytes) {
+    if (is_full || name.size > capacity || value.size > capacity - name.size) {
         pairs->is_incomplete = true;
         return;
     }
 
     struct grpc_pair *pair = &pairs->pair[pairs->count++];
-    pair->name = (struct grpc_text){pairs_append_text(pairs, name), name.bytes};
-    pair->value = (struct grpc_text){pairs_append_text(pairs, value), value.bytes};
+    pair->name = (struct slice){pairs_append_text(pairs, name), name.size};
+    pair->value = (struct slice){pairs_append_text(pairs, value), value.size};
 }
 
-void grpc_pairs_add_message(struct grpc_pairs *pairs, struct grpc_text message)
+void grpc_pairs_add_message(struct grpc_pairs *pairs, struct slice message)
 {
     char encoded[GRPC_STATUS_MESSAGE_BYTES_MAX];
     size_t bytes = grpc_percent_encode(message, encoded, sizeof encoded);
-    if (bytes > 0) grpc_pairs_add(pairs, grpc_text("grpc-message"), (struct grpc_text){encoded, bytes});
+    if (bytes > 0) grpc_pairs_add(pairs, slice_of("grpc-message"), (struct slice){encoded, bytes});
 }
 
 /* nghttp2 declares the texts without const, but only reads them. */
-nghttp2_nv grpc_nv_copied(struct grpc_text name, struct grpc_text value)
+nghttp2_nv grpc_nv_copied(struct slice name, struct slice value)
 {
-    return (nghttp2_nv){.name = (uint8_t *)(uintptr_t)name.at,
-                        .value = (uint8_t *)(uintptr_t)value.at,
-                        .namelen = name.bytes,
-                        .valuelen = value.bytes};
+    return (nghttp2_nv){.name = (uint8_t *)(uintptr_t)name.data,
+                        .value = (uint8_t *)(uintptr_t)value.data,
+                        .namelen = name.size,
+                        .valuelen = value.size};
 }
 
 nghttp2_nv grpc_nv_static(const char *name, const char *value)
 {
-    nghttp2_nv nv = grpc_nv_copied(grpc_text(name), grpc_text(value));
+    nghttp2_nv nv = grpc_nv_copied(slice_of(name), slice_of(value));
     nv.flags = NGHTTP2_NV_FLAG_NO_COPY_NAME | NGHTTP2_NV_FLAG_NO_COPY_VALUE;
     return nv;
 }

@@ -66,8 +66,8 @@ static inline void grpc_stream_resume(struct grpc_session *session, struct grpc_
 }
 
 /* Keep a header for the owner if its name has the prefix "lockstep-". Nonzero: an error for nghttp2. */
-int grpc_stream_keep_header(struct grpc_session *session, struct grpc_stream *stream, struct grpc_text name,
-                            struct grpc_text value);
+int grpc_stream_keep_header(struct grpc_session *session, struct grpc_stream *stream, struct slice name,
+                            struct slice value);
 
 /* Widen the stream's window if the incoming message needs it. nghttp2 gives credit back only when
  * half of a window is used, so a message must fit into half a window. Nonzero: nghttp2 has no memory. */
@@ -86,14 +86,14 @@ struct grpc_pairs {
 
 void grpc_pairs_init(struct grpc_pairs *pairs);
 /* Add a pair. A pair that does not fit is left out. */
-void grpc_pairs_add(struct grpc_pairs *pairs, struct grpc_text name, struct grpc_text value);
+void grpc_pairs_add(struct grpc_pairs *pairs, struct slice name, struct slice value);
 /* Add grpc-message, percent-encoded. */
-void grpc_pairs_add_message(struct grpc_pairs *pairs, struct grpc_text message);
+void grpc_pairs_add_message(struct grpc_pairs *pairs, struct slice message);
 
 /* A header with static text. nghttp2 keeps the pointers. */
 nghttp2_nv grpc_nv_static(const char *name, const char *value);
 
 /* A header with text that may change later. nghttp2 copies the text. */
-nghttp2_nv grpc_nv_copied(struct grpc_text name, struct grpc_text value);
+nghttp2_nv grpc_nv_copied(struct slice name, struct slice value);
 
 #endif

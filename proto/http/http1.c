@@ -17,7 +17,7 @@
 #include <llhttp.h>
 
 #include "base/assert.h"
-#include "base/word.h"
+#include "base/slice.h"
 
 static const char PREFACE[] = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
@@ -73,7 +73,7 @@ struct http1_message {
     struct http1_reader *reader;
     int status; /* as http1_read() returns it */
     struct http1_request request;
-    struct word target, value, values[HEADERS];
+    struct slice target, value, values[HEADERS];
     char name[24]; /* of the current header; longer than any known name */
     size_t name_bytes;
     bool has_head;
@@ -97,10 +97,10 @@ static int http1_refuse(struct http1_message *message, int status, const char *w
 }
 
 /* Compare without case. */
-static bool http1_word_equals(struct word word, const char *expected)
+static bool http1_word_equals(struct slice word, const char *expected)
 {
-    return word.text != NULL && expected != NULL && word.bytes == strlen(expected) &&
-           strncasecmp(word.text, expected, word.bytes) == 0;
+    return word.data != NULL && expected != NULL && word.size == strlen(expected) &&
+           strncasecmp(word.data, expected, word.size) == 0;
 }
 
 /* Check the line endings up to `end`, and limit the bytes between two chunks of data. */
@@ -124,7 +124,7 @@ static int http1_check_lines(struct http1_message *message, const char *end)
 static int http1_on_target(llhttp_t *parser, const char *at, size_t bytes)
 {
     struct http1_message *message = parser->data;
-    message->target = (struct word){at, bytes};
+    message->target = (struct slice){at, bytes};
     return 0;
 }
 
@@ -135,7 +135,7 @@ static int http1_on_name(llhttp_t *parser, const char *at, size_t bytes)
     bytes = MIN(bytes, sizeof message->name - message->name_bytes);
     memcpy(message->name + message->name_bytes, at, bytes);
     message->name_bytes += bytes;
-    message->value = word_of("");
+    message->value = slice_of("");
     return 0;
 }
 
@@ -143,7 +143,7 @@ static int http1_on_value(llhttp_t *parser, const char *at, size_t bytes)
 {
     struct http1_message *message = parser->data;
     while (bytes > 0 && (at[bytes - 1] == ' ' || at[bytes - 1] == '\t')) bytes--;
-    message->value = (struct word){at, bytes};
+    message->value = (struct slice){at, bytes};
     return 0;
 }
 
@@ -152,13 +152,13 @@ static int http1_on_value(llhttp_t *parser, const char *at, size_t bytes)
 static int http1_on_header(llhttp_t *parser)
 {
     struct http1_message *message = parser->data;
-    const struct word name = {message->name, message->name_bytes};
-    if (name.bytes == 0) return http1_refuse(message, 400, "a header has no name");
+    const struct slice name = {message->name, message->name_bytes};
+    if (name.size == 0) return http1_refuse(message, 400, "a header has no name");
     message->name_bytes = 0;
 
     for (unsigned i = 0; i < HEADERS; i++) {
         if (!http1_word_equals(name, http1_headers[i].name)) continue;
-        if (message->has_head || message->values[i].text != NULL)
+        if (message->has_head || message->values[i].data != NULL)
             return http1_refuse(message, 400,
                                 "a header such as Host or Idempotency-Key comes twice, or after the body");
         message->values[i] = message->value;
@@ -167,9 +167,9 @@ static int http1_on_header(llhttp_t *parser)
 }
 
 /* Whether the text has only characters that RFC 3986 allows in a host and a port. */
-static bool http1_host_is_valid(struct word host)
+static bool http1_host_is_valid(struct slice host)
 {
-    for (const char *c = host.text; c < host.text + host.bytes; c++) {
+    for (const char *c = host.data; c < host.data + host.size; c++) {
         const bool is_digit = *c >= '0' && *c <= '9';
         const bool is_letter = (*c | 0x20) >= 'a' && (*c | 0x20) <= 'z';
         if (!is_digit && !is_letter && strchr("-._~%!$&'()*+,;=:[]", *c) == NULL) return false;
@@ -180,32 +180,33 @@ static bool http1_host_is_valid(struct word host)
 /* Parse the target in origin form, or in absolute form, which overrides the Host header (RFC 9112, section 3.2). */
 static int http1_read_target(struct http1_message *message)
 {
-    struct word query = message->target;
-    struct word path = word_split(&query, '?');
+    struct slice query = message->target;
+    struct slice path = slice_split(&query, '?');
 
     /* Only HTTP/1.0 may omit the Host header. */
-    struct word host = message->values[HEADER_HOST];
-    if (host.text == NULL && !message->request.takes_chunks) host = word_of("");
-    if (host.text == NULL || !http1_host_is_valid(host))
+    struct slice host = message->values[HEADER_HOST];
+    if (host.data == NULL && !message->request.takes_chunks) host = slice_of("");
+    if (host.data == NULL || !http1_host_is_valid(host))
         return http1_refuse(message, 400, "the header Host is missing or malformed");
 
-    bool is_valid = memchr(message->target.text, '#', message->target.bytes) == NULL;
-    if (path.text[0] != '/') {
-        const struct word scheme = word_split(&path, ':');
-        is_valid &= (http1_word_equals(scheme, "http") || http1_word_equals(scheme, "https")) && word_take(&path, "//");
-        const char *end = path.text + path.bytes;
-        host = word_split(&path, '/');
-        path = host.text + host.bytes < end ? word_between(host.text + host.bytes, end) : word_of("/");
-        is_valid &= host.bytes > 0 && http1_host_is_valid(host);
+    bool is_valid = memchr(message->target.data, '#', message->target.size) == NULL;
+    if (path.data[0] != '/') {
+        const struct slice scheme = slice_split(&path, ':');
+        is_valid &=
+            (http1_word_equals(scheme, "http") || http1_word_equals(scheme, "https")) && slice_take(&path, "//");
+        const char *end = path.data + path.size;
+        host = slice_split(&path, '/');
+        path = host.data + host.size < end ? slice_between(host.data + host.size, end) : slice_of("/");
+        is_valid &= host.size > 0 && http1_host_is_valid(host);
     }
     if (!is_valid) return http1_refuse(message, 400, "write the target as /PATH?QUERY, and a # in it as %23");
 
-    message->request.path = path.text;
-    message->request.path_bytes = path.bytes;
-    message->request.query = query.text;
-    message->request.query_bytes = query.bytes;
-    message->request.host = host.text;
-    message->request.host_bytes = host.bytes;
+    message->request.path = path.data;
+    message->request.path_bytes = path.size;
+    message->request.query = query.data;
+    message->request.query_bytes = query.size;
+    message->request.host = host.data;
+    message->request.host_bytes = host.size;
     return 0;
 }
 
@@ -213,12 +214,12 @@ static int http1_read_target(struct http1_message *message)
 static int http1_check_request_line(struct http1_message *message)
 {
     const llhttp_t *parser = &message->parser;
-    const struct word target = message->target;
-    if (target.bytes == 0 || target.text != message->head + strlen(llhttp_method_name(parser->method)) + 1 ||
-        strncmp(target.text + target.bytes, " HTTP/", 6) != 0)
+    const struct slice target = message->target;
+    if (target.size == 0 || target.data != message->head + strlen(llhttp_method_name(parser->method)) + 1 ||
+        strncmp(target.data + target.size, " HTTP/", 6) != 0)
         return http1_refuse(message, 400, "write the first line as METHOD /PATH HTTP/1.1");
     if (parser->http_major != 1) return http1_refuse(message, 505, "use HTTP/1.1");
-    if (parser->method == HTTP_CONNECT || word_is(target, "*"))
+    if (parser->method == HTTP_CONNECT || slice_is(target, "*"))
         return http1_refuse(message, 501, "use GET, HEAD or POST, with a path");
     return 0;
 }
@@ -226,25 +227,25 @@ static int http1_check_request_line(struct http1_message *message)
 static int http1_check_headers(struct http1_message *message)
 {
     /* An ambiguous body length would allow request smuggling (RFC 9112, sections 6.1 and 6.3). */
-    if (message->values[HEADER_TRANSFER_ENCODING].text != NULL &&
+    if (message->values[HEADER_TRANSFER_ENCODING].data != NULL &&
         ((message->parser.flags & F_CHUNKED) == 0 || !message->request.takes_chunks ||
-         message->values[HEADER_CONTENT_LENGTH].text != NULL))
+         message->values[HEADER_CONTENT_LENGTH].data != NULL))
         return http1_refuse(message, 400, "send the body with Content-Length, or in the chunks of HTTP/1.1");
 
     /* Reject a value that this server does not implement, instead of ignoring the header. */
     for (unsigned i = 0; i < HEADERS; i++) {
         const char *const *served = http1_headers[i].values;
-        const struct word value = message->values[i];
-        if (value.text != NULL && served[0] != NULL && !http1_word_equals(value, served[0]) &&
+        const struct slice value = message->values[i];
+        if (value.data != NULL && served[0] != NULL && !http1_word_equals(value, served[0]) &&
             !http1_word_equals(value, served[1]))
             return http1_refuse(message, http1_headers[i].status, http1_headers[i].why);
     }
     return 0;
 }
 
-static struct grpc_text http1_value(const struct http1_message *message, enum header header)
+static struct slice http1_value(const struct http1_message *message, enum header header)
 {
-    return (struct grpc_text){message->values[header].text, message->values[header].bytes};
+    return message->values[header];
 }
 
 static enum http1_method http1_method_of(const llhttp_t *parser)
@@ -269,7 +270,7 @@ static int http1_on_head(llhttp_t *parser)
         .grpc_timeout = http1_value(message, HEADER_TIMEOUT),
         .last_event_id = http1_value(message, HEADER_LAST_EVENT_ID),
         .cluster_id = http1_value(message, HEADER_CLUSTER_ID),
-        .has_origin = message->values[HEADER_ORIGIN].text != NULL,
+        .has_origin = message->values[HEADER_ORIGIN].data != NULL,
         .refuses_to_wait = http1_word_equals(message->values[HEADER_WAIT], "no"),
         .key_is_brief = http1_word_equals(message->values[HEADER_KEY_MINUTES], "1"),
         .takes_chunks = parser->http_minor > 0,
@@ -281,7 +282,7 @@ static int http1_on_head(llhttp_t *parser)
     /* Reject an oversized body before inviting the client to send it. */
     if (parser->content_length > message->body_bytes_max) return http1_refuse(message, 413, "the body is too long");
     if ((parser->flags & F_CHUNKED) == 0) message->body_bytes_max = parser->content_length;
-    if (message->request.takes_chunks && message->values[HEADER_EXPECT].bytes > 0) message->status = 100;
+    if (message->request.takes_chunks && message->values[HEADER_EXPECT].size > 0) message->status = 100;
     return 0;
 }
 
@@ -355,30 +356,30 @@ static size_t http1_feed(struct http1_message *message, const char *bytes, size_
  * incomplete, no message is created and nothing is consumed. */
 static int http1_read_head(struct http1_reader *reader, const char *bytes, size_t n, size_t *used)
 {
-    struct word rest = {bytes, MIN(n, HTTP1_HEAD_BYTES_MAX)};
-    while (word_take(&rest, "\r\n")) continue; /* section 2.2: some clients send an empty line after a body */
+    struct slice rest = {bytes, MIN(n, HTTP1_HEAD_BYTES_MAX)};
+    while (slice_take(&rest, "\r\n")) continue; /* section 2.2: some clients send an empty line after a body */
 
     /* Reject input that cannot be HTTP immediately, instead of waiting for the buffer to fill. */
     reader->why = "this is not an HTTP/1.1 request with lines that end in CR LF";
-    if (rest.bytes > 0 && (rest.text[0] < 'A' || rest.text[0] > 'Z') && !word_is(rest, "\r")) return 400;
-    const char *end = memmem(rest.text, rest.bytes, "\r\n\r\n", 4);
-    if (end == NULL && memmem(rest.text, rest.bytes, "\n\n", 2) != NULL) return 400;
+    if (rest.size > 0 && (rest.data[0] < 'A' || rest.data[0] > 'Z') && !slice_is(rest, "\r")) return 400;
+    const char *end = memmem(rest.data, rest.size, "\r\n\r\n", 4);
+    if (end == NULL && memmem(rest.data, rest.size, "\n\n", 2) != NULL) return 400;
 
     reader->why = "the first line and the headers may have 8 KiB together";
     if (end == NULL) {
         if (n < HTTP1_HEAD_BYTES_MAX) return 0;
-        const bool has_request_line = memchr(rest.text, '\n', rest.bytes) != NULL;
+        const bool has_request_line = memchr(rest.data, '\n', rest.size) != NULL;
         return has_request_line ? 431 : 414;
     }
 
     /* Parse a copy, because the request points into the head and outlives the caller's buffer. */
-    const size_t head_bytes = (size_t)(end + 4 - rest.text);
+    const size_t head_bytes = (size_t)(end + 4 - rest.data);
     struct http1_message *message = pool_take(reader->budget, sizeof *message + head_bytes + 1);
     reader->message = message;
     reader->why = "there is no memory for the request now; try again";
     if (message == NULL) return 503;
     *message = (struct http1_message){.reader = reader, .body_bytes_max = reader->body_bytes_max};
-    memcpy(message->head, rest.text, head_bytes);
+    memcpy(message->head, rest.data, head_bytes);
     message->head[head_bytes] = 0;
 
     llhttp_init(&message->parser, HTTP_REQUEST, &http1_settings);
@@ -419,13 +420,13 @@ void http1_reader_reset(struct http1_reader *reader)
 
 bool http1_host_is_public(const struct http1_request *request)
 {
-    struct word rest = {request->host, request->host_bytes};
-    const struct word name = word_split(&rest, ':'); /* of an IPv6 address, this leaves a part without a dot */
-    const char *dot = memrchr(name.text, '.', name.bytes);
+    struct slice rest = {request->host, request->host_bytes};
+    const struct slice name = slice_split(&rest, ':'); /* of an IPv6 address, this leaves a part without a dot */
+    const char *dot = memrchr(name.data, '.', name.size);
     if (dot == NULL) return false;
 
-    const struct word last = word_between(dot + 1, name.text + name.bytes);
-    bool is_address = last.bytes > 0 && last.text[0] >= '0' && last.text[0] <= '9'; /* no TLD starts with a digit */
+    const struct slice last = slice_between(dot + 1, name.data + name.size);
+    bool is_address = last.size > 0 && last.data[0] >= '0' && last.data[0] <= '9'; /* no TLD starts with a digit */
     return !is_address && !http1_word_equals(last, "localhost") && !http1_word_equals(last, "internal");
 }
 

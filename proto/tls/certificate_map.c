@@ -10,8 +10,8 @@
 #include <ctype.h>
 #include <string.h>
 
+#include "base/slice.h"
 #include "base/text.h"
-#include "base/word.h"
 #include "proto/tls/internal.h"
 
 enum name_kind { NAME_URI, NAME_DNS, NAME_COMMON, NAME_KINDS };
@@ -227,9 +227,9 @@ struct uri_search {
 static void uri_search_name(void *context, const char *name)
 {
     struct uri_search *search = context;
-    struct word uri = word_of(name), listed = word_of(search->uris);
-    if (!word_take(&uri, name_prefixes[NAME_URI])) return;
-    while (listed.bytes > 0) search->found |= word_equals(word_split(&listed, ','), uri);
+    struct slice uri = slice_of(name), listed = slice_of(search->uris);
+    if (!slice_take(&uri, name_prefixes[NAME_URI])) return;
+    while (listed.size > 0) search->found |= slice_equals(slice_split(&listed, ','), uri);
 }
 
 bool x509_has_uri(const X509 *x509, const char *uris)

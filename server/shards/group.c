@@ -68,7 +68,7 @@ int group_send(struct group *group, const char *endpoints, enum pb_kind kind, co
 {
     const struct pb_method *method = pb_method_of(kind);
     lk_assert(pb_bytes_as(method->request, request) <= sizeof group->request);
-    const struct word bytes = word_between(group->request, pb_write_as(method->request, group->request, request));
+    const struct slice bytes = slice_between(group->request, pb_write_as(method->request, group->request, request));
 
     int rc = group->env.call(group->env.context, endpoints, kind, bytes, &group->answer);
     if (rc == 0 && !pb_read_as(method->response, group->answer.reply, &group->response)) {
@@ -86,10 +86,10 @@ int group_call(struct group *group, uint32_t number, enum pb_kind kind, const st
 }
 
 /* Send a shard the map, as KIND_TEACH or KIND_JOIN. */
-static int group_send_map(struct group *group, uint32_t number, enum pb_kind kind, struct word secret)
+static int group_send_map(struct group *group, uint32_t number, enum pb_kind kind, struct slice secret)
 {
     struct pb_join_request join = {.secret = secret};
-    (void)pb_read(word_between(group->encoded_map, shard_map_write(group->encoded_map, &group->map)), &join.map);
+    (void)pb_read(slice_between(group->encoded_map, shard_map_write(group->encoded_map, &group->map)), &join.map);
     join.map.self = number;
     return kind == KIND_JOIN ? GROUP_CALL(group, number, kind, &join) : GROUP_CALL(group, number, kind, &join.map);
 }
@@ -279,7 +279,7 @@ static int group_spread_map_before(struct group *group, uint32_t last)
 {
     for (uint32_t number = 1; number <= group->map.last; number++) {
         if (number == last || !shard_map_has(&group->map, number) || group->members[number].error != 0) continue;
-        int rc = group_send_map(group, number, KIND_TEACH, word_of(""));
+        int rc = group_send_map(group, number, KIND_TEACH, slice_of(""));
         if (rc != 0 && group_includes(group, number)) return rc;
     }
     return 0;
@@ -374,7 +374,7 @@ static int group_create_first_shard(struct group *group, const char *endpoints)
     group->map.shards[1].version = group->response.clock.time_ns / 1000000 * SHARD_VERSION_STEP;
     rc = group_record_shard(group, 1, group->map.group, endpoints);
     for (uint32_t bucket = 0; bucket < BUCKETS; bucket++) group->map.owners[bucket].shard = 1;
-    return rc == 0 ? group_send_map(group, 1, KIND_JOIN, word_of("")) : rc;
+    return rc == 0 ? group_send_map(group, 1, KIND_JOIN, slice_of("")) : rc;
 }
 
 /* Copy the settings of one page of queues from shard `from` to shard `to`. *page selects the page, and is set to the
@@ -386,11 +386,11 @@ static int group_copy_queues(struct group *group, uint32_t from, uint32_t to, ui
     if (rc != 0) return rc;
 
     /* The decoded queues point into the reply, which the next call overwrites. */
-    const struct word reply = group->answer.reply;
-    char *copy = malloc(reply.bytes + 1);
+    const struct slice reply = group->answer.reply;
+    char *copy = malloc(reply.size + 1);
     if (copy == NULL) return group_fail(group, LOCKSTEP_ENOMEM, "out of memory");
-    memcpy(copy, reply.text, reply.bytes);
-    (void)pb_read(word_of_bytes(copy, reply.bytes), &response);
+    memcpy(copy, reply.data, reply.size);
+    (void)pb_read(slice_of_bytes(copy, reply.size), &response);
 
     for (struct pb_queue queue; rc == 0 && pb_next(&response.queues, &queue);)
         rc = GROUP_CALL(group, to, KIND_CONFIGURE, &queue.settings);
@@ -814,7 +814,7 @@ int group_cancel_removal(struct group *group, uint32_t number)
      * change first (SH16). */
     rc = group_check_members(group);
     if (rc == 0) rc = group_spread_map_before(group, number);
-    return rc == 0 ? group_send_map(group, number, KIND_TEACH, word_of("")) : rc;
+    return rc == 0 ? group_send_map(group, number, KIND_TEACH, slice_of("")) : rc;
 }
 
 /* Remove a shard in three steps: announce that the shard is leaving, move its buckets away, and announce that the
@@ -860,7 +860,7 @@ int group_remove(struct group *group, uint32_t number)
     if (shard->status != SHARD_STATUS_REMOVED) {
         /* Watchers need a position after the shard's last event (SH15). The shard is empty, so any command gives
          * one. A query would not, because queries have no position. */
-        const bool has_position = answers && group_send_map(group, number, KIND_TEACH, word_of("")) == 0;
+        const bool has_position = answers && group_send_map(group, number, KIND_TEACH, slice_of("")) == 0;
         shard->last_position = has_position ? group->answer.position : UINT64_MAX;
     }
 
@@ -868,6 +868,6 @@ int group_remove(struct group *group, uint32_t number)
      * because the shard owns nothing. */
     shard->status = SHARD_STATUS_REMOVED;
     rc = group_spread_map(group);
-    if (rc == 0 && answers) (void)group_send_map(group, number, KIND_TEACH, word_of(""));
+    if (rc == 0 && answers) (void)group_send_map(group, number, KIND_TEACH, slice_of(""));
     return rc;
 }

@@ -16,7 +16,7 @@ enum { GROUP_WHY_BYTES = 2048 };
 
 /* Valid until the next call. */
 struct group_answer {
-    struct word reply;
+    struct slice reply;
     const char *why; /* the reason for a failure or a rejection */
     uint64_t cluster_id;
     uint64_t position; /* of a command; 0 for a query */
@@ -37,7 +37,8 @@ struct group_env {
     void *context;
 
     /* Send a request to the cluster at these endpoints. Returns as the functions of this header do. */
-    int (*call)(void *context, const char *endpoints, enum pb_kind kind, struct word request, struct group_answer *ret);
+    int (*call)(void *context, const char *endpoints, enum pb_kind kind, struct slice request,
+                struct group_answer *ret);
 
     /* Returns as `call` does, but writes group->why itself. */
     int (*version)(void *context, const char *endpoints, struct group_version *ret);

@@ -53,7 +53,7 @@ static int marks_ask_member(struct group *group, uint32_t number, enum pb_kind k
                                     .mark_position = state->position,
                                     .last_position = state->last_position,
                                     .time_ns = state->time_ns};
-    snprintf(member->version, sizeof member->version, "%.*s", WORD_SHOWN(state->version));
+    snprintf(member->version, sizeof member->version, "%.*s", SLICE_SHOWN(state->version));
     return 0;
 }
 

@@ -10,12 +10,12 @@
 static_assert(ADDRESS_BYTES <= UINT8_MAX, "an address is the key of a system row");
 static_assert(LOCKSTEP_KEY_BYTES_MAX == 200, "key_flaw() names the limit");
 
-const char *key_flaw(struct word key)
+const char *key_flaw(struct slice key)
 {
-    if (key.bytes == 0) return "the key is empty";
-    if (key.bytes > LOCKSTEP_KEY_BYTES_MAX) return "the key has more than 200 bytes";
+    if (key.size == 0) return "the key is empty";
+    if (key.size > LOCKSTEP_KEY_BYTES_MAX) return "the key has more than 200 bytes";
 
-    for (const uint8_t *at = (const uint8_t *)key.text, *end = at + key.bytes; at < end; at++) {
+    for (const uint8_t *at = (const uint8_t *)key.data, *end = at + key.size; at < end; at++) {
         if (*at > 0 && *at < 0x80) continue;
         if (*at == 0) return "the key has the character U+0000";
 
@@ -26,22 +26,22 @@ const char *key_flaw(struct word key)
     return NULL;
 }
 
-void address_set(struct address *address, struct word plain)
+void address_set(struct address *address, struct slice plain)
 {
-    if (plain.bytes >= ADDRESS_BYTES) plain.bytes = ADDRESS_BYTES - 1;
+    if (plain.size >= ADDRESS_BYTES) plain.size = ADDRESS_BYTES - 1;
 
-    const size_t type_bytes = word_before(plain, '/').bytes;
-    address->bytes = (uint8_t)plain.bytes;
-    address->key_at = (uint8_t)(type_bytes < plain.bytes ? type_bytes + 1 : type_bytes);
-    *(char *)mempcpy(address->text, plain.text, plain.bytes) = 0;
+    const size_t type_bytes = slice_before(plain, '/').size;
+    address->bytes = (uint8_t)plain.size;
+    address->key_at = (uint8_t)(type_bytes < plain.size ? type_bytes + 1 : type_bytes);
+    *(char *)mempcpy(address->text, plain.data, plain.size) = 0;
 }
 
-bool address_decode(struct address *address, struct word text)
+bool address_decode(struct address *address, struct slice text)
 {
     size_t bytes = 0, key_at = 0;
     bool is_sound = true;
 
-    for (const char *at = text.text, *end = at + text.bytes; at < end && bytes < ADDRESS_BYTES - 1; at++) {
+    for (const char *at = text.data, *end = at + text.size; at < end && bytes < ADDRESS_BYTES - 1; at++) {
         char plain = *at;
         if (plain == '%') {
             uint8_t byte;

@@ -28,38 +28,38 @@ struct address {
 };
 
 /* What is wrong with a plain key, as in "the key is empty". NULL = the key is valid. */
-const char *key_flaw(struct word key);
+const char *key_flaw(struct slice key);
 
 /* Fill in all but the type's number from a plain text, which is truncated to fit. Nothing is checked. Without a '/'
  * the key is empty. */
-void address_set(struct address *address, struct word plain);
+void address_set(struct address *address, struct slice plain);
 
 /* The same from a percent-encoded text. false = a % lacks its two hex digits; that % is then taken as it is. */
-bool address_decode(struct address *address, struct word text);
+bool address_decode(struct address *address, struct slice text);
 
 /* Write the address percent-encoded, without a final 0. Returns the end of the text. */
 char *format_address(char *to, const struct address *address);
 
-static inline struct word address_text(const struct address *address)
+static inline struct slice address_text(const struct address *address)
 {
-    return (struct word){address->text, address->bytes};
+    return (struct slice){address->text, address->bytes};
 }
 
-static inline struct word address_key(const struct address *address)
+static inline struct slice address_key(const struct address *address)
 {
-    return (struct word){address->text + address->key_at, (size_t)(address->bytes - address->key_at)};
+    return (struct slice){address->text + address->key_at, (size_t)(address->bytes - address->key_at)};
 }
 
 static inline uint32_t address_bucket(const struct address *address)
 {
-    struct word key = address_key(address);
-    return bucket_of_key(key.text, key.bytes <= address->bytes ? key.bytes : 0); /* a chunk may lack an address */
+    struct slice key = address_key(address);
+    return bucket_of_key(key.data, key.size <= address->bytes ? key.size : 0); /* a chunk may lack an address */
 }
 
-static inline struct word address_type(const struct address *address)
+static inline struct slice address_type(const struct address *address)
 {
     bool has_slash = address->key_at > 0 && address->text[address->key_at - 1] == '/';
-    return (struct word){address->text, (size_t)(has_slash ? address->key_at - 1 : address->key_at)};
+    return (struct slice){address->text, (size_t)(has_slash ? address->key_at - 1 : address->key_at)};
 }
 
 /* Most addresses are short, so this is faster than an assignment. */

@@ -7,7 +7,7 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-#include "base/word.h"
+#include "base/slice.h"
 
 /* A number in a text, such as -12.50e3. */
 struct decimal {

@@ -41,9 +41,9 @@ static inline bool scan_take(struct scan *scan, char c)
 /* Like scan_take(), for true, false or null. */
 static inline bool scan_take_literal(struct scan *scan, const char *literal)
 {
-    struct word rest = scan_rest(scan);
-    if (!word_take(&rest, literal)) return false;
-    scan->at = rest.text;
+    struct slice rest = scan_rest(scan);
+    if (!slice_take(&rest, literal)) return false;
+    scan->at = rest.data;
     return true;
 }
 
@@ -139,7 +139,7 @@ bool scan_string(struct scan *scan, char *to, uint32_t capacity)
 }
 
 /* Read a quoted name without decoding its escapes. */
-static inline bool scan_name(struct scan *scan, struct word *ret)
+static inline bool scan_name(struct scan *scan, struct slice *ret)
 {
     if (!scan_take(scan, '"')) return false;
 
@@ -149,7 +149,7 @@ static inline bool scan_name(struct scan *scan, struct word *ret)
         at += is_escape ? 2 : 1;
     }
 
-    *ret = word_between(scan->at, at);
+    *ret = slice_between(scan->at, at);
     scan->at = at;
     return scan_take(scan, '"');
 }
@@ -187,20 +187,20 @@ static bool scan_skip_value(struct scan *scan, unsigned depth, bool *has_data)
     return true;
 }
 
-bool scan_any_field(struct scan *scan, struct word *ret_name, struct word *ret_value)
+bool scan_any_field(struct scan *scan, struct slice *ret_name, struct slice *ret_value)
 {
     if (!scan_take(scan, '{') && !scan_take(scan, ',')) return false;
     if (!scan_name(scan, ret_name) || !scan_take(scan, ':') || scan_is_at_end(scan)) return false;
 
     const char *value = scan->at;
     if (!scan_skip_value(scan, 1, &(bool){false})) return false;
-    *ret_value = word_between(value, scan->at);
+    *ret_value = slice_between(value, scan->at);
     return true;
 }
 
-bool word_is_json_object(struct word text)
+bool slice_is_json_object(struct slice text)
 {
-    struct scan scan = scan_of(text.text, text.bytes, NULL);
+    struct scan scan = scan_of(text.data, text.size, NULL);
     return scan_sees(&scan, '{') && scan_skip_value(&scan, 0, &(bool){false}) && scan_is_at_end(&scan);
 }
 
@@ -306,10 +306,10 @@ static bool scan_fields(struct scan *scan, const struct lockstep_layout *layout,
 /* Read one unquoted item of a list of texts such as `red,green`, up to the next comma. */
 static bool scan_bare_text(struct scan *scan, const struct scan_target *target)
 {
-    struct word text = word_before(word_between(scan->at, scan->end), ',');
-    if (text.bytes >= target->field->item_bytes) return scan_fail_value(scan, target);
-    memcpy(target_item(target), text.text, text.bytes);
-    scan->at += text.bytes;
+    struct slice text = slice_before(slice_between(scan->at, scan->end), ',');
+    if (text.size >= target->field->item_bytes) return scan_fail_value(scan, target);
+    memcpy(target_item(target), text.data, text.size);
+    scan->at += text.size;
     return true;
 }
 
@@ -369,15 +369,15 @@ static bool scan_value(struct scan *scan, const struct scan_target *target)
 /* The field with this name from scan_name(), which may have escapes, or by Y24 be a former name. NULL = there is
  * none. */
 static const struct lockstep_field *scan_find_field(const struct scan *scan, const struct lockstep_layout *layout,
-                                                    struct word name, const struct path *parent)
+                                                    struct slice name, const struct path *parent)
 {
     const struct lockstep_field *field, *end = layout->fields + layout->field_count;
     for (field = layout->fields; field < end; field++)
-        if (word_is(name, field->name)) return field;
+        if (slice_is(name, field->name)) return field;
 
     /* No literal match. Decode the escapes, and then also try the former names. */
     char plain[LOCKSTEP_WORD_BYTES];
-    struct scan quoted = scan_of(name.text - 1, name.bytes + 2, NULL);
+    struct scan quoted = scan_of(name.data - 1, name.size + 2, NULL);
     if (!scan_string(&quoted, plain, sizeof plain)) return NULL;
     field = layout_field(layout, plain);
     for (const struct lockstep_field *other = layout->fields; field == NULL && other < end; other++)
@@ -385,7 +385,7 @@ static const struct lockstep_field *scan_find_field(const struct scan *scan, con
     return field;
 }
 
-static bool scan_unknown_field(struct scan *scan, const struct lockstep_layout *layout, struct word name,
+static bool scan_unknown_field(struct scan *scan, const struct lockstep_layout *layout, struct slice name,
                                const struct path *parent)
 {
     bool has_data = false;
@@ -394,7 +394,7 @@ static bool scan_unknown_field(struct scan *scan, const struct lockstep_layout *
     if (scan->is_kept && scan_skip_value(scan, 1, &has_data) && !has_data) return true;
 
     reason_format(scan->why, "`%s` has no field `%.*s`; it has%s",
-                  parent != NULL ? path_format(parent).text : layout->name, WORD_SHOWN(name),
+                  parent != NULL ? path_format(parent).text : layout->name, SLICE_SHOWN(name),
                   layout->field_count == 0 ? " no fields" : "");
     for (uint32_t i = 0; i < layout->field_count; i++)
         text_append(scan->why, WHY_BYTES, "%s %s", i > 0 ? "," : "", layout->fields[i].name);
@@ -419,7 +419,7 @@ static bool scan_fields(struct scan *scan, const struct lockstep_layout *layout,
 {
     uint32_t named = 0, given = 0; /* a bit for each field; null counts as named, but not as given */
     for (bool is_first = true; !scan_take(scan, '}'); is_first = false) {
-        struct word name;
+        struct slice name;
         if (!is_first && !scan_take(scan, ',')) return scan_fail_expected(scan, "',' or '}'");
         if (!scan_name(scan, &name)) return scan_fail_expected(scan, "a field's name in double quotes");
         if (!scan_take(scan, ':')) return scan_fail_expected(scan, "':'");

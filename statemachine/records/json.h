@@ -6,7 +6,7 @@
 #ifndef LOCKSTEP_STATEMACHINE_RECORDS_JSON_H
 #define LOCKSTEP_STATEMACHINE_RECORDS_JSON_H
 
-#include "base/word.h"
+#include "base/slice.h"
 #include "statemachine/records/decimal.h"
 #include "statemachine/records/record.h"
 
@@ -40,20 +40,20 @@ static inline bool scan_is_at_end(struct scan *scan)
 }
 
 /* The next word, which ends at a blank or a '{'. */
-static inline struct word scan_word(struct scan *scan)
+static inline struct slice scan_word(struct scan *scan)
 {
     (void)scan_is_at_end(scan);
     const char *begin = scan->at, *at = begin;
     while (at < scan->end && (unsigned char)*at > ' ' && *at != '{') at++;
     scan->at = at;
-    return (struct word){begin, (size_t)(at - begin)};
+    return (struct slice){begin, (size_t)(at - begin)};
 }
 
 /* All that is left after blanks. */
-static inline struct word scan_rest(struct scan *scan)
+static inline struct slice scan_rest(struct scan *scan)
 {
     (void)scan_is_at_end(scan);
-    return word_between(scan->at, scan->end);
+    return slice_between(scan->at, scan->end);
 }
 
 /* Read the rest of the text: nothing, or an object. A field that is missing or null is 0. Any value may also be
@@ -62,10 +62,10 @@ static inline struct word scan_rest(struct scan *scan)
 bool scan_record(struct scan *scan, const struct lockstep_layout *layout, void *ret_record);
 
 /* For a client, which has no layout: the next field of an object. The value stays JSON. */
-bool scan_any_field(struct scan *scan, struct word *ret_name, struct word *ret_value);
+bool scan_any_field(struct scan *scan, struct slice *ret_name, struct slice *ret_value);
 
 /* Whether the whole text is a single object. */
-bool word_is_json_object(struct word text);
+bool slice_is_json_object(struct slice text);
 
 /* Read a string into `capacity` bytes, with a final 0. If `to` is NULL, only skip the string. Writes no reason. */
 bool scan_string(struct scan *scan, char *to, uint32_t capacity);

@@ -46,57 +46,57 @@ static const struct verb {
     {".buckets", KIND_LIST_BUCKETS, "first", NULL},
 };
 
-static const struct verb *notation_find_verb(struct word name, bool is_query, char *why)
+static const struct verb *notation_find_verb(struct slice name, bool is_query, char *why)
 {
     /* Build the error with its list of valid verbs during the search. On success the error is unused. */
-    reason_format(why, "there is no `%.*s` here; begin with an address", WORD_SHOWN(name));
+    reason_format(why, "there is no `%.*s` here; begin with an address", SLICE_SHOWN(name));
     for (const struct verb *verb = verbs; verb < verbs + sizeof verbs / sizeof *verbs; verb++) {
         if (pb_method_of(verb->kind)->is_query != is_query) continue;
-        if (word_is(name, verb->name)) return verb;
+        if (slice_is(name, verb->name)) return verb;
         text_append(why, WHY_BYTES, ", %s", verb->name);
     }
     return NULL;
 }
 
-static bool notation_read_word(struct pb_builder *builder, const struct verb *verb, struct word word)
+static bool notation_read_word(struct pb_builder *builder, const struct verb *verb, struct slice word)
 {
     struct address plain;
     if (!address_decode(&plain, word))
         return reason_format(builder->why, "`%.*s` has a %% without two hex digits; write a %% of the key as %%25",
-                             WORD_SHOWN(word));
+                             SLICE_SHOWN(word));
 
-    struct word second = address_text(&plain);
-    if (verb->second == NULL) return pb_builder_put(builder, word_of(verb->first), second);
+    struct slice second = address_text(&plain);
+    if (verb->second == NULL) return pb_builder_put(builder, slice_of(verb->first), second);
 
     /* A job's id may be given without its queue. An id contains a '-', and the name of a queue never does. */
-    struct word first = word_split(&second, '/');
-    bool is_only_id = verb->kind != KIND_LIST && second.bytes == 0 && word_before(first, '-').bytes < first.bytes;
-    return pb_builder_put(builder, word_of(is_only_id ? verb->second : verb->first), first) &&
-           (second.bytes == 0 || pb_builder_put(builder, word_of(verb->second), second));
+    struct slice first = slice_split(&second, '/');
+    bool is_only_id = verb->kind != KIND_LIST && second.size == 0 && slice_before(first, '-').size < first.size;
+    return pb_builder_put(builder, slice_of(is_only_id ? verb->second : verb->first), first) &&
+           (second.size == 0 || pb_builder_put(builder, slice_of(verb->second), second));
 }
 
-enum pb_kind notation_read(struct word line, enum notation_use use, struct buffer *to, char *why)
+enum pb_kind notation_read(struct slice line, enum notation_use use, struct buffer *to, char *why)
 {
-    struct scan scan = scan_of(line.text, line.bytes, why);
-    struct word word = scan_word(&scan);
+    struct scan scan = scan_of(line.data, line.size, why);
+    struct slice word = scan_word(&scan);
 
     /* A line that starts with an address instead of a verb is a message to that entity. */
     struct verb ask = {"", use == NOTATION_COMMAND ? KIND_ASK : KIND_ASK_AS_OPERATOR, "address", NULL};
     if (use == NOTATION_QUERY) ask.kind = scan_is_at_end(&scan) ? KIND_SHOW : KIND_READ;
     const struct verb *verb =
-        word.bytes > 0 && word.text[0] == '.' ? notation_find_verb(word, use == NOTATION_QUERY, why) : &ask;
+        word.size > 0 && word.data[0] == '.' ? notation_find_verb(word, use == NOTATION_QUERY, why) : &ask;
     if (verb == NULL) return KIND_PLAIN;
 
     struct pb_builder builder = {pb_method_of(verb->kind)->request, to, why, 0};
-    if (verb != &ask) word = verb->first != NULL ? scan_word(&scan) : word_of("");
-    bool is_read = word.bytes == 0 || notation_read_word(&builder, verb, word);
+    if (verb != &ask) word = verb->first != NULL ? scan_word(&scan) : slice_of("");
+    bool is_read = word.size == 0 || notation_read_word(&builder, verb, word);
     if (verb->kind == KIND_AWAIT_REPLY)
-        is_read = is_read && pb_builder_put(&builder, word_of("number"), scan_word(&scan));
+        is_read = is_read && pb_builder_put(&builder, slice_of("number"), scan_word(&scan));
 
     bool finishes_with_message = verb->kind == KIND_FINISH && !scan_is_at_end(&scan) && *scan.at != '{';
     if (builder.type == &pb_ask_request || finishes_with_message)
-        is_read = is_read && pb_builder_put(&builder, word_of("message"), scan_word(&scan)) &&
-                  pb_builder_put(&builder, word_of("fields"), scan_rest(&scan));
+        is_read = is_read && pb_builder_put(&builder, slice_of("message"), scan_word(&scan)) &&
+                  pb_builder_put(&builder, slice_of("fields"), scan_rest(&scan));
     else
         is_read = is_read && pb_builder_read(&builder, scan_rest(&scan));
 
@@ -105,7 +105,7 @@ enum pb_kind notation_read(struct word line, enum notation_use use, struct buffe
 
 /* --- replies. Each function ends its text with a blank or a newline. --- */
 
-static void notation_write_address(struct buffer *to, struct word plain)
+static void notation_write_address(struct buffer *to, struct slice plain)
 {
     struct address address;
     char encoded[ADDRESS_ENCODED_BYTES];
@@ -126,27 +126,27 @@ static void notation_write_values(struct buffer *to, const struct pb_type *type,
 {
     for (const struct pb_field *field = type->fields; field < type->fields + type->field_count; field++) {
         const void *member = (const char *)message + field->offset;
-        struct word word;
+        struct slice word;
 
         if (field->kind == PB_MESSAGE) {
             notation_write_values(to, field->message, member);
         } else if (field->is_repeated) {
             for (struct pb_list list = *(const struct pb_list *)member; pb_next_as(NULL, &list, &word);)
-                buffer_print(to, "%.*s ", WORD_WHOLE(word));
+                buffer_print(to, "%.*s ", SLICE_WHOLE(word));
         } else if (field->kind == PB_ENUM) {
             buffer_print(to, "%s ", pb_enum_name(field->values, (uint32_t)pb_number(field, message)));
         } else if (field->kind <= PB_FIXED64) {
             buffer_print(to, "%" PRIu64 " ", pb_number(field, message));
         } else {
-            word = *(const struct word *)member;
+            word = *(const struct slice *)member;
             bool is_sender = strcmp(field->name, "from") == 0;
             bool is_address = is_sender || strcmp(field->name, "to") == 0 || strcmp(field->name, "origin") == 0;
 
-            if (word.bytes == 0 && is_sender) word = word_of("-");
-            if (word.bytes > 0 && is_address)
+            if (word.size == 0 && is_sender) word = slice_of("-");
+            if (word.size > 0 && is_address)
                 notation_write_address(to, word);
-            else if (word.bytes > 0)
-                buffer_print(to, "%.*s ", WORD_WHOLE(word));
+            else if (word.size > 0)
+                buffer_print(to, "%.*s ", SLICE_WHOLE(word));
         }
     }
 }
@@ -167,10 +167,10 @@ static void notation_write_message(struct buffer *to, const struct pb_type *type
         const char *status = entity->stopped ? "stopped" : "running";
         if (entity->ended) status = "ended";
 
-        if (entity->address.bytes > 0) notation_write_address(to, entity->address);
-        buffer_print(to, "%.*s %s %" PRIu64 " ", WORD_WHOLE(entity->phase), status, entity->timer_ns);
+        if (entity->address.size > 0) notation_write_address(to, entity->address);
+        buffer_print(to, "%.*s %s %" PRIu64 " ", SLICE_WHOLE(entity->phase), status, entity->timer_ns);
         if (entity->epoch != 0) buffer_print(to, "%" PRIu64 " ", entity->epoch);
-        buffer_append(to, entity->record.text, entity->record.bytes);
+        buffer_append(to, entity->record.data, entity->record.size);
     } else if (is_brief) {
         notation_write_values(to, type, message);
     } else if (type->field_count > 0) {
@@ -181,7 +181,7 @@ static void notation_write_message(struct buffer *to, const struct pb_type *type
     buffer_print(to, "\n");
 }
 
-void notation_write_reply(struct buffer *to, enum pb_kind kind, int32_t code, struct word reply)
+void notation_write_reply(struct buffer *to, enum pb_kind kind, int32_t code, struct slice reply)
 {
     const size_t begin = buffer_count(to);
     struct pb_type type = *pb_method_of(kind)->response;
@@ -193,11 +193,11 @@ void notation_write_reply(struct buffer *to, enum pb_kind kind, int32_t code, st
         notation_write_address(to, pending.address);
         buffer_print(to, "%" PRIu64, pending.number);
     } else if (code != 0) {
-        const struct word why = pb_error_of(code, reply).message;
-        buffer_append(to, why.text, why.bytes);
+        const struct slice why = pb_error_of(code, reply).message;
+        buffer_append(to, why.data, why.size);
     } else if (!pb_read_as(&type, reply, &response)) {
         buffer_print(to, "(no valid %s)", type.name);
-    } else if (kind == KIND_SHOW && response.show_response.entity.address.bytes > 0) {
+    } else if (kind == KIND_SHOW && response.show_response.entity.address.size > 0) {
         notation_write_message(to, &pb_entity, &response.show_response.entity);
     } else if (type.field_count > 0 && type.fields->is_repeated) {
         /* Each item gets a line, and the other fields share the last line. */
@@ -213,11 +213,11 @@ void notation_write_reply(struct buffer *to, enum pb_kind kind, int32_t code, st
     notation_end_line(to, begin);
 }
 
-void notation_write_event(struct buffer *to, struct word name, struct word data)
+void notation_write_event(struct buffer *to, struct slice name, struct slice data)
 {
-    const struct pb_type *type = word_is(name, EVENT_DEAD_LETTER) ? &pb_dead_letter : &pb_entity;
+    const struct pb_type *type = slice_is(name, EVENT_DEAD_LETTER) ? &pb_dead_letter : &pb_entity;
     const size_t begin = buffer_count(to);
     union pb_any event;
-    if (data.bytes > 0 && pb_read_as(type, data, &event)) notation_write_message(to, type, &event);
+    if (data.size > 0 && pb_read_as(type, data, &event)) notation_write_message(to, type, &event);
     notation_end_line(to, begin);
 }

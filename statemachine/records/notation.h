@@ -16,12 +16,12 @@ enum notation_use { NOTATION_COMMAND, NOTATION_OPERATORS_COMMAND, NOTATION_QUERY
 
 /* Add the request for a line to `to`, and return its kind. KIND_PLAIN = the line is wrong, and `why`, of WHY_BYTES,
  * has the reason. */
-enum pb_kind notation_read(struct word line, enum notation_use use, struct buffer *to, char *why);
+enum pb_kind notation_read(struct slice line, enum notation_use use, struct buffer *to, char *why);
 
 /* Add the lines for the reply to a request of this kind, without a final newline; for a rejection, its reason. */
-void notation_write_reply(struct buffer *to, enum pb_kind kind, int32_t code, struct word reply);
+void notation_write_reply(struct buffer *to, enum pb_kind kind, int32_t code, struct slice reply);
 
 /* The same for the data of an event. */
-void notation_write_event(struct buffer *to, struct word name, struct word data);
+void notation_write_event(struct buffer *to, struct slice name, struct slice data);
 
 #endif

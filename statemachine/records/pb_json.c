@@ -12,15 +12,15 @@ static bool pb_field_is_simple(const struct pb_field *field)
     return field->kind != PB_MESSAGE && !field->is_repeated;
 }
 
-static const struct pb_field *pb_builder_find(const struct pb_builder *builder, struct word name)
+static const struct pb_field *pb_builder_find(const struct pb_builder *builder, struct slice name)
 {
     const struct pb_field *fields = builder->type->fields;
     const char *separator = "; there are ";
     for (uint32_t i = 0; i < builder->type->field_count; i++)
-        if (pb_field_is_simple(&fields[i]) && word_is(name, fields[i].name)) return &fields[i];
+        if (pb_field_is_simple(&fields[i]) && slice_is(name, fields[i].name)) return &fields[i];
 
     /* List the fields that could still be given. */
-    reason_format(builder->why, "there is no `%.*s` here", WORD_SHOWN(name));
+    reason_format(builder->why, "there is no `%.*s` here", SLICE_SHOWN(name));
     for (uint32_t i = 0; i < builder->type->field_count; i++) {
         if (!pb_field_is_simple(&fields[i]) || (builder->given >> i & 1) != 0) continue;
         text_append(builder->why, WHY_BYTES, "%s%s", separator, fields[i].name);
@@ -35,7 +35,7 @@ static const char *pb_field_expected_value(const struct pb_field *field)
     return field->kind == PB_UINT32 ? "a whole number below 2^32" : "a whole number";
 }
 
-bool pb_builder_put(struct pb_builder *builder, struct word name, struct word value)
+bool pb_builder_put(struct pb_builder *builder, struct slice name, struct slice value)
 {
     const struct pb_field *field = pb_builder_find(builder, name);
     union pb_any message;
@@ -48,8 +48,8 @@ bool pb_builder_put(struct pb_builder *builder, struct word name, struct word va
     /* Encode a message that has only this field. Concatenated protobuf messages merge into one. */
     memcpy(&message, builder->type->empty, builder->type->bytes);
     const bool is_bool = field->kind == PB_BOOL;
-    const uint64_t number = is_bool && word_is(value, "true") ? 1 : word_to_number(value);
-    const bool is_zero = value.bytes == 0 || word_is(value, "0") || (is_bool && word_is(value, "false"));
+    const uint64_t number = is_bool && slice_is(value, "true") ? 1 : slice_to_number(value);
+    const bool is_zero = value.size == 0 || slice_is(value, "0") || (is_bool && slice_is(value, "false"));
 
     if (field->kind > PB_FIXED64)
         memcpy((char *)&message + field->offset, &value, sizeof value);
@@ -59,51 +59,51 @@ bool pb_builder_put(struct pb_builder *builder, struct word name, struct word va
     return pb_append_as(builder->type, builder->to, &message) || reason_format(builder->why, "the request is too long");
 }
 
-static bool pb_builder_read_member(struct pb_builder *builder, struct word name, struct word value)
+static bool pb_builder_read_member(struct pb_builder *builder, struct slice name, struct slice value)
 {
     const struct pb_field *field = pb_builder_find(builder, name);
-    struct scan scan = scan_of(value.text, value.bytes, builder->why);
+    struct scan scan = scan_of(value.data, value.size, builder->why);
     if (field == NULL) return false;
 
-    if (word_is(value, "null") && !field->is_optional) return pb_builder_put(builder, name, word_of(""));
-    if (value.text[0] != '"' && field->kind != PB_JSON && strchr("[{n", value.text[0]) != NULL)
+    if (slice_is(value, "null") && !field->is_optional) return pb_builder_put(builder, name, slice_of(""));
+    if (value.data[0] != '"' && field->kind != PB_JSON && strchr("[{n", value.data[0]) != NULL)
         return reason_format(builder->why, "`%s` takes a string, a number, true or false", field->name);
-    if (value.text[0] != '"') return pb_builder_put(builder, name, value);
+    if (value.data[0] != '"') return pb_builder_put(builder, name, value);
 
-    char *text = malloc(value.bytes);
-    bool is_put = text != NULL && scan_string(&scan, text, (uint32_t)value.bytes)
-                      ? pb_builder_put(builder, name, word_of(text))
+    char *text = malloc(value.size);
+    bool is_put = text != NULL && scan_string(&scan, text, (uint32_t)value.size)
+                      ? pb_builder_put(builder, name, slice_of(text))
                       : reason_format(builder->why, "`%s` has U+0000 or a wrong escape", field->name);
     free(text);
     return is_put;
 }
 
-bool pb_builder_read(struct pb_builder *builder, struct word object)
+bool pb_builder_read(struct pb_builder *builder, struct slice object)
 {
-    struct scan scan = scan_of(object.text, object.bytes, builder->why);
-    if (!scan_is_at_end(&scan) && !word_is_json_object(object))
+    struct scan scan = scan_of(object.data, object.size, builder->why);
+    if (!scan_is_at_end(&scan) && !slice_is_json_object(object))
         return reason_format(builder->why, "write the fields as a JSON object");
 
-    for (struct word name, value; scan_any_field(&scan, &name, &value);)
+    for (struct slice name, value; scan_any_field(&scan, &name, &value);)
         if (!pb_builder_read_member(builder, name, value)) return false;
     return true;
 }
 
 /* --- writing --- */
 
-static void pb_json_write_word(struct json *json, const char *key, enum pb_field_kind kind, struct word word)
+static void pb_json_write_slice(struct json *json, const char *key, enum pb_field_kind kind, struct slice word)
 {
-    if (kind == PB_JSON && word_is_json_object(word))
-        json_verbatim(json, key, word.text, word.bytes);
+    if (kind == PB_JSON && slice_is_json_object(word))
+        json_verbatim(json, key, word.data, word.size);
     else
-        json_bytes(json, key, (const uint8_t *)word.text, word.bytes);
+        json_bytes(json, key, (const uint8_t *)word.data, word.size);
 }
 
 static void pb_json_write_list(struct json *json, const struct pb_field *field, struct pb_list list)
 {
     union {
         union pb_any message;
-        struct word word;
+        struct slice word;
     } item;
 
     json_array(json, field->name);
@@ -111,7 +111,7 @@ static void pb_json_write_list(struct json *json, const struct pb_field *field, 
         if (field->message != NULL)
             pb_json_write(json, NULL, field->message, &item);
         else
-            pb_json_write_word(json, NULL, field->kind, item.word);
+            pb_json_write_slice(json, NULL, field->kind, item.word);
     json_end(json);
 }
 
@@ -134,8 +134,8 @@ void pb_json_write(struct json *json, const char *key, const struct pb_type *typ
             json_id(json, field->name, pb_number(field, message));
         else if (field->kind < PB_FIXED64)
             json_number(json, field->name, pb_number(field, message));
-        else if (field->kind != PB_MESSAGE && ((const struct word *)member)->text != NULL)
-            pb_json_write_word(json, field->name, field->kind, *(const struct word *)member);
+        else if (field->kind != PB_MESSAGE && ((const struct slice *)member)->data != NULL)
+            pb_json_write_slice(json, field->name, field->kind, *(const struct slice *)member);
     }
     json_end(json);
 }

@@ -20,11 +20,11 @@ struct pb_builder {
 
 /* Set a field from a text, a decimal number, "true" or "false". Returns false for an unknown name, an invalid value,
  * or a field that is already set. */
-bool pb_builder_put(struct pb_builder *builder, struct word name, struct word value);
+bool pb_builder_put(struct pb_builder *builder, struct slice name, struct slice value);
 
 /* The same for the members of a JSON object. The text may also be empty. A value may be a string, and null is like
  * no value. */
-bool pb_builder_read(struct pb_builder *builder, struct word object);
+bool pb_builder_read(struct pb_builder *builder, struct slice object);
 
 /* Write an object with all fields, but without the nested messages that are absent. */
 void pb_json_write(struct json *json, const char *key, const struct pb_type *type, const void *message);

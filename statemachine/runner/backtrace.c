@@ -10,8 +10,8 @@
 #include <sys/resource.h>
 #include <unistd.h>
 
+#include "base/slice.h"
 #include "base/text.h"
-#include "base/word.h"
 #include "statemachine/runner/confinement.h"
 
 enum { RESOLVE_SECONDS = 20, RESOLVE_MEMORY_BYTES = 1 << 30, OUTPUT_BYTES_MAX = 64 << 10 };
@@ -50,15 +50,15 @@ static struct frame frame_of_offset(uint32_t offset)
     return (struct frame){.offset = offset % BACKTRACE_RECURSIVE, .is_recursive = (offset & BACKTRACE_RECURSIVE) != 0};
 }
 
-static struct frame frame_parse(uint32_t offset, struct word function, struct word place)
+static struct frame frame_parse(uint32_t offset, struct slice function, struct slice place)
 {
     struct frame frame = frame_of_offset(offset);
-    if (!word_is(function, "??")) text_printable(frame.function, sizeof frame.function, function.text, function.bytes);
+    if (!slice_is(function, "??")) text_printable(frame.function, sizeof frame.function, function.data, function.size);
 
-    while (word_take(&place, "./")) continue;
-    if (place.bytes >= sizeof frame.file) /* the end of a path is the most informative part */
-        place = (struct word){place.text + place.bytes - (sizeof frame.file - 1), sizeof frame.file - 1};
-    text_printable(frame.file, sizeof frame.file, place.text, place.bytes);
+    while (slice_take(&place, "./")) continue;
+    if (place.size >= sizeof frame.file) /* the end of a path is the most informative part */
+        place = (struct slice){place.data + place.size - (sizeof frame.file - 1), sizeof frame.file - 1};
+    text_printable(frame.file, sizeof frame.file, place.data, place.size);
 
     char *colon = strrchr(frame.file, ':');
     if (colon != NULL) frame.line = (uint32_t)strtoul(colon + 1, NULL, 10);
@@ -93,7 +93,7 @@ void backtrace_read(const struct backtrace *backtrace, int output, struct frames
 {
     char text[OUTPUT_BYTES_MAX];
     const ssize_t bytes = pread(output, text, sizeof text, 0);
-    struct word rest = {text, bytes > 0 ? (size_t)bytes : 0};
+    struct slice rest = {text, bytes > 0 ? (size_t)bytes : 0};
     struct frame calls[BACKTRACE_CALLS_MAX];
     const size_t count = backtrace_count(backtrace);
 
@@ -102,10 +102,10 @@ void backtrace_read(const struct backtrace *backtrace, int output, struct frames
         calls[i] = frame_of_offset(backtrace->offsets[i]);
 
         /* Skip the line that echoes the offset, then read pairs of lines up to the next offset. */
-        (void)word_split(&rest, '\n');
-        while (rest.bytes > 0 && !word_take(&rest, "0x")) {
-            const struct word function = word_split(&rest, '\n');
-            calls[i] = frame_parse(backtrace->offsets[i], function, word_split(&rest, '\n'));
+        (void)slice_split(&rest, '\n');
+        while (rest.size > 0 && !slice_take(&rest, "0x")) {
+            const struct slice function = slice_split(&rest, '\n');
+            calls[i] = frame_parse(backtrace->offsets[i], function, slice_split(&rest, '\n'));
             if (frame_is_authors(&calls[i])) frames_add(ret, &calls[i]);
         }
     }

@@ -310,7 +310,7 @@ static void step_serve(struct runner *runner, const struct step *asked, const st
     const struct step_chunk *result = &step->result;
     const bool broke_contract = result->status == LOCKSTEP_GRPC_INTERNAL && !result->is_refusal;
     runner_profile_answer(runner, COMMAND_CALL, broke_contract ? LOCKSTEP_EINVAL : result->status,
-                          word_of_bytes(result->text.at, result->text.count));
+                          slice_of_bytes(result->text.at, result->text.count));
 }
 
 /* Run one step of a query method. The step is always pending afterwards, because an error also travels to the node

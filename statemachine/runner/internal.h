@@ -17,7 +17,7 @@
 #include <stdatomic.h>
 
 #include "base/assert.h"
-#include "base/word.h"
+#include "base/slice.h"
 #include "lockstep/errors.h"
 #include "statemachine/runner/runner.h"
 #include "statemachine/runner/spool.h"
@@ -333,7 +333,7 @@ void runner_profile_begin_method(struct runner *runner, const struct service_met
 
 /* Count the current command or query, whose enum command_kind is `kind`. A negative code is a fault that the runner
  * has detected, and `reply` is then the reason. */
-void runner_profile_answer(struct runner *runner, uint32_t kind, int32_t code, struct word reply);
+void runner_profile_answer(struct runner *runner, uint32_t kind, int32_t code, struct slice reply);
 
 /* Charge the time of the current query, which was interrupted, without counting a call. Returns its method's row. */
 uint32_t runner_profile_drop_call(struct runner *runner);

@@ -92,20 +92,20 @@ static uint64_t profile_count_calls(const struct profile_row *row)
 
 /* Tell the node about a call. If the mailbox is full, the call is only counted. */
 static void profile_put_record(struct runner *runner, enum record_type type, const struct profile_record *record,
-                               struct word text)
+                               struct slice text)
 {
-    const size_t text_bytes = MIN(text.bytes, PROFILE_TEXT_BYTES_MAX - 1);
+    const size_t text_bytes = MIN(text.size, PROFILE_TEXT_BYTES_MAX - 1);
     uint8_t *place = mailbox_claim(&runner->channel.calls, sizeof *record + text_bytes);
     if (place == NULL) return;
 
     memcpy(place, record, sizeof *record);
-    if (text_bytes > 0) memcpy(place + sizeof *record, text.text, text_bytes);
+    if (text_bytes > 0) memcpy(place + sizeof *record, text.data, text_bytes);
     mailbox_publish(&runner->channel.calls, type, sizeof *record + text_bytes);
 }
 
 /* Report a call of the current span. */
 __attribute__((cold)) static void profile_report(struct runner *runner, enum record_type type, log_position first,
-                                                 uint64_t spent_ns, struct word text)
+                                                 uint64_t spent_ns, struct slice text)
 {
     struct profile_record record = {.row = runner->profile.span_row, .spent_ns = spent_ns};
     if (runner->profile.runs_queries) {
@@ -140,7 +140,7 @@ void runner_profile_end_span(struct runner *runner, uint64_t now_ns)
     *timed_calls = MAX(*timed_calls, spent_ns / NS_PER_CLOCK_READ);
     profile->quick_counter = NULL;
 
-    if (spent_ns >= PROFILE_SLOW_NS) profile_report(runner, RECORD_SLOW_CALL, first, spent_ns, word_of(""));
+    if (spent_ns >= PROFILE_SLOW_NS) profile_report(runner, RECORD_SLOW_CALL, first, spent_ns, slice_of(""));
 }
 
 /* Continue with a span of another method. If the old span has no calls, its time passes to the new one. */
@@ -186,7 +186,7 @@ static void profile_begin_call(struct runner *runner, uint32_t row)
     if (row != runner->profile.span_row) profile_switch_span(runner, row);
 }
 
-static inline void profile_count_call(struct runner *runner, enum profile_outcome outcome, struct word why)
+static inline void profile_count_call(struct runner *runner, enum profile_outcome outcome, struct slice why)
 {
     struct runner_profile *profile = &runner->profile;
     const uint32_t row = profile->running != 0 ? profile->running : PROFILE_ROW_UNNAMED + profile_current_kind(runner);
@@ -226,7 +226,7 @@ void runner_profile_begin_method(struct runner *runner, const struct service_met
     profile_begin_call(runner, *row);
 }
 
-void runner_profile_answer(struct runner *runner, uint32_t kind, int32_t code, struct word reply)
+void runner_profile_answer(struct runner *runner, uint32_t kind, int32_t code, struct slice reply)
 {
     struct runner_profile *profile = &runner->profile;
     if (profile->is_divided) {
@@ -289,7 +289,7 @@ void runner_profile_merge(struct runner *runner, uint32_t row, struct channel *r
         memcpy(&record, report.bytes, sizeof record);
         record.row = row;
         profile_put_record(runner, report.type, &record,
-                           word_of_bytes(report.bytes + sizeof record, report.count - sizeof record));
+                           slice_of_bytes(report.bytes + sizeof record, report.count - sizeof record));
     }
 }
 
@@ -300,7 +300,7 @@ void runner_profile_add_crash(struct runner *runner, uint32_t row, const struct 
     memcpy(record.backtrace, backtrace->offsets, sizeof record.backtrace);
 
     profile_add_foreign_calls(runner, row, PROFILE_FAULTED, 1);
-    profile_put_record(runner, RECORD_FAULTED_CALL, &record, word_of(why));
+    profile_put_record(runner, RECORD_FAULTED_CALL, &record, slice_of(why));
 }
 
 /* --- the functions of struct lockstep_host --- */
@@ -326,5 +326,5 @@ void runner_profile_end_call(void *context, int32_t code, const char *why, size_
     if (!profile_is_in_call(runner)) return;
 
     runner->profile.is_divided = true;
-    profile_count_call(runner, profile_outcome_of(code), word_of_bytes(why, why != NULL ? why_bytes : 0));
+    profile_count_call(runner, profile_outcome_of(code), slice_of_bytes(why, why != NULL ? why_bytes : 0));
 }

@@ -21,13 +21,13 @@
 struct counting_call {
     struct lockstep_replies interface; /* must be first: the runtime gets a pointer to this member */
     struct runner *runner;
-    void (*take)(struct runner *runner, struct word response);
+    void (*take)(struct runner *runner, struct slice response);
 };
 
-static void counting_fail(struct runner *runner, struct word why)
+static void counting_fail(struct runner *runner, struct slice why)
 {
     struct row_counts *counts = runner->channel.row_counts;
-    snprintf(counts->failure, sizeof counts->failure, "%.*s", WORD_WHOLE(why.bytes > 0 ? why : word_of("no reason")));
+    snprintf(counts->failure, sizeof counts->failure, "%.*s", SLICE_WHOLE(why.size > 0 ? why : slice_of("no reason")));
 }
 
 static void counting_answer(struct lockstep_replies *replies, enum lockstep_outcome outcome, int32_t code,
@@ -38,43 +38,43 @@ static void counting_answer(struct lockstep_replies *replies, enum lockstep_outc
     (void)code;
 
     if (outcome == LOCKSTEP_OK) {
-        call->take(call->runner, word_of_bytes(bytes, count));
+        call->take(call->runner, slice_of_bytes(bytes, count));
     } else {
-        (void)pb_read(word_of_bytes(bytes, count), &error);
+        (void)pb_read(slice_of_bytes(bytes, count), &error);
         counting_fail(call->runner, error.message);
     }
 }
 
-static void counting_ask(struct runner *runner, enum pb_kind kind, struct word request,
-                         void (*take)(struct runner *runner, struct word response))
+static void counting_ask(struct runner *runner, enum pb_kind kind, struct slice request,
+                         void (*take)(struct runner *runner, struct slice response))
 {
     struct counting_call call = {
         {.size = sizeof call.interface, .answer = counting_answer, .client = ""}, runner, take};
-    (void)runner->runtime->answer(runner->machine, kind, (const uint8_t *)request.text, request.bytes, &call.interface);
+    (void)runner->runtime->answer(runner->machine, kind, (const uint8_t *)request.data, request.size, &call.interface);
 }
 
-static void counting_take_tables(struct runner *runner, struct word response)
+static void counting_take_tables(struct runner *runner, struct slice response)
 {
     struct row_counts *counts = runner->channel.row_counts;
-    struct pb_list tables = PB_ITEMS_IN(response.text, response.bytes);
+    struct pb_list tables = PB_ITEMS_IN(response.data, response.size);
 
     for (struct pb_table_summary summary; pb_next(&tables, &summary);) {
         if (counts->table_count >= ROW_COUNTS_TABLES_MAX) {
-            counting_fail(runner, word_of("there are too many tables"));
+            counting_fail(runner, slice_of("there are too many tables"));
             return;
         }
 
         struct table_count *table = &counts->tables[counts->table_count++];
-        snprintf(table->name, sizeof table->name, "%.*s", WORD_WHOLE(summary.name));
+        snprintf(table->name, sizeof table->name, "%.*s", SLICE_WHOLE(summary.name));
         table->rows = summary.uncounted ? LOCKSTEP_UNCOUNTED : summary.rows;
     }
 }
 
-static void counting_take_page(struct runner *runner, struct word response)
+static void counting_take_page(struct runner *runner, struct slice response)
 {
     struct runner_counting *counting = &runner->counting;
     struct pb_list_rows_response page = {0};
-    struct word last = word_of("");
+    struct slice last = slice_of("");
     (void)pb_read(response, &page);
 
     for (struct pb_table_row row; pb_next(&page.rows, &row); counting->rows++) last = row.id;
@@ -86,14 +86,14 @@ static void counting_take_page(struct runner *runner, struct word response)
     }
 
     /* A tables() that ignores `after` would keep the dry run busy forever. */
-    const bool is_stuck = last.bytes == counting->after_bytes && memcmp(last.text, counting->after, last.bytes) == 0;
-    if (is_stuck || last.bytes > sizeof counting->after) {
-        counting_fail(runner, word_of("tables() does not continue after the previous page"));
+    const bool is_stuck = last.size == counting->after_bytes && memcmp(last.data, counting->after, last.size) == 0;
+    if (is_stuck || last.size > sizeof counting->after) {
+        counting_fail(runner, slice_of("tables() does not continue after the previous page"));
         return;
     }
 
-    memcpy(counting->after, last.text, last.bytes);
-    counting->after_bytes = last.bytes;
+    memcpy(counting->after, last.data, last.size);
+    counting->after_bytes = last.size;
 }
 
 static void counting_begin(struct runner *runner)
@@ -103,26 +103,26 @@ static void counting_begin(struct runner *runner)
     counts->table_count = 0;
 
     if (runner->runtime->kind != RUNTIME_MANAGED || runner->map == NULL) {
-        counting_fail(runner, word_of("the state machine is not managed"));
+        counting_fail(runner, slice_of("the state machine is not managed"));
         return;
     }
 
     counts->keys = map_all_totals(runner->map).spaces[0].count; /* the author's pairs */
-    counting_ask(runner, KIND_LIST_TABLES, word_of(""), counting_take_tables);
+    counting_ask(runner, KIND_LIST_TABLES, slice_of(""), counting_take_tables);
 }
 
 static void counting_read_page(struct runner *runner, const struct table_count *table)
 {
     const struct runner_counting *counting = &runner->counting;
     const struct pb_list_rows_request request = {
-        .table = word_of_bytes(table->name, strnlen(table->name, sizeof table->name)),
-        .after = word_of_bytes(counting->after, counting->after_bytes),
+        .table = slice_of_bytes(table->name, strnlen(table->name, sizeof table->name)),
+        .after = slice_of_bytes(counting->after, counting->after_bytes),
     };
 
     enum { FRAMING_BYTES = 16 };
     char bytes[sizeof table->name + sizeof counting->after + FRAMING_BYTES];
     const char *end = pb_write(bytes, &request);
-    counting_ask(runner, KIND_LIST_ROWS, word_of_bytes(bytes, (size_t)(end - bytes)), counting_take_page);
+    counting_ask(runner, KIND_LIST_ROWS, slice_of_bytes(bytes, (size_t)(end - bytes)), counting_take_page);
 }
 
 bool runner_count_rows(struct runner *runner)

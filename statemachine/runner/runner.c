@@ -520,7 +520,7 @@ static void apply_answer(struct lockstep_replies *replies, enum lockstep_outcome
     if (code == 0 && run->command.kind == COMMAND_MACHINE && runner->profile.quick_counter != NULL)
         profile_counter_add(runner->profile.quick_counter, 1);
     else
-        runner_profile_answer(runner, run->command.kind, code, word_of_bytes(bytes, bytes_count));
+        runner_profile_answer(runner, run->command.kind, code, slice_of_bytes(bytes, bytes_count));
 
     /* A shard keeps no key for a command that was redirected: the bucket may move here, and a retry must then be
      * applied (SH8). */
@@ -589,7 +589,7 @@ static bool runner_supports_kind(struct runner *runner, uint64_t kind, struct re
     if (kind == COMMAND_MACHINE || runner->runtime->answer != NULL) return true;
 
     const char *end =
-        pb_write(runner->refusal, &(struct pb_error){.code = LOCKSTEP_NO_METHOD, .message = word_of(RUNTIME_PLAIN)});
+        pb_write(runner->refusal, &(struct pb_error){.code = LOCKSTEP_NO_METHOD, .message = slice_of(RUNTIME_PLAIN)});
     ret->error = 0;
     ret->code = LOCKSTEP_NO_METHOD;
     ret->body = (const uint8_t *)runner->refusal;
@@ -946,7 +946,7 @@ static void run_query(struct runner *runner, const struct query_record *record, 
     board_count(&runner->board->queries_run);
     if (rc != 0 || !query->answered || query->failed) {
         runner_profile_answer(runner, (uint32_t)record->kind, ret->error,
-                              word_of("query() has failed, or has given no valid answer"));
+                              slice_of("query() has failed, or has given no valid answer"));
         return;
     }
 
@@ -955,7 +955,7 @@ static void run_query(struct runner *runner, const struct query_record *record, 
     ret->position = runner->base.index != 0 ? runner->base.next_position - 1 : 0;
     ret->body = place + sizeof(struct answer_record);
     ret->body_bytes = query->reply_bytes;
-    runner_profile_answer(runner, (uint32_t)record->kind, ret->code, word_of_bytes(ret->body, ret->body_bytes));
+    runner_profile_answer(runner, (uint32_t)record->kind, ret->code, slice_of_bytes(ret->body, ret->body_bytes));
 
     if (record->kind == KIND_SHOW && ret->code == 0)
         ret->body_bytes =

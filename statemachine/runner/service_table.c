@@ -151,9 +151,9 @@ const char *service_table_find_advice(const struct service_table *table, struct 
 enum service_verb service_rule_verb(const struct service_method *method, struct lockstep_bytes path)
 {
     for (enum service_verb verb = VERB_GET; method != NULL && verb <= VERB_PATCH; verb++) {
-        const struct word pattern =
-            descriptor_field((struct word){method->http_rule.at, method->http_rule.count}, verb);
-        if (pattern.bytes > 0 && word_equals(pattern, word_of_bytes(path.at, path.count))) return verb;
+        const struct slice pattern =
+            descriptor_field((struct slice){method->http_rule.at, method->http_rule.count}, verb);
+        if (pattern.size > 0 && slice_equals(pattern, slice_of_bytes(path.at, path.count))) return verb;
     }
     return VERB_ANY;
 }
@@ -200,18 +200,18 @@ static int service_check_path(const struct service_table *table, const struct se
 
 /* Return the full name of a method's request or response type, without the leading dot. `number` selects the field
  * of the method's descriptor. The result is empty if the descriptor set does not define that message. */
-static struct lockstep_bytes service_find_type(struct word set, struct word method, uint32_t number)
+static struct lockstep_bytes service_find_type(struct slice set, struct slice method, uint32_t number)
 {
     enum { TYPE_BYTES_MAX = 512 };
-    struct word name = descriptor_field(method, number);
-    if (name.bytes < 2 || name.bytes > TYPE_BYTES_MAX || name.text[0] != '.') return lockstep_text("");
-    name = (struct word){name.text + 1, name.bytes - 1};
+    struct slice name = descriptor_field(method, number);
+    if (name.size < 2 || name.size > TYPE_BYTES_MAX || name.data[0] != '.') return lockstep_text("");
+    name = (struct slice){name.data + 1, name.size - 1};
     bool exists = descriptors_find_symbol(set, name).kind == DESCRIBES_MESSAGE;
-    return (struct lockstep_bytes){name.text, exists ? name.bytes : 0};
+    return (struct lockstep_bytes){name.data, exists ? name.size : 0};
 }
 
 /* Fill in what the descriptors say about a method. */
-static int service_describe(struct word set, struct service_method *method, char *why, size_t why_capacity)
+static int service_describe(struct slice set, struct service_method *method, char *why, size_t why_capacity)
 {
     /* Turn the path "/package.Service/Method" into the symbol "package.Service.Method". */
     char symbol[sizeof method->path];
@@ -219,16 +219,16 @@ static int service_describe(struct word set, struct service_method *method, char
     char *slash = strchr(symbol, '/');
     if (slash != NULL) *slash = '.';
 
-    struct descriptor found = descriptors_find_symbol(set, word_of(symbol));
+    struct descriptor found = descriptors_find_symbol(set, slice_of(symbol));
     if (found.kind != DESCRIBES_METHOD || slash != strrchr(symbol, '.') || slash == NULL)
         return SERVICE_FAIL("its method %s is not in the descriptors; write /PACKAGE.SERVICE/METHOD as in the .proto",
                             method->path);
 
     method->streams_requests = descriptor_value(found.element, DESCRIPTOR_METHOD_STREAMS_REQUESTS) != 0;
     method->streams_responses = descriptor_value(found.element, DESCRIPTOR_METHOD_STREAMS_RESPONSES) != 0;
-    const struct word rule =
+    const struct slice rule =
         descriptor_field(descriptor_field(found.element, DESCRIPTOR_METHOD_OPTIONS), DESCRIPTOR_OPTIONS_HTTP_RULE);
-    method->http_rule = (struct lockstep_bytes){rule.text, rule.bytes};
+    method->http_rule = (struct lockstep_bytes){rule.data, rule.size};
 
     method->request_type = service_find_type(set, found.element, DESCRIPTOR_METHOD_REQUEST);
     method->response_type = service_find_type(set, found.element, DESCRIPTOR_METHOD_RESPONSE);
@@ -280,7 +280,7 @@ static int service_add(struct service_table *table, const uint8_t *encoded, char
         rc = service_check_path(table, method, path, why, why_capacity);
     if (rc != 0) return rc;
 
-    const struct word descriptors = {table->descriptors.at, table->descriptors.count};
+    const struct slice descriptors = {table->descriptors.at, table->descriptors.count};
     rc = service_describe(descriptors, method, why, why_capacity);
     if (rc != 0) return rc;
 
@@ -288,7 +288,7 @@ static int service_add(struct service_table *table, const uint8_t *encoded, char
     if (mistake != NULL) return SERVICE_FAIL("its method %s %s", method->path, mistake);
 
     method->request_validator =
-        validator_of_type(table->validator, (struct word){method->request_type.at, method->request_type.count});
+        validator_of_type(table->validator, (struct slice){method->request_type.at, method->request_type.count});
     table->method_count++;
     return 0;
 }
@@ -302,15 +302,15 @@ static struct service_table *service_table_allocate(struct encoded_table head, c
     if (first == NULL) return NULL;
 
     /* Only the copy is measured, because the runner could change the original meanwhile. */
-    struct word set = {memcpy(first + descriptors_at, descriptors, head.descriptors_bytes), head.descriptors_bytes};
+    struct slice set = {memcpy(first + descriptors_at, descriptors, head.descriptors_bytes), head.descriptors_bytes};
     struct service_table *table = realloc(first, validator_at + validator_bytes(set));
     if (table == NULL) {
         free(first);
         return NULL;
     }
 
-    set.text = (char *)table + descriptors_at;
-    table->descriptors = (struct lockstep_bytes){set.text, set.bytes};
+    set.data = (char *)table + descriptors_at;
+    table->descriptors = (struct lockstep_bytes){set.data, set.size};
     table->validator = validator_make(set, (char *)table + validator_at);
     return table;
 }
@@ -367,10 +367,10 @@ int service_table_make(const struct lockstep_service *service, struct service_ta
 /* --- an example --- */
 
 /* A value in JSON for a field; NULL = the field is a list, a message or an enum. */
-static const char *service_example_value(struct word field)
+static const char *service_example_value(struct slice field)
 {
     if (descriptor_value(field, DESCRIPTOR_FIELD_LABEL) == DESCRIPTOR_LABEL_REPEATED ||
-        descriptor_field(field, DESCRIPTOR_FIELD_TYPE_NAME).bytes > 0)
+        descriptor_field(field, DESCRIPTOR_FIELD_TYPE_NAME).size > 0)
         return NULL;
     switch (descriptor_value(field, DESCRIPTOR_FIELD_TYPE)) {
     case DESCRIPTOR_TYPE_BOOL: return "true";
@@ -389,20 +389,20 @@ void service_table_example(const struct service_table *table, char *to, size_t c
     for (size_t i = table->method_count; i-- > 0;)
         if (table->methods[i].kind == LOCKSTEP_METHOD_COMMAND) method = &table->methods[i];
 
-    const struct word request =
-        descriptors_find_symbol((struct word){table->descriptors.at, table->descriptors.count},
-                                (struct word){method->request_type.at, method->request_type.count})
+    const struct slice request =
+        descriptors_find_symbol((struct slice){table->descriptors.at, table->descriptors.count},
+                                (struct slice){method->request_type.at, method->request_type.count})
             .element;
-    struct lockstep_wire wire = lockstep_wire_of(request.text, request.bytes);
-    struct word field;
+    struct lockstep_wire wire = lockstep_wire_of(request.data, request.size);
+    struct slice field;
 
     snprintf(to, capacity, "%s {", method->path);
     for (int count = 0; count < EXAMPLE_FIELDS_MAX && descriptor_next(&wire, DESCRIPTOR_MESSAGE_FIELD, &field);) {
-        const struct word name = descriptor_field(field, DESCRIPTOR_NAME);
+        const struct slice name = descriptor_field(field, DESCRIPTOR_NAME);
         const char *value = service_example_value(field);
         if (value == NULL) continue;
 
-        text_append(to, capacity, "%s\"%.*s\":%s", count > 0 ? "," : "", WORD_WHOLE(name), value);
+        text_append(to, capacity, "%s\"%.*s\":%s", count > 0 ? "," : "", SLICE_WHOLE(name), value);
         count++;
     }
     text_append(to, capacity, "}");
@@ -410,7 +410,7 @@ void service_table_example(const struct service_table *table, char *to, size_t c
 
 void service_table_list_unserved(const struct service_table *table, char *list, size_t capacity)
 {
-    const struct word set = {table->descriptors.at, table->descriptors.count};
+    const struct slice set = {table->descriptors.at, table->descriptors.count};
     for (const struct service_method *row = table->methods; row < table->methods + table->method_count; row++) {
         size_t prefix_bytes = (size_t)(strrchr(row->path, '/') + 1 - row->path); /* of "/bank.v1.Bank/" */
 
@@ -419,16 +419,16 @@ void service_table_list_unserved(const struct service_table *table, char *list, 
         while (strncmp(first->path, row->path, prefix_bytes) != 0) first++;
         if (first != row) continue;
 
-        const struct word symbol = {row->path + 1, prefix_bytes - 2};
-        const struct word element = descriptors_find_symbol(set, symbol).element;
-        struct lockstep_wire wire = lockstep_wire_of(element.text, element.bytes);
-        for (struct word method; descriptor_next(&wire, DESCRIPTOR_SERVICE_METHOD, &method);) {
-            const struct word name = descriptor_field(method, DESCRIPTOR_NAME);
+        const struct slice symbol = {row->path + 1, prefix_bytes - 2};
+        const struct slice element = descriptors_find_symbol(set, symbol).element;
+        struct lockstep_wire wire = lockstep_wire_of(element.data, element.size);
+        for (struct slice method; descriptor_next(&wire, DESCRIPTOR_SERVICE_METHOD, &method);) {
+            const struct slice name = descriptor_field(method, DESCRIPTOR_NAME);
             char path[2 * sizeof row->path];
-            snprintf(path, sizeof path, "%.*s%.*s", (int)prefix_bytes, row->path, WORD_WHOLE(name));
+            snprintf(path, sizeof path, "%.*s%.*s", (int)prefix_bytes, row->path, SLICE_WHOLE(name));
             if (service_table_find(table, lockstep_text(path), false) != NULL) continue;
 
-            text_printable(path, sizeof path, name.text, name.bytes);
+            text_printable(path, sizeof path, name.data, name.size);
             text_append(list, capacity, "%s%s", list[0] != 0 ? ", " : "", path);
         }
     }

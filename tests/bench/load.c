@@ -335,7 +335,8 @@ static void call_ended(void *owner, struct grpc_client_call *call, const struct 
         return;
     }
     if (victim == 0)
-        fprintf(stderr, "%s: %.*s\n", grpc_status_name(result->status), (int)result->message.bytes, result->message.at);
+        fprintf(stderr, "%s: %.*s\n", grpc_status_name(result->status), (int)result->message.size,
+                result->message.data);
     need(victim != 0, "a call has failed");
     flight_rest(grpc_client_user(call));
 }

@@ -15,7 +15,7 @@ static void check(const struct config_value *value, uint32_t depth)
     lk_assert(++values <= CONFIG_VALUES_MAX);
     lk_assert(value->place.line >= 1 && value->place.line <= lines && value->place.column >= 1);
     lk_assert(value->key_place.line >= 1 && value->key_place.line <= lines && value->key_place.column >= 1);
-    if (value->type == CONFIG_STRING) lk_assert(strlen(value->as.string.text) == value->as.string.bytes);
+    if (value->type == CONFIG_STRING) lk_assert(strlen(value->as.string.data) == value->as.string.size);
     if (value->type != CONFIG_ARRAY && value->type != CONFIG_TABLE) return;
     uint32_t children = 0;
     const struct config_value *child = value->as.children.first;

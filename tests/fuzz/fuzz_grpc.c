@@ -16,7 +16,7 @@ static unsigned open_calls;
 static void call_open(void *owner, struct grpc_call *call, const struct grpc_request *request)
 {
     (void)owner;
-    if (request->path.bytes % 7 == 6)
+    if (request->path.size % 7 == 6)
         grpc_call_finish(call, GRPC_UNIMPLEMENTED, request->path, NULL, 0);
     else
         open_calls++;
@@ -37,7 +37,7 @@ static void call_half_close(void *owner, struct grpc_call *call)
 {
     (void)owner;
     open_calls--;
-    grpc_call_finish(call, GRPC_OK, grpc_text(""), NULL, 0);
+    grpc_call_finish(call, GRPC_OK, slice_of(""), NULL, 0);
 }
 
 static void call_cancel(void *owner, struct grpc_call *call)

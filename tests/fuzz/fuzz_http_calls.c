@@ -74,7 +74,7 @@ static bool server_is_busy(void)
 }
 
 /* HE1: the machine's own reader finds the type or the queue that the path names. The fake node has neither refusals nor events. */
-static void resource_check(const uint8_t *bytes, size_t count, struct word reply)
+static void resource_check(const uint8_t *bytes, size_t count, struct slice reply)
 {
     struct http1_request request;
     struct resource resource;
@@ -86,10 +86,10 @@ static void resource_check(const uint8_t *bytes, size_t count, struct word reply
     if (http1_read(&reader, bytes, count, &request, &(size_t){0}) == 200 && resource_has_path(&request) &&
         resource_read(&request, &resource, &text, why) == 0) {
         const struct pb_method *method = pb_method_of(resource.kind);
-        const struct word named = word_before(address_text(&resource.address), '/');
+        const struct slice named = slice_before(address_text(&resource.address), '/');
         if (method != NULL && resource.kind != KIND_GET_SCHEMA) {
-            const struct target target = target_of_request(resource.kind, word_of_buffer(&text));
-            lk_assert(target.kind == method->target && word_equals(target.name, named));
+            const struct target target = target_of_request(resource.kind, slice_of_buffer(&text));
+            lk_assert(target.kind == method->target && slice_equals(target.name, named));
         }
         (void)resource_write(&resource, reply, &text);
     }
@@ -104,7 +104,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
     if (rig.api == NULL) server_open();
     /* The last byte says how many bytes before it are the machine's answer. */
     size_t reply_bytes = MIN(bytes[count - 1], count - 1), request_bytes = count - 1 - reply_bytes;
-    resource_check(bytes, request_bytes, (struct word){(const char *)bytes + request_bytes, reply_bytes});
+    resource_check(bytes, request_bytes, (struct slice){(const char *)bytes + request_bytes, reply_bytes});
     int fd = rig_connect(&rig);
     (void)send(fd, bytes, request_bytes, MSG_NOSIGNAL);
     for (int quiet = 0; quiet < 4; quiet++) {

@@ -7,7 +7,7 @@
 
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);
 
-static void line_check(struct word line, enum notation_use use)
+static void line_check(struct slice line, enum notation_use use)
 {
     char why[WHY_BYTES] = "";
     union pb_any request;
@@ -16,15 +16,15 @@ static void line_check(struct word line, enum notation_use use)
     const enum pb_kind kind = notation_read(line, use, &bytes, why);
     lk_assert(kind != KIND_PLAIN || why[0] != 0);
     lk_assert(kind == KIND_PLAIN || pb_method_of(kind)->is_query == (use == NOTATION_QUERY));
-    lk_assert(kind == KIND_PLAIN || pb_read_as(pb_method_of(kind)->request, word_of_buffer(&bytes), &request));
+    lk_assert(kind == KIND_PLAIN || pb_read_as(pb_method_of(kind)->request, slice_of_buffer(&bytes), &request));
     lk_assert(kind != KIND_ASK_AS_OPERATOR || use == NOTATION_OPERATORS_COMMAND);
     buffer_close(&bytes);
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
 {
-    for (struct word rest = word_of_bytes(bytes, count); rest.bytes > 0;) {
-        const struct word line = word_split(&rest, '\n');
+    for (struct slice rest = slice_of_bytes(bytes, count); rest.size > 0;) {
+        const struct slice line = slice_split(&rest, '\n');
         for (enum notation_use use = NOTATION_COMMAND; use <= NOTATION_QUERY; use++) line_check(line, use);
     }
     return 0;

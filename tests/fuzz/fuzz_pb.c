@@ -18,22 +18,22 @@ static void message_show(struct buffer *to, const struct pb_type *type, const vo
     pb_json_write(&json, NULL, type, message);
 }
 
-static void message_check(const struct pb_type *type, struct word bytes)
+static void message_check(const struct pb_type *type, struct slice bytes)
 {
     union pb_any message, again;
     if (!pb_read_as(type, bytes, &message)) return;
     buffer_clear(&written);
     lk_assert(pb_append_as(type, &written, &message));
     lk_assert(buffer_count(&written) == pb_bytes_as(type, &message));
-    lk_assert(pb_read_as(type, word_of_buffer(&written), &again));
+    lk_assert(pb_read_as(type, slice_of_buffer(&written), &again));
     message_show(&shown[0], type, &message);
     message_show(&shown[1], type, &again);
-    lk_assert(word_equals(word_of_buffer(&shown[0]), word_of_buffer(&shown[1])));
+    lk_assert(slice_equals(slice_of_buffer(&shown[0]), slice_of_buffer(&shown[1])));
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
 {
-    const struct word input = word_of_bytes(bytes, count);
+    const struct slice input = slice_of_bytes(bytes, count);
     struct buffer lines;
     buffer_open(&lines, INT32_MAX);
     buffer_open(&written, INT32_MAX);
@@ -55,8 +55,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
     message_check(&pb_watch_entities_response, input);
     notation_write_reply(&lines, KIND_ASK, LOCKSTEP_PENDING, input);
     notation_write_reply(&lines, KIND_ASK, LOCKSTEP_MOVED, input);
-    notation_write_event(&lines, word_of("order/1"), input);
-    notation_write_event(&lines, word_of(EVENT_DEAD_LETTER), input);
+    notation_write_event(&lines, slice_of("order/1"), input);
+    notation_write_event(&lines, slice_of(EVENT_DEAD_LETTER), input);
     buffer_close(&lines);
     buffer_close(&written);
     for (int i = 0; i < 2; i++) buffer_close(&shown[i]);

@@ -14,25 +14,25 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);
 
 static void method_check(const struct service_table *table, const struct service_method *method)
 {
-    const struct word set = {table->descriptors.at, table->descriptors.count};
+    const struct slice set = {table->descriptors.at, table->descriptors.count};
     const struct lockstep_bytes types[] = {method->request_type, method->response_type};
     lk_assert(method->path[0] == '/');
     lk_assert(!service_path_is_reserved(lockstep_text(method->path)));
     lk_assert(service_table_find(table, lockstep_text(method->path), true) == method);
     lk_assert(service_table_find_service(table, service_name_of(method)) != NULL);
     for (size_t i = 0; i < 2; i++) {
-        struct descriptor found = descriptors_find_symbol(set, (struct word){types[i].at, types[i].count});
+        struct descriptor found = descriptors_find_symbol(set, (struct slice){types[i].at, types[i].count});
         lk_assert(found.kind == DESCRIBES_MESSAGE);
         lk_assert(descriptors_find_file(set, descriptor_field(found.file, DESCRIPTOR_NAME), &found.file));
     }
 }
 
-static void validator_check(struct word set, struct word message)
+static void validator_check(struct slice set, struct slice message)
 {
     const size_t bytes = validator_bytes(set);
     void *memory = malloc(bytes + 1);
     if (memory == NULL) abort();
-    lk_assert(bytes <= 12 * set.bytes);
+    lk_assert(bytes <= 12 * set.size);
     (void)validator_accepts(validator_make(set, memory), message, &(struct validator_mistake){0});
     free(memory);
 }
@@ -61,9 +61,9 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
         right_bytes = service_table_encode(lockstep_machine.service, right, why, sizeof why);
     }
     table_check(bytes, count);
-    const struct word set = {(const char *)bytes, count}, end = {set.text + count - count % 8, count % 8};
+    const struct slice set = {(const char *)bytes, count}, end = {set.data + count - count % 8, count % 8};
     (void)descriptors_find_symbol(set, end);
-    (void)descriptors_find_file(set, end, &(struct word){NULL, 0});
+    (void)descriptors_find_file(set, end, &(struct slice){NULL, 0});
     validator_check(set, set);
 
     /* Most bytes of a table are padding, so every second change is made in the descriptors, which are at its end. */
@@ -78,7 +78,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
     }
     table_check(table, right_bytes);
     const size_t set_bytes = lockstep_machine.service->descriptors.count;
-    validator_check(word_of_bytes(table + right_bytes - set_bytes, set_bytes), set);
+    validator_check(slice_of_bytes(table + right_bytes - set_bytes, set_bytes), set);
     free(table);
     return 0;
 }

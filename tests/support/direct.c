@@ -180,31 +180,31 @@ struct lockstep_hash direct_hash(struct direct *direct)
     return direct->table->hash(direct->machine);
 }
 
-static void direct_set_reply(struct direct *direct, int32_t code, struct word reply)
+static void direct_set_reply(struct direct *direct, int32_t code, struct slice reply)
 {
-    lk_assert(reply.bytes < sizeof direct->reply);
+    lk_assert(reply.size < sizeof direct->reply);
     direct->outcome = code == 0 ? LOCKSTEP_OK : LOCKSTEP_REJECT;
     direct->code = code;
-    direct->reply_bytes = reply.bytes;
-    *(char *)mempcpy(direct->reply, reply.text, reply.bytes) = 0;
+    direct->reply_bytes = reply.size;
+    *(char *)mempcpy(direct->reply, reply.data, reply.size) = 0;
 }
 
-int32_t direct_request(struct direct *direct, enum pb_kind kind, struct word request)
+int32_t direct_request(struct direct *direct, enum pb_kind kind, struct slice request)
 {
     const struct lockstep_runtime *runtime = runtime_of(direct->table);
     const struct lockstep_command command = {.kind = kind,
                                              .session = direct_session(direct),
                                              .seq = direct->key,
-                                             .payload = (const uint8_t *)request.text,
-                                             .payload_bytes = request.bytes};
+                                             .payload = (const uint8_t *)request.data,
+                                             .payload_bytes = request.size};
     struct runtime_answer first;
     if (pb_method_of(kind) != NULL && pb_method_of(kind)->is_query) {
-        direct_query_kind(direct, kind, request.text, request.bytes);
+        direct_query_kind(direct, kind, request.data, request.size);
     } else if (direct->key != 0 && runtime->recall_key != NULL &&
                runtime->recall_key(direct->machine, &command, &first) == RUNTIME_KEY_REPEATED) {
-        direct_set_reply(direct, first.code, word_of_bytes(first.reply.bytes, first.reply.count));
+        direct_set_reply(direct, first.code, slice_of_bytes(first.reply.bytes, first.reply.count));
     } else {
-        apply_kind(direct, kind, request.text, request.bytes);
+        apply_kind(direct, kind, request.data, request.size);
         lk_assert(direct->answered == 1);
     }
     return direct->code;
@@ -215,28 +215,28 @@ int32_t direct_method(struct direct *direct, enum pb_kind kind, const void *requ
     struct buffer bytes;
     buffer_open(&bytes, INT32_MAX);
     lk_assert(pb_append_as(pb_method_of(kind)->request, &bytes, request));
-    (void)direct_request(direct, kind, word_of_buffer(&bytes));
+    (void)direct_request(direct, kind, slice_of_buffer(&bytes));
     buffer_close(&bytes);
     return direct->code;
 }
 
-struct word direct_reply(const struct direct *direct)
+struct slice direct_reply(const struct direct *direct)
 {
-    return word_of_bytes(direct->reply, direct->reply_bytes);
+    return slice_of_bytes(direct->reply, direct->reply_bytes);
 }
 
-int32_t direct_line(struct direct *direct, enum notation_use use, struct word line)
+int32_t direct_line(struct direct *direct, enum notation_use use, struct slice line)
 {
     char why[WHY_BYTES] = "";
     struct buffer bytes;
     buffer_open(&bytes, INT32_MAX);
     const enum pb_kind kind = notation_read(line, use, &bytes, why);
     if (kind == KIND_PLAIN) {
-        direct_set_reply(direct, LOCKSTEP_MALFORMED, word_of(why));
-    } else if (direct_request(direct, kind, word_of_buffer(&bytes)) == 0 || direct->outcome == LOCKSTEP_REJECT) {
+        direct_set_reply(direct, LOCKSTEP_MALFORMED, slice_of(why));
+    } else if (direct_request(direct, kind, slice_of_buffer(&bytes)) == 0 || direct->outcome == LOCKSTEP_REJECT) {
         buffer_clear(&bytes);
         notation_write_reply(&bytes, kind, direct->code, direct_reply(direct));
-        direct_set_reply(direct, direct->code, word_of_buffer(&bytes));
+        direct_set_reply(direct, direct->code, slice_of_buffer(&bytes));
     }
     buffer_close(&bytes);
     return direct->code;
@@ -245,21 +245,22 @@ int32_t direct_line(struct direct *direct, enum notation_use use, struct word li
 int32_t direct_say(struct direct *direct, const char *command)
 {
     if (runtime_of(direct->table)->kind == RUNTIME_ENTITIES)
-        return direct_line(direct, NOTATION_COMMAND, word_of(command));
+        return direct_line(direct, NOTATION_COMMAND, slice_of(command));
     direct_apply(direct, command, strlen(command));
     return direct->code;
 }
 
 int32_t direct_ask(struct direct *direct, const char *query)
 {
-    if (runtime_of(direct->table)->kind == RUNTIME_ENTITIES) return direct_line(direct, NOTATION_QUERY, word_of(query));
+    if (runtime_of(direct->table)->kind == RUNTIME_ENTITIES)
+        return direct_line(direct, NOTATION_QUERY, slice_of(query));
     direct_query(direct, query, strlen(query));
     return direct->code;
 }
 
 int32_t direct_operate(struct direct *direct, const char *command)
 {
-    return direct_line(direct, NOTATION_OPERATORS_COMMAND, word_of(command));
+    return direct_line(direct, NOTATION_OPERATORS_COMMAND, slice_of(command));
 }
 
 struct sink {

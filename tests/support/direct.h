@@ -76,13 +76,13 @@ int direct_restore(struct direct *direct, const uint8_t *bytes, size_t count, si
 
 /* Call a method of the machine's runtime, as a command or a query, and return the code. The reply is the response or an Error.
  * Y34: a repeated idempotency key is answered as the runner does. */
-int32_t direct_request(struct direct *direct, enum pb_kind kind, struct word request);
+int32_t direct_request(struct direct *direct, enum pb_kind kind, struct slice request);
 /* The same for the struct of the method's request. */
 int32_t direct_method(struct direct *direct, enum pb_kind kind, const void *request);
 /* The last reply, for pb_read() or pb_error_of(). */
-struct word direct_reply(const struct direct *direct);
+struct slice direct_reply(const struct direct *direct);
 /* The same for a line in the notation, in which the reply is written, too. A wrong line gives LOCKSTEP_MALFORMED. */
-int32_t direct_line(struct direct *direct, enum notation_use use, struct word line);
+int32_t direct_line(struct direct *direct, enum notation_use use, struct slice line);
 
 /* Apply a command, or run a query, given as text; for entities, in the notation. Returns the code; the reply is in direct->reply. */
 int32_t direct_say(struct direct *direct, const char *command);

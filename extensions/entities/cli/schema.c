@@ -20,7 +20,7 @@ static int schema_of_machine(const struct cli *cli, const struct machine_under_t
     struct pb_schema schema;
     const bool has_answered =
         child_process_start(&child, machine, (struct child_setup){0}) &&
-        child_process_call(&child, KIND_GET_SCHEMA, &(struct pb_type_request){word_of(type)}, &schema);
+        child_process_call(&child, KIND_GET_SCHEMA, &(struct pb_type_request){slice_of(type)}, &schema);
     const struct kit_message answer = kit_message_first(child.answer);
 
     int rc = EXIT_OK;
@@ -28,9 +28,9 @@ static int schema_of_machine(const struct cli *cli, const struct machine_under_t
         rc = cli_fail(cli, EXIT_FAILED, machine->path, "", "%s", child.failure);
     else if (answer.number != 0)
         rc = cli_fail(cli, EXIT_REFUSED, machine->path, "", "%.*s",
-                      WORD_WHOLE(pb_error_of(answer.number, answer.head).message));
+                      SLICE_WHOLE(pb_error_of(answer.number, answer.head).message));
     else
-        printf("%.*s\n", WORD_WHOLE(schema.openapi));
+        printf("%.*s\n", SLICE_WHOLE(schema.openapi));
 
     child_process_stop(&child);
     return rc;

@@ -46,7 +46,7 @@ static int shard_row_read_numbers(struct group *group, uint32_t number, struct s
     for (struct pb_busy_key busy; error == 0 && row->key_count < KEYS_SHOWN && pb_next(&state.busiest, &busy);) {
         struct shard_key *key = &row->keys[row->key_count++];
         *key = (struct shard_key){"", busy.bucket, busy.percent};
-        text_printable(key->text, sizeof key->text, busy.key.text, busy.key.bytes);
+        text_printable(key->text, sizeof key->text, busy.key.data, busy.key.size);
     }
 
     if (error == 0) error = GROUP_CALL(group, number, KIND_GET_USAGE, &(struct pb_empty){0});

@@ -179,7 +179,7 @@ static void carrier_publish_members(void *context, const struct lockstep_result 
 
     const struct method_request publish = {
         .kind = KIND_PUBLISH,
-        .bytes = word_between(request, pb_write(request, &(struct pb_endpoints){word_of(members)}))};
+        .bytes = slice_between(request, pb_write(request, &(struct pb_endpoints){slice_of(members)}))};
     if (members[0] != 0 && strcmp(members, carrier.members) != 0 &&
         client_request(carrier.links[0].client, &publish, carrier_published, NULL) == 0)
         strcpy(carrier.members, members);

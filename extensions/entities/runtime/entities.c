@@ -44,7 +44,7 @@ static int32_t entities_ask(struct entities *e, const struct pb_ask_request *req
 {
     struct envelope envelope;
     struct record_capacity record;
-    const bool is_control = request->message.bytes > 0 && request->message.text[0] == '.';
+    const bool is_control = request->message.size > 0 && request->message.data[0] == '.';
     envelope_begin(&envelope, is_control ? ENVELOPE_CONTROL : LOCKSTEP_MESSAGE, NULL);
     envelope.is_request = true;
 
@@ -75,9 +75,9 @@ struct request {
 
 /* Only the shard that serves a job's bucket may change the job (SH2, SH9). An empty `id` means that the request is
  * about a queue. */
-static int32_t entities_serve_job(struct entities *e, const struct request *request, struct word id)
+static int32_t entities_serve_job(struct entities *e, const struct request *request, struct slice id)
 {
-    const int32_t code = id.bytes > 0 ? bucket_check_served(e, job_number_of(id) % BUCKETS) : shards_check_fence(e);
+    const int32_t code = id.size > 0 ? bucket_check_served(e, job_number_of(id) % BUCKETS) : shards_check_fence(e);
     if (code != 0) return code;
 
     return request->kind == KIND_FINISH ? jobs_answer(e, &request->message.finish_request)
@@ -96,7 +96,7 @@ static int32_t entities_dispatch(struct entities *e, const struct request *reque
     case KIND_LIST: return listing_reply(e, &m->list_request);
     case KIND_LIST_TYPES: return queries_types(e, m->type_request.type);
     case KIND_GET_SCHEMA: return schema_describe(e, m->type_request.type);
-    case KIND_TAKE: return entities_serve_job(e, request, word_of(""));
+    case KIND_TAKE: return entities_serve_job(e, request, slice_of(""));
     case KIND_RENEW: return entities_serve_job(e, request, m->renew_request.id);
     case KIND_FINISH: return entities_serve_job(e, request, m->finish_request.id);
     case KIND_FAIL: return entities_serve_job(e, request, m->fail_request.id);
@@ -172,7 +172,7 @@ static int32_t request_admit(struct entities *e, const struct request *request)
     return entities_dispatch(e, request);
 }
 
-static int32_t request_serve(struct entities *e, uint32_t kind, bool is_query, struct word bytes)
+static int32_t request_serve(struct entities *e, uint32_t kind, bool is_query, struct slice bytes)
 {
     struct request request;
     request.kind = (enum pb_kind)kind;
@@ -181,7 +181,7 @@ static int32_t request_serve(struct entities *e, uint32_t kind, bool is_query, s
 }
 
 /* Run a command or a query to its end, and answer. */
-static void entities_serve(struct entities *e, uint32_t kind, bool is_query, struct word bytes,
+static void entities_serve(struct entities *e, uint32_t kind, bool is_query, struct slice bytes,
                            struct lockstep_replies *replies)
 {
     static const char only_methods[] =
@@ -201,12 +201,12 @@ static void entities_serve(struct entities *e, uint32_t kind, bool is_query, str
      * turn overwrites e->why. */
     dispatcher_drain(e, true);
 
-    const struct word reply = word_between(e->reply, e->reply_end);
-    lk_assert(reply.bytes <= sizeof e->reply);
+    const struct slice reply = slice_between(e->reply, e->reply_end);
+    lk_assert(reply.size <= sizeof e->reply);
     lk_assert(code >= 0);
     lk_assert(!replies_are_deferred(e));
     if (!entities_have_failed(e))
-        replies->answer(replies, code == 0 ? LOCKSTEP_OK : LOCKSTEP_REJECT, code, reply.text, reply.bytes);
+        replies->answer(replies, code == 0 ? LOCKSTEP_OK : LOCKSTEP_REJECT, code, reply.data, reply.size);
 }
 
 /* Prefetch the entities of the next commands, and return the number of those commands. Encoders write the address
@@ -223,9 +223,9 @@ static size_t entities_look_ahead(const struct entities *e, struct lockstep_batc
         struct lockstep_wire_field first = {0};
         if (lockstep_wire_next(&wire, &first) != 1 || first.count == 0) continue;
 
-        struct word key = word_of_bytes(first.bytes, first.count);
-        const uint8_t type = types_find(e, word_split(&key, '/'));
-        if (type != TYPE_UNKNOWN && key.bytes <= LOCKSTEP_KEY_BYTES_MAX)
+        struct slice key = slice_of_bytes(first.bytes, first.count);
+        const uint8_t type = types_find(e, slice_split(&key, '/'));
+        if (type != TYPE_UNKNOWN && key.size <= LOCKSTEP_KEY_BYTES_MAX)
             names[name_count++] = (struct row_name){e->types[type].state.id, key};
     }
 
@@ -268,7 +268,7 @@ static int entities_apply(void *machine, struct lockstep_batch *batch, struct lo
         if (command->kind == LOCKSTEP_TICK || command->kind == LOCKSTEP_TICK_AFTER_SKIP)
             entities_tick(e, command->kind == LOCKSTEP_TICK_AFTER_SKIP);
         else
-            entities_serve(e, command->kind, false, word_of_bytes(command->payload, command->payload_bytes), replies);
+            entities_serve(e, command->kind, false, slice_of_bytes(command->payload, command->payload_bytes), replies);
 
         /* Report a lack of memory as a fault and never as a rejection. A replica with more memory has applied the
          * command, so this one cannot continue. */
@@ -287,7 +287,7 @@ static int entities_answer(void *machine, uint32_t kind, const uint8_t *query, s
     struct entities *e = machine;
     e->client = replies->client;
     e->cluster_id = e->host->cluster_id(e->host->context);
-    entities_serve(e, kind, true, word_of_bytes(query, bytes), replies);
+    entities_serve(e, kind, true, slice_of_bytes(query, bytes), replies);
     return 0;
 }
 

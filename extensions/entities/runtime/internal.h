@@ -9,9 +9,9 @@
 struct pb_entity queries_describe(struct entities *e, const struct row *row, struct address *address);
 int32_t queries_read(struct entities *e, const struct pb_ask_request *request);
 int32_t queries_show(struct entities *e, const struct pb_show_request *request);
-int32_t queries_types(struct entities *e, struct word name);
+int32_t queries_types(struct entities *e, struct slice name);
 int32_t listing_reply(struct entities *e, const struct pb_list_request *request);
-int32_t schema_describe(struct entities *e, struct word name);
+int32_t schema_describe(struct entities *e, struct slice name);
 
 int entities_invariant(void *machine, char *why, size_t why_capacity);
 void entities_report(void *machine, struct application *ret);

@@ -29,12 +29,12 @@ static struct inspection *inspection_of(struct lockstep_view *view)
  * The mistake is remembered, because an invariant with a misspelled type would otherwise find no entities and pass. */
 static uint8_t inspection_type(struct inspection *inspection, const char *name, const void *record, size_t record_bytes)
 {
-    const struct word word = word_of(name != NULL ? name : "");
+    const struct slice word = slice_of(name != NULL ? name : "");
     const uint8_t type = types_find(inspection->e, word);
     if (inspection->mistake[0] != 0) return TYPE_UNKNOWN;
 
     if (type == TYPE_UNKNOWN)
-        (void)reason_format(inspection->mistake, "there is no type `%.*s`", WORD_SHOWN(word));
+        (void)reason_format(inspection->mistake, "there is no type `%.*s`", SLICE_SHOWN(word));
     else if (record != NULL && record_bytes != inspection->e->types[type].behaviour->record->bytes)
         (void)reason_format(inspection->mistake, "the record of %s is a struct %s, which does not have %zu bytes", name,
                             inspection->e->types[type].behaviour->record->name, record_bytes);
@@ -48,7 +48,7 @@ static bool inspection_copy(const struct row *row, struct lockstep_entity *ret, 
 
     memcpy(ret->key, row_key(row), row->key_bytes);
     ret->key[row->key_bytes] = 0;
-    ret->number = word_to_number((struct word){row_key(row), row->key_bytes});
+    ret->number = slice_to_number((struct slice){row_key(row), row->key_bytes});
     ret->phase = row->phase;
     ret->is_stopped = row->condition != CONDITION_RUNNING;
 
@@ -65,8 +65,8 @@ static bool inspection_find(struct lockstep_view *view, const struct lockstep_ad
     struct inspection *inspection = inspection_of(view);
     const uint8_t type = inspection_type(inspection, address->type, ret_record, record_bytes);
     char digits[20];
-    const struct word key =
-        address->text != NULL ? word_of(address->text) : word_between(digits, format_number(digits, address->number));
+    const struct slice key =
+        address->text != NULL ? slice_of(address->text) : slice_between(digits, format_number(digits, address->number));
     if (type == TYPE_UNKNOWN || key_flaw(key) != NULL) return false;
 
     const struct row *row = entity_find_key(inspection->e, type, key).row;

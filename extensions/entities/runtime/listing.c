@@ -35,8 +35,8 @@ struct listing {
     struct entities *e;
     const struct pb_list_request *request;
     uint8_t type; /* TYPE_UNKNOWN = all */
-    struct word prefix;
-    struct word bounds[BOUNDS]; /* only `equal` can be given as an empty text */
+    struct slice prefix;
+    struct slice bounds[BOUNDS]; /* only `equal` can be given as an empty text */
     bool has_equal;
     char phase[LOCKSTEP_WORD_BYTES + 1]; /* a longer name is no phase */
     const struct index *index;           /* NULL = a scan */
@@ -68,8 +68,8 @@ static bool listing_check_phase(const struct listing *listing)
 
 static bool listing_needs_order(const struct listing *listing)
 {
-    return listing->request->by.bytes > 0 || listing->has_equal || listing->bounds[FROM].bytes > 0 ||
-           listing->bounds[TO].bytes > 0 || listing->request->reverse;
+    return listing->request->by.size > 0 || listing->has_equal || listing->bounds[FROM].size > 0 ||
+           listing->bounds[TO].size > 0 || listing->request->reverse;
 }
 
 /* Set listing->index, or leave it NULL for a scan. Returns false if the request needs an order that no index
@@ -80,7 +80,7 @@ static bool listing_needs_order(const struct listing *listing)
 static bool listing_choose_index(struct listing *listing)
 {
     char *why = listing->e->why;
-    const struct word by = listing->request->by.bytes > 0 ? listing->request->by : word_of("key");
+    const struct slice by = listing->request->by.size > 0 ? listing->request->by : slice_of("key");
     if (listing->type == TYPE_UNKNOWN)
         return !listing_needs_order(listing) ||
                reason_format(why, "only the list of one type has an order; name a type");
@@ -88,7 +88,7 @@ static bool listing_choose_index(struct listing *listing)
     const struct type *type = &listing->e->types[listing->type];
     bool has_phase = listing->phase[0] != 0, lacks_phase = false, is_building = false;
     for (const struct index *index = type->indexes; index < type->indexes + type->index_count; index++) {
-        if (!word_is(by, index->by)) continue;
+        if (!slice_is(by, index->by)) continue;
         lacks_phase |= index->has_phase && !has_phase;
 
         /* An incomplete index would omit entities (DK19). */
@@ -104,13 +104,13 @@ static bool listing_choose_index(struct listing *listing)
 
     if (is_building)
         return reason_format(why, "the index of %s by %.*s is still being built; `lockstep status` shows the progress",
-                             type->behaviour->type, WORD_WHOLE(by));
+                             type->behaviour->type, SLICE_WHOLE(by));
     if (lacks_phase)
         return reason_format(why,
                              "%s has an index by %.*s only within a phase; give a phase, or add %.*s to its .indexes",
-                             type->behaviour->type, WORD_WHOLE(by), WORD_WHOLE(by));
+                             type->behaviour->type, SLICE_WHOLE(by), SLICE_WHOLE(by));
     reason_format(why, "%s has no index by %.*s; add one to its .indexes, and upgrade", type->behaviour->type,
-                  WORD_SHOWN(by));
+                  SLICE_SHOWN(by));
     if (type->index_count > 0) text_append(why, WHY_BYTES, "; it has %s", type->behaviour->indexes);
     return false;
 }
@@ -128,10 +128,10 @@ static uint32_t cursor_checksum(const struct listing *listing, const uint8_t *cu
     uint64_t sum = XXH3_64bits_withSeed(cursor, bytes, cursor[0] == CURSOR_OF_SCAN);
     sum = XXH3_64bits_withSeed(flags, sizeof flags, sum);
     sum = XXH3_64bits_withSeed(type, strlen(type), sum);
-    const struct word arguments[] = {listing->prefix,        listing->request->by,  listing->request->phase,
-                                     listing->bounds[EQUAL], listing->bounds[FROM], listing->bounds[TO]};
+    const struct slice arguments[] = {listing->prefix,        listing->request->by,  listing->request->phase,
+                                      listing->bounds[EQUAL], listing->bounds[FROM], listing->bounds[TO]};
     for (size_t i = 0; i < sizeof arguments / sizeof *arguments; i++)
-        sum = XXH3_64bits_withSeed(arguments[i].text, arguments[i].bytes, sum);
+        sum = XXH3_64bits_withSeed(arguments[i].data, arguments[i].size, sum);
     return (uint32_t)sum;
 }
 
@@ -149,9 +149,9 @@ static char *cursor_format(char *to, const struct listing *listing)
 /* Decode and verify the request's cursor. An empty cursor starts the list. */
 static bool cursor_read(struct listing *listing)
 {
-    const char *text = listing->request->page.text;
+    const char *text = listing->request->page.data;
     uint8_t bytes[CURSOR_BYTES_MAX];
-    size_t digits = listing->request->page.bytes;
+    size_t digits = listing->request->page.size;
     size_t summed = digits / 2 - CURSOR_CHECK_BYTES;
     if (digits == 0) return true;
 
@@ -181,8 +181,8 @@ static bool cursor_read(struct listing *listing)
 
 static bool listing_matches_prefix(const struct listing *listing, const struct row *row)
 {
-    const struct word prefix = listing->prefix;
-    return row->key_bytes >= prefix.bytes && memcmp(row_key(row), prefix.text, prefix.bytes) == 0;
+    const struct slice prefix = listing->prefix;
+    return row->key_bytes >= prefix.size && memcmp(row_key(row), prefix.data, prefix.size) == 0;
 }
 
 static bool listing_wants(const struct listing *listing, const struct row *row)
@@ -194,7 +194,7 @@ static bool listing_wants(const struct listing *listing, const struct row *row)
 }
 
 /* Add the row if it matches, and return whether the page can take more. A page ends when the reply is half full. */
-static bool listing_add(struct listing *listing, const struct row *row, struct word place)
+static bool listing_add(struct listing *listing, const struct row *row, struct slice place)
 {
     struct entities *e = listing->e;
     if (listing_wants(listing, row)) {
@@ -217,8 +217,8 @@ static bool listing_add(struct listing *listing, const struct row *row, struct w
 /* The bucket of all keys with the list's prefix; BUCKET_NONE = the prefix has no whole partition key. */
 static uint32_t listing_bucket(const struct listing *listing)
 {
-    const struct word prefix = listing->prefix;
-    return word_before(prefix, '/').bytes < prefix.bytes ? bucket_of_key(prefix.text, prefix.bytes) : BUCKET_NONE;
+    const struct slice prefix = listing->prefix;
+    return slice_before(prefix, '/').size < prefix.size ? bucket_of_key(prefix.data, prefix.size) : BUCKET_NONE;
 }
 
 /* Set the cursor to the start of a bucket, or to the place after `row` in that bucket. */
@@ -247,26 +247,26 @@ static struct scan_place cursor_scan_place(const struct cursor *cursor)
 {
     uint16_t bucket;
     memcpy(&bucket, cursor->place, sizeof bucket);
-    struct word key = word_of_bytes(cursor->place + sizeof bucket, cursor->bytes - MIN(cursor->bytes, sizeof bucket));
-    const struct word type = word_split(&key, '/');
+    struct slice key = slice_of_bytes(cursor->place + sizeof bucket, cursor->bytes - MIN(cursor->bytes, sizeof bucket));
+    const struct slice type = slice_split(&key, '/');
 
-    struct scan_place place = {.after = {.bucket = bucket, .key_bytes = (uint8_t)key.bytes}};
-    memcpy(place.type, type.text, MIN(type.bytes, sizeof place.type - 1));
-    memcpy(place.after.key, key.text, place.after.key_bytes);
+    struct scan_place place = {.after = {.bucket = bucket, .key_bytes = (uint8_t)key.size}};
+    memcpy(place.type, type.data, MIN(type.size, sizeof place.type - 1));
+    memcpy(place.after.key, key.data, place.after.key_bytes);
     return place;
 }
 
 /* The last place of a bucket before the keys with the list's prefix: "ab" is preceded by "aa" and many bytes 0xff. */
 static struct row_cursor listing_before_prefix(const struct listing *listing, uint32_t bucket)
 {
-    const struct word prefix = listing->prefix;
+    const struct slice prefix = listing->prefix;
     struct row_cursor cursor = {.bucket = bucket};
-    if (prefix.bytes == 0) return cursor;
+    if (prefix.size == 0) return cursor;
 
     cursor.key_bytes = sizeof cursor.key;
     memset(cursor.key, 0xff, sizeof cursor.key);
-    memcpy(cursor.key, prefix.text, prefix.bytes);
-    cursor.key[prefix.bytes - 1]--;
+    memcpy(cursor.key, prefix.data, prefix.size);
+    cursor.key[prefix.size - 1]--;
     return cursor;
 }
 
@@ -287,7 +287,7 @@ static bool listing_scan_bucket(struct listing *listing, uint32_t bucket, const 
             if (!listing_matches_prefix(listing, slot.row)) break;
             if (!*has_space) return false;
 
-            *has_space = listing_add(listing, slot.row, word_of(""));
+            *has_space = listing_add(listing, slot.row, slice_of(""));
             if (!*has_space) listing_set_scan_place(listing, bucket, slot.row);
         }
     }
@@ -322,21 +322,21 @@ static int32_t listing_scan(struct listing *listing)
 
 /* Encode a bound from the request like a value in the index, and return its end. `kind` is the indexed field's kind,
  * or 0 for the key. Returns NULL if the text is not of that kind. A number may exceed the field's range. */
-static uint8_t *bound_write_value(uint8_t *to, uint32_t kind, struct word word)
+static uint8_t *bound_write_value(uint8_t *to, uint32_t kind, struct slice word)
 {
-    const char *text = word.text;
+    const char *text = word.data;
     struct decimal decimal;
     uint64_t whole;
-    const bool is_true = word_is(word, "true") || word_is(word, "1");
+    const bool is_true = slice_is(word, "true") || slice_is(word, "1");
 
-    if (word_before(word, 0).bytes < word.bytes) return NULL;
-    if (kind == 0) return word.bytes <= LOCKSTEP_KEY_BYTES_MAX ? index_entry_write_key(to, word) : NULL;
-    if (kind == LOCKSTEP_TEXT) return word.bytes < INDEX_TEXT_BYTES_MAX ? index_entry_write_text(to, word) : NULL;
+    if (slice_before(word, 0).size < word.size) return NULL;
+    if (kind == 0) return word.size <= LOCKSTEP_KEY_BYTES_MAX ? index_entry_write_key(to, word) : NULL;
+    if (kind == LOCKSTEP_TEXT) return word.size < INDEX_TEXT_BYTES_MAX ? index_entry_write_text(to, word) : NULL;
     if (kind == LOCKSTEP_BOOL)
-        return is_true || word_is(word, "false") || word_is(word, "0") ? index_entry_write_number(to, is_true, false)
-                                                                       : NULL;
+        return is_true || slice_is(word, "false") || slice_is(word, "0") ? index_entry_write_number(to, is_true, false)
+                                                                         : NULL;
 
-    if (decimal_read(text, text + word.bytes, &decimal) != text + word.bytes) return NULL;
+    if (decimal_read(text, text + word.size, &decimal) != text + word.size) return NULL;
     if (kind == LOCKSTEP_DOUBLE) return index_entry_write_double(to, decimal_to_double(&decimal));
     if (!decimal_to_whole(&decimal, &whole) || (decimal.is_negative && whole > UINT64_C(1) << 63)) return NULL;
     return index_entry_write_number(to, decimal.is_negative ? -whole : whole, decimal.is_negative && whole != 0);
@@ -360,7 +360,7 @@ static bool listing_write_bounds(const struct listing *listing, const uint8_t *h
     const struct index *index = listing->index;
 
     for (enum bound i = EQUAL; i <= TO; i++) {
-        bool is_given = i == EQUAL ? listing->has_equal : listing->bounds[i].bytes > 0;
+        bool is_given = i == EQUAL ? listing->has_equal : listing->bounds[i].size > 0;
         uint8_t *end = mempcpy(ret->bytes[i], head, listing->head_bytes);
         if (is_given) end = bound_write_value(end, index->field.kind, listing->bounds[i]);
         if (end == NULL)
@@ -379,14 +379,14 @@ static bool listing_write_bounds(const struct listing *listing, const uint8_t *h
     return true;
 }
 
-static const struct row *listing_find_row(const struct listing *listing, struct word place)
+static const struct row *listing_find_row(const struct listing *listing, struct slice place)
 {
     const struct index *index = listing->index;
-    const uint8_t *at = (const uint8_t *)place.text, *end = at + place.bytes;
+    const uint8_t *at = (const uint8_t *)place.data, *end = at + place.size;
     if (index->field.kind != 0) at += index_entry_value_bytes(at, index->field.kind == LOCKSTEP_TEXT);
 
     char text[LOCKSTEP_KEY_BYTES_MAX];
-    struct word key = index_entry_read_key(at, end, text);
+    struct slice key = index_entry_read_key(at, end, text);
     const struct row *row = entity_find_key(listing->e, listing->type, key).row;
     lk_assert(row != NULL);
     return row;
@@ -394,7 +394,7 @@ static const struct row *listing_find_row(const struct listing *listing, struct 
 
 static bool listing_visit_entry(struct listing *listing, struct lockstep_bytes entry)
 {
-    const struct word place = {(const char *)entry.at + listing->head_bytes, entry.count - listing->head_bytes};
+    const struct slice place = {(const char *)entry.at + listing->head_bytes, entry.count - listing->head_bytes};
     const struct row *row = listing_find_row(listing, place);
 
     /* While a page is gathered across shards, skip the buckets that this shard does not contribute. Otherwise a
@@ -438,7 +438,7 @@ static bool listing_walk_index(struct listing *listing)
 
     /* The prefix of keys narrows the range if the key comes next in the entries. Otherwise it only filters. */
     const bool key_comes_next = index->field.kind == 0 ? !listing->has_equal : listing->has_equal;
-    struct word prefix = key_comes_next ? listing->prefix : word_of("");
+    struct slice prefix = key_comes_next ? listing->prefix : slice_of("");
     bool has_space = true, has_ended = true;
     for (unsigned i = 0, count = index_entry_count_ranges(prefix); i < count && has_ended; i++) {
         uint8_t *begin = bounds.bytes[EQUAL];
@@ -467,11 +467,11 @@ static int32_t listing_gather(struct listing *listing)
     listing->gather = NULL;
     if (!is_walked) return LOCKSTEP_MALFORMED;
 
-    struct word bound = word_of_bytes(cursor->place, cursor->bytes);
+    struct slice bound = slice_of_bytes(cursor->place, cursor->bytes);
     int32_t code = gather_end(listing->e, &gather, &bound);
-    cursor->bytes = code == 0 && bound.bytes <= sizeof cursor->place ? bound.bytes : 0;
+    cursor->bytes = code == 0 && bound.size <= sizeof cursor->place ? bound.size : 0;
     cursor->kind = cursor->bytes > 0 ? CURSOR_OF_INDEX : CURSOR_NONE;
-    memmove(cursor->place, bound.text, cursor->bytes);
+    memmove(cursor->place, bound.data, cursor->bytes);
     return code;
 }
 
@@ -493,7 +493,7 @@ static int32_t listing_read_page(struct listing *listing)
     /* During an upgrade, the previous shard may have an index that this shard lacks. All shards must then scan. */
     struct pb_list_request next = *listing->request;
     next.gathered = (struct pb_gathered){.must_scan = true};
-    if (code == LOCKSTEP_MOVED && gathered->covered.bytes > 0) gather_send_on(e, &next);
+    if (code == LOCKSTEP_MOVED && gathered->covered.size > 0) gather_send_on(e, &next);
     return code;
 }
 
@@ -505,16 +505,16 @@ int32_t listing_reply(struct entities *e, const struct pb_list_request *request)
         .request = request,
         .type = types_find(e, request->type),
         .prefix = request->prefix,
-        .bounds = {word_of_bytes(request->equal.text, request->equal.bytes), request->from, request->to},
-        .has_equal = request->equal.text != NULL};
-    text_printable(listing.phase, sizeof listing.phase, request->phase.text, request->phase.bytes);
+        .bounds = {slice_of_bytes(request->equal.data, request->equal.size), request->from, request->to},
+        .has_equal = request->equal.data != NULL};
+    text_printable(listing.phase, sizeof listing.phase, request->phase.data, request->phase.size);
 
-    if (request->type.bytes > 0 && listing.type == TYPE_UNKNOWN) return types_refuse_unknown(e, request->type);
-    if (request->prefix.bytes > LOCKSTEP_KEY_BYTES_MAX)
+    if (request->type.size > 0 && listing.type == TYPE_UNKNOWN) return types_refuse_unknown(e, request->type);
+    if (request->prefix.size > LOCKSTEP_KEY_BYTES_MAX)
         return REFUSE(e, LOCKSTEP_MALFORMED, "the prefix is longer than any key");
     if (pb_bytes(request) > LIST_REQUEST_BYTES_MAX)
         return REFUSE(e, LOCKSTEP_MALFORMED, "the request is too long for a list");
-    if (listing.has_equal && request->from.bytes + request->to.bytes > 0)
+    if (listing.has_equal && request->from.size + request->to.size > 0)
         return REFUSE(e, LOCKSTEP_MALFORMED, "give `equal`, or `from` and `to`, but not both");
     if (!listing_check_phase(&listing) || !listing_choose_index(&listing) || !cursor_read(&listing))
         return LOCKSTEP_MALFORMED;
@@ -522,5 +522,5 @@ int32_t listing_reply(struct entities *e, const struct pb_list_request *request)
     int32_t code = listing_read_page(&listing);
     if (code != 0) return code;
 
-    return REPLY(e, &(struct pb_list_response){.next = word_between(next, cursor_format(next, &listing))});
+    return REPLY(e, &(struct pb_list_response){.next = slice_between(next, cursor_format(next, &listing))});
 }

@@ -44,10 +44,10 @@ static bool migration_refuse_phase(struct entities *e, const struct type *type, 
     for (struct slot slot; migration_next(e, type, &cursor, &slot);)
         if (slot.stored.phase == id) break;
 
-    const struct word key = {cursor.key, cursor.key_bytes};
+    const struct slice key = {cursor.key, cursor.key_bytes};
     return reason_format(
         e->why, "the phase %.32s is missing, but %s/%.*s is in it; keep the phase until all entities have left it",
-        name, type->behaviour->type, WORD_SHOWN(key));
+        name, type->behaviour->type, SLICE_SHOWN(key));
 }
 
 static bool migration_match_phases(struct entities *e, struct type *type, const struct restored_type *old)
@@ -258,7 +258,7 @@ bool migration_run(struct entities *e, struct restored_type *types, uint32_t cou
     uint64_t used_ids = 0, matched = 0;
 
     for (struct restored_type *old = types; old < types + count; old++) {
-        const uint8_t number = types_find(e, word_of(old->stored.type));
+        const uint8_t number = types_find(e, slice_of(old->stored.type));
         if (number == TYPE_UNKNOWN && rows_count(e->rows, old->state.id) > 0)
             return reason_format(e->why,
                                  "the type %s is missing, but has entities; keep the type until they have ended",

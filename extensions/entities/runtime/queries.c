@@ -12,7 +12,7 @@ struct pb_entity queries_describe(struct entities *e, const struct row *row, str
     return entity;
 }
 
-static int32_t queries_address(struct entities *e, struct word text, struct address *ret)
+static int32_t queries_address(struct entities *e, struct slice text, struct address *ret)
 {
     int32_t code = address_read(e, text, ret);
     if (code == 0) code = address_check_type(e, ret);
@@ -48,16 +48,16 @@ int32_t queries_show(struct entities *e, const struct pb_show_request *request)
     return REPLY(e, &response);
 }
 
-int32_t queries_types(struct entities *e, struct word name)
+int32_t queries_types(struct entities *e, struct slice name)
 {
     for (uint8_t i = 0; i < e->type_count; i++) {
         const struct lockstep_behaviour *behaviour = e->types[i].behaviour;
-        struct word phases[LOCKSTEP_PHASES_MAX];
-        if (name.bytes != 0 && !word_is(name, behaviour->type)) continue;
+        struct slice phases[LOCKSTEP_PHASES_MAX];
+        if (name.size != 0 && !slice_is(name, behaviour->type)) continue;
 
         for (uint32_t phase = 0; phase < e->types[i].phase_count; phase++)
-            phases[phase] = word_of(behaviour->phases[phase]);
-        const struct pb_type_summary type = {word_of(behaviour->type), entity_count(e, i),
+            phases[phase] = slice_of(behaviour->phases[phase]);
+        const struct pb_type_summary type = {slice_of(behaviour->type), entity_count(e, i),
                                              PB_ITEMS(phases, e->types[i].phase_count)};
         (void)REPLY(e, &(struct pb_list_types_response){PB_ITEMS(&type, 1)});
     }

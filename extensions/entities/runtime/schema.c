@@ -499,21 +499,21 @@ static void schema_put_document(struct schema *schema, const struct lockstep_ent
     schema_put(schema, "}}");
 }
 
-int32_t schema_describe(struct entities *e, struct word name)
+int32_t schema_describe(struct entities *e, struct slice name)
 {
     struct buffer text;
-    uint8_t number = name.bytes > 0 ? types_find(e, name) : 0;
+    uint8_t number = name.size > 0 ? types_find(e, name) : 0;
     if (number == TYPE_UNKNOWN) return types_refuse_unknown(e, name);
 
     struct schema schema = {.text = &text};
     buffer_open(&text, sizeof e->reply - lockstep_wire_head_bytes(sizeof e->reply));
     buffer_open(&schema.components, LOCKSTEP_REPLY_BYTES_MAX);
     schema_put_document(&schema, e->host->definition, &e->types[number],
-                        &e->types[name.bytes > 0 ? number + 1 : e->type_count]);
+                        &e->types[name.size > 0 ? number + 1 : e->type_count]);
 
     bool is_complete = !schema.text->incomplete && !schema.components.incomplete;
     buffer_close(&schema.components);
-    if (is_complete) (void)REPLY(e, &(struct pb_schema){word_of_buffer(&text)});
+    if (is_complete) (void)REPLY(e, &(struct pb_schema){slice_of_buffer(&text)});
     buffer_close(&text);
     return is_complete ? 0 : REFUSE(e, LOCKSTEP_BAD_SIZE, "the schema exceeds 2 MiB; ask for one type at a time");
 }

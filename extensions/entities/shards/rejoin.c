@@ -355,7 +355,7 @@ static int rejoin_check_later_shards(struct group *group)
         int rc = GROUP_CALL(group, number, KIND_GET_HISTORY, &(struct pb_empty){0});
         if (rc != 0) return rc;
 
-        snprintf(endpoints, sizeof endpoints, "%.*s", WORD_WHOLE(group->response.shard_history.stranger));
+        snprintf(endpoints, sizeof endpoints, "%.*s", SLICE_WHOLE(group->response.shard_history.stranger));
         const struct shard_map *map = &group->scratch;
         if (endpoints[0] == 0 || group_read_one(group, endpoints) != 0) continue;
 
@@ -428,7 +428,7 @@ static int rejoin_agree(struct group *group, struct counts *counts, bool *ret_di
     /* Serving shards can change while the operator reads the report. Compare again under the hold, and ask again if
      * the report has changed. */
     int rc = rejoin_compare(group, counts, &now);
-    while (rc == 0 && !word_equals(word_of_buffer(&now), word_of_buffer(&accepted))) {
+    while (rc == 0 && !slice_equals(slice_of_buffer(&now), slice_of_buffer(&accepted))) {
         const struct buffer spare = accepted;
         accepted = now;
         now = spare;

@@ -113,12 +113,12 @@ static bool slot_deliver_next(struct slot *slot)
 static bool slot_retry_smaller(struct slot *slot, bool is_too_big)
 {
     union pb_any sent;
-    if (!pb_read_as(pb_method_of(slot->kind)->request, word_of_buffer(&slot->request), &sent)) return false;
+    if (!pb_read_as(pb_method_of(slot->kind)->request, slice_of_buffer(&slot->request), &sent)) return false;
 
     if (slot->kind == KIND_IMPORT && !sent.offer.broken) {
         /* Without the chunk, the receiver can still decline the bucket, which ends the move. */
         sent.offer.broken = true;
-        sent.offer.chunk = word_of("");
+        sent.offer.chunk = slice_of("");
         pb_append(slot_prepare(slot, false, KIND_IMPORT), &sent.offer);
     } else if (slot->kind == KIND_DELIVER && buffer_count(&slot->batch) == 0) {
         /* Isolate the failing message. `rest` points into the request, so the slot keeps that buffer. */
@@ -154,7 +154,7 @@ static void slot_answered(struct relay *relay, struct slot *slot, const struct l
         /* The reply contains the next request. The permission check keeps a shard from making the relay call
          * arbitrary methods. */
         const bool targets_home = step.stays ? slot->targets_home : !slot->targets_home;
-        buffer_append(slot_prepare(slot, targets_home, step.kind), step.request.text, step.request.bytes);
+        buffer_append(slot_prepare(slot, targets_home, step.kind), step.request.data, step.request.size);
     } else if (!slot_deliver_next(slot)) {
         slot_end_task(relay, slot, step.progressed, now_ns);
     }
@@ -184,7 +184,7 @@ static void poller_begin_task(struct relay *relay, const struct pb_relay_task *t
     if (slot->state != SLOT_IDLE || now_ns < slot->idle_until_ns) return;
 
     free(slot->endpoints);
-    slot->endpoints = strndup(task->shard.endpoints.text, task->shard.endpoints.bytes);
+    slot->endpoints = strndup(task->shard.endpoints.data, task->shard.endpoints.size);
     slot->cluster_id = task->shard.cluster_id;
 
     /* Vary where the outbox is read first. A batch has a limited size, so a fixed start would let the first pairs of
@@ -258,7 +258,7 @@ bool relay_next(struct relay *relay, uint64_t now_ns, struct relay_request *ret)
                                       .endpoints = slot->targets_home ? NULL : slot->endpoints,
                                       .cluster_id = slot->cluster_id,
                                       .kind = slot->kind,
-                                      .bytes = word_of_buffer(&slot->request)};
+                                      .bytes = slice_of_buffer(&slot->request)};
         return true;
     }
     return false;

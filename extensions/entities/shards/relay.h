@@ -25,7 +25,7 @@ struct relay_request {
     const char *endpoints; /* of that shard; NULL for the home shard */
     uint64_t cluster_id;   /* of that shard; 0 = whichever cluster is at the endpoints (SH17) */
     enum pb_kind kind;
-    struct word bytes;
+    struct slice bytes;
 };
 
 struct relay;

@@ -85,22 +85,22 @@ void bolt_close(struct bolt *bolt)
     for (unsigned i = 0; i < BOLT_BUCKETS; i++) buffer_close(&bolt->pairs[i]);
 }
 
-static struct bolt_pair bolt_pair_of(struct word key, uint64_t at, size_t value_bytes)
+static struct bolt_pair bolt_pair_of(struct slice key, uint64_t at, size_t value_bytes)
 {
-    struct bolt_pair pair = {.key_bytes = (uint32_t)key.bytes, .value_bytes = (uint32_t)value_bytes, .at = at};
-    lk_assert(key.bytes <= sizeof pair.key);
-    memcpy(pair.key, key.text, key.bytes);
+    struct bolt_pair pair = {.key_bytes = (uint32_t)key.size, .value_bytes = (uint32_t)value_bytes, .at = at};
+    lk_assert(key.size <= sizeof pair.key);
+    memcpy(pair.key, key.data, key.size);
     return pair;
 }
 
-void bolt_put(struct bolt *bolt, unsigned bucket, struct word key, struct word value)
+void bolt_put(struct bolt *bolt, unsigned bucket, struct slice key, struct slice value)
 {
-    const struct bolt_pair pair = bolt_pair_of(key, bolt->values_bytes, value.bytes);
+    const struct bolt_pair pair = bolt_pair_of(key, bolt->values_bytes, value.size);
     if (bolt->error != 0) return;
 
     if (!buffer_append(&bolt->pairs[bucket], &pair, sizeof pair)) bolt->error = ENOMEM;
-    if (fwrite(value.text, 1, value.bytes, bolt->values) != value.bytes) bolt->error = errno;
-    bolt->values_bytes += value.bytes;
+    if (fwrite(value.data, 1, value.size, bolt->values) != value.size) bolt->error = errno;
+    bolt->values_bytes += value.size;
 }
 
 /* --- writing --- */
@@ -204,23 +204,23 @@ static struct bolt_meta bolt_meta_of(uint64_t number, uint64_t root, uint64_t pa
 
 /* --- reading back --- */
 
-static bool bolt_bytes_are(struct word file, uint64_t at, const void *bytes, size_t count)
+static bool bolt_bytes_are(struct slice file, uint64_t at, const void *bytes, size_t count)
 {
-    return at + count <= file.bytes && memcmp(file.text + at, bytes, count) == 0;
+    return at + count <= file.size && memcmp(file.data + at, bytes, count) == 0;
 }
 
 /* Whether the tree below this page has the first pairs of `leaves`. These pairs are removed from `leaves`. */
-static bool bolt_page_matches(struct word file, uint64_t number, struct bolt_level *leaves)
+static bool bolt_page_matches(struct slice file, uint64_t number, struct bolt_level *leaves)
 {
-    const struct bolt_page *page = (const void *)(file.text + number * PAGE_BYTES);
+    const struct bolt_page *page = (const void *)(file.data + number * PAGE_BYTES);
     const union bolt_element *element = (const void *)(page + 1);
     const bool is_leaf = page->kind == PAGE_LEAF;
     if (page->number != number || (!is_leaf && page->kind != PAGE_BRANCH)) return false;
 
     for (unsigned i = 0; i < page->count; i++, element++) {
         const struct bolt_pair *pair = leaves->pairs;
-        uint64_t at = (uint64_t)((const char *)element - file.text);
-        if (leaves->count == 0 || at + sizeof *element > file.bytes) return false;
+        uint64_t at = (uint64_t)((const char *)element - file.data);
+        if (leaves->count == 0 || at + sizeof *element > file.size) return false;
 
         at += is_leaf ? element->leaf.key_at : element->branch.key_at;
         if ((is_leaf ? element->leaf.key_bytes : element->branch.key_bytes) != pair->key_bytes ||
@@ -245,7 +245,7 @@ static bool bolt_page_matches(struct word file, uint64_t number, struct bolt_lev
     return true;
 }
 
-static bool bolt_tree_matches(struct word file, uint64_t page, struct bolt_level leaves)
+static bool bolt_tree_matches(struct slice file, uint64_t page, struct bolt_level leaves)
 {
     return bolt_page_matches(file, page, &leaves) && leaves.count == 0;
 }
@@ -281,7 +281,7 @@ static void bolt_file_write(const struct bolt *bolt, const void *values, struct 
         const struct bolt_level leaves = bolt_level_of(&bolt->pairs[i], values);
         if (leaves.count > 0) qsort(bolt->pairs[i].memory, leaves.count, sizeof *leaves.pairs, bolt_pairs_compare);
         buckets[i] = (struct bolt_bucket){.page = bolt_tree_write(file, leaves)};
-        names[i] = bolt_pair_of(word_of(bolt->names[i]), i * sizeof *buckets, sizeof *buckets);
+        names[i] = bolt_pair_of(slice_of(bolt->names[i]), i * sizeof *buckets, sizeof *buckets);
     }
 
     const uint64_t root_page = bolt_tree_write(file, root);
@@ -292,16 +292,16 @@ static void bolt_file_write(const struct bolt *bolt, const void *values, struct 
     void *map = bolt_file_map(file);
     if (map == NULL) return;
 
-    const struct word read = word_of_bytes(map, file->offset);
+    const struct slice read = slice_of_bytes(map, file->offset);
     bool matches = bolt_bytes_are(read, 0, metas, sizeof metas) && bolt_tree_matches(read, root_page, root);
     for (unsigned i = 0; matches && i < BOLT_BUCKETS; i++)
         matches = bolt_tree_matches(read, buckets[i].page, bolt_level_of(&bolt->pairs[i], values));
     if (!matches) file->error = LOCKSTEP_ECORRUPT;
 
     /* etcdutl expects a snapshot to end with the SHA-256 of the database. */
-    const struct version_id id = version_id_of(map, read.bytes);
+    const struct version_id id = version_id_of(map, read.size);
     (void)backup_write_bytes(file, id.sha256, sizeof id.sha256, NULL, 0);
-    munmap(map, read.bytes);
+    munmap(map, read.size);
 }
 
 bool bolt_write(struct bolt *bolt, struct backup_writer *file)

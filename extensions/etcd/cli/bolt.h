@@ -7,7 +7,7 @@
 
 #include <stdio.h>
 
-#include "base/word.h"
+#include "base/slice.h"
 #include "storage/backup/backup.h"
 
 enum { BOLT_BUCKETS = 3, BOLT_KEY_BYTES_MAX = 20 };
@@ -27,7 +27,7 @@ void bolt_open(struct bolt *bolt, const char *const names[BOLT_BUCKETS]);
 void bolt_close(struct bolt *bolt);
 
 /* Add a pair to the bucket with this index. The keys may come in any order, each once. A failure sets bolt->error. */
-void bolt_put(struct bolt *bolt, unsigned bucket, struct word key, struct word value);
+void bolt_put(struct bolt *bolt, unsigned bucket, struct slice key, struct slice value);
 
 /* Write the database through a new writer. Then read the file back from the disk, and compare every pair with what was
  * put. At last, append the SHA-256 with which a snapshot of etcd ends. At least one value must have been put.

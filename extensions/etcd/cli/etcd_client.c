@@ -56,9 +56,9 @@ void etcd_client_close(struct etcd_client *etcd)
 
 /* --- messages --- */
 
-struct lockstep_wire_field etcd_client_field(struct word message, uint32_t number)
+struct lockstep_wire_field etcd_client_field(struct slice message, uint32_t number)
 {
-    struct lockstep_wire wire = lockstep_wire_of(message.text, message.bytes);
+    struct lockstep_wire wire = lockstep_wire_of(message.data, message.size);
     struct lockstep_wire_field field, found = {0};
     while (lockstep_wire_next(&wire, &field) == 1)
         if (field.number == number) found = field;
@@ -71,19 +71,19 @@ void etcd_client_put_number(struct buffer *to, uint32_t number, uint64_t value)
     (void)buffer_append(to, field, (size_t)(lockstep_wire_put_uint(field, number, value) - field));
 }
 
-void etcd_client_put_bytes(struct buffer *to, uint32_t number, struct word bytes)
+void etcd_client_put_bytes(struct buffer *to, uint32_t number, struct slice bytes)
 {
     uint8_t head[1 + LOCKSTEP_WIRE_VARINT_BYTES_MAX];
-    (void)buffer_append(to, head, (size_t)(lockstep_wire_put_head(head, number, bytes.bytes) - head));
-    (void)buffer_append(to, bytes.text, bytes.bytes);
+    (void)buffer_append(to, head, (size_t)(lockstep_wire_put_head(head, number, bytes.size) - head));
+    (void)buffer_append(to, bytes.data, bytes.size);
 }
 
-const char *etcd_client_key_name(const char *words, struct word key)
+const char *etcd_client_key_name(const char *words, struct slice key)
 {
     static char name[160];
     char text[101] = "";
-    if (key.bytes > 0) text_printable(text, sizeof text, key.text, key.bytes);
-    snprintf(name, sizeof name, "%s \"%s%s\"", words, text, key.bytes >= sizeof text ? "..." : "");
+    if (key.size > 0) text_printable(text, sizeof text, key.data, key.size);
+    snprintf(name, sizeof name, "%s \"%s%s\"", words, text, key.size >= sizeof text ? "..." : "");
     return name;
 }
 
@@ -92,10 +92,10 @@ static struct lockstep_wire etcd_client_response(const struct etcd_client *etcd)
     return lockstep_wire_of(buffer_bytes(&etcd->response), buffer_count(&etcd->response));
 }
 
-static bool etcd_client_next_item(struct lockstep_wire *page, struct word *ret)
+static bool etcd_client_next_item(struct lockstep_wire *page, struct slice *ret)
 {
     for (struct lockstep_wire_field field; lockstep_wire_next(page, &field) == 1;) {
-        *ret = word_of_bytes(field.bytes, field.count);
+        *ret = slice_of_bytes(field.bytes, field.count);
         if (field.number == PAGE_ITEMS) return true;
     }
     return false;
@@ -161,11 +161,11 @@ bool etcd_client_call(struct etcd_client *etcd, const char *path)
 /* --- keys --- */
 
 /* Ask for the keys from `first` on, with the options that are in `request`. */
-static bool etcd_client_range(struct etcd_client *etcd, struct word first)
+static bool etcd_client_range(struct etcd_client *etcd, struct slice first)
 {
     /* In etcd, a single zero byte is the smallest key, and as the end of a range it means "no upper bound". */
-    const struct word zero = {"", 1};
-    etcd_client_put_bytes(&etcd->request, RANGE_KEY, first.bytes > 0 ? first : zero);
+    const struct slice zero = {"", 1};
+    etcd_client_put_bytes(&etcd->request, RANGE_KEY, first.size > 0 ? first : zero);
     etcd_client_put_bytes(&etcd->request, RANGE_END, zero);
     return etcd_client_call(etcd, "/etcdserverpb.KV/Range");
 }
@@ -173,11 +173,11 @@ static bool etcd_client_range(struct etcd_client *etcd, struct word first)
 bool etcd_client_begin(struct etcd_client *etcd)
 {
     etcd_client_put_number(&etcd->request, RANGE_COUNT_ONLY, true);
-    if (!etcd_client_range(etcd, word_of(""))) return false;
+    if (!etcd_client_range(etcd, slice_of(""))) return false;
 
-    struct lockstep_wire_field header = etcd_client_field(word_of_buffer(&etcd->response), RESPONSE_HEADER);
-    etcd->revision = etcd_client_field(word_of_bytes(header.bytes, header.count), HEADER_REVISION).value;
-    etcd->keys_expected = etcd_client_field(word_of_buffer(&etcd->response), PAGE_COUNT).value;
+    struct lockstep_wire_field header = etcd_client_field(slice_of_buffer(&etcd->response), RESPONSE_HEADER);
+    etcd->revision = etcd_client_field(slice_of_bytes(header.bytes, header.count), HEADER_REVISION).value;
+    etcd->keys_expected = etcd_client_field(slice_of_buffer(&etcd->response), PAGE_COUNT).value;
     return true;
 }
 
@@ -193,12 +193,12 @@ static bool etcd_client_page_read(struct etcd_client *etcd)
         etcd_client_put_number(&etcd->request, RANGE_LIMIT, etcd->page_keys);
         etcd_client_put_number(&etcd->request, RANGE_REVISION, etcd->revision);
         etcd_client_put_number(&etcd->request, RANGE_KEYS_ONLY, etcd->is_check);
-        if (etcd_client_range(etcd, word_of_buffer(&etcd->last_key))) break;
+        if (etcd_client_range(etcd, slice_of_buffer(&etcd->last_key))) break;
         if (etcd->error == LOCKSTEP_ETOOBIG && etcd->page_keys > 1) continue;
 
         if (etcd->error == LOCKSTEP_ETOOBIG)
             snprintf(etcd->why, sizeof etcd->why, "the value of %s has more than 4 MiB",
-                     etcd_client_key_name("the key after", word_of_bytes(buffer_bytes(&etcd->last_key), key_bytes)));
+                     etcd_client_key_name("the key after", slice_of_bytes(buffer_bytes(&etcd->last_key), key_bytes)));
         if (etcd->error == LOCKSTEP_EWINDOW)
             snprintf(etcd->why, sizeof etcd->why, "revision %" PRIu64 " was compacted while it was being read",
                      etcd->revision);
@@ -223,7 +223,7 @@ static void etcd_client_lease_note(struct etcd_client *etcd, struct known_lease 
     if (lease.id != 0) (void)buffer_append(&etcd->known_leases, &lease, sizeof lease);
 }
 
-bool etcd_client_next_key(struct etcd_client *etcd, struct word *ret)
+bool etcd_client_next_key(struct etcd_client *etcd, struct slice *ret)
 {
     if (etcd->keys == etcd->keys_expected) return false;
     if (!etcd_client_next_item(&etcd->unread, ret)) {
@@ -238,7 +238,7 @@ bool etcd_client_next_key(struct etcd_client *etcd, struct word *ret)
     (void)buffer_append(&etcd->last_key, key.bytes, key.count);
     etcd_client_lease_note(etcd, (struct known_lease){etcd_client_field(*ret, KV_LEASE).value, .keys = 1});
     etcd->keys++;
-    etcd->bytes += ret->bytes;
+    etcd->bytes += ret->size;
     return true;
 }
 
@@ -259,7 +259,7 @@ static int etcd_client_ids_compare(const void *one, const void *other)
  * leader. */
 bool etcd_client_list_leases(struct etcd_client *etcd)
 {
-    struct word item;
+    struct slice item;
     size_t count, distinct = 0;
     if (!etcd_client_call(etcd, "/etcdserverpb.Lease/LeaseLeases")) return false;
     for (struct lockstep_wire page = etcd_client_response(etcd); etcd_client_next_item(&page, &item);)
@@ -290,7 +290,7 @@ static void etcd_client_lease_came(void *context, const struct lockstep_result *
         (void)etcd_client_fail(etcd, result->error, result->text);
 }
 
-bool etcd_client_next_lease(struct etcd_client *etcd, struct word *ret)
+bool etcd_client_next_lease(struct etcd_client *etcd, struct slice *ret)
 {
     size_t count;
     const struct known_lease *leases = etcd_client_leases(etcd, &count);
@@ -328,7 +328,7 @@ bool etcd_client_next_lease(struct etcd_client *etcd, struct word *ret)
  * all values into memory. */
 static bool etcd_client_compare(struct etcd_client *etcd, struct etcd_client *now, bool *ret)
 {
-    struct word item;
+    struct slice item;
     *ret = true;
     if (etcd_client_begin(now) && now->revision == etcd->revision) return true;
 

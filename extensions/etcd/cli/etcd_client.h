@@ -8,7 +8,7 @@
 #ifndef LOCKSTEP_EXTENSIONS_ETCD_CLI_ETCD_CLIENT_H
 #define LOCKSTEP_EXTENSIONS_ETCD_CLI_ETCD_CLIENT_H
 
-#include "base/word.h"
+#include "base/slice.h"
 #include "cli/common/cli.h"
 #include "lockstep/wire.h"
 
@@ -44,12 +44,12 @@ void etcd_client_open(struct etcd_client *etcd, const struct cli *cli);
 void etcd_client_close(struct etcd_client *etcd);
 
 /* The last field with this number; all zeros if there is none. */
-struct lockstep_wire_field etcd_client_field(struct word message, uint32_t number);
+struct lockstep_wire_field etcd_client_field(struct slice message, uint32_t number);
 /* Add a field to a message. A lack of memory sets to->incomplete. */
 void etcd_client_put_number(struct buffer *to, uint32_t number, uint64_t value);
-void etcd_client_put_bytes(struct buffer *to, uint32_t number, struct word bytes);
+void etcd_client_put_bytes(struct buffer *to, uint32_t number, struct slice bytes);
 /* A text such as `key "/registry/pods/web"`, for an error. Valid until the next call. */
-const char *etcd_client_key_name(const char *words, struct word key);
+const char *etcd_client_key_name(const char *words, struct slice key);
 
 /* All functions below wait for the server. After a failure they return false, with `error` and `why` set. */
 
@@ -60,13 +60,13 @@ bool etcd_client_call(struct etcd_client *etcd, const char *path);
 bool etcd_client_begin(struct etcd_client *etcd);
 /* Get the next KeyValue, which is valid until the next call. Prints the progress of a long copy.
  * Also returns false after the last key, with `error` 0. EWINDOW: the revision has been compacted. */
-bool etcd_client_next_key(struct etcd_client *etcd, struct word *ret);
+bool etcd_client_next_key(struct etcd_client *etcd, struct slice *ret);
 
 /* After the last key: begin to read the leases, or begin again. */
 bool etcd_client_list_leases(struct etcd_client *etcd);
 /* Get the next LeaseTimeToLiveResponse, like a key. Each key's lease comes; if the lease has ended, its granted time
  * is 0. */
-bool etcd_client_next_lease(struct etcd_client *etcd, struct word *ret);
+bool etcd_client_next_lease(struct etcd_client *etcd, struct slice *ret);
 
 /* Ask whether the keys are still those that have been read, apart from the keys of leases that have ended.
  * Call this once, after the last key. If the revision has changed, it reads all keys and leases again. */

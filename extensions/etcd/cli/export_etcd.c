@@ -51,18 +51,18 @@ static int export_fail_cluster(const struct exporter *exporter)
 }
 
 /* Encode a key of etcd's "key" bucket. The result is valid until the next call. */
-static struct word export_position(uint64_t revision, uint64_t index)
+static struct slice export_position(uint64_t revision, uint64_t index)
 {
     static char position[8 + 1 + 8] = {[8] = '_'};
     memcpy(position, &(uint64_t){htobe64(revision)}, 8);
     memcpy(position + 9, &(uint64_t){htobe64(index)}, 8);
-    return word_of_bytes(position, sizeof position);
+    return slice_of_bytes(position, sizeof position);
 }
 
 /* Store the lease with its full TTL, as after an etcd restart. If we stored the remaining TTL, an etcd without lease
  * checkpoints would use that for every future renewal. An expired lease gets one second, so that etcd deletes its
  * keys. */
-static void export_lease_put(struct exporter *exporter, struct word response)
+static void export_lease_put(struct exporter *exporter, struct slice response)
 {
     uint8_t stored[2 * (1 + LOCKSTEP_WIRE_VARINT_BYTES_MAX)];
     const uint64_t id = etcd_client_field(response, TIME_TO_LIVE_ID).value;
@@ -71,8 +71,8 @@ static void export_lease_put(struct exporter *exporter, struct word response)
 
     uint8_t *end = lockstep_wire_put_uint(stored, STORED_LEASE_ID, id);
     end = lockstep_wire_put_uint(end, STORED_LEASE_TTL, MAX(granted_s, 1));
-    bolt_put(&exporter->bolt, BUCKET_LEASE, word_of_bytes(&key, sizeof key),
-             word_of_bytes(stored, (size_t)(end - stored)));
+    bolt_put(&exporter->bolt, BUCKET_LEASE, slice_of_bytes(&key, sizeof key),
+             slice_of_bytes(stored, (size_t)(end - stored)));
 }
 
 /* Copy all keys and leases into the bbolt writer. Returns false after an error of the cluster. An error of the
@@ -81,14 +81,14 @@ static bool export_read(struct exporter *exporter)
 {
     struct etcd_client *cluster = &exporter->cluster;
     struct bolt *bolt = &exporter->bolt;
-    struct word item;
+    struct slice item;
 
     /* As `etcdutl snapshot restore --bump-revision --mark-compacted` does, put an empty KeyValue at the new
      * revision. */
-    const struct word start = export_position(cluster->revision + REVISION_JUMP, 0);
-    bolt_put(bolt, BUCKET_KEY, start, word_of(""));
-    bolt_put(bolt, BUCKET_META, word_of("finishedCompactRev"), start);
-    bolt_put(bolt, BUCKET_META, word_of("scheduledCompactRev"), start);
+    const struct slice start = export_position(cluster->revision + REVISION_JUMP, 0);
+    bolt_put(bolt, BUCKET_KEY, start, slice_of(""));
+    bolt_put(bolt, BUCKET_META, slice_of("finishedCompactRev"), start);
+    bolt_put(bolt, BUCKET_META, slice_of("scheduledCompactRev"), start);
 
     /* The keys of one transaction share a revision. The running count serves as the index, which keeps their
      * positions distinct. */

@@ -96,7 +96,7 @@ static bool import_step_send(struct import *import)
 
 static uint64_t import_stepped(const struct import *import, uint32_t number)
 {
-    return etcd_client_field(word_of_buffer(&import->cluster.response), number).value;
+    return etcd_client_field(slice_of_buffer(&import->cluster.response), number).value;
 }
 
 /* Send the pending step unless it is empty. `what` names the subject of an error message. */
@@ -108,23 +108,23 @@ static int import_step_flush(struct import *import, const char *what)
 
 /* Add a KeyValue to the pending step, and send the step when it is full. A key that may be rejected travels alone,
  * so that the error can name it. */
-static int import_key_copy(struct import *import, struct word kv)
+static int import_key_copy(struct import *import, struct slice kv)
 {
     struct buffer *step = &import->cluster.request;
     struct lockstep_wire_field key = etcd_client_field(kv, KV_KEY);
-    bool is_alone = kv.bytes > STEP_BYTES || key.count > LONG_KEY_BYTES;
-    bool needs_flush = is_alone || buffer_count(step) + kv.bytes > STEP_BYTES;
+    bool is_alone = kv.size > STEP_BYTES || key.count > LONG_KEY_BYTES;
+    bool needs_flush = is_alone || buffer_count(step) + kv.size > STEP_BYTES;
     int code = needs_flush ? import_step_flush(import, "cluster") : EXIT_OK;
     if (code != EXIT_OK) return code;
 
     etcd_client_put_bytes(step, STEP_KVS, kv);
     if (!is_alone) return EXIT_OK;
-    return import_step_flush(import, etcd_client_key_name("key", word_of_bytes(key.bytes, key.count)));
+    return import_step_flush(import, etcd_client_key_name("key", slice_of_bytes(key.bytes, key.count)));
 }
 
 static int import_keys_copy(struct import *import)
 {
-    for (struct word kv; etcd_client_next_key(&import->etcd, &kv);) {
+    for (struct slice kv; etcd_client_next_key(&import->etcd, &kv);) {
         int code = import_key_copy(import, kv);
         if (code != EXIT_OK) return code;
     }
@@ -134,7 +134,7 @@ static int import_keys_copy(struct import *import)
 /* Copy the leases in batches. Expired leases are included, so that the state machine deletes their keys. */
 static int import_leases_copy(struct import *import)
 {
-    struct word lease;
+    struct slice lease;
     if (!etcd_client_list_leases(&import->etcd)) return import_fail_etcd(import);
 
     for (uint64_t count = 1; etcd_client_next_lease(&import->etcd, &lease); count++) {
@@ -150,11 +150,11 @@ static int import_leases_copy(struct import *import)
 static int import_begin(struct import *import)
 {
     if (!etcd_client_begin(&import->etcd)) return import_fail_etcd(import);
-    struct lockstep_wire_field header = etcd_client_field(word_of_buffer(&import->etcd.response), RESPONSE_HEADER);
+    struct lockstep_wire_field header = etcd_client_field(slice_of_buffer(&import->etcd.response), RESPONSE_HEADER);
 
     /* Repeat the first step until the cluster has cleared the data of an earlier, unfinished import. */
     do {
-        etcd_client_put_bytes(&import->cluster.request, STEP_BEGIN, word_of_bytes(header.bytes, header.count));
+        etcd_client_put_bytes(&import->cluster.request, STEP_BEGIN, slice_of_bytes(header.bytes, header.count));
         if (!import_step_send(import)) return import_fail_cluster(import, "cluster");
         import->has_begun = true;
     } while (import_stepped(import, STEPPED_IS_CLEARING) != 0);

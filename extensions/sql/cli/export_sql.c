@@ -21,10 +21,10 @@ static int export_sql_read_page(struct past *past, uint32_t number, uint8_t page
     if (!child_process_work(child))
         return cli_fail(past->prompt.cli, EXIT_FAILED, "export sql", "", "%s", child_process_explain(child));
 
-    const struct word value = kit_message_first(child->answer).head;
-    if (value.bytes == SQL_PAGE_BYTES)
-        memcpy(page, value.text, SQL_PAGE_BYTES);
-    else if (child->answer.bytes > 0)
+    const struct slice value = kit_message_first(child->answer).head;
+    if (value.size == SQL_PAGE_BYTES)
+        memcpy(page, value.data, SQL_PAGE_BYTES);
+    else if (child->answer.size > 0)
         memset(page, 0, SQL_PAGE_BYTES);
     return EXIT_OK;
 }

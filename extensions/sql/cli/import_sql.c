@@ -55,7 +55,7 @@ static bool sql_importer_call(struct sql_importer *importer, struct pb_import_sq
     *result = (struct lockstep_result){.error = LOCKSTEP_ENOMEM, .text = "out of memory"};
     if (pb_append_as(&pb_import_sql_request, &bytes, &request)) {
         const struct method_request call = {
-            .kind = KIND_IMPORT_SQL, .bytes = word_of_buffer(&bytes), .deadline_ms_max = BUSY_TIMEOUT_MS};
+            .kind = KIND_IMPORT_SQL, .bytes = slice_of_buffer(&bytes), .deadline_ms_max = BUSY_TIMEOUT_MS};
         (void)client_request_wait(importer->client, &call, result);
     }
     buffer_close(&bytes);
@@ -92,9 +92,9 @@ static int sql_importer_fail(struct sql_importer *importer)
                         "one, run 'lockstep machine upgrade --configured'",
                         "the state machine has no SQL database, or was built with lockstep 0.4");
 
-    const struct word why = pb_error_of(result->code, result_reply(result)).message;
+    const struct slice why = pb_error_of(result->code, result_reply(result)).message;
     char text[512];
-    text_printable(text, sizeof text, why.text, why.bytes);
+    text_printable(text, sizeof text, why.data, why.size);
     return cli_fail(cli, EXIT_REFUSED, "import sql", "", "%s", text);
 }
 
@@ -123,7 +123,7 @@ static int sql_importer_abandon(struct sql_importer *importer)
 static int sql_importer_begin(struct sql_importer *importer)
 {
     const struct pb_import_sql_request request = {.step = IMPORT_STEP_BEGIN,
-                                                  .schema = word_of_buffer(&importer->source.schema)};
+                                                  .schema = slice_of_buffer(&importer->source.schema)};
     do {
         if (!sql_importer_call(importer, request)) return sql_importer_fail(importer);
     } while (importer->progress.phase == IMPORT_PHASE_NONE);
@@ -146,7 +146,7 @@ static int sql_importer_load(struct sql_importer *importer)
         if (code != EXIT_OK) return code;
 
         const struct pb_import_sql_request request = {
-            .step = IMPORT_STEP_LOAD, .offset = offset, .pages = word_of_bytes(chunk, (size_t)count * SQL_PAGE_BYTES)};
+            .step = IMPORT_STEP_LOAD, .offset = offset, .pages = slice_of_bytes(chunk, (size_t)count * SQL_PAGE_BYTES)};
         if (sql_importer_call(importer, request))
             sql_importer_show_progress(importer);
         else if (sql_importer_is_invalid(importer) && count > 1)

@@ -146,12 +146,13 @@ void call_finish_with(struct call *call, enum grpc_status status, const char *me
     /* The trailer "not-appended" describes only the last attempt, so drop that trailer if an earlier attempt may
      * have been applied. Otherwise the client would consider a retry safe, and could apply the command twice (HE2). */
     for (size_t i = 0; i < pair_count; i++)
-        if (!call->may_be_applied || !grpc_text_equals(pairs[i].value, "not-appended")) trailers[count++] = pairs[i];
+        if (!call->may_be_applied || !slice_equals(pairs[i].value, slice_of("not-appended")))
+            trailers[count++] = pairs[i];
 
     audit_outcome(&call->audit, status, message, NULL);
     call_update_label(call);
     if (call->grpc != NULL)
-        grpc_call_finish(call->grpc, status, grpc_text(message), trailers, count);
+        grpc_call_finish(call->grpc, status, slice_of(message), trailers, count);
     else
         call->carrier->finish(call->connection, status, message, trailers, count);
     call_release(call, status);
@@ -231,20 +232,20 @@ void call_send(struct call *call, struct grpc_outbox *responses)
     connection_touch(call->connection);
 }
 
-bool call_reply(struct call *call, struct word response)
+bool call_reply(struct call *call, struct slice response)
 {
     struct grpc_outbox outbox = {0};
     uint8_t *to;
 
-    if (call->grpc != NULL && grpc_call_reply(call->grpc, (const uint8_t *)response.text, response.bytes) == 0) {
+    if (call->grpc != NULL && grpc_call_reply(call->grpc, (const uint8_t *)response.data, response.size) == 0) {
         connection_touch(call->connection);
         return true;
     }
 
     /* For HTTP, or if the codec has no space, buffer the response in the connection's budget for answers. */
-    if (grpc_outbox_claim(&outbox, &call->connection->answers, response.bytes, &to) != 0) return false;
-    memcpy(to, response.text, response.bytes);
-    grpc_outbox_commit(&outbox, response.bytes);
+    if (grpc_outbox_claim(&outbox, &call->connection->answers, response.size, &to) != 0) return false;
+    memcpy(to, response.data, response.size);
+    grpc_outbox_commit(&outbox, response.size);
     call_send(call, &outbox);
     return true;
 }
@@ -278,8 +279,8 @@ const struct grpc_pair *api_cluster_label(struct api *api)
     const uint64_t big_endian_id = __builtin_bswap64(id);
     (void)text_write_hex(api->cluster.text, &big_endian_id, sizeof big_endian_id);
 
-    const struct grpc_text value = {api->cluster.text, id != 0 ? sizeof api->cluster.text : 0};
-    api->cluster.label = (struct grpc_pair){grpc_text("lockstep-cluster-id"), value};
+    const struct slice value = {api->cluster.text, id != 0 ? sizeof api->cluster.text : 0};
+    api->cluster.label = (struct grpc_pair){slice_of("lockstep-cluster-id"), value};
     api->cluster.id = id;
     return &api->cluster.label;
 }

@@ -136,9 +136,9 @@ static inline struct api *call_api(const struct call *call)
     return call->connection->api;
 }
 
-static inline struct word reply_body(const struct reply *reply)
+static inline struct slice reply_body(const struct reply *reply)
 {
-    return word_of_bytes(reply->body, reply->body_bytes);
+    return slice_of_bytes(reply->body, reply->body_bytes);
 }
 
 /* call.c */
@@ -179,7 +179,7 @@ void call_finish_with(struct call *call, enum grpc_status status, const char *me
 void call_send(struct call *call, struct grpc_outbox *responses);
 
 /* Send one response. false = there is no memory. */
-bool call_reply(struct call *call, struct word response);
+bool call_reply(struct call *call, struct slice response);
 
 /* Whether the client has to read first. If so, the method's `writable` is called later. */
 bool call_is_full(struct call *call);
@@ -248,7 +248,7 @@ struct call *work_conclude(struct api *api, uint64_t work);
 extern const struct grpc_pair call_not_appended, call_repeated;
 
 /* The error message for an unknown method: the state machine's advice, if any. */
-const char *call_unserved_text(const struct api *api, struct grpc_text path);
+const char *call_unserved_text(const struct api *api, struct slice path);
 
 /* Prefix for a rejection that is replayed because of an idempotency key. */
 #define CALL_REPEATED_REFUSAL "this is the first answer for this idempotency key, so another try needs a new key: "
@@ -299,12 +299,12 @@ struct method_counts *method_counts_begin_call(struct api *api, const struct ser
 /* permissions.c */
 /* Check the permission for a query, a command or a watch (F3, F10). Returns 0; EDENIED, which is audited and which
  * call_fail() explains; or EUNAVAILABLE if the kind of state machine is not known yet. */
-int admission_check_request(struct call *call, uint32_t kind, struct word request, bool is_query);
+int admission_check_request(struct call *call, uint32_t kind, struct slice request, bool is_query);
 int admission_check_command(struct call *call, const struct pb_propose_request *request);
 int admission_check_watch(struct call *call, const struct history_cursor *cursor);
 
 /* Whether a watch must leave out the events with this name (F13). */
-bool admission_hides_event(const struct call *call, struct word name);
+bool admission_hides_event(const struct call *call, struct slice name);
 
 /* The same for a call of the state machine's service. */
 int admission_check_method(struct call *call);

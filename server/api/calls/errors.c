@@ -180,16 +180,17 @@ struct pb_propose_result outcome_result(struct api *api, const struct reply *out
 
     /* A skipped command has a position in the log like an applied one, but no reply. */
     if (outcome->error == 0 || outcome->error == LOCKSTEP_ESKIPPED)
-        result.response = (struct pb_propose_response){.reply = outcome->error == 0 ? reply_body(outcome) : word_of(""),
-                                                       .code = outcome->code,
-                                                       .index = outcome->index,
-                                                       .position = outcome->position,
-                                                       .durability = api_durability(api),
-                                                       .cluster_id = node_cluster_id(api->node),
-                                                       .is_repeated = outcome->is_repeated};
+        result.response =
+            (struct pb_propose_response){.reply = outcome->error == 0 ? reply_body(outcome) : slice_of(""),
+                                         .code = outcome->code,
+                                         .index = outcome->index,
+                                         .position = outcome->position,
+                                         .durability = api_durability(api),
+                                         .cluster_id = node_cluster_id(api->node),
+                                         .is_repeated = outcome->is_repeated};
     if (outcome->error == 0) return result;
 
-    result.error = word_of(reply_error_text(api, outcome, "the command", scratch));
+    result.error = slice_of(reply_error_text(api, outcome, "the command", scratch));
     result.status = (int32_t)error_status(api, outcome->error);
     result.quarantined = outcome->error == LOCKSTEP_EQUARANTINED;
     return result;
@@ -214,20 +215,20 @@ void call_fail_reply(struct call *call, const struct reply *reply, const char *w
     const struct node_member_options *leader = leader_of(api);
     if (error == LOCKSTEP_ENOTLEADER && leader != NULL) {
         snprintf(cluster, sizeof cluster, "%016" PRIx64, node_cluster_id(api->node));
-        pairs[count++] = (struct grpc_pair){grpc_text("lockstep-leader"), grpc_text(leader->client)};
-        pairs[count++] = (struct grpc_pair){grpc_text("lockstep-referrer"), grpc_text(cluster)};
+        pairs[count++] = (struct grpc_pair){slice_of("lockstep-leader"), slice_of(leader->client)};
+        pairs[count++] = (struct grpc_pair){slice_of("lockstep-referrer"), slice_of(cluster)};
     }
     if (error == LOCKSTEP_EFULL) {
         snprintf(retry, sizeof retry, "%u", node_retry_after_ms(api->node));
-        pairs[count++] = (struct grpc_pair){grpc_text("lockstep-retry-after-ms"), grpc_text(retry)};
+        pairs[count++] = (struct grpc_pair){slice_of("lockstep-retry-after-ms"), slice_of(retry)};
     }
     if (error_is_not_appended(error)) pairs[count++] = call_not_appended;
     if (error == LOCKSTEP_EQUARANTINED || error == LOCKSTEP_EMACHINE)
-        pairs[count++] = (struct grpc_pair){grpc_text("lockstep-cause"), grpc_text("machine")};
+        pairs[count++] = (struct grpc_pair){slice_of("lockstep-cause"), slice_of("machine")};
     if (error == LOCKSTEP_ESKIPPED) {
         snprintf(position, sizeof position, "%" PRIu64, reply->position);
-        pairs[count++] = (struct grpc_pair){grpc_text("lockstep-outcome"), grpc_text("skipped")};
-        pairs[count++] = (struct grpc_pair){grpc_text("lockstep-position"), grpc_text(position)};
+        pairs[count++] = (struct grpc_pair){slice_of("lockstep-outcome"), slice_of("skipped")};
+        pairs[count++] = (struct grpc_pair){slice_of("lockstep-position"), slice_of(position)};
     }
 
     const char *message = error == LOCKSTEP_EDENIED && call->denial != NULL ? call->denial->text
@@ -260,9 +261,9 @@ void call_fail_forwarded(struct call *call, const struct lockstep_result *result
     struct grpc_pair pairs[2] = {0};
     size_t count = 0;
     if (error == LOCKSTEP_EQUARANTINED || error == LOCKSTEP_EMACHINE)
-        pairs[count++] = (struct grpc_pair){grpc_text("lockstep-cause"), grpc_text("machine")};
+        pairs[count++] = (struct grpc_pair){slice_of("lockstep-cause"), slice_of("machine")};
     if (result->fate == LOCKSTEP_SKIPPED)
-        pairs[count++] = (struct grpc_pair){grpc_text("lockstep-outcome"), grpc_text("skipped")};
+        pairs[count++] = (struct grpc_pair){slice_of("lockstep-outcome"), slice_of("skipped")};
     else if (result->fate == LOCKSTEP_NOT_APPENDED)
         pairs[count++] = call_not_appended;
 
@@ -279,7 +280,7 @@ void call_fail_forwarded(struct call *call, const struct lockstep_result *result
 
 void call_fail_full(struct call *call, const char *message)
 {
-    const struct grpc_pair pairs[] = {{grpc_text("lockstep-retry-after-ms"), grpc_text("1000")}, call_not_appended};
+    const struct grpc_pair pairs[] = {{slice_of("lockstep-retry-after-ms"), slice_of("1000")}, call_not_appended};
     call_finish_with(call, GRPC_RESOURCE_EXHAUSTED, message, pairs, 2);
 }
 
@@ -290,7 +291,7 @@ void call_fail_quota(struct call *call, enum quota_kind kind)
     /* Streams and sessions are long-lived, so an immediate retry would only hit the same limit again. */
     bool empties_slowly = kind == QUOTA_STREAMS || kind == QUOTA_SESSIONS;
     snprintf(retry, sizeof retry, "%u", empties_slowly ? 1000 : node_retry_after_ms(call->connection->api->node));
-    const struct grpc_pair pairs[] = {{grpc_text("lockstep-retry-after-ms"), grpc_text(retry)}, call_not_appended};
+    const struct grpc_pair pairs[] = {{slice_of("lockstep-retry-after-ms"), slice_of(retry)}, call_not_appended};
     call_finish_with(call, GRPC_RESOURCE_EXHAUSTED, quota_refusal(call->connection, kind).text, pairs, 2);
 }
 
@@ -304,9 +305,9 @@ void call_fail_key(struct call *call)
                      &call_not_appended, 1);
 }
 
-const char *call_unserved_text(const struct api *api, struct grpc_text path)
+const char *call_unserved_text(const struct api *api, struct slice path)
 {
     const char *advice =
-        service_table_find_advice(node_service(api->node), (struct lockstep_bytes){path.at, path.bytes});
+        service_table_find_advice(node_service(api->node), (struct lockstep_bytes){path.data, path.size});
     return advice != NULL ? advice : "there is no such method";
 }

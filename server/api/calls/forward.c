@@ -248,7 +248,7 @@ int forward_begin(struct call *call, struct forwarder *forwarder, struct lockste
                   struct forward **ret)
 {
     /* Over-allocate, to charge the C client's copies of the request to the node's pool. */
-    struct forward *forward = pool_take(&forwarder->budget, sizeof *forward + 2 * request->bytes.bytes);
+    struct forward *forward = pool_take(&forwarder->budget, sizeof *forward + 2 * request->bytes.size);
     int rc = forward != NULL ? client_request(client, request, forward_ended, forward) : LOCKSTEP_EFULL;
     if (rc != 0) {
         pool_give(&forwarder->budget, forward);
@@ -283,10 +283,10 @@ static void queue_watch_ended(void *context, const struct lockstep_result *resul
     ((struct queue_watch *)context)->used_ns = 0;
 }
 
-uint64_t forwarder_queue_events(struct forwarder *forwarder, struct word name)
+uint64_t forwarder_queue_events(struct forwarder *forwarder, struct slice name)
 {
     struct queue_watch wanted = {.forwarder = forwarder}, *queue, *free_slot = NULL;
-    snprintf(wanted.name, sizeof wanted.name, EVENT_QUEUE "%.*s", WORD_SHOWN(name));
+    snprintf(wanted.name, sizeof wanted.name, EVENT_QUEUE "%.*s", SLICE_SHOWN(name));
 
     for (queue = forwarder->queues; queue < forwarder->queues + FORWARDER_QUEUES_MAX; queue++) {
         if (queue->watch == NULL) free_slot = queue;

@@ -43,6 +43,6 @@ int forward_begin(struct call *call, struct forwarder *forwarder, struct lockste
 void forward_abandon(struct forward *forward); /* takes NULL */
 
 /* A number that changes when a job comes into this queue, at any shard. A change may be missed. */
-uint64_t forwarder_queue_events(struct forwarder *forwarder, struct word queue);
+uint64_t forwarder_queue_events(struct forwarder *forwarder, struct slice queue);
 
 #endif

@@ -50,8 +50,8 @@ static int admission_check_scope(struct call *call, enum permission permission, 
 
     /* The name comes from the client. A name that was truncated here must not match a shorter permission. */
     char name[LOCKSTEP_WORD_BYTES + 1], limited[ACCESS_LIMITED_BYTES];
-    text_printable(name, sizeof name, target.name.text, target.name.bytes);
-    if (target.kind == TARGET_STATE || !name_is_valid(name) || strlen(name) != target.name.bytes)
+    text_printable(name, sizeof name, target.name.data, target.name.size);
+    if (target.kind == TARGET_STATE || !name_is_valid(name) || strlen(name) != target.name.size)
         return admission_deny_request(call, word, ", and the request is not limited to one TYPE/ or queue");
 
     /* Reading and writing a queue are both covered by one permission, "work:QUEUE". */
@@ -81,7 +81,7 @@ int admission_grant_audited(struct call *call, enum permission permission, const
 }
 
 /* Check a method's additional permission, and record the request as JSON in the audit log (F7). */
-static int admission_grant_method(struct call *call, const struct pb_method *method, struct word request)
+static int admission_grant_method(struct call *call, const struct pb_method *method, struct slice request)
 {
     struct buffer *text = &call->connection->api->methods.scratch;
     struct json json = json_to_buffer(text);
@@ -95,8 +95,8 @@ static int admission_grant_method(struct call *call, const struct pb_method *met
 
     /* An imported database does not belong in the audit log. */
     if (pb_method_kind(method) == KIND_IMPORT_SQL) {
-        message.import_sql_request.schema = word_of("");
-        message.import_sql_request.pages = word_of("");
+        message.import_sql_request.schema = slice_of("");
+        message.import_sql_request.pages = slice_of("");
     }
 
     buffer_clear(text);
@@ -112,7 +112,7 @@ static int admission_grant_method(struct call *call, const struct pb_method *met
 static bool admission_lets_writer_read(const struct call *call, uint32_t kind, struct target target)
 {
     char type[LOCKSTEP_WORD_BYTES + 1];
-    text_printable(type, sizeof type, target.name.text, target.name.bytes);
+    text_printable(type, sizeof type, target.name.data, target.name.size);
 
     if (kind == KIND_GET_MAP) return true;
     if (kind != KIND_AWAIT_REPLY) return false;
@@ -121,7 +121,7 @@ static bool admission_lets_writer_read(const struct call *call, uint32_t kind, s
 }
 
 /* A queue's jobs are shown to operators, and to clients that could take them anyway (F13). */
-static int admission_check_job_contents(struct call *call, struct word request)
+static int admission_check_job_contents(struct call *call, struct slice request)
 {
     if ((admission_unlimited_permissions(call->connection) & (PERMISSION_OPERATE | PERMISSION_WRITE)) != 0) return 0;
     if ((admission_permissions(call->connection) & PERMISSION_WRITE) != 0)
@@ -130,7 +130,7 @@ static int admission_check_job_contents(struct call *call, struct word request)
     return admission_deny_request(call, access_permission_name(PERMISSION_OPERATE), ", and is no worker of this queue");
 }
 
-int admission_check_request(struct call *call, uint32_t kind, struct word request, bool is_query)
+int admission_check_request(struct call *call, uint32_t kind, struct slice request, bool is_query)
 {
     const struct pb_method *method = pb_method_of(kind);
     const enum permission permission = is_query ? PERMISSION_READ : PERMISSION_WRITE;
@@ -179,9 +179,9 @@ int admission_check_method(struct call *call)
     return admission_deny_request(call, limited, "");
 }
 
-bool admission_hides_event(const struct call *call, struct word name)
+bool admission_hides_event(const struct call *call, struct slice name)
 {
-    if (!word_is(name, EVENT_DEAD_LETTER)) return false;
+    if (!slice_is(name, EVENT_DEAD_LETTER)) return false;
 
     /* A plain state machine has no dead letters, and may use any name for its own events. */
     const struct connection *connection = call->connection;
@@ -192,7 +192,7 @@ bool admission_hides_event(const struct call *call, struct word name)
 int admission_check_watch(struct call *call, const struct history_cursor *cursor)
 {
     /* Deny a watch that asks for hidden events by name. It would otherwise wait in vain. */
-    const struct word prefix = word_of_bytes(cursor->prefix.bytes, cursor->prefix.count);
+    const struct slice prefix = slice_of_bytes(cursor->prefix.bytes, cursor->prefix.count);
     if (!cursor->commands && admission_hides_event(call, prefix))
         return admission_deny_request(call, access_permission_name(PERMISSION_OPERATE), "");
 

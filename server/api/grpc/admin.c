@@ -25,18 +25,18 @@ bool api_locate_write(struct api *api, bool has_peer_addresses, struct buffer *t
     node_status_read(api->node, status);
 
     struct pb_member members[RAFT_MEMBERS_MAX];
-    struct pb_locate_response response = {.cluster = word_of(options->cluster),
+    struct pb_locate_response response = {.cluster = slice_of(options->cluster),
                                           .cluster_id = node_cluster_id(api->node),
-                                          .name = word_of(options->members[options->self].name),
+                                          .name = slice_of(options->members[options->self].name),
                                           .member_id = status->identity.member_id,
-                                          .role = word_of(role_text(status)),
+                                          .role = slice_of(role_text(status)),
                                           .term = status->raft.term,
                                           .last_index = status->raft.last_index,
                                           .commit_index = status->raft.commit,
                                           .applied_index = status->runner.applied_index,
                                           .applied_position = status->runner.applied_position,
-                                          .machine = word_of(options->plugin->name),
-                                          .machine_version = word_of(status->version.text),
+                                          .machine = slice_of(options->plugin->name),
+                                          .machine_version = slice_of(status->version.text),
                                           .durability = api_durability(api),
                                           .members = PB_ITEMS(members, 0),
                                           .tls = api->options.tls != NULL,
@@ -49,12 +49,12 @@ bool api_locate_write(struct api *api, bool has_peer_addresses, struct buffer *t
         if (options->members[peer].name[0] == 0) continue; /* the slot is unused */
         struct pb_member *member = &members[response.members.count++];
         *member = (struct pb_member){
-            .name = word_of(options->members[peer].name),
+            .name = slice_of(options->members[peer].name),
             .id = status->members[peer].id,
-            .client = word_of(options->members[peer].client),
-            .peer = word_of(has_peer_addresses ? options->members[peer].peer : ""),
+            .client = slice_of(options->members[peer].client),
+            .peer = slice_of(has_peer_addresses ? options->members[peer].peer : ""),
             .voter = status->members[peer].voter,
-            .role = word_of(status->members[peer].joining ? "dialled" : member_role_text(status->members[peer].role))};
+            .role = slice_of(status->members[peer].joining ? "dialled" : member_role_text(status->members[peer].role))};
         if (peer != status->leader_peer) continue;
         response.leader = member->name;
         response.leader_client = member->client;

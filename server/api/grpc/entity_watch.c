@@ -78,32 +78,32 @@ static bool entity_watch_store_place(struct call *call, struct lockstep_bookmark
 }
 
 /* Parse CLUSTER_ID-POSITION-NUMBER. */
-static bool entity_watch_parse_place(struct word text, struct lockstep_bookmark *place)
+static bool entity_watch_parse_place(struct slice text, struct lockstep_bookmark *place)
 {
-    const struct word id = word_split(&text, '-');
-    const struct word position = word_split(&text, '-');
-    const struct word number = text;
+    const struct slice id = slice_split(&text, '-');
+    const struct slice position = slice_split(&text, '-');
+    const struct slice number = text;
     *place =
-        (struct lockstep_bookmark){.position = word_to_number(position), .number = (uint32_t)word_to_number(number)};
+        (struct lockstep_bookmark){.position = slice_to_number(position), .number = (uint32_t)slice_to_number(number)};
 
-    if (id.bytes != 16 || !text_parse_hex(id.text, id.bytes, (uint8_t *)&place->cluster_id)) return false;
+    if (id.size != 16 || !text_parse_hex(id.data, id.size, (uint8_t *)&place->cluster_id)) return false;
     place->cluster_id = __builtin_bswap64(place->cluster_id);
     if (place->cluster_id == 0 || place->position == 0) return false;
 
-    /* word_to_number() also returns 0 for malformed text, and the number must fit 32 bits. */
-    return word_is(number, "0") || (place->number != 0 && place->number == word_to_number(number));
+    /* slice_to_number() also returns 0 for malformed text, and the number must fit 32 bits. */
+    return slice_is(number, "0") || (place->number != 0 && place->number == slice_to_number(number));
 }
 
 /* Parse the bookmark of a resuming client; an empty text is valid. Returns false if the text is malformed, or if out
  * of memory. */
-static bool entity_watch_read_bookmark(struct call *call, struct word text)
+static bool entity_watch_read_bookmark(struct call *call, struct slice text)
 {
-    if (text.bytes > SHARDS_MAX * PLACE_TEXT_BYTES) return false;
-    call->entity_watch->is_absent = call->entity_watch->has_key && text.bytes > 1 && word_take(&text, "x");
+    if (text.size > SHARDS_MAX * PLACE_TEXT_BYTES) return false;
+    call->entity_watch->is_absent = call->entity_watch->has_key && text.size > 1 && slice_take(&text, "x");
 
-    while (text.bytes > 0) {
+    while (text.size > 0) {
         struct lockstep_bookmark place;
-        if (!entity_watch_parse_place(word_split(&text, ','), &place)) return false;
+        if (!entity_watch_parse_place(slice_split(&text, ','), &place)) return false;
         if (!entity_watch_store_place(call, place)) return false;
     }
     return true;
@@ -115,7 +115,7 @@ static bool entity_watch_send(struct call *call, struct pb_watch_entities_respon
     struct entity_watch *watch = call->entity_watch;
     char bookmark[SHARDS_MAX * PLACE_TEXT_BYTES], *end = bookmark;
 
-    if (watch->has_key && (response.absent || response.entity.address.bytes > 0))
+    if (watch->has_key && (response.absent || response.entity.address.size > 0))
         watch->is_absent = response.absent || response.entity.ended;
 
     if (watch->is_absent) *end++ = 'x';
@@ -124,15 +124,16 @@ static bool entity_watch_send(struct call *call, struct pb_watch_entities_respon
         end += sprintf(end, "%s%016" PRIx64 "-%" PRIu64 "-%" PRIu32, i > 0 ? "," : "", place->cluster_id + watch->epoch,
                        place->position, place->number);
     }
-    response.bookmark = word_between(bookmark, end);
+    response.bookmark = slice_between(bookmark, end);
 
     struct buffer *bytes = &call_api(call)->methods.scratch;
     buffer_clear(bytes);
     watch->responded_at_ns = api_now_ns(call_api(call));
-    return pb_append(bytes, &response) && call_reply(call, word_of_buffer(bytes));
+    return pb_append(bytes, &response) && call_reply(call, slice_of_buffer(bytes));
 }
 
-static bool entity_watch_send_event(struct call *call, struct lockstep_bookmark at, struct word name, struct word data)
+static bool entity_watch_send_event(struct call *call, struct lockstep_bookmark at, struct slice name,
+                                    struct slice data)
 {
     struct pb_watch_entities_response response = {0};
     (void)pb_read(data, &response.entity);
@@ -217,8 +218,8 @@ static void entity_watch_upstream_event(void *context, const struct lockstep_eve
     struct call *call = context;
     if (call->entity_watch->state == WATCH_FOLLOWING && call->entity_watch->has_all_places)
         entity_watch_check_output(call, entity_watch_send_event(call, event->at,
-                                                                word_of_bytes(event->name, event->name_bytes),
-                                                                word_of_bytes(event->data, event->data_bytes)));
+                                                                slice_of_bytes(event->name, event->name_bytes),
+                                                                slice_of_bytes(event->data, event->data_bytes)));
 }
 
 /* Record that a shard has delivered all events before `next`. */
@@ -354,7 +355,7 @@ static void entity_watch_shown(struct call *call, const struct reply *answer, ui
     if (is_sent && begins && watch->has_key)
         is_sent = entity_watch_send(
             call, (struct pb_watch_entities_response){.entity = shown.entity,
-                                                      .absent = shown.entity.address.bytes == 0 && !watch->is_absent});
+                                                      .absent = shown.entity.address.size == 0 && !watch->is_absent});
 
     if (is_sent)
         entity_watch_set_state(call, WATCH_FOLLOWING);
@@ -393,7 +394,8 @@ static void entity_watch_show(struct call *call)
     struct api *api = call_api(call);
     char address[ADDRESS_BYTES + 1], bytes[ADDRESS_BYTES + 8];
     snprintf(address, sizeof address, "%s%s", watch->address.text, watch->has_key ? "" : "-");
-    const struct word request = word_between(bytes, pb_write(bytes, &(struct pb_show_request){word_of(address), true}));
+    const struct slice request =
+        slice_between(bytes, pb_write(bytes, &(struct pb_show_request){slice_of(address), true}));
 
     /* If another shard serves the entity's bucket, forward the query there. */
     if (node_shards(api->node) != 0 &&
@@ -406,14 +408,14 @@ static void entity_watch_show(struct call *call)
         return;
     }
 
-    uint32_t work = work_admit(call, WORK_QUERY, request.bytes);
+    uint32_t work = work_admit(call, WORK_QUERY, request.size);
     if (work == WORK_NONE) return;
 
     const struct node_query query = {.kind = KIND_SHOW,
                                      .client = quota_name(call->connection->quota),
                                      .consistency = NODE_FOLLOWER,
-                                     .query = (const uint8_t *)request.text,
-                                     .query_bytes = (uint32_t)request.bytes,
+                                     .query = (const uint8_t *)request.data,
+                                     .query_bytes = (uint32_t)request.size,
                                      .ret_place = &api->works[work].place};
     int rc = node_query(api->node, &query, true, work);
     if (!work_await(call, work, rc)) entity_watch_answered(call, &(struct reply){.error = rc});
@@ -452,8 +454,8 @@ static void entity_watch_message(struct call *call, const uint8_t *bytes, size_t
 {
     struct pb_watch_entities_request request;
     char address[ADDRESS_BYTES];
-    if (call->entity_watch != NULL || !pb_read(word_of_bytes(bytes, n), &request) ||
-        request.address.bytes + 1 >= sizeof address || word_before(request.address, 0).bytes < request.address.bytes) {
+    if (call->entity_watch != NULL || !pb_read(slice_of_bytes(bytes, n), &request) ||
+        request.address.size + 1 >= sizeof address || slice_before(request.address, 0).size < request.address.size) {
         call_finish_with(call, GRPC_INVALID_ARGUMENT, "send one request, whose address is TYPE or TYPE/KEY",
                          &call_not_appended, 1);
         return;
@@ -467,9 +469,9 @@ static void entity_watch_message(struct call *call, const uint8_t *bytes, size_t
     }
 
     /* A type is watched by the prefix "TYPE/". */
-    *watch = (struct entity_watch){.has_key = word_before(request.address, '/').bytes < request.address.bytes};
-    snprintf(address, sizeof address, "%.*s%s", WORD_WHOLE(request.address), watch->has_key ? "" : "/");
-    address_set(&watch->address, word_of(address));
+    *watch = (struct entity_watch){.has_key = slice_before(request.address, '/').size < request.address.size};
+    snprintf(address, sizeof address, "%.*s%s", SLICE_WHOLE(request.address), watch->has_key ? "" : "/");
+    address_set(&watch->address, slice_of(address));
 
     const struct history_cursor cursor = entity_watch_cursor(watch);
     int rc = call_api(call)->stopping ? LOCKSTEP_EUNAVAILABLE : admission_check_watch(call, &cursor);

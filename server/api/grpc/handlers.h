@@ -19,11 +19,11 @@ void query_respond(struct call *call, const struct reply *answer); /* the answer
 /* service_calls.c */
 /* Find a method of the state machine's services. Returns false if the path is certainly unknown. Returns true with
  * *ret = NULL if that cannot be decided until the state machine has started. */
-bool service_call_find(const struct api *api, struct grpc_text path, const struct service_method **ret);
+bool service_call_find(const struct api *api, struct slice path, const struct service_method **ret);
 enum permission service_call_permission(const struct service_method *method); /* takes NULL */
 
 /* Begin a call of method_service_call. May end the call. */
-void service_call_open(struct call *call, struct grpc_text path, const struct service_method *method);
+void service_call_open(struct call *call, struct slice path, const struct service_method *method);
 
 /* The node is about to answer this command. Ends the call if an earlier command is still unanswered (SV10). */
 void service_call_expect(struct call *call, uint32_t work);
@@ -32,7 +32,7 @@ void service_calls_serve(struct api *api); /* resume the ready calls, within the
 
 /* methods.c */
 /* Begin a call of method_of_runtime. `key` is the validated idempotency key, if any. Returns false if out of memory. */
-bool method_call_open(struct call *call, enum pb_kind kind, struct grpc_text key);
+bool method_call_open(struct call *call, enum pb_kind kind, struct slice key);
 
 /* Keep a Query open until a deferred reply arrives, and then call query_respond() (SV16). */
 void method_call_await(struct call *call, const struct reply *pending);

@@ -11,7 +11,7 @@ static void propose_message(struct call *call, const uint8_t *bytes, size_t n)
 {
     struct api *api = call->connection->api;
     struct pb_propose_request request;
-    if (!pb_read(word_of_bytes(bytes, n), &request)) {
+    if (!pb_read(slice_of_bytes(bytes, n), &request)) {
         call_fail(call, LOCKSTEP_EINVAL, "the request");
         return;
     }
@@ -33,7 +33,7 @@ static void propose_message(struct call *call, const uint8_t *bytes, size_t n)
      * trace whether the first attempt was applied (M13). */
     const bool is_anonymous = call->key.seq == 0 && request.session == 0 && request.seq == 0;
 
-    uint32_t work = work_admit(call, WORK_COMMAND, request.command.bytes);
+    uint32_t work = work_admit(call, WORK_COMMAND, request.command.size);
     if (work == WORK_NONE) return;
 
     /* An idempotency key is stored in the session and seq fields. */
@@ -44,8 +44,8 @@ static void propose_message(struct call *call, const uint8_t *bytes, size_t n)
                                    .client = quota_name(call->connection->quota),
                                    .is_traced = call->may_retry && is_anonymous,
                                    .timeout_ns = call->may_forward ? call_left_ns(call, 0) : 0,
-                                   .payload = (const uint8_t *)request.command.text,
-                                   .payload_bytes = (uint32_t)request.command.bytes};
+                                   .payload = (const uint8_t *)request.command.data,
+                                   .payload_bytes = (uint32_t)request.command.size};
     rc = node_propose(api->node, &command, call->may_forward, work);
     if (!work_await(call, work, rc)) call->method->applied(call, &(struct reply){.error = rc});
 }
@@ -104,7 +104,7 @@ static void query_message(struct call *call, const uint8_t *bytes, size_t n)
 {
     struct api *api = call->connection->api;
     struct pb_query_request request;
-    if (!pb_read(word_of_bytes(bytes, n), &request) || request.consistency > CONSISTENCY_BOUNDED_STALE) {
+    if (!pb_read(slice_of_bytes(bytes, n), &request) || request.consistency > CONSISTENCY_BOUNDED_STALE) {
         call_fail(call, LOCKSTEP_EINVAL, "the request");
         return;
     }
@@ -118,7 +118,7 @@ static void query_message(struct call *call, const uint8_t *bytes, size_t n)
     }
     if (!retry_begin(call, bytes, n)) return;
 
-    uint32_t work = work_admit(call, WORK_QUERY, request.query.bytes);
+    uint32_t work = work_admit(call, WORK_QUERY, request.query.size);
     if (work == WORK_NONE) return;
 
     query_forget_other_shard(api->node, &request);
@@ -129,8 +129,8 @@ static void query_message(struct call *call, const uint8_t *bytes, size_t n)
                                .cluster_id = request.cluster_id,
                                .max_staleness_ns = (uint64_t)request.max_staleness_ms * API_MS,
                                .timeout_ns = call_left_ns(call, API_TICK_MS),
-                               .query = (const uint8_t *)request.query.text,
-                               .query_bytes = (uint32_t)request.query.bytes,
+                               .query = (const uint8_t *)request.query.data,
+                               .query_bytes = (uint32_t)request.query.size,
                                .ret_place = &api->works[work].place};
     rc = node_query(api->node, &query, call->may_forward, work);
     if (work_await(call, work, rc) || retry_handles(call, &(struct reply){.error = rc})) return;

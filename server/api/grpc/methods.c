@@ -40,7 +40,7 @@ enum {
 
 struct method_call {
     enum pb_kind kind; /* KIND_AWAIT_REPLY once the reply is pending */
-    struct word request;
+    struct slice request;
     char *memory;                     /* of the request */
     char key[KEY_TEXT_BYTES_MAX + 1]; /* the idempotency key as text, for forwarding */
     struct forwarder *forwarder;      /* NULL until the call is first forwarded */
@@ -65,13 +65,13 @@ struct method_call {
 };
 
 /* Replace the stored request, which later attempts repeat. Returns false if out of memory. */
-static bool method_call_keep_request(struct call *call, enum pb_kind kind, struct word request)
+static bool method_call_keep_request(struct call *call, enum pb_kind kind, struct slice request)
 {
     struct method_call *m = call->method_call;
-    char *memory = pool_take(&call->connection->budget, request.bytes + 1);
+    char *memory = pool_take(&call->connection->budget, request.size + 1);
     if (memory == NULL) return false;
 
-    m->request = (struct word){memcpy(memory, request.text, request.bytes), request.bytes};
+    m->request = (struct slice){memcpy(memory, request.data, request.size), request.size};
     pool_give(&call->connection->budget, m->memory);
     m->memory = memory;
     m->kind = kind;
@@ -127,18 +127,17 @@ static void call_finish_with_error(struct call *call, enum grpc_status status, s
     const bool is_refusal = error.code < LOCKSTEP_PENDING || error.code > LOCKSTEP_ENDED;
 
     const bool needs_new_key = is_repeated && is_refusal && !call->key_is_brief;
-    snprintf(text, sizeof text, "%s%.*s", needs_new_key ? CALL_REPEATED_REFUSAL : "", WORD_WHOLE(error.message));
+    snprintf(text, sizeof text, "%s%.*s", needs_new_key ? CALL_REPEATED_REFUSAL : "", SLICE_WHOLE(error.message));
 
     /* Trailers must be small, so omit the fields of unbounded size. */
-    error.message = error.moved.request = word_of("");
+    error.message = error.moved.request = slice_of("");
     const size_t bytes = pb_bytes(&error) <= sizeof fields ? (size_t)(pb_write(fields, &error) - fields) : 0;
     struct grpc_pair pairs[4] = {
-        {grpc_text("lockstep-code"), {code, (size_t)sprintf(code, "%" PRIu32, error.code)}},
-        {grpc_text("lockstep-error-bin"), {encoded, (size_t)(text_write_base64(encoded, fields, bytes) - encoded)}}};
+        {slice_of("lockstep-code"), {code, (size_t)sprintf(code, "%" PRIu32, error.code)}},
+        {slice_of("lockstep-error-bin"), {encoded, (size_t)(text_write_base64(encoded, fields, bytes) - encoded)}}};
     size_t count = 2;
     if (is_pending || is_refusal)
-        pairs[count++] =
-            (struct grpc_pair){grpc_text("lockstep-outcome"), grpc_text(is_pending ? "pending" : "refused")};
+        pairs[count++] = (struct grpc_pair){slice_of("lockstep-outcome"), slice_of(is_pending ? "pending" : "refused")};
     if (is_repeated) pairs[count++] = call_repeated;
 
     call_finish_with(call, status, text, pairs, count);
@@ -180,7 +179,7 @@ void method_call_give_up(struct call *call, enum grpc_status status, const char 
     /* Tell the client how to fetch the reply later (SV17). */
     (void)pb_read(m->request, &error.pending);
     snprintf(text, sizeof text, "the command was applied, but has no reply yet, and %s", why);
-    error.message = word_of(text);
+    error.message = slice_of(text);
     call_finish_with_error(call, status, error, false);
 }
 
@@ -277,7 +276,7 @@ static void method_call_await_reply(struct call *call, const struct reply *answe
     const bool expects_event = is_local && !answer->is_repeated;
 
     if (pb_bytes(&pending) > sizeof request ||
-        !method_call_keep_request(call, KIND_AWAIT_REPLY, word_between(request, pb_write(request, &pending))))
+        !method_call_keep_request(call, KIND_AWAIT_REPLY, slice_between(request, pb_write(request, &pending))))
         call_finish(call, GRPC_UNAVAILABLE, "the command was applied, but this client has used up its memory");
     else if (!call->may_wait)
         method_call_give_up(call, GRPC_DEADLINE_EXCEEDED, "the call has asked not to wait");
@@ -289,7 +288,7 @@ static void method_call_await_reply(struct call *call, const struct reply *answe
 
 /* --- taking jobs --- */
 
-static struct word take_queue(const struct method_call *m)
+static struct slice take_queue(const struct method_call *m)
 {
     return target_of_request(KIND_TAKE, m->request).name;
 }
@@ -300,7 +299,7 @@ static void take_found_nothing(struct call *call, log_position position)
 {
     struct method_call *m = call->method_call;
     char event[sizeof EVENT_QUEUE + LOCKSTEP_WORD_BYTES];
-    snprintf(event, sizeof event, EVENT_QUEUE "%.*s", WORD_SHOWN(take_queue(m)));
+    snprintf(event, sizeof event, EVENT_QUEUE "%.*s", SLICE_SHOWN(take_queue(m)));
 
     m->take.sees_jobs = false;
     m->take.nth++;
@@ -499,8 +498,7 @@ static int method_call_ask_node(struct call *call, struct method_request request
 
     /* On failure, work_admit() ends the call and frees `m`. A waiting call is retried instead. */
     const bool is_waiting = m->is_waiting;
-    uint32_t work =
-        is_waiting ? work_try(call, kind, request.bytes.bytes) : work_admit(call, kind, request.bytes.bytes);
+    uint32_t work = is_waiting ? work_try(call, kind, request.bytes.size) : work_admit(call, kind, request.bytes.size);
     if (work == WORK_NONE) return is_waiting ? LOCKSTEP_EFULL : 0;
 
     const struct key_id key = method_call_key(call);
@@ -510,8 +508,8 @@ static int method_call_ask_node(struct call *call, struct method_request request
                                          .is_traced = call->may_retry && key.seq == 0,
                                          .timeout_ns = call_left_ns(call, 0),
                                          .client = quota_name(call->connection->quota),
-                                         .payload = (const uint8_t *)request.bytes.text,
-                                         .payload_bytes = (uint32_t)request.bytes.bytes};
+                                         .payload = (const uint8_t *)request.bytes.data,
+                                         .payload_bytes = (uint32_t)request.bytes.size};
 
     /* Polls may read stale state, because a later change wakes the call again. Other queries are follower reads, so
      * that their responses need not travel between nodes (SV3). */
@@ -557,12 +555,12 @@ void method_call_resume(struct call *call)
     char look[LOCKSTEP_WORD_BYTES + 8];
 
     /* Take skips the check if it is local and does not wait, or if the queue name would not fit into `look`. */
-    if (m->kind == KIND_TAKE && (take_queue(m).bytes >= LOCKSTEP_WORD_BYTES || (!call->may_wait && !needs_forwarding)))
+    if (m->kind == KIND_TAKE && (take_queue(m).size >= LOCKSTEP_WORD_BYTES || (!call->may_wait && !needs_forwarding)))
         m->take.sees_jobs = true;
     if (m->kind == KIND_TAKE && !m->take.sees_jobs)
         request = (struct method_request){
             .kind = KIND_GET_QUEUE,
-            .bytes = word_between(look, pb_write(look, &(struct pb_queue_name){take_queue(m)}))};
+            .bytes = slice_between(look, pb_write(look, &(struct pb_queue_name){take_queue(m)}))};
 
     int rc;
     if (m->is_waiting && call_api(call)->stopping)
@@ -601,20 +599,20 @@ void method_call_stop(struct call *call)
 
 /* --- the call --- */
 
-bool method_call_open(struct call *call, enum pb_kind kind, struct grpc_text key)
+bool method_call_open(struct call *call, enum pb_kind kind, struct slice key)
 {
     struct method_call *m = pool_take(&call->connection->budget, sizeof *m);
     call->method_call = m;
     if (m == NULL) return false;
 
     *m = (struct method_call){.kind = kind};
-    if (key.at != NULL) memcpy(m->key, key.at, key.bytes);
+    if (key.data != NULL) memcpy(m->key, key.data, key.size);
     call_api(call)->methods.count++;
     return true;
 }
 
 /* Check the permissions. Take also queries the queue, and so needs that permission too. */
-static int method_call_check_permissions(struct call *call, struct word request)
+static int method_call_check_permissions(struct call *call, struct slice request)
 {
     const enum pb_kind kind = call->method_call->kind;
     int rc = kind == KIND_TAKE ? admission_check_request(call, KIND_GET_QUEUE, request, true) : 0;
@@ -624,7 +622,7 @@ static int method_call_check_permissions(struct call *call, struct word request)
 static void method_call_message(struct call *call, const uint8_t *bytes, size_t n)
 {
     struct method_call *m = call->method_call;
-    const struct word request = word_of_bytes(bytes, n);
+    const struct slice request = slice_of_bytes(bytes, n);
     struct pb_ask_request ask;
     int rc = method_call_check_permissions(call, request);
 
@@ -652,7 +650,7 @@ static void method_call_message(struct call *call, const uint8_t *bytes, size_t 
 
 void method_call_await(struct call *call, const struct reply *pending)
 {
-    if (method_call_open(call, KIND_AWAIT_REPLY, (struct grpc_text){0}))
+    if (method_call_open(call, KIND_AWAIT_REPLY, (struct slice){0}))
         method_call_await_reply(call, pending, true);
     else
         query_respond(call, pending);

@@ -24,37 +24,37 @@ enum { TELL_HOST = 1, TELL_REQUEST = 2, TELL_FILE = 4, TELL_EXTENSION_NUMBERS = 
 enum { REFLECTION_IMPORTS_MAX = 512 };
 
 struct reflection {
-    struct word own, machine;          /* the sets of descriptors */
+    struct slice own, machine;         /* the sets of descriptors */
     const struct service_table *table; /* NULL: the state machine has no services */
-    struct word request, what;
+    struct slice request, what;
     uint32_t ask;
     size_t file_count; /* of the answer */
-    struct word files[1 + REFLECTION_IMPORTS_MAX];
+    struct slice files[1 + REFLECTION_IMPORTS_MAX];
 };
 
 /* --- searching --- */
 
 /* Clients cache files by name, so a state machine's file shadows lockstep's file of the same name. */
-static bool reflection_is_hidden(const struct reflection *r, struct word own_file)
+static bool reflection_is_hidden(const struct reflection *r, struct slice own_file)
 {
-    struct word hiding;
+    struct slice hiding;
     return descriptors_find_file(r->machine, descriptor_field(own_file, DESCRIPTOR_NAME), &hiding);
 }
 
-static bool reflection_find_file(const struct reflection *r, struct word name, struct word *ret)
+static bool reflection_find_file(const struct reflection *r, struct slice name, struct slice *ret)
 {
     return descriptors_find_file(r->machine, name, ret) || descriptors_find_file(r->own, name, ret);
 }
 
 /* Find the .proto file that defines a fully qualified symbol. Returns false if no visible file does. */
-static bool reflection_find_symbol(const struct reflection *r, struct word symbol, struct word *ret)
+static bool reflection_find_symbol(const struct reflection *r, struct slice symbol, struct slice *ret)
 {
     struct descriptor found = descriptors_find_symbol(r->own, symbol);
     struct descriptor embedded = descriptors_find_symbol(r->machine, symbol);
 
     /* A plugin may embed an older copy of one of our files, with a symbol that has since moved to another file.
      * Prefer that copy: our newer file would import it, and so define the symbol twice. */
-    struct word original;
+    struct slice original;
     bool is_in_copy = embedded.kind != DESCRIBES_NOTHING &&
                       descriptors_find_file(r->own, descriptor_field(embedded.file, DESCRIPTOR_NAME), &original);
 
@@ -68,15 +68,15 @@ static void reflection_add_imports(struct reflection *r)
 {
     size_t imports = 0;
     for (size_t i = 0; i < r->file_count; i++) {
-        struct lockstep_wire wire = lockstep_wire_of(r->files[i].text, r->files[i].bytes);
-        for (struct word name;
+        struct lockstep_wire wire = lockstep_wire_of(r->files[i].data, r->files[i].size);
+        for (struct slice name;
              imports < REFLECTION_IMPORTS_MAX && descriptor_next(&wire, DESCRIPTOR_FILE_IMPORT, &name); imports++) {
-            struct word *file = &r->files[r->file_count], *first = r->files;
+            struct slice *file = &r->files[r->file_count], *first = r->files;
             if (!reflection_find_file(r, name, file)) continue;
 
             /* The candidate is just past the end of the list, and acts as the sentinel of the search for a
              * duplicate. */
-            while (first->text != file->text) first++;
+            while (first->data != file->data) first++;
             if (first == file) r->file_count++;
         }
     }
@@ -102,17 +102,17 @@ static void reflection_write_head(struct writer *w, uint32_t number, size_t n)
     w->bytes += lockstep_wire_head_bytes(n);
 }
 
-static void reflection_write_span(struct writer *w, uint32_t number, struct word span)
+static void reflection_write_span(struct writer *w, uint32_t number, struct slice span)
 {
-    reflection_write_head(w, number, span.bytes);
-    reflection_write_bytes(w, span.text, span.bytes);
+    reflection_write_head(w, number, span.size);
+    reflection_write_bytes(w, span.data, span.size);
 }
 
 /* Write a nested message in which each span is a field 1. */
-static void write_nested(struct writer *w, uint32_t number, const struct word *spans, size_t count)
+static void write_nested(struct writer *w, uint32_t number, const struct slice *spans, size_t count)
 {
     size_t bytes = 0;
-    for (size_t i = 0; i < count; i++) bytes += lockstep_wire_head_bytes(spans[i].bytes) + spans[i].bytes;
+    for (size_t i = 0; i < count; i++) bytes += lockstep_wire_head_bytes(spans[i].size) + spans[i].size;
 
     reflection_write_head(w, number, bytes);
     for (size_t i = 0; i < count; i++) reflection_write_span(w, 1, spans[i]);
@@ -121,15 +121,15 @@ static void write_nested(struct writer *w, uint32_t number, const struct word *s
 /* Write the list of services: first lockstep's own, and then the state machine's. */
 static void write_services(struct writer *w, const struct reflection *r)
 {
-    struct lockstep_wire set = lockstep_wire_of(r->own.text, r->own.bytes);
-    for (struct word file, service, found; descriptor_next(&set, DESCRIPTOR_SET_FILE, &file);) {
-        struct lockstep_wire wire = lockstep_wire_of(file.text, file.bytes);
+    struct lockstep_wire set = lockstep_wire_of(r->own.data, r->own.size);
+    for (struct slice file, service, found; descriptor_next(&set, DESCRIPTOR_SET_FILE, &file);) {
+        struct lockstep_wire wire = lockstep_wire_of(file.data, file.size);
         while (descriptor_next(&wire, DESCRIPTOR_FILE_SERVICE, &service)) {
             char text[LOCKSTEP_METHOD_PATH_BYTES_MAX];
-            struct word package = descriptor_field(file, DESCRIPTOR_FILE_PACKAGE);
-            struct word name = descriptor_field(service, DESCRIPTOR_NAME);
-            snprintf(text, sizeof text, "%.*s.%.*s", WORD_WHOLE(package), WORD_WHOLE(name));
-            name = word_of(text);
+            struct slice package = descriptor_field(file, DESCRIPTOR_FILE_PACKAGE);
+            struct slice name = descriptor_field(service, DESCRIPTOR_NAME);
+            snprintf(text, sizeof text, "%.*s.%.*s", SLICE_WHOLE(package), SLICE_WHOLE(name));
+            name = slice_of(text);
 
             /* List a service from a shadowed file only if the client can still resolve the name. */
             if (!reflection_is_hidden(r, file) || reflection_find_symbol(r, name, &found)) write_nested(w, 1, &name, 1);
@@ -140,17 +140,17 @@ static void write_services(struct writer *w, const struct reflection *r)
     for (size_t i = 0; r->table != NULL && i < r->table->method_count; i++) {
         const struct lockstep_bytes name = service_name_of(&r->table->methods[i]);
         if (service_table_find_service(r->table, name) == &r->table->methods[i])
-            write_nested(w, 1, &(struct word){name.at, name.count}, 1);
+            write_nested(w, 1, &(struct slice){name.at, name.count}, 1);
     }
 }
 
 static void write_error(struct writer *w, enum grpc_status status, const char *text)
 {
-    struct word message = word_of(text);
+    struct slice message = slice_of(text);
     uint8_t code[LOCKSTEP_WIRE_VARINT_BYTES_MAX + 1];
     size_t code_bytes = (size_t)(lockstep_wire_put_uint(code, 1, status) - code);
 
-    reflection_write_head(w, TELL_ERROR, code_bytes + lockstep_wire_head_bytes(message.bytes) + message.bytes);
+    reflection_write_head(w, TELL_ERROR, code_bytes + lockstep_wire_head_bytes(message.size) + message.size);
     reflection_write_bytes(w, code, code_bytes);
     reflection_write_span(w, 2, message);
 }
@@ -185,8 +185,8 @@ static void write_answer(struct writer *w, const struct reflection *r)
 
 static void write_response(struct writer *w, const struct reflection *r)
 {
-    struct word host = descriptor_field(r->request, 1);
-    if (host.bytes > 0) reflection_write_span(w, TELL_HOST, host);
+    struct slice host = descriptor_field(r->request, 1);
+    if (host.size > 0) reflection_write_span(w, TELL_HOST, host);
     reflection_write_span(w, TELL_REQUEST, r->request);
     write_answer(w, r);
 }
@@ -195,11 +195,11 @@ static void write_response(struct writer *w, const struct reflection *r)
 
 static void reflection_message(struct call *call, const uint8_t *bytes, size_t n)
 {
-    struct reflection r = {.own = word_of_bytes(proto_descriptors, proto_descriptors_bytes),
-                           .machine = word_of_bytes(proto_descriptors, 0),
+    struct reflection r = {.own = slice_of_bytes(proto_descriptors, proto_descriptors_bytes),
+                           .machine = slice_of_bytes(proto_descriptors, 0),
                            .table = node_service(call->connection->api->node),
-                           .request = word_of_bytes(bytes, n)};
-    if (r.table != NULL) r.machine = (struct word){r.table->descriptors.at, r.table->descriptors.count};
+                           .request = slice_of_bytes(bytes, n)};
+    if (r.table != NULL) r.machine = (struct slice){r.table->descriptors.at, r.table->descriptors.count};
 
     /* The request is a oneof, so the last field wins. */
     struct lockstep_wire wire = lockstep_wire_of(bytes, n);
@@ -209,7 +209,7 @@ static void reflection_message(struct call *call, const uint8_t *bytes, size_t n
     while ((rc = lockstep_wire_next(&wire, &field)) == 1) {
         if (field.type != LOCKSTEP_WIRE_BYTES || field.number < ASK_FILE || field.number > ASK_SERVICES) continue;
         r.ask = field.number;
-        r.what = word_of_bytes(field.bytes, field.count);
+        r.what = slice_of_bytes(field.bytes, field.count);
     }
     if (rc != 0) {
         call_fail(call, LOCKSTEP_EINVAL, "the request");

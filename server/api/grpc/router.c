@@ -15,7 +15,8 @@ static const struct method *const methods[] = {RPCS(METHOD)};
 static bool request_has_metadata(const struct grpc_request *request, const char *name, const char *value)
 {
     for (size_t i = 0; i < request->pair_count; i++)
-        if (grpc_text_equals(request->pairs[i].name, name) && grpc_text_equals(request->pairs[i].value, value))
+        if (slice_equals(request->pairs[i].name, slice_of(name)) &&
+            slice_equals(request->pairs[i].value, slice_of(value)))
             return true;
     return false;
 }
@@ -28,12 +29,12 @@ static enum id_match request_match_id(const struct api *api, const struct grpc_r
 {
     enum id_match match = ID_ABSENT;
     for (size_t i = 0; i < request->pair_count; i++) {
-        if (!grpc_text_equals(request->pairs[i].name, name)) continue;
+        if (!slice_equals(request->pairs[i].name, slice_of(name))) continue;
 
-        const struct grpc_text value = request->pairs[i].value;
+        const struct slice value = request->pairs[i].value;
         uint64_t big_endian_id;
-        if (value.bytes != 2 * sizeof big_endian_id ||
-            !text_parse_hex(value.at, value.bytes, (uint8_t *)&big_endian_id))
+        if (value.size != 2 * sizeof big_endian_id ||
+            !text_parse_hex(value.data, value.size, (uint8_t *)&big_endian_id))
             return ID_MALFORMED;
 
         /* A node that has not joined a cluster has the id 0, which must match nothing. */
@@ -66,16 +67,16 @@ static bool call_admit(struct call *call)
 }
 
 /* Validate the idempotency key, and scope it to the client's name (SV11). Returns false if the call has ended. */
-static bool call_take_key(struct call *call, struct grpc_text text)
+static bool call_take_key(struct call *call, struct slice text)
 {
     static_assert((int)GRPC_KEY_BYTES_MAX == KEY_TEXT_BYTES_MAX, "the codec passes every valid key on");
-    if (text.at == NULL) return true;
-    if (text.bytes == 0 || text.bytes > KEY_TEXT_BYTES_MAX || call->method == &method_propose_stream) {
+    if (text.data == NULL) return true;
+    if (text.size == 0 || text.size > KEY_TEXT_BYTES_MAX || call->method == &method_propose_stream) {
         call_fail_key(call);
         return false;
     }
 
-    call->key = key_id_of(quota_name(call->connection->quota), text.at, text.bytes);
+    call->key = key_id_of(quota_name(call->connection->quota), text.data, text.size);
     return true;
 }
 
@@ -91,10 +92,10 @@ struct route {
 };
 
 /* Look up a path among the built-in RPCs, then the runtime's methods, and then the state machine's services. */
-static struct route route_of(const struct api *api, struct grpc_text path)
+static struct route route_of(const struct api *api, struct slice path)
 {
     for (enum rpc rpc = 0; rpc < sizeof methods / sizeof methods[0]; rpc++)
-        if (grpc_text_equals(path, rpc_path(rpc)))
+        if (slice_equals(path, slice_of(rpc_path(rpc))))
             return (struct route){.method = methods[rpc],
                                   .path = rpc_path(rpc),
                                   .permission = rpc_permission(rpc),
@@ -102,7 +103,7 @@ static struct route route_of(const struct api *api, struct grpc_text path)
                                   .is_built_in = true};
 
     /* A runtime method opens with the permission of the equivalent RPC. The request is checked again later (F3). */
-    const struct pb_method *typed = pb_method_at(word_of_bytes(path.at, path.bytes));
+    const struct pb_method *typed = pb_method_at(slice_of_bytes(path.data, path.size));
     if (typed != NULL) {
         enum rpc equivalent = typed->is_query ? RPC_QUERY : RPC_PROPOSE;
         if (typed->permission == PERMISSION_BACKUP) equivalent = RPC_BACKUP;
@@ -125,12 +126,12 @@ static struct route route_of(const struct api *api, struct grpc_text path)
 /* Reject a call before call_begin(). `cause` is the trailer lockstep-cause; "" = none. */
 static void call_refuse(const struct call *first, enum grpc_status status, const char *why, const char *cause)
 {
-    const struct grpc_pair pairs[] = {call_not_appended, {grpc_text("lockstep-cause"), grpc_text(cause)}};
+    const struct grpc_pair pairs[] = {call_not_appended, {slice_of("lockstep-cause"), slice_of(cause)}};
     const size_t pair_count = cause[0] != 0 ? 2 : 1;
 
     if (first->counts != NULL) first->counts->ends[status]++;
     if (first->grpc != NULL)
-        grpc_call_finish(first->grpc, status, grpc_text(why), pairs, pair_count);
+        grpc_call_finish(first->grpc, status, slice_of(why), pairs, pair_count);
     else
         first->carrier->finish(first->connection, status, why, pairs, pair_count);
 }

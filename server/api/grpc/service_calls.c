@@ -125,9 +125,9 @@ static void service_call_conclude(struct call *call, enum grpc_status status, co
 
     if (service_call->position != 0) {
         snprintf(position, sizeof position, "%" PRIu64, service_call->position);
-        pairs[count++] = (struct grpc_pair){grpc_text("lockstep-position"), grpc_text(position)};
+        pairs[count++] = (struct grpc_pair){slice_of("lockstep-position"), slice_of(position)};
         pairs[count++] =
-            (struct grpc_pair){grpc_text("lockstep-durability"), grpc_text(api_durability_name(call_api(call)))};
+            (struct grpc_pair){slice_of("lockstep-durability"), slice_of(api_durability_name(call_api(call)))};
     }
     call_finish_with(call, status, message, pairs, count);
 }
@@ -141,7 +141,7 @@ static void service_call_succeed(struct service_call *service_call)
     if (!service_call->streams_responses && service_call->message_count > 0) {
         grpc_outbox_move(&service_call->parts, &service_call->responses);
         call_send(call, &service_call->parts);
-    } else if (!service_call->streams_responses && !call_reply(call, word_of(""))) {
+    } else if (!service_call->streams_responses && !call_reply(call, slice_of(""))) {
         call_fail_quota(call, QUOTA_MEMORY);
         return;
     }
@@ -171,9 +171,9 @@ static void service_call_refuse(struct call *call, int32_t returned, struct lock
     char own_code[8];
     snprintf(own_code, sizeof own_code, "%" PRIu16, rejection.code);
 
-    struct grpc_pair pairs[2] = {{grpc_text("lockstep-outcome"), grpc_text("refused")}};
+    struct grpc_pair pairs[2] = {{slice_of("lockstep-outcome"), slice_of("refused")}};
     size_t count = 1;
-    if (rejection.has_code) pairs[count++] = (struct grpc_pair){grpc_text("lockstep-code"), grpc_text(own_code)};
+    if (rejection.has_code) pairs[count++] = (struct grpc_pair){slice_of("lockstep-code"), slice_of(own_code)};
     service_call_conclude(call, status, text, pairs, count);
 }
 
@@ -224,7 +224,7 @@ static void service_call_fail_memory(struct service_call *service_call)
 static void service_call_fail_malformed(struct call *call, struct validator_mistake mistake)
 {
     char field[128], text[API_ERROR_TEXT_BYTES_MAX];
-    text_printable(field, sizeof field, mistake.field.text, mistake.field.bytes);
+    text_printable(field, sizeof field, mistake.field.data, mistake.field.size);
     snprintf(text, sizeof text, "the request%s%s %s; encode it according to the service's .proto file",
              field[0] != 0 ? "'s field " : "", field, mistake.text);
     call_finish_with(call, GRPC_INVALID_ARGUMENT, text, &call_not_appended, 1);
@@ -254,7 +254,7 @@ static bool service_call_validate(const struct service_call *service_call, struc
     if (message->is_well_formed) return true;
 
     const struct service_method *method = service_call_method(service_call);
-    const struct word request = word_of_bytes(message->bytes + service_call->path_bytes + 1, message->request_bytes);
+    const struct slice request = slice_of_bytes(message->bytes + service_call->path_bytes + 1, message->request_bytes);
     message->is_well_formed =
         validator_accepts(method != NULL ? method->request_validator : (struct validator){0}, request, ret);
     return message->is_well_formed;
@@ -386,7 +386,7 @@ static bool service_call_resolve(struct service_call *service_call)
 {
     struct call *call = service_call->call;
     const struct service_method *method;
-    const struct grpc_text path = {service_call->path, service_call->path_bytes};
+    const struct slice path = {service_call->path, service_call->path_bytes};
     if (!service_call_find(call_api(call), path, &method)) {
         call_finish_with(call, GRPC_UNIMPLEMENTED, call_unserved_text(call_api(call), path), &call_not_appended, 1);
         return false;
@@ -680,12 +680,12 @@ static void service_call_stepped(struct call *call, const struct reply *answer)
 
 /* --- the call --- */
 
-bool service_call_find(const struct api *api, struct grpc_text path, const struct service_method **ret)
+bool service_call_find(const struct api *api, struct slice path, const struct service_method **ret)
 {
-    const struct lockstep_bytes bytes = {path.at, path.bytes};
+    const struct lockstep_bytes bytes = {path.data, path.size};
     *ret = service_table_find(node_service(api->node), bytes, false);
     if (*ret != NULL) return true;
-    if (path.bytes > LOCKSTEP_METHOD_PATH_BYTES_MAX || service_path_is_reserved(bytes)) return false;
+    if (path.size > LOCKSTEP_METHOD_PATH_BYTES_MAX || service_path_is_reserved(bytes)) return false;
 
     /* The method may belong to a version that this node has not reached yet, so UNIMPLEMENTED would be premature. */
     return node_machine_kind_of(api->node) == NODE_MACHINE_NOT_STARTED || !node_machine_has_caught_up(api->node);
@@ -697,7 +697,7 @@ enum permission service_call_permission(const struct service_method *method)
     return method->kind == LOCKSTEP_METHOD_COMMAND ? PERMISSION_WRITE : PERMISSION_READ;
 }
 
-void service_call_open(struct call *call, struct grpc_text path, const struct service_method *method)
+void service_call_open(struct call *call, struct slice path, const struct service_method *method)
 {
     struct service_call *service_call = pool_take(&call->connection->budget, sizeof *service_call);
     if (service_call == NULL) {
@@ -707,7 +707,7 @@ void service_call_open(struct call *call, struct grpc_text path, const struct se
 
     *service_call = (struct service_call){.call = call};
     STAILQ_INIT(&service_call->messages);
-    text_printable(service_call->path, sizeof service_call->path, path.at, path.bytes);
+    text_printable(service_call->path, sizeof service_call->path, path.data, path.size);
     service_call->path_bytes = strlen(service_call->path);
     call->service_call = service_call;
     call->path = service_call->path;

@@ -38,7 +38,7 @@ static void session_message(struct call *call, const uint8_t *bytes, size_t n)
     struct pb_keep_alive_request request; /* CloseSessionRequest has the same form */
     if (call->method == &method_open_session)
         session_propose(call, COMMAND_SESSION_OPEN, 0);
-    else if (!pb_read(word_of_bytes(bytes, n), &request) || request.session == 0)
+    else if (!pb_read(slice_of_bytes(bytes, n), &request) || request.session == 0)
         call_fail(call, LOCKSTEP_EINVAL, "the request");
     else if (call->method == &method_keep_alive)
         session_propose(call, COMMAND_SESSION_KEEP, request.session);

@@ -84,7 +84,7 @@ static bool batch_add_result(struct batch *batch, struct pb_propose_result *resu
         "applied, but the reply is left out because the response would exceed 4 MiB: send fewer commands per message";
     const struct pb_propose_stream_response item = {PB_ITEMS(result, 1)};
 
-    result->error.bytes = MIN(result->error.bytes, REFUSED_TEXT_BYTES);
+    result->error.size = MIN(result->error.size, REFUSED_TEXT_BYTES);
     size_t needed = batch->results_bytes + pb_bytes(&item);
     lk_assert(batch->results_left > 0);
     batch->results_left--;
@@ -93,8 +93,8 @@ static bool batch_add_result(struct batch *batch, struct pb_propose_result *resu
      * necessary. */
     if (needed + (size_t)batch->results_left * BARE_RESULT_BYTES_MAX > ANSWER_BYTES_MAX) {
         static_assert(sizeof left_out - 1 <= REFUSED_TEXT_BYTES, "as any other text");
-        result->response.reply.bytes = 0;
-        result->error = word_of(left_out);
+        result->response.reply.size = 0;
+        result->error = slice_of(left_out);
         result->status = GRPC_RESOURCE_EXHAUSTED;
         needed = batch->results_bytes + pb_bytes(&item);
     }
@@ -119,7 +119,7 @@ static void batch_split_response(struct batch *batch)
     struct call *call = batch->call;
     if (batch->results_bytes < SPLIT_BYTES_MIN || !call->may_split || batch != call->stream->first) return;
 
-    if (call_reply(call, word_of_bytes(batch->results, batch->results_bytes))) batch->results_bytes = 0;
+    if (call_reply(call, slice_of_bytes(batch->results, batch->results_bytes))) batch->results_bytes = 0;
 }
 
 /* Add the result for a command's outcome. Returns false if out of memory. */
@@ -150,7 +150,7 @@ static bool batch_add_rejections(struct api *api, struct batch *batch)
     struct pb_propose_result result = outcome_result(api, &(struct reply){.error = batch->refused_error}, scratch);
     result.outcome = OUTCOME_NOT_APPENDED;
     if (batch->refused_error == LOCKSTEP_EDENIED && batch->call->denial != NULL)
-        result.error = word_of(batch->call->denial->text);
+        result.error = slice_of(batch->call->denial->text);
 
     for (; batch->refused_count > 0; batch->refused_count--)
         if (!batch_add_result(batch, &result)) return false;
@@ -196,8 +196,8 @@ static int batch_propose_command(struct batch *batch, const struct pb_propose_re
                                    .seq = request->seq,
                                    .kind = (uint16_t)request->kind,
                                    .client = quota_name(batch->call->connection->quota),
-                                   .payload = (const uint8_t *)request->command.text,
-                                   .payload_bytes = (uint32_t)request->command.bytes,
+                                   .payload = (const uint8_t *)request->command.data,
+                                   .payload_bytes = (uint32_t)request->command.size,
                                    .waits = batch->call->may_wait};
     rc = node_propose(api->node, &command, batch->call->may_forward, batch->work);
 
@@ -343,7 +343,7 @@ static void stream_message(struct call *call, const uint8_t *bytes, size_t n)
     if (call->stream->ending != 0) return; /* the error that ends the call also covers this message */
 
     struct pb_propose_stream_request request;
-    const bool read = pb_read(word_of_bytes(bytes, n), &request);
+    const bool read = pb_read(slice_of_bytes(bytes, n), &request);
     const uint32_t count = (uint32_t)request.commands.count;
     call->stream->too_many = read && count > MESSAGE_COMMANDS_MAX;
     if (!read || call->stream->too_many) {

@@ -83,18 +83,18 @@ static struct pb_command watch_batch_command(struct watch_batch *batch, const st
                                  .kind = record->kind,
                                  .effect = watch_effect(record->error),
                                  .code = record->code,
-                                 .client = word_of(client)};
+                                 .client = slice_of(client)};
 
     command.reply_left_out = item->content.count > 0 && item->name.count + item->content.count > WATCH_DATA_BYTES_MAX;
     if (command.reply_left_out) return command;
-    command.reply = word_of_bytes(item->content.bytes, item->content.count);
+    command.reply = slice_of_bytes(item->content.bytes, item->content.count);
 
     /* A skipped command has a fault instead of a reply. Send the fault as text. */
     if (record->error == LOCKSTEP_ESKIPPED && item->content.count == sizeof(struct machine_fault)) {
         struct machine_fault fault;
         memcpy(&fault, item->content.bytes, sizeof fault);
         batch->why = fault_text(fault);
-        command.reply = word_of(batch->why.text);
+        command.reply = slice_of(batch->why.text);
     }
     return command;
 }
@@ -114,12 +114,12 @@ static int watch_batch_fill(struct watch_batch *batch, const struct node_watch_v
         int rc = topics_next(view->topics, subscriber, view->last, budget, &item);
         if (rc != 1) return rc;
 
-        const struct word name = word_of_bytes(item.name.bytes, item.name.count);
+        const struct slice name = slice_of_bytes(item.name.bytes, item.name.count);
         if (!cursor->commands && admission_hides_event(watcher->call, name)) continue;
 
         struct pb_event *event = &batch->events[batch->count];
         *event = (struct pb_event){.position = item.record.head.position, .number = item.record.head.number};
-        event->data = cursor->commands ? name : word_of_bytes(item.content.bytes, item.content.count);
+        event->data = cursor->commands ? name : slice_of_bytes(item.content.bytes, item.content.count);
         if (cursor->commands)
             event->command = watch_batch_command(batch, &item);
         else
@@ -227,7 +227,7 @@ static void watcher_fail(struct api *api, struct watcher *watcher, int error, lo
         snprintf(text, sizeof text, "position %" PRIu64 " is no longer kept for watchers; the oldest position is %s",
                  watcher->subscriber.cursor.position, number);
         call_finish_with(watcher->call, GRPC_OUT_OF_RANGE, text,
-                         &(struct grpc_pair){grpc_text("lockstep-position"), grpc_text(number)}, 1);
+                         &(struct grpc_pair){slice_of("lockstep-position"), slice_of(number)}, 1);
     } else if (error == LOCKSTEP_EFOREIGN) {
         snprintf(text, sizeof text,
                  "the position belongs to cluster %016" PRIx64 ", and this is cluster %016" PRIx64
@@ -389,21 +389,21 @@ void watcher_begin(struct call *call, struct history_cursor cursor, uint64_t clu
 static void watcher_message(struct call *call, const uint8_t *bytes, size_t n)
 {
     struct pb_watch_request request;
-    if (!pb_read(word_of_bytes(bytes, n), &request)) {
+    if (!pb_read(slice_of_bytes(bytes, n), &request)) {
         call_fail(call, LOCKSTEP_EINVAL, "the request");
         return;
     }
 
     const struct history_cursor cursor = {.commands = request.commands,
                                           .exact = request.exact,
-                                          .prefix = {(const uint8_t *)request.prefix.text, request.prefix.bytes},
+                                          .prefix = {(const uint8_t *)request.prefix.data, request.prefix.size},
                                           .position = request.start.position,
                                           .number = request.start.number};
 
     /* A position is meaningful only within one cluster, except for 0 ("from now") and 1 ("from the beginning"). */
     if (call->watcher != NULL)
         call_finish(call, GRPC_INVALID_ARGUMENT, "this method takes one message");
-    else if (request.prefix.bytes > LOCKSTEP_EVENT_NAME_BYTES_MAX)
+    else if (request.prefix.size > LOCKSTEP_EVENT_NAME_BYTES_MAX)
         call_finish(call, GRPC_INVALID_ARGUMENT, "a prefix has at most 1024 bytes");
     else if (request.start.position > 1 && request.start.cluster_id == 0)
         call_finish(call, GRPC_INVALID_ARGUMENT, "a position above 1 needs the cluster_id that came with it");

@@ -56,14 +56,13 @@ static void http_call_finish(struct connection *connection, enum grpc_status sta
     for (size_t i = 0; i < pair_count; i++) {
         const struct grpc_pair *pair = &pairs[i];
         char value[96];
-        text_printable(value, sizeof value, pair->value.at, pair->value.bytes);
-        if (grpc_text_equals(pair->name, "lockstep-error-bin")) continue;
-        if (grpc_text_equals(pair->name, "lockstep-code"))
-            http_call->entities.code = (int32_t)word_to_number(word_of(value));
-        if (grpc_text_equals(pair->name, "lockstep-outcome"))
-            text_printable(http_call->outcome, sizeof http_call->outcome, pair->value.at, pair->value.bytes);
-        text_append(http_call->headers, sizeof http_call->headers, "%.*s: %s\r\n", (int)pair->name.bytes, pair->name.at,
-                    value);
+        text_printable(value, sizeof value, pair->value.data, pair->value.size);
+        if (slice_is(pair->name, "lockstep-error-bin")) continue;
+        if (slice_is(pair->name, "lockstep-code")) http_call->entities.code = (int32_t)slice_to_number(slice_of(value));
+        if (slice_is(pair->name, "lockstep-outcome"))
+            text_printable(http_call->outcome, sizeof http_call->outcome, pair->value.data, pair->value.size);
+        text_append(http_call->headers, sizeof http_call->headers, "%.*s: %s\r\n", (int)pair->name.size,
+                    pair->name.data, value);
     }
 
     if (http_call->is_for_entities) entity_call_finish(http_call);
@@ -124,9 +123,10 @@ bool http_call_write(struct http_call *http_call, int status, const char *conten
         http_call->keep_alive &= body_bytes != HTTP1_UNTIL_CLOSE && !connection->api->stopping;
         snprintf(headers, sizeof headers, HTTP_PRIVATE_HEADERS "%s", http_call->headers);
 
-        const struct grpc_text cluster_id = api_cluster_label(connection->api)->value;
-        if (http_call->names_cluster && cluster_id.bytes > 0)
-            text_append(headers, sizeof headers, "lockstep-cluster-id: %.*s\r\n", (int)cluster_id.bytes, cluster_id.at);
+        const struct slice cluster_id = api_cluster_label(connection->api)->value;
+        if (http_call->names_cluster && cluster_id.size > 0)
+            text_append(headers, sizeof headers, "lockstep-cluster-id: %.*s\r\n", (int)cluster_id.size,
+                        cluster_id.data);
 
         end = http1_response_head((char *)to, status, content_type, headers, body_bytes, http_call->keep_alive,
                                   time(NULL));
@@ -211,8 +211,8 @@ static void http_call_request_transcoded(struct http_call *http_call, const stru
     if (job->error == 0) {
         call_take_request(call, buffer_bytes(output), buffer_count(output));
     } else if (job->error == LOCKSTEP_EINVAL) {
-        snprintf(text, sizeof text, "the body is not a valid %.*s: %s", (int)job->method.request_type.count,
-                 (const char *)job->method.request_type.at, job->why);
+        snprintf(text, sizeof text, "the body is not a valid %.*s: %s", (int)job->method.request_type.size,
+                 (const char *)job->method.request_type.data, job->why);
         http_call_fail(http_call, GRPC_INVALID_ARGUMENT, text, true);
     } else {
         snprintf(text, sizeof text, "this node cannot serve JSON: %s", job->why);
@@ -454,15 +454,15 @@ static const struct call_carrier http_carrier = {http_call_send, http_call_is_fu
 struct call *http_call_call_open(struct http_call *http_call, const struct http1_request *http, const char *path)
 {
     struct connection *connection = http_call->connection;
-    const struct grpc_pair cluster = {grpc_text("lockstep-cluster-id"), http->cluster_id};
-    struct grpc_request request = {.path = grpc_text(path),
+    const struct grpc_pair cluster = {slice_of("lockstep-cluster-id"), http->cluster_id};
+    struct grpc_request request = {.path = slice_of(path),
                                    .idempotency_key = http->idempotency_key,
                                    .pairs = &cluster,
-                                   .pair_count = http->cluster_id.at != NULL ? 1 : 0};
+                                   .pair_count = http->cluster_id.data != NULL ? 1 : 0};
 
     /* A plaintext connection counts as a client's only from the first call on, and may hit the connection limit
      * here. */
-    if (http->grpc_timeout.at != NULL && grpc_timeout_parse(http->grpc_timeout, &request.timeout_ns) != 0) {
+    if (http->grpc_timeout.data != NULL && grpc_timeout_parse(http->grpc_timeout, &request.timeout_ns) != 0) {
         http_call_fail(http_call, GRPC_INVALID_ARGUMENT, "Grpc-Timeout is malformed; write it like 30S or 500m", true);
     } else if (connection->unidentified.is_listed && admission_permissions(connection) != 0 &&
                !connection_admit(connection, NULL)) {
@@ -484,7 +484,7 @@ struct call *http_call_call_open(struct http_call *http_call, const struct http1
 /* /v1/propose and /v1/query: wrap the raw body in a request message. */
 static void http_call_begin_plain(struct http_call *http_call, const struct http1_request *request, enum rpc rpc)
 {
-    const struct pb_query_request query = {.query = word_of_bytes(request->body, request->body_bytes)};
+    const struct pb_query_request query = {.query = slice_of_bytes(request->body, request->body_bytes)};
     const size_t bytes = pb_bytes(&query); /* a ProposeRequest has its command in the same field */
     struct call *call = http_call_call_open(http_call, request, rpc_path(rpc));
     if (call == NULL) return;
@@ -558,7 +558,7 @@ static void http_call_begin(struct http_call *http_call, const struct http1_requ
     } else if (target->kind == HTTP_CALL_UNSERVED) {
         http_call_refuse(
             http_call, 404, GRPC_UNIMPLEMENTED,
-            call_unserved_text(http_call->connection->api, (struct grpc_text){request->path, request->path_bytes}));
+            call_unserved_text(http_call->connection->api, (struct slice){request->path, request->path_bytes}));
     } else if (target->kind == HTTP_CALL_UNKNOWN) {
         http_call_refuse(http_call, 404, GRPC_UNIMPLEMENTED, "no method has this path; write /PACKAGE.SERVICE/METHOD");
     } else if (!takes[request->method]) {
@@ -582,12 +582,12 @@ static void http_call_begin(struct http_call *http_call, const struct http1_requ
 
 struct http_call_target http_call_target_of(const struct api *api, const struct http1_request *request)
 {
-    const struct grpc_text path = {request->path, request->path_bytes};
-    if (grpc_text_equals(path, "/v1/propose")) return (struct http_call_target){HTTP_CALL_PROPOSE, NULL};
-    if (grpc_text_equals(path, "/v1/query")) return (struct http_call_target){HTTP_CALL_QUERY, NULL};
+    const struct slice path = {request->path, request->path_bytes};
+    if (slice_is(path, "/v1/propose")) return (struct http_call_target){HTTP_CALL_PROPOSE, NULL};
+    if (slice_is(path, "/v1/query")) return (struct http_call_target){HTTP_CALL_QUERY, NULL};
 
     const struct service_method *method =
-        service_table_find(node_service(api->node), (struct lockstep_bytes){path.at, path.bytes}, true);
+        service_table_find(node_service(api->node), (struct lockstep_bytes){path.data, path.size}, true);
     if (method != NULL) return (struct http_call_target){HTTP_CALL_METHOD, method};
     if (entity_call_is_served(api, request)) return (struct http_call_target){HTTP_CALL_ENTITIES, NULL};
 
@@ -598,7 +598,7 @@ struct http_call_target http_call_target_of(const struct api *api, const struct 
                                                   : node_machine_kind_of(api->node) == NODE_MACHINE_NOT_STARTED;
     if (is_early) return (struct http_call_target){HTTP_CALL_TOO_EARLY, NULL};
 
-    if (service_table_find_advice(node_service(api->node), (struct lockstep_bytes){path.at, path.bytes}) != NULL)
+    if (service_table_find_advice(node_service(api->node), (struct lockstep_bytes){path.data, path.size}) != NULL)
         return (struct http_call_target){HTTP_CALL_UNSERVED, NULL};
     return (struct http_call_target){resource_has_path(request) ? HTTP_CALL_ENTITIES : HTTP_CALL_UNKNOWN, NULL};
 }

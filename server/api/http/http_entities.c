@@ -82,7 +82,7 @@ static bool entity_call_translate(struct http_call *http_call, struct buffer *te
     if (to == NULL) return false;
 
     const size_t bytes = grpc_outbox_read(&http_call->responses, to, grpc_prefix_length(prefix));
-    return resource_write(&http_call->entities.resource, word_of_bytes(to, bytes), text);
+    return resource_write(&http_call->entities.resource, slice_of_bytes(to, bytes), text);
 }
 
 void entity_call_write_responses(struct http_call *http_call)

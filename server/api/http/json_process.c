@@ -78,17 +78,17 @@ static void json_child_read(void *to, size_t bytes)
     }
 }
 
-static void json_child_answer(int error, struct transcode_bytes output, const char *why)
+static void json_child_answer(int error, struct slice output, const char *why)
 {
-    if (error != 0) output = (struct transcode_bytes){(const uint8_t *)why, strlen(why)};
-    struct json_result result = {error, output.count};
-    const struct iovec parts[] = {{&result, sizeof result}, {(void *)(uintptr_t)output.at, output.count}};
+    if (error != 0) output = (struct slice){why, strlen(why)};
+    struct json_result result = {error, output.size};
+    const struct iovec parts[] = {{&result, sizeof result}, {(void *)(uintptr_t)output.data, output.size}};
     ssize_t n = writev(STDIN_FILENO, parts, 2);
     if (n < (ssize_t)sizeof result) _exit(0);
 
     /* Even a blocking write can be short, if the process is stopped and continued meanwhile. */
-    for (size_t sent = (size_t)n - sizeof result; sent < output.count; sent += (size_t)n) {
-        n = write(STDIN_FILENO, output.at + sent, output.count - sent);
+    for (size_t sent = (size_t)n - sizeof result; sent < output.size; sent += (size_t)n) {
+        n = write(STDIN_FILENO, output.data + sent, output.size - sent);
         if (n <= 0) _exit(0);
     }
 }
@@ -136,12 +136,12 @@ void json_process_main(int argc, char **argv)
     for (;;) {
         struct json_order order;
         json_child_read(&order, sizeof order);
-        uint8_t *bytes = malloc(order.type_bytes + order.input_bytes + 1);
+        char *bytes = malloc(order.type_bytes + order.input_bytes + 1);
         if (bytes == NULL) _exit(1);
         json_child_read(bytes, order.type_bytes + order.input_bytes);
 
-        struct transcode_bytes type = {bytes, order.type_bytes}, input = {bytes + type.count, order.input_bytes};
-        struct transcode_bytes output = {NULL, 0};
+        struct slice type = {bytes, order.type_bytes}, input = {bytes + type.size, order.input_bytes};
+        struct slice output = {NULL, 0};
         int rc;
         if (module == NULL)
             rc = LOCKSTEP_EINVAL;
@@ -253,17 +253,16 @@ static bool json_process_transfer(struct json_process *process, short event, str
 
 /* Send an order, and wait for the result. If the child crashes or times out, the input is blamed: the child is
  * killed, and the error is EINVAL. */
-static int json_process_exchange(struct json_process *process, struct json_order order, struct transcode_bytes type,
-                                 struct transcode_bytes input, struct transcode_bytes *ret,
-                                 char why[TRANSCODE_WHY_BYTES])
+static int json_process_exchange(struct json_process *process, struct json_order order, struct slice type,
+                                 struct slice input, struct slice *ret, char why[TRANSCODE_WHY_BYTES])
 {
     struct json_result result;
-    order.type_bytes = (uint32_t)type.count;
-    order.input_bytes = input.count;
+    order.type_bytes = (uint32_t)type.size;
+    order.input_bytes = input.size;
     struct iovec parts[] = {
-        {&order, sizeof order}, {(void *)(uintptr_t)type.at, type.count}, {(void *)(uintptr_t)input.at, input.count}};
+        {&order, sizeof order}, {(void *)(uintptr_t)type.data, type.size}, {(void *)(uintptr_t)input.data, input.size}};
     process->polls = 0;
-    process->limit_ms = JSON_TIME_MS + input.count / JSON_BYTES_PER_MS;
+    process->limit_ms = JSON_TIME_MS + input.size / JSON_BYTES_PER_MS;
 
     bool has_answered = json_process_transfer(process, POLLOUT, parts, 3) &&
                         json_process_transfer(process, POLLIN, &(struct iovec){&result, sizeof result}, 1) &&
@@ -277,7 +276,7 @@ static int json_process_exchange(struct json_process *process, struct json_order
         return text_fail(LOCKSTEP_EINVAL, why, TRANSCODE_WHY_BYTES, "converting it takes too much time or memory");
     }
 
-    *ret = (struct transcode_bytes){output, result.bytes};
+    *ret = (struct slice){(const char *)output, result.bytes};
     if (result.error == 0) return 0;
 
     /* The child is not trusted, so pass on only the two expected error codes. */
@@ -303,7 +302,7 @@ static int json_process_prepare(struct json_process *process, size_t input_bytes
     if (error != 0)
         return text_fail(LOCKSTEP_ENOMEM, why, TRANSCODE_WHY_BYTES, "no process can be started: %s", strerror(error));
 
-    struct transcode_bytes none = {NULL, 0}, descriptors = {process->descriptors, process->descriptors_bytes};
+    struct slice none = {NULL, 0}, descriptors = {(const char *)process->descriptors, process->descriptors_bytes};
     int rc = json_process_exchange(process, (struct json_order){.kind = ORDER_OPEN}, none, descriptors, &none, why);
     if (rc != 0 && process->pid == 0) return LOCKSTEP_ENOMEM; /* no answer: the descriptors may be fine */
     if (rc != 0) json_process_kill(process);
@@ -319,12 +318,12 @@ static void json_process_close(struct transcoder *transcoder)
     free(process);
 }
 
-static int json_process_open(struct transcode_bytes descriptors, struct transcoder **ret, char why[TRANSCODE_WHY_BYTES])
+static int json_process_open(struct slice descriptors, struct transcoder **ret, char why[TRANSCODE_WHY_BYTES])
 {
-    struct json_process *process = calloc(1, sizeof *process + descriptors.count);
+    struct json_process *process = calloc(1, sizeof *process + descriptors.size);
     if (process == NULL) return text_fail(LOCKSTEP_ENOMEM, why, TRANSCODE_WHY_BYTES, "out of memory");
-    process->descriptors_bytes = descriptors.count;
-    memcpy(process->descriptors, descriptors.at, descriptors.count);
+    process->descriptors_bytes = descriptors.size;
+    memcpy(process->descriptors, descriptors.data, descriptors.size);
 
     int rc = json_process_prepare(process, 0, why);
     if (rc == 0)
@@ -334,25 +333,22 @@ static int json_process_open(struct transcode_bytes descriptors, struct transcod
     return rc;
 }
 
-static int json_process_convert(struct transcoder *transcoder, struct json_order order, struct transcode_bytes type,
-                                struct transcode_bytes input, struct transcode_bytes *ret,
-                                char why[TRANSCODE_WHY_BYTES])
+static int json_process_convert(struct transcoder *transcoder, struct json_order order, struct slice type,
+                                struct slice input, struct slice *ret, char why[TRANSCODE_WHY_BYTES])
 {
     struct json_process *process = (struct json_process *)transcoder;
-    if (json_process_prepare(process, input.count, why) != 0) return LOCKSTEP_ENOMEM;
+    if (json_process_prepare(process, input.size, why) != 0) return LOCKSTEP_ENOMEM;
     return json_process_exchange(process, order, type, input, ret, why);
 }
 
-static int json_process_to_protobuf(struct transcoder *transcoder, struct transcode_bytes type,
-                                    struct transcode_bytes json, struct transcode_bytes *ret,
-                                    char why[TRANSCODE_WHY_BYTES])
+static int json_process_to_protobuf(struct transcoder *transcoder, struct slice type, struct slice json,
+                                    struct slice *ret, char why[TRANSCODE_WHY_BYTES])
 {
     return json_process_convert(transcoder, (struct json_order){.kind = ORDER_TO_PROTOBUF}, type, json, ret, why);
 }
 
-static int json_process_to_json(struct transcoder *transcoder, struct transcode_bytes type,
-                                struct transcode_bytes message, size_t json_bytes_max, struct transcode_bytes *ret,
-                                char why[TRANSCODE_WHY_BYTES])
+static int json_process_to_json(struct transcoder *transcoder, struct slice type, struct slice message,
+                                size_t json_bytes_max, struct slice *ret, char why[TRANSCODE_WHY_BYTES])
 {
     const struct json_order order = {.kind = ORDER_TO_JSON, .json_bytes_max = json_bytes_max};
     return json_process_convert(transcoder, order, type, message, ret, why);

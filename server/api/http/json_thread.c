@@ -71,7 +71,7 @@ static void json_transcoder_end(struct json_thread *thread)
 static void json_transcoder_replace(struct json_thread *thread, const struct json_descriptors *descriptors)
 {
     json_transcoder_end(thread);
-    int rc = json_process_module.open((struct transcode_bytes){descriptors->bytes, descriptors->count},
+    int rc = json_process_module.open((struct slice){(const char *)descriptors->bytes, descriptors->count},
                                       &thread->transcoder, thread->why);
 
     /* Remember that bad descriptors have failed, but try again after a lack of memory. */
@@ -79,16 +79,16 @@ static void json_transcoder_replace(struct json_thread *thread, const struct jso
 }
 
 /* Append one converted response to the job's output, with the framing of the job's form. */
-static int json_line_add(struct json_job *job, struct transcode_bytes json)
+static int json_line_add(struct json_job *job, struct slice json)
 {
     const bool is_stream = job->form != JSON_RESPONSE;
     const char *before = is_stream ? "{\"result\":" : "";
     const char *after = is_stream ? "}\n" : "\n";
     size_t earlier_bytes = buffer_count(&job->output);
 
-    if (job->form == JSON_CHUNKS) buffer_print(&job->output, "%zx\r\n", strlen(before) + json.count + strlen(after));
+    if (job->form == JSON_CHUNKS) buffer_print(&job->output, "%zx\r\n", strlen(before) + json.size + strlen(after));
     buffer_print(&job->output, "%s", before);
-    buffer_append(&job->output, json.at, json.count);
+    buffer_append(&job->output, json.data, json.size);
     buffer_print(&job->output, "%s%s", after, job->form == JSON_CHUNKS ? "\r\n" : "");
     if (!job->output.incomplete) return 0;
 
@@ -100,7 +100,7 @@ static int json_line_add(struct json_job *job, struct transcode_bytes json)
 /* Convert a job's input. Returns the value for job->error. */
 static int json_job_run(struct json_thread *thread, struct json_job *job)
 {
-    struct transcode_bytes input = {job->input, job->input_bytes}, output;
+    struct slice input = {(const char *)job->input, job->input_bytes}, output;
 
     /* A transcoder knows only one version's descriptors, so a job for another version needs a new process. */
     if (thread->hash != job->method.descriptors->hash) json_transcoder_replace(thread, job->method.descriptors);
@@ -111,15 +111,15 @@ static int json_job_run(struct json_thread *thread, struct json_job *job)
     if (job->form == JSON_REQUEST) {
         int rc =
             json_process_module.to_protobuf(thread->transcoder, job->method.request_type, input, &output, job->why);
-        if (rc != 0 || buffer_append(&job->output, output.at, output.count)) return rc;
+        if (rc != 0 || buffer_append(&job->output, output.data, output.size)) return rc;
         return text_fail(LOCKSTEP_ENOMEM, job->why, sizeof job->why, "out of memory");
     }
 
     /* The input is a sequence of length-prefixed responses. The loop has already checked the lengths. */
     int rc = 0;
-    while (rc == 0 && input.count > 0) {
-        const struct transcode_bytes message = {input.at + GRPC_PREFIX_BYTES, grpc_prefix_length(input.at)};
-        input = (struct transcode_bytes){message.at + message.count, input.count - GRPC_PREFIX_BYTES - message.count};
+    while (rc == 0 && input.size > 0) {
+        const struct slice message = {input.data + GRPC_PREFIX_BYTES, grpc_prefix_length((const uint8_t *)input.data)};
+        input = (struct slice){message.data + message.size, input.size - GRPC_PREFIX_BYTES - message.size};
         rc = json_process_module.to_json(thread->transcoder, job->method.response_type, message, job->json_bytes_max,
                                          &output, job->why);
         if (rc == 0) rc = json_line_add(job, output);
@@ -268,11 +268,11 @@ void json_descriptors_release(struct json_descriptors *descriptors)
 }
 
 /* Translate a type name that points into the table's descriptors into a pointer into the copy. */
-static struct transcode_bytes json_type_moved(const struct json_descriptors *copy, const struct service_table *table,
-                                              struct lockstep_bytes type)
+static struct slice json_type_moved(const struct json_descriptors *copy, const struct service_table *table,
+                                    struct lockstep_bytes type)
 {
-    return (struct transcode_bytes){copy->bytes + ((const uint8_t *)type.at - (const uint8_t *)table->descriptors.at),
-                                    type.count};
+    const ptrdiff_t offset = (const char *)type.at - (const char *)table->descriptors.at;
+    return (struct slice){(const char *)copy->bytes + offset, type.count};
 }
 
 bool json_method_take(struct json_thread *thread, const struct service_table *table,

@@ -21,7 +21,7 @@ enum { JSON_SMALL_JOB_BYTES = 64 << 10 };
 /* The types of a method. They outlive an upgrade, which frees the service's table. All zero = none. */
 struct json_method {
     struct json_descriptors *descriptors;
-    struct transcode_bytes request_type, response_type;
+    struct slice request_type, response_type;
 };
 
 /* The output of a job. Except for a request, the input is a sequence of messages with gRPC's prefix. */

@@ -20,13 +20,13 @@
 
 /* Undo the percent-encoding, and add a final 0. false = an escape is wrong, or the text is too long.
  * is_parameter  a '+' means a space, as in HTML's forms */
-static bool resource_decode_bytes(struct word word, bool is_parameter, char *to, size_t capacity, size_t *ret_bytes)
+static bool resource_decode_bytes(struct slice word, bool is_parameter, char *to, size_t capacity, size_t *ret_bytes)
 {
     size_t used = 0;
-    for (size_t i = 0; i < word.bytes; i++) {
-        uint8_t byte = is_parameter && word.text[i] == '+' ? ' ' : (uint8_t)word.text[i];
+    for (size_t i = 0; i < word.size; i++) {
+        uint8_t byte = is_parameter && word.data[i] == '+' ? ' ' : (uint8_t)word.data[i];
         if (byte == '%') {
-            if (word.bytes - i < 3 || !text_parse_hex(word.text + i + 1, 2, &byte)) return false;
+            if (word.size - i < 3 || !text_parse_hex(word.data + i + 1, 2, &byte)) return false;
             i += 2;
         }
         if (used + 1 == capacity) return false;
@@ -39,7 +39,7 @@ static bool resource_decode_bytes(struct word word, bool is_parameter, char *to,
 }
 
 /* The same for a text, which cannot contain a 0. */
-static bool resource_decode(struct word word, bool is_parameter, char *to, size_t capacity)
+static bool resource_decode(struct slice word, bool is_parameter, char *to, size_t capacity)
 {
     size_t bytes;
     return resource_decode_bytes(word, is_parameter, to, capacity, &bytes) && strlen(to) == bytes;
@@ -47,21 +47,21 @@ static bool resource_decode(struct word word, bool is_parameter, char *to, size_
 
 /* --- requests --- */
 
-static bool resource_read_name(struct word word, char ret[LOCKSTEP_WORD_BYTES])
+static bool resource_read_name(struct slice word, char ret[LOCKSTEP_WORD_BYTES])
 {
     return resource_decode(word, false, ret, LOCKSTEP_WORD_BYTES) && name_is_valid(ret);
 }
 
 /* Decode the next NAME=VALUE. ret_value must hold HTTP1_HEAD_BYTES_MAX. Returns 1, 0 at the end, or -1 with `why`. */
-static int resource_next_parameter(struct word *rest, char ret_name[LOCKSTEP_WORD_BYTES], char *ret_value, char *why)
+static int resource_next_parameter(struct slice *rest, char ret_name[LOCKSTEP_WORD_BYTES], char *ret_value, char *why)
 {
-    struct word value = word_split(rest, '&');
-    while (value.bytes == 0 && rest->bytes > 0) value = word_split(rest, '&');
-    if (value.bytes == 0) return 0;
+    struct slice value = slice_split(rest, '&');
+    while (value.size == 0 && rest->size > 0) value = slice_split(rest, '&');
+    if (value.size == 0) return 0;
 
-    const struct word name = word_split(&value, '=');
+    const struct slice name = slice_split(&value, '=');
     if (!resource_read_name(name, ret_name))
-        return REFUSE_REQUEST(-1, why, "there is no parameter `%.*s`", WORD_SHOWN(name));
+        return REFUSE_REQUEST(-1, why, "there is no parameter `%.*s`", SLICE_SHOWN(name));
     if (!resource_decode(value, true, ret_value, HTTP1_HEAD_BYTES_MAX))
         return REFUSE_REQUEST(-1, why, "`%s` has %%00 or a wrong escape; write a %% as %%25", ret_name);
     return 1;
@@ -69,7 +69,7 @@ static int resource_next_parameter(struct word *rest, char ret_name[LOCKSTEP_WOR
 
 /* Turn query parameters into request fields. If `only` is NULL, every field is accepted under its own name.
  * Otherwise only that parameter is accepted, and is stored as `field`; "" accepts none. */
-static bool resource_put_parameters(struct pb_builder *builder, struct word parameters, const char *only,
+static bool resource_put_parameters(struct pb_builder *builder, struct slice parameters, const char *only,
                                     const char *field)
 {
     char name[LOCKSTEP_WORD_BYTES], value[HTTP1_HEAD_BYTES_MAX];
@@ -79,7 +79,7 @@ static bool resource_put_parameters(struct pb_builder *builder, struct word para
         if (only != NULL && strcmp(name, only) != 0)
             return reason_format(builder->why, "this path has no parameter `%s`%s%s", name,
                                  only[0] != 0 ? "; it has " : ", nor any other", only);
-        if (!pb_builder_put(builder, word_of(only != NULL ? field : name), word_of(value))) return false;
+        if (!pb_builder_put(builder, slice_of(only != NULL ? field : name), slice_of(value))) return false;
     }
     return rc == 0;
 }
@@ -107,29 +107,29 @@ static bool resource_decode_base64(char *text, size_t *bytes)
 
 /* Turn all query parameters into request fields. Their values are keys and ids, which may have any bytes. The longest
  * key fits into a request's head only as base64, in which a '+' needs no escape. */
-static bool resource_put_binary_parameters(struct pb_builder *builder, struct word parameters)
+static bool resource_put_binary_parameters(struct pb_builder *builder, struct slice parameters)
 {
-    while (parameters.bytes > 0) {
-        struct word encoded = word_split(&parameters, '&');
-        if (encoded.bytes == 0) continue;
+    while (parameters.size > 0) {
+        struct slice encoded = slice_split(&parameters, '&');
+        if (encoded.size == 0) continue;
 
-        const struct word name = word_split(&encoded, '=');
-        const bool is_base64 = word_is(name, "after_base64");
+        const struct slice name = slice_split(&encoded, '=');
+        const bool is_base64 = slice_is(name, "after_base64");
         char value[HTTP1_HEAD_BYTES_MAX];
         size_t bytes;
         if (!resource_decode_bytes(encoded, !is_base64, value, sizeof value, &bytes))
-            return reason_format(builder->why, "`%.*s` has a wrong escape; write a %% as %%25", WORD_SHOWN(name));
+            return reason_format(builder->why, "`%.*s` has a wrong escape; write a %% as %%25", SLICE_SHOWN(name));
         if (is_base64 && !resource_decode_base64(value, &bytes))
             return reason_format(builder->why, "`after_base64` is not valid base64");
 
-        if (!pb_builder_put(builder, is_base64 ? word_of("after") : name, (struct word){value, bytes})) return false;
+        if (!pb_builder_put(builder, is_base64 ? slice_of("after") : name, (struct slice){value, bytes})) return false;
     }
     return true;
 }
 
 /* Pass a query's parameters as a JSON object of strings. The state machine converts the values, and rejects unknown
  * names. */
-static bool resource_put_query_fields(struct pb_builder *builder, struct word parameters)
+static bool resource_put_query_fields(struct pb_builder *builder, struct slice parameters)
 {
     char name[LOCKSTEP_WORD_BYTES], value[HTTP1_HEAD_BYTES_MAX];
     char fields[7 * HTTP1_HEAD_BYTES_MAX]; /* large enough even if every byte is escaped */
@@ -145,7 +145,7 @@ static bool resource_put_query_fields(struct pb_builder *builder, struct word pa
     if (rc != 0) return false;
 
     end = format_word(end, "}");
-    return pb_builder_put(builder, word_of("fields"), word_between(fields, end));
+    return pb_builder_put(builder, slice_of("fields"), slice_between(fields, end));
 }
 
 /* The segments after /v1/ROOT/: TYPE/KEY/MESSAGE, or QUEUE/ID/VERB. */
@@ -155,19 +155,19 @@ struct resource_path {
 };
 
 /* Split the path before decoding, so that %2F stays inside a key (HE1). `noun` names the first segment in errors. */
-static int resource_split_path(struct word path, const char *noun, struct resource_path *ret, char *why)
+static int resource_split_path(struct slice path, const char *noun, struct resource_path *ret, char *why)
 {
     *ret = (struct resource_path){.count = 1};
-    for (size_t i = 0; i < path.bytes; i++)
-        if (path.text[i] == '/') ret->count++;
-    const struct word first = word_split(&path, '/');
-    const struct word middle = word_split(&path, '/');
+    for (size_t i = 0; i < path.size; i++)
+        if (path.data[i] == '/') ret->count++;
+    const struct slice first = slice_split(&path, '/');
+    const struct slice middle = slice_split(&path, '/');
 
     if (ret->count > 3) return REFUSE_REQUEST(404, why, "the path has too many parts; write a / in a key as %%2F");
     if (!resource_read_name(first, ret->first))
-        return REFUSE_REQUEST(404, why, "there is no %s `%.*s`", noun, WORD_SHOWN(first));
+        return REFUSE_REQUEST(404, why, "there is no %s `%.*s`", noun, SLICE_SHOWN(first));
     if (ret->count == 3 && !resource_read_name(path, ret->last))
-        return REFUSE_REQUEST(404, why, "there is no message or query `%.*s`", WORD_SHOWN(path));
+        return REFUSE_REQUEST(404, why, "there is no message or query `%.*s`", SLICE_SHOWN(path));
     if (resource_decode(middle, false, ret->middle, sizeof ret->middle)) return 0;
     return REFUSE_REQUEST(400, why, "a key has up to %d bytes, without %%00; write a %% in a key as %%25",
                           LOCKSTEP_KEY_BYTES_MAX);
@@ -175,33 +175,33 @@ static int resource_split_path(struct word path, const char *noun, struct resour
 
 enum root { ROOT_ENTITIES, ROOT_EVENTS, ROOT_JOBS, ROOT_STATE, ROOT_SCHEMA, ROOT_NONE };
 
-static enum root resource_take_root(struct word *path)
+static enum root resource_take_root(struct slice *path)
 {
-    if (word_take(path, "/v1/entities/")) return ROOT_ENTITIES;
-    if (word_take(path, "/v1/events/")) return ROOT_EVENTS;
-    if (word_take(path, "/v1/jobs/")) return ROOT_JOBS;
-    if (word_take(path, "/v1/state/")) return ROOT_STATE;
-    if (word_is(*path, "/v1/openapi.json")) return ROOT_SCHEMA;
+    if (slice_take(path, "/v1/entities/")) return ROOT_ENTITIES;
+    if (slice_take(path, "/v1/events/")) return ROOT_EVENTS;
+    if (slice_take(path, "/v1/jobs/")) return ROOT_JOBS;
+    if (slice_take(path, "/v1/state/")) return ROOT_STATE;
+    if (slice_is(*path, "/v1/openapi.json")) return ROOT_SCHEMA;
     return ROOT_NONE;
 }
 
 bool resource_has_path(const struct http1_request *request)
 {
-    return resource_take_root(&(struct word){request->path, request->path_bytes}) != ROOT_NONE;
+    return resource_take_root(&(struct slice){request->path, request->path_bytes}) != ROOT_NONE;
 }
 
 bool resource_is_for_managed(const struct http1_request *request)
 {
-    const enum root root = resource_take_root(&(struct word){request->path, request->path_bytes});
+    const enum root root = resource_take_root(&(struct slice){request->path, request->path_bytes});
     return root == ROOT_JOBS || root == ROOT_STATE;
 }
 
 /* Choose the method for the rest of a path below /v1/state/. Returns 0, or an HTTP error status. */
-static int resource_choose_listing(struct word rest, struct resource *ret, char *why)
+static int resource_choose_listing(struct slice rest, struct resource *ret, char *why)
 {
-    if (word_is(rest, "tables")) ret->kind = KIND_LIST_TABLES;
-    if (word_is(rest, "rows")) ret->kind = KIND_LIST_ROWS;
-    if (word_is(rest, "keys")) ret->kind = KIND_LIST_KEYS;
+    if (slice_is(rest, "tables")) ret->kind = KIND_LIST_TABLES;
+    if (slice_is(rest, "rows")) ret->kind = KIND_LIST_ROWS;
+    if (slice_is(rest, "keys")) ret->kind = KIND_LIST_KEYS;
 
     if (ret->kind != KIND_PLAIN) return 0;
     return REFUSE_REQUEST(404, why, "write /v1/state/tables, /v1/state/rows?table=NAME or /v1/state/keys");
@@ -231,9 +231,9 @@ static int resource_choose_kind(enum root root, const struct resource_path *path
 static bool resource_build(const struct http1_request *request, const struct resource_path *path,
                            struct resource *resource, struct pb_builder *builder)
 {
-    struct word parameters = {request->query, request->query_bytes};
-    const struct word body = word_of_bytes(request->body, request->body_bytes);
-    const struct word id = word_of_bytes(request->last_event_id.at, request->last_event_id.bytes);
+    struct slice parameters = {request->query, request->query_bytes};
+    const struct slice body = slice_of_bytes(request->body, request->body_bytes);
+    const struct slice id = slice_of_bytes(request->last_event_id.data, request->last_event_id.size);
     const enum pb_kind kind = resource->kind;
     if (kind == KIND_GET_SCHEMA) return resource_put_parameters(builder, parameters, "type", "type");
     if (kind == KIND_LIST_TABLES || kind == KIND_LIST_ROWS || kind == KIND_LIST_KEYS)
@@ -241,15 +241,15 @@ static bool resource_build(const struct http1_request *request, const struct res
 
     /* The first field of every other request is the queue or the address. */
     const bool is_job = kind >= KIND_TAKE;
-    const struct word subject = is_job ? word_of(path->first) : address_text(&resource->address);
-    if (!pb_builder_put(builder, word_of(builder->type->fields->name), subject)) return false;
+    const struct slice subject = is_job ? slice_of(path->first) : address_text(&resource->address);
+    if (!pb_builder_put(builder, slice_of(builder->type->fields->name), subject)) return false;
     if (kind == KIND_LIST) return resource_put_parameters(builder, parameters, NULL, NULL);
 
     /* A reconnecting EventSource keeps its URL, so the bookmark in Last-Event-ID overrides the one in `after`. */
     if (kind == KIND_PLAIN) {
         const size_t before = buffer_count(builder->to);
         if (!resource_put_parameters(builder, parameters, "after", "bookmark")) return false;
-        if (id.bytes > 0) buffer_truncate(builder->to, before);
+        if (id.size > 0) buffer_truncate(builder->to, before);
         pb_append(builder->to, &(struct pb_watch_entities_request){.bookmark = id});
         resource->is_resumed = buffer_count(builder->to) > before;
         return true;
@@ -258,13 +258,13 @@ static bool resource_build(const struct http1_request *request, const struct res
     if (path->count == 3) {
         const char *field = is_job ? "id" : "message";
         const char *value = is_job ? path->middle : path->last;
-        if (!pb_builder_put(builder, word_of(field), word_of(value))) return false;
+        if (!pb_builder_put(builder, slice_of(field), slice_of(value))) return false;
     }
 
     /* A query takes its fields from the URL. Any other request accepts no parameters here. */
     if (kind == KIND_READ) return resource_put_query_fields(builder, parameters);
     if (!resource_put_parameters(builder, parameters, "", NULL)) return false;
-    return kind == KIND_ASK ? pb_builder_put(builder, word_of("fields"), body) : pb_builder_read(builder, body);
+    return kind == KIND_ASK ? pb_builder_put(builder, slice_of("fields"), body) : pb_builder_read(builder, body);
 }
 
 /* The value of the Allow header. */
@@ -277,7 +277,7 @@ static const char *resource_allowed_methods(enum root root, enum pb_kind kind, b
 
 int resource_read(const struct http1_request *request, struct resource *ret, struct buffer *to, char *why)
 {
-    struct word rest = {request->path, request->path_bytes};
+    struct slice rest = {request->path, request->path_bytes};
     struct resource_path path = {0};
     char address[ADDRESS_BYTES + 1] = "";
     const enum root root = resource_take_root(&rest);
@@ -304,7 +304,7 @@ int resource_read(const struct http1_request *request, struct resource *ret, str
         return REFUSE_REQUEST(400, why, "a GET has no body; send a message by POST, and a query's fields in the URL");
 
     text_append(address, sizeof address, "%s%s%s", path.first, path.count > 1 ? "/" : "", path.middle);
-    address_set(&ret->address, word_of(address));
+    address_set(&ret->address, slice_of(address));
     struct pb_builder builder = {method != NULL ? method->request : &pb_watch_entities_request, to, why, 0};
     return resource_build(request, &path, ret, &builder) ? 0 : 400;
 }
@@ -312,21 +312,21 @@ int resource_read(const struct http1_request *request, struct resource *ret, str
 /* --- responses --- */
 
 /* Whether this value of JSON is a whole number that a client may round. */
-static bool resource_is_inexact(struct word value)
+static bool resource_is_inexact(struct slice value)
 {
-    (void)word_take(&value, "-");
-    return word_to_number(value) > RESOURCE_EXACT_MAX;
+    (void)slice_take(&value, "-");
+    return slice_to_number(value) > RESOURCE_EXACT_MAX;
 }
 
 /* Copy a JSON record, quoting the integers that JavaScript would round. */
-static void resource_write_record(struct json *json, const char *key, struct word record)
+static void resource_write_record(struct json *json, const char *key, struct slice record)
 {
     /* Everything before `copied` is already in the output. Unchanged text is copied in runs between the quoted
      * numbers. */
-    const char *copied = record.text, *end = record.text + record.bytes;
+    const char *copied = record.data, *end = record.data + record.size;
     json_verbatim(json, key, "", 0); /* writes only the key */
 
-    for (const char *at = record.text; at < end; at++) {
+    for (const char *at = record.data; at < end; at++) {
         const char *value = at;
         if (*at == '"') {
             /* Skip the string, so that digits inside are left alone. */
@@ -335,7 +335,7 @@ static void resource_write_record(struct json *json, const char *key, struct wor
             if (at == end) break;
         } else if (*at == '-' || (*at >= '0' && *at <= '9')) {
             while (at + 1 < end && at[1] != ',' && at[1] != ']' && at[1] != '}') at++;
-            if (!resource_is_inexact(word_between(value, at + 1))) continue;
+            if (!resource_is_inexact(slice_between(value, at + 1))) continue;
 
             buffer_append(json->buffer, copied, (size_t)(value - copied));
             buffer_print(json->buffer, "\"%.*s\"", (int)(at + 1 - value), value);
@@ -345,9 +345,9 @@ static void resource_write_record(struct json *json, const char *key, struct wor
     buffer_append(json->buffer, copied, (size_t)(end - copied));
 }
 
-static void resource_write_word(struct json *json, const char *key, struct word word)
+static void resource_write_slice(struct json *json, const char *key, struct slice word)
 {
-    json_bytes(json, key, (const uint8_t *)word.text, word.bytes);
+    json_bytes(json, key, (const uint8_t *)word.data, word.size);
 }
 
 static void resource_write_timer(struct json *json, uint64_t due_ns)
@@ -358,17 +358,17 @@ static void resource_write_timer(struct json *json, uint64_t due_ns)
         json_text(json, "timer", text_write_time(due_ns, 9).text);
 }
 
-static void resource_write_address(struct json *json, struct word address)
+static void resource_write_address(struct json *json, struct slice address)
 {
-    resource_write_word(json, "type", word_split(&address, '/'));
-    resource_write_word(json, "key", address);
+    resource_write_slice(json, "type", slice_split(&address, '/'));
+    resource_write_slice(json, "key", address);
 }
 
 static void resource_write_entity(struct json *json, const struct pb_entity *entity)
 {
     json_object(json, NULL);
     resource_write_address(json, entity->address);
-    resource_write_word(json, "phase", entity->phase);
+    resource_write_slice(json, "phase", entity->phase);
     json_bool(json, "stopped", entity->stopped);
     if (entity->ended) json_bool(json, "ended", true);
     resource_write_timer(json, entity->timer_ns);
@@ -383,8 +383,8 @@ static void resource_write_event(const struct resource *resource, const struct p
                                  struct buffer *to)
 {
     struct json json = json_to_buffer(to);
-    const bool has_data = event->absent || event->entity.address.bytes > 0;
-    buffer_print(to, "%sid: %.*s\n%s%s", has_data ? "" : ":\n", WORD_WHOLE(event->bookmark),
+    const bool has_data = event->absent || event->entity.address.size > 0;
+    buffer_print(to, "%sid: %.*s\n%s%s", has_data ? "" : ":\n", SLICE_WHOLE(event->bookmark),
                  event->absent ? "event: absent\n" : "", has_data ? "data: " : "");
 
     if (event->absent) {
@@ -400,13 +400,13 @@ static void resource_write_event(const struct resource *resource, const struct p
 static void resource_write_job(struct json *json, const struct pb_job *job)
 {
     json_object(json, NULL);
-    resource_write_word(json, "id", job->id);
+    resource_write_slice(json, "id", job->id);
     json_number(json, "attempt", job->attempt);
-    if (job->origin.bytes == 0) {
-        resource_write_word(json, "data", job->data);
+    if (job->origin.size == 0) {
+        resource_write_slice(json, "data", job->data);
     } else {
-        resource_write_word(json, "origin", job->origin);
-        resource_write_word(json, "message", job->message);
+        resource_write_slice(json, "origin", job->origin);
+        resource_write_slice(json, "message", job->message);
         resource_write_record(json, "fields", job->fields);
     }
     json_end(json);
@@ -418,11 +418,11 @@ static void resource_write_rows(struct json *json, struct pb_list_rows_response 
     json_array(json, "rows");
     for (struct pb_table_row row; pb_next(&page->rows, &row);) {
         json_object(json, NULL);
-        resource_write_word(json, "id", row.id);
-        if (row.row.bytes > 0)
+        resource_write_slice(json, "id", row.id);
+        if (row.row.size > 0)
             resource_write_record(json, "row", row.row);
         else
-            resource_write_word(json, "error", row.error);
+            resource_write_slice(json, "error", row.error);
         json_end(json);
     }
     json_end(json);
@@ -435,8 +435,8 @@ static void resource_write_rows(struct json *json, struct pb_list_rows_response 
 static void resource_write_members(enum pb_kind kind, union pb_any *response, struct json *json)
 {
     if (kind == KIND_ASK || kind == KIND_READ) {
-        resource_write_word(json, "phase", response->ask_response.phase);
-        if (response->ask_response.answer.bytes > 0)
+        resource_write_slice(json, "phase", response->ask_response.phase);
+        if (response->ask_response.answer.size > 0)
             resource_write_record(json, "answer", response->ask_response.answer);
         return;
     }
@@ -447,8 +447,8 @@ static void resource_write_members(enum pb_kind kind, union pb_any *response, st
             resource_write_entity(json, &entity);
         json_end(json);
 
-        if (response->list_response.next.bytes > 0)
-            resource_write_word(json, "next", response->list_response.next);
+        if (response->list_response.next.size > 0)
+            resource_write_slice(json, "next", response->list_response.next);
         else
             json_null(json, "next");
         return;
@@ -460,7 +460,7 @@ static void resource_write_members(enum pb_kind kind, union pb_any *response, st
     json_end(json);
 }
 
-bool resource_write(const struct resource *resource, struct word bytes, struct buffer *to)
+bool resource_write(const struct resource *resource, struct slice bytes, struct buffer *to)
 {
     const enum pb_kind kind = resource->kind;
     const struct pb_type *type = kind != KIND_PLAIN ? pb_method_of(kind)->response : &pb_watch_entities_response;
@@ -471,7 +471,7 @@ bool resource_write(const struct resource *resource, struct word bytes, struct b
     if (kind == KIND_PLAIN) {
         resource_write_event(resource, &response.watch_entities_response, to);
     } else if (kind == KIND_GET_SCHEMA) {
-        buffer_print(to, "%.*s\n", WORD_WHOLE(response.schema.openapi));
+        buffer_print(to, "%.*s\n", SLICE_WHOLE(response.schema.openapi));
     } else if (kind == KIND_SHOW) {
         resource_write_entity(&json, &response.show_response.entity);
     } else if (kind == KIND_LIST_ROWS) {

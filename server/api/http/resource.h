@@ -30,7 +30,7 @@ int resource_read(const struct http1_request *request, struct resource *ret, str
 
 /* Add a response as JSON, or as a server-sent event (the HTML Standard, section 9.2). false = the bytes are no such
  * response. */
-bool resource_write(const struct resource *resource, struct word response, struct buffer *to);
+bool resource_write(const struct resource *resource, struct slice response, struct buffer *to);
 
 /* The HTTP status for the code of an Error. */
 int resource_status_of(int32_t code);

@@ -20,29 +20,29 @@ struct health_watch {
     enum serving status; /* the last status sent; 0: none */
 };
 
-static enum health_service health_service_of(const struct api *api, struct grpc_text name)
+static enum health_service health_service_of(const struct api *api, struct slice name)
 {
     static const char *const names[] = {
         [HEALTH_PROCESS] = "", [HEALTH_LOCKSTEP] = "lockstep.v1.Lockstep", [HEALTH_LEADER] = "lockstep.leader"};
     for (int i = 0; i < HEALTH_UNKNOWN; i++)
-        if (grpc_text_equals(name, names[i])) return (enum health_service)i;
-    const struct lockstep_bytes bytes = {name.at, name.bytes};
+        if (slice_is(name, names[i])) return (enum health_service)i;
+    const struct lockstep_bytes bytes = {name.data, name.size};
     return service_table_find_service(node_service(api->node), bytes) != NULL ? HEALTH_LOCKSTEP : HEALTH_UNKNOWN;
 }
 
 /* Read the service name from a request. Returns false if the request is malformed, and the call has ended. */
-static bool health_request_read(struct call *call, const uint8_t *bytes, size_t n, struct grpc_text *ret)
+static bool health_request_read(struct call *call, const uint8_t *bytes, size_t n, struct slice *ret)
 {
     struct lockstep_wire wire = lockstep_wire_of(bytes, n);
     struct lockstep_wire_field field;
-    struct grpc_text name = {"", 0};
+    struct slice name = {"", 0};
     int rc;
 
     while ((rc = lockstep_wire_next(&wire, &field)) == 1)
         if (field.number == 1 && field.type == LOCKSTEP_WIRE_BYTES)
-            name = (struct grpc_text){(const char *)field.bytes, field.count};
+            name = (struct slice){(const char *)field.bytes, field.count};
 
-    *ret = (struct grpc_text){name.at, MIN(name.bytes, LOCKSTEP_METHOD_PATH_BYTES_MAX)}; /* longer than any service */
+    *ret = (struct slice){name.data, MIN(name.size, LOCKSTEP_METHOD_PATH_BYTES_MAX)}; /* longer than any service */
     if (rc != 0) call_fail(call, LOCKSTEP_EINVAL, "the request");
     return rc == 0;
 }
@@ -68,7 +68,7 @@ static size_t health_response_put(uint8_t to[2], enum serving status)
 static void health_check_message(struct call *call, const uint8_t *bytes, size_t n)
 {
     struct api *api = call->connection->api;
-    struct grpc_text name;
+    struct slice name;
     uint8_t response[2];
     if (!health_request_read(call, bytes, n, &name)) return;
 
@@ -87,7 +87,7 @@ static void health_watch_writable(struct call *call)
 {
     struct api *api = call->connection->api;
     uint8_t response[2];
-    const struct grpc_text name = {call->health_watch->service, call->health_watch->service_bytes};
+    const struct slice name = {call->health_watch->service, call->health_watch->service_bytes};
     enum serving status = health_status_of(api, health_service_of(api, name));
     if (status == call->health_watch->status) return;
 
@@ -99,15 +99,15 @@ static void health_watch_writable(struct call *call)
 static void health_watch_message(struct call *call, const uint8_t *bytes, size_t n)
 {
     struct api *api = call->connection->api;
-    struct grpc_text name;
+    struct slice name;
     if (call->queue != NULL) {
         call_finish(call, GRPC_INVALID_ARGUMENT, "this method takes one message");
         return;
     }
     if (!health_request_read(call, bytes, n, &name)) return;
 
-    call->health_watch->service_bytes = name.bytes;
-    memcpy(call->health_watch->service, name.at, name.bytes);
+    call->health_watch->service_bytes = name.size;
+    memcpy(call->health_watch->service, name.data, name.size);
     call_enqueue(call, &api->watches);
     health_watch_writable(call);
 }

@@ -690,13 +690,13 @@ int http_status_json(struct connection *connection, const struct http1_request *
     Lockstep__V1__OverviewRequest request = LOCKSTEP__V1__OVERVIEW_REQUEST__INIT;
     request.since = UINT64_MAX; /* no parameter: omit the history */
 
-    struct word since = {http->query, http->query_bytes};
-    if (since.bytes > 0) {
-        const bool has_key = word_take(&since, "since=");
-        request.since = word_to_number(since);
+    struct slice since = {http->query, http->query_bytes};
+    if (since.size > 0) {
+        const bool has_key = slice_take(&since, "since=");
+        request.since = slice_to_number(since);
 
-        /* word_to_number() also returns 0 for malformed text. */
-        if (!has_key || (request.since == 0 && !word_is(since, "0"))) {
+        /* slice_to_number() also returns 0 for malformed text. */
+        if (!has_key || (request.since == 0 && !slice_is(since, "0"))) {
             buffer_print(body, "the only parameter is since, which is 0, or history.next of the previous answer\n");
             return 400;
         }

@@ -30,7 +30,7 @@ const char *access_permission_name(enum permission permission)
 static unsigned access_permission_parse(const struct config_value *value)
 {
     for (unsigned i = 0; value->type == CONFIG_STRING && i < PERMISSION_COUNT; i++)
-        if (strcmp(value->as.string.text, permission_names[i]) == 0) return 1u << i;
+        if (strcmp(value->as.string.data, permission_names[i]) == 0) return 1u << i;
     return 0;
 }
 
@@ -63,7 +63,7 @@ static unsigned access_limited_parse(const struct config_value *value)
     static_assert(sizeof "write" + LOCKSTEP_WORD_BYTES <= ACCESS_LIMITED_BYTES, "the longest permission fits");
 
     for (size_t i = 0; value->type == CONFIG_STRING && i < sizeof kinds / sizeof *kinds; i++) {
-        const char *text = value->as.string.text;
+        const char *text = value->as.string.data;
         size_t bytes = strlen(kinds[i].prefix);
         if (strncmp(text, kinds[i].prefix, bytes) == 0 && kinds[i].is_valid(text + bytes)) return kinds[i].permissions;
     }
@@ -99,7 +99,7 @@ static int access_row_read(const struct config *config, const struct config_valu
     text_append(row->name, sizeof row->name, "%s", list->key);
     for (const struct config_value *value = list->as.children.first; value != NULL; value = value->next) {
         unsigned permission = access_permission_parse(value), limited = access_limited_parse(value);
-        if (limited != 0 && !access_limited_add(row, value->as.string.text))
+        if (limited != 0 && !access_limited_add(row, value->as.string.data))
             return config_complain(config, value->place, error,
                                    "%s has more than %d limited permissions; grant \"read\" or \"write\" instead",
                                    list->key, ACCESS_LIMITED_MAX);
@@ -167,7 +167,7 @@ static int access_map_read(const struct config *config, const char *table_name, 
              name = is_list ? name->next : NULL) {
             char why[TLS_WHY_BYTES_MAX] = "certificate_name has no string; write one, such as \"DNS:a.example.org\"";
             if (name->type == CONFIG_STRING &&
-                certificate_map_add(map, name->as.string.text, kind, holder->key, why) == 0)
+                certificate_map_add(map, name->as.string.data, kind, holder->key, why) == 0)
                 continue;
             return config_complain(config, name->place, error, "%s", why);
         }

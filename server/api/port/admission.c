@@ -63,11 +63,11 @@ bool admission_welcome(struct connection *connection)
     return connection_admit(connection, holder->name);
 }
 
-int admission_read_client(struct connection *connection, struct word input)
+int admission_read_client(struct connection *connection, struct slice input)
 {
     struct admission_state *pass = &connection->pass;
-    struct word rest = input, name = word_of("");
-    const bool has_line = word_take(&rest, RPC_WORKS_FOR);
+    struct slice rest = input, name = slice_of("");
+    const bool has_line = slice_take(&rest, RPC_WORKS_FOR);
 
     if (!pass->may_work_for) {
         if (!has_line) return 0;
@@ -77,10 +77,10 @@ int admission_read_client(struct connection *connection, struct word input)
 
     /* The line may be split across reads: wait for the newline, or for the rest of the keyword. */
     if (has_line) {
-        name = word_before(rest, '\n');
-        if (name.bytes >= COMMAND_CLIENT_BYTES_MAX) return LOCKSTEP_EPROTO;
-        if (name.bytes == rest.bytes) return LOCKSTEP_EUNAVAILABLE;
-    } else if (memcmp(input.text, RPC_WORKS_FOR, MIN(input.bytes, strlen(RPC_WORKS_FOR))) == 0) {
+        name = slice_before(rest, '\n');
+        if (name.size >= COMMAND_CLIENT_BYTES_MAX) return LOCKSTEP_EPROTO;
+        if (name.size == rest.size) return LOCKSTEP_EUNAVAILABLE;
+    } else if (memcmp(input.data, RPC_WORKS_FOR, MIN(input.size, strlen(RPC_WORKS_FOR))) == 0) {
         return LOCKSTEP_EUNAVAILABLE;
     }
 
@@ -88,11 +88,11 @@ int admission_read_client(struct connection *connection, struct word input)
     pass->may_work_for = false;
     pass->works_for = has_line;
     pass->client = has_line ? (struct holder){.kind = HOLDER_CLIENT} : *tls_peer_holder(connection->tls);
-    memcpy(pass->client.name, name.text, name.bytes);
-    if (name.bytes > 0 && !command_client_is_valid(pass->client.name, name.bytes + 1)) return LOCKSTEP_EPROTO;
+    memcpy(pass->client.name, name.data, name.size);
+    if (name.size > 0 && !command_client_is_valid(pass->client.name, name.size + 1)) return LOCKSTEP_EPROTO;
 
     if (!connection_admit(connection, pass->client.name[0] != 0 ? pass->client.name : NULL)) return LOCKSTEP_EFULL;
-    return has_line ? (int)(name.text + name.bytes + 1 - input.text) : 0;
+    return has_line ? (int)(name.data + name.size + 1 - input.data) : 0;
 }
 
 void admission_refuse(struct connection *connection, const char *why)

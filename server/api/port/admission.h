@@ -4,7 +4,7 @@
 #ifndef LOCKSTEP_SERVER_API_PORT_ADMISSION_H
 #define LOCKSTEP_SERVER_API_PORT_ADMISSION_H
 
-#include "base/word.h"
+#include "base/slice.h"
 #include "proto/grpc/grpc.h"
 #include "proto/rpc.h"
 #include "proto/tls/tls.h"
@@ -71,7 +71,7 @@ unsigned admission_unlimited_permissions(const struct connection *connection);
 /* Parse a relay's optional first line, and admit the connection if admission_welcome() has deferred that (F12).
  * Returns the number of bytes consumed, or EUNAVAILABLE if more are needed. On any other error, close the
  * connection. */
-int admission_read_client(struct connection *connection, struct word input);
+int admission_read_client(struct connection *connection, struct slice input);
 
 /* --- time --- */
 

@@ -167,7 +167,7 @@ static bool grpc_begin(struct connection *connection)
                                             .conn_send_bytes_max = API_CONN_SEND_BYTES_MAX,
                                             .messages_bytes_max = API_CONN_SEND_BYTES_MAX +
                                                                   4 * (size_t)api->options.grpc_message_bytes_max,
-                                            .untouched = {grpc_text("lockstep-outcome"), grpc_text("not-appended")}};
+                                            .untouched = {slice_of("lockstep-outcome"), slice_of("not-appended")}};
 
     connection->kind = CONNECTION_GRPC;
     connection->active_ns = api_now_ns(api);
@@ -288,7 +288,8 @@ static bool connection_sniff(struct connection *connection, const uint8_t *bytes
 
     /* A relay's first line precedes the protocol. Rejections close the connection here, because returning false
      * would count them as protocol errors. */
-    const int used = admission_read_client(connection, word_of_bytes(connection->in, input_buffered_bytes(connection)));
+    const int used =
+        admission_read_client(connection, slice_of_bytes(connection->in, input_buffered_bytes(connection)));
     if (used < 0 && used != LOCKSTEP_EUNAVAILABLE) api_connection_close(connection);
     if (used < 0) return true;
     if (used > 0) {

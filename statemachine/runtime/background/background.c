@@ -15,7 +15,7 @@
 
 enum { TICK_WORK_MAX = 4096 };
 
-int32_t background_read_request(struct background *b, uint32_t kind, bool is_query, struct word bytes,
+int32_t background_read_request(struct background *b, uint32_t kind, bool is_query, struct slice bytes,
                                 union pb_any *ret)
 {
     const struct pb_method *method = pb_method_of(kind);
@@ -92,12 +92,12 @@ void rewinds_remove_first(struct rewinds *rewinds)
     rewinds->items[rewinds->count] = (struct rewind){0};
 }
 
-bool rewind_affects(const struct rewind *rewind, struct word mark)
+bool rewind_affects(const struct rewind *rewind, struct slice mark)
 {
     uint64_t position;
-    if (mark.bytes != sizeof position) return true;
+    if (mark.size != sizeof position) return true;
 
-    memcpy(&position, mark.text, sizeof position);
+    memcpy(&position, mark.data, sizeof position);
     return position < rewind->position;
 }
 

@@ -32,8 +32,8 @@ enum {
 };
 
 struct system_row {
-    struct word record; /* has no alignment */
-    uint64_t due_ns;    /* NEVER = the row has no timer */
+    struct slice record; /* has no alignment */
+    uint64_t due_ns;     /* NEVER = the row has no timer */
 };
 
 /* A list of numbered system rows, and a row's place in a list. 0 = no row. */
@@ -66,15 +66,15 @@ enum job_return { JOB_RETURN_HANDLED, JOB_RETURN_NOT_HANDLED, JOB_RETURN_LATER }
 struct background_hooks {
     /* The store. A record is valid until the next change. `write` makes the record of `head` and `text`, which lie
      * in no row. */
-    bool (*find)(const struct background *b, uint8_t type, struct word key, struct system_row *ret);
-    void (*write)(struct background *b, uint8_t type, struct word key, struct word head, struct word text,
+    bool (*find)(const struct background *b, uint8_t type, struct slice key, struct system_row *ret);
+    void (*write)(struct background *b, uint8_t type, struct slice key, struct slice head, struct slice text,
                   uint64_t due_ns);
-    void (*remove)(struct background *b, uint8_t type, struct word key);
+    void (*remove)(struct background *b, uint8_t type, struct slice key);
 
     /* Read the bytes that the runtime gave to jobs_add() or dead_letters_keep(). The result is valid until the next
      * such call. */
-    struct pb_job (*describe_job)(struct background *b, struct word request);
-    struct pb_dead_letter (*describe_dead_letter)(struct background *b, struct word text);
+    struct pb_job (*describe_job)(struct background *b, struct slice request);
+    struct pb_dead_letter (*describe_dead_letter)(struct background *b, struct slice text);
 
     /* Tell the state machine that a job has used up its attempts (Y16). The state machine may add jobs meanwhile. */
     enum job_return (*return_job)(struct background *b, const struct job *job);
@@ -133,19 +133,20 @@ static inline bool background_reply_is_full(const struct background *b)
 /* --- system_rows.c --- */
 
 /* The key of a numbered system row. It is valid until the end of the enclosing block. */
-#define NUMBER_KEY(number) ((struct word){(const char *)&(const uint64_t){number}, sizeof(uint64_t)})
+#define NUMBER_KEY(number) ((struct slice){(const char *)&(const uint64_t){number}, sizeof(uint64_t)})
 /* Copy a system row; the rest of `bytes` becomes 0. false = there is no such row. */
-bool system_row_read(const struct background *b, uint8_t type, struct word key, void *to, size_t bytes);
-void system_row_write(struct background *b, uint8_t type, struct word key, const void *from, size_t bytes);
-void system_row_remove(struct background *b, uint8_t type, struct word key);
+bool system_row_read(const struct background *b, uint8_t type, struct slice key, void *to, size_t bytes);
+void system_row_write(struct background *b, uint8_t type, struct slice key, const void *from, size_t bytes);
+void system_row_remove(struct background *b, uint8_t type, struct slice key);
 
 /* The same for a row with a head, a text and a timer. The text is copied to `to`, which has the size of the
  * runtime's longest row. */
-bool system_row_load(const struct background *b, uint8_t type, struct word key, void *head, size_t head_bytes, char *to,
-                     struct word *ret_text);
-void system_row_store(struct background *b, uint8_t type, struct word key, const void *head, size_t head_bytes,
-                      struct word text, uint64_t due_ns);
-void system_row_set_timer(struct background *b, uint8_t type, struct word key, uint64_t due_ns); /* if the row exists */
+bool system_row_load(const struct background *b, uint8_t type, struct slice key, void *head, size_t head_bytes,
+                     char *to, struct slice *ret_text);
+void system_row_store(struct background *b, uint8_t type, struct slice key, const void *head, size_t head_bytes,
+                      struct slice text, uint64_t due_ns);
+void system_row_set_timer(struct background *b, uint8_t type, struct slice key,
+                          uint64_t due_ns); /* if the row exists */
 
 /* Change a list, and the neighbours of a system row. The caller stores the list and the row itself.
  * links_at  the offset of the links in each row of the list */
@@ -169,13 +170,13 @@ struct dead_letter {
         /* Chosen by the runtime. Dead letters with the same owner and text count as copies of one dead letter. */
         uint64_t owner;
     } head;
-    struct word text;
+    struct slice text;
 };
 
 /* Store a dead letter. dead_letters_keep() also emits an event; dead_letters_insert() adds `copies` silently, and
  * returns the id. */
-void dead_letters_keep(struct background *b, struct word text, uint64_t owner);
-uint64_t dead_letters_insert(struct background *b, struct word text, uint64_t owner, uint64_t copies);
+void dead_letters_keep(struct background *b, struct slice text, uint64_t owner);
+uint64_t dead_letters_insert(struct background *b, struct slice text, uint64_t owner, uint64_t copies);
 int32_t dead_letter_find(struct background *b, uint64_t id, struct dead_letter *ret);
 void dead_letter_remove_copies(struct background *b, struct dead_letter *dead_letter, uint64_t copies);
 int32_t dead_letters_list(struct background *b, uint64_t page);
@@ -198,7 +199,7 @@ struct job_queue {
  * the default settings. */
 void queue_load(const struct background *b, uint64_t number, struct job_queue *ret);
 void queue_find(const struct background *b, const char *name, struct job_queue *ret);
-int32_t queue_read(struct background *b, struct word name, struct job_queue *ret);
+int32_t queue_read(struct background *b, struct slice name, struct job_queue *ret);
 
 /* Give a queue a number if it has none. queue_store() must follow. */
 void queue_create(struct background *b, struct job_queue *queue);
@@ -206,7 +207,7 @@ void queue_create(struct background *b, struct job_queue *queue);
 /* Write a queue back, or remove it if it has neither jobs nor settings. */
 void queue_store(struct background *b, struct job_queue *queue);
 int32_t queues_configure(struct background *b, const struct pb_queue_settings *wanted);
-int32_t queues_describe(struct background *b, struct word name);
+int32_t queues_describe(struct background *b, struct slice name);
 int32_t queues_list(struct background *b, uint64_t page);
 
 /* Add the statistics of the queues, the jobs and the dead letters (O8). */
@@ -231,27 +232,27 @@ struct job {
         uint32_t lease_ms;
         uint16_t state, why_bytes;
     } head;
-    struct word text; /* the request, and then the reason of the last failure */
+    struct slice text; /* the request, and then the reason of the last failure */
     struct job_queue queue;
 };
 
-static inline struct word job_request(const struct job *job)
+static inline struct slice job_request(const struct job *job)
 {
-    return (struct word){job->text.text, job->text.bytes - job->head.why_bytes};
+    return (struct slice){job->text.data, job->text.size - job->head.why_bytes};
 }
 
-static inline struct word job_why(const struct job *job)
+static inline struct slice job_why(const struct job *job)
 {
-    return (struct word){job->text.text + job_request(job).bytes, job->head.why_bytes};
+    return (struct slice){job->text.data + job_request(job).size, job->head.why_bytes};
 }
 
-struct word job_id(const struct job *job, char to[JOB_ID_BYTES]);
+struct slice job_id(const struct job *job, char to[JOB_ID_BYTES]);
 
 /* The number that an id names, if the id has the right form. The number's remainder by BUCKETS is the job's bucket. */
-uint64_t job_number_of(struct word id);
+uint64_t job_number_of(struct slice id);
 
 /* Put a new job at the end of a queue, whose name is valid. The text of *ret is `request`. */
-void jobs_add(struct background *b, const char *queue, uint32_t bucket, uint64_t owner, struct word request,
+void jobs_add(struct background *b, const char *queue, uint32_t bucket, uint64_t owner, struct slice request,
               struct job *ret);
 
 /* Handle the end of a job's lease or back-off. `resumed_ns` is the end of the last outage, during which the worker
@@ -267,7 +268,7 @@ void jobs_rewind(const struct background *b, char *record, size_t bytes);
 /* For a move: remove a job, write its item to `to`, and return the item's end; NULL = there is no such job. The
  * second function adds such a job, which is untrusted, to the end of its queue. false = the item is wrong. */
 char *jobs_export(struct background *b, uint64_t number, char *to);
-bool jobs_import(struct background *b, uint64_t number, uint64_t due_ns, struct word item, size_t record_bytes_max);
+bool jobs_import(struct background *b, uint64_t number, uint64_t due_ns, struct slice item, size_t record_bytes_max);
 int32_t jobs_take(struct background *b, const struct pb_take_request *request);
 int32_t jobs_renew(struct background *b, const struct pb_renew_request *request);
 
@@ -284,7 +285,7 @@ int32_t jobs_list(struct background *b, const struct pb_list_jobs_request *reque
 #define BACKGROUND_RETRY_NS LOCKSTEP_SECONDS(10)
 
 /* Read the request of a method. */
-int32_t background_read_request(struct background *b, uint32_t kind, bool is_query, struct word bytes,
+int32_t background_read_request(struct background *b, uint32_t kind, bool is_query, struct slice bytes,
                                 union pb_any *ret);
 
 /* Serve a method that needs nothing of the runtime but its hooks. */
@@ -324,14 +325,14 @@ void rewinds_add(struct rewinds *rewinds, struct rewind rewind);
 void rewinds_remove_first(struct rewinds *rewinds);
 
 /* The mark to store with a timer that is set now. It is empty unless a pass is running, and lies in `rewinds`. */
-static inline struct word rewinds_mark(const struct rewinds *rewinds)
+static inline struct slice rewinds_mark(const struct rewinds *rewinds)
 {
-    if (rewinds->count == 0) return (struct word){"", 0};
-    return word_of_bytes(&rewinds->items[rewinds->count - 1].position, sizeof(uint64_t));
+    if (rewinds->count == 0) return (struct slice){"", 0};
+    return slice_of_bytes(&rewinds->items[rewinds->count - 1].position, sizeof(uint64_t));
 }
 
 /* Whether the timer with this mark was set before the rewind. */
-bool rewind_affects(const struct rewind *rewind, struct word mark);
+bool rewind_affects(const struct rewind *rewind, struct slice mark);
 
 /* The new due time of such a timer. `period_ns` is 0 if the timer does not repeat. */
 uint64_t rewind_due_ns(const struct rewind *rewind, uint64_t due_ns, uint64_t period_ns);

@@ -26,7 +26,7 @@ static void dead_letter_store(struct background *b, const struct dead_letter *de
 
 static uint64_t dead_letter_hash(const struct dead_letter *dead_letter)
 {
-    return XXH3_64bits_withSeed(dead_letter->text.text, dead_letter->text.bytes, dead_letter->head.owner);
+    return XXH3_64bits_withSeed(dead_letter->text.data, dead_letter->text.size, dead_letter->head.owner);
 }
 
 /* Describe a dead letter for a client. The result is valid until the next dead letter is loaded. */
@@ -52,13 +52,13 @@ static bool dead_letter_find_equal(struct background *b, struct dead_letter *dea
     if (!dead_letter_load(b, number, &kept)) return false;
 
     /* Equal hashes may be a collision. */
-    if (kept.head.owner != dead_letter->head.owner || !word_equals(kept.text, dead_letter->text)) return false;
+    if (kept.head.owner != dead_letter->head.owner || !slice_equals(kept.text, dead_letter->text)) return false;
 
     *dead_letter = kept;
     return true;
 }
 
-uint64_t dead_letters_insert(struct background *b, struct word text, uint64_t owner, uint64_t copies)
+uint64_t dead_letters_insert(struct background *b, struct slice text, uint64_t owner, uint64_t copies)
 {
     struct dead_letter dead_letter = {.head.owner = owner, .text = text};
     if (!dead_letter_find_equal(b, &dead_letter)) {
@@ -74,7 +74,7 @@ uint64_t dead_letters_insert(struct background *b, struct word text, uint64_t ow
     return dead_letter.number;
 }
 
-void dead_letters_keep(struct background *b, struct word text, uint64_t owner)
+void dead_letters_keep(struct background *b, struct slice text, uint64_t owner)
 {
     const uint64_t number = dead_letters_insert(b, text, owner, 1);
     if (b->events == NULL) return;

@@ -36,7 +36,7 @@ enum {
 static void job_sanitize_head(struct job *job)
 {
     job->head.state %= JOB_STATES;
-    if (job->head.why_bytes > job->text.bytes) job->head.why_bytes = 0;
+    if (job->head.why_bytes > job->text.size) job->head.why_bytes = 0;
 }
 
 /* Load a job, but not its queue. Returns false, with a zeroed head, if there is no such job. The text is in a shared
@@ -52,59 +52,59 @@ static bool job_load(struct background *b, uint64_t number, struct job *ret)
 
 /* Format the id as COUNT-MILLISECONDS-BUCKET. A restored cluster reuses counts, but at a later time, so ids stay
  * unique (Y17). */
-struct word job_id(const struct job *job, char to[JOB_ID_BYTES])
+struct slice job_id(const struct job *job, char to[JOB_ID_BYTES])
 {
     char *end = format_number(to, job->number / BUCKETS);
     *end++ = '-';
     end = format_number(end, job->head.made_ms);
     *end++ = '-';
     end = format_number(end, job->number % BUCKETS);
-    return word_between(to, end);
+    return slice_between(to, end);
 }
 
-uint64_t job_number_of(struct word id)
+uint64_t job_number_of(struct slice id)
 {
-    uint64_t count = word_to_number(word_split(&id, '-'));
-    (void)word_split(&id, '-');
-    return count * BUCKETS + word_to_number(id);
+    uint64_t count = slice_to_number(slice_split(&id, '-'));
+    (void)slice_split(&id, '-');
+    return count * BUCKETS + slice_to_number(id);
 }
 
-static int32_t job_refuse_absent(struct background *b, struct word id)
+static int32_t job_refuse_absent(struct background *b, struct slice id)
 {
-    return REFUSE(b, LOCKSTEP_ABSENT, "there is no job %.*s; another worker may have ended it", WORD_SHOWN(id));
+    return REFUSE(b, LOCKSTEP_ABSENT, "there is no job %.*s; another worker may have ended it", SLICE_SHOWN(id));
 }
 
 /* Load a job and its queue by id. Unless empty, `queue` must match, because the API server has checked the client's
  * permission against that name (Y29). */
-static int32_t job_find(struct background *b, struct word queue, struct word id, struct job *ret)
+static int32_t job_find(struct background *b, struct slice queue, struct slice id, struct job *ret)
 {
     char own[JOB_ID_BYTES];
-    if (!job_load(b, job_number_of(id), ret) || !word_equals(id, job_id(ret, own))) return job_refuse_absent(b, id);
+    if (!job_load(b, job_number_of(id), ret) || !slice_equals(id, job_id(ret, own))) return job_refuse_absent(b, id);
 
     queue_load(b, ret->head.queue, &ret->queue);
-    return queue.bytes == 0 || word_is(queue, ret->queue.name) ? 0 : job_refuse_absent(b, id);
+    return queue.size == 0 || slice_is(queue, ret->queue.name) ? 0 : job_refuse_absent(b, id);
 }
 
 /* Return the names of the clients that have taken a job, the latest first, each followed by a newline. A job without
  * such a row has a single empty name, so a cluster with anonymous workers stores nothing extra. */
-static struct word job_takers(const struct background *b, const struct job *job, char scratch[TAKERS_BYTES])
+static struct slice job_takers(const struct background *b, const struct job *job, char scratch[TAKERS_BYTES])
 {
     bool has_row = system_row_read(b, SYSTEM_ROW_WORKER, NUMBER_KEY(job->number), scratch, TAKERS_BYTES - 1);
     scratch[TAKERS_BYTES - 1] = 0;
-    return word_of(has_row ? scratch : "\n");
+    return slice_of(has_row ? scratch : "\n");
 }
 
 /* Put the current client first among the job's takers. Call this before the attempt is counted. */
 static void job_assign(struct background *b, const struct job *job)
 {
     char scratch[TAKERS_BYTES], takers[2 * TAKERS_BYTES];
-    struct word earlier = job->head.attempt != 0 ? job_takers(b, job, scratch) : word_of("");
+    struct slice earlier = job->head.attempt != 0 ? job_takers(b, job, scratch) : slice_of("");
 
     char *end = stpcpy(stpcpy(takers, b->client), "\n");
-    for (unsigned count = 1; earlier.bytes > 0 && count < TAKERS_MAX;) {
-        struct word name = word_split(&earlier, '\n');
-        if (word_is(name, b->client)) continue;
-        end = stpcpy(mempcpy(end, name.text, name.bytes), "\n");
+    for (unsigned count = 1; earlier.size > 0 && count < TAKERS_MAX;) {
+        struct slice name = slice_split(&earlier, '\n');
+        if (slice_is(name, b->client)) continue;
+        end = stpcpy(mempcpy(end, name.data, name.size), "\n");
         count++;
     }
 
@@ -114,15 +114,15 @@ static void job_assign(struct background *b, const struct job *job)
 }
 
 /* Like job_find(), but the job is only visible to the `takers_max` clients that took it most recently (Y30). */
-static int32_t job_find_own(struct background *b, struct word queue, struct word id, unsigned takers_max,
+static int32_t job_find_own(struct background *b, struct slice queue, struct slice id, unsigned takers_max,
                             struct job *ret)
 {
     char scratch[TAKERS_BYTES];
     int32_t code = job_find(b, queue, id, ret);
     if (code != 0) return code;
 
-    for (struct word takers = job_takers(b, ret, scratch); takers.bytes > 0 && takers_max > 0; takers_max--)
-        if (word_is(word_split(&takers, '\n'), b->client)) return 0;
+    for (struct slice takers = job_takers(b, ret, scratch); takers.size > 0 && takers_max > 0; takers_max--)
+        if (slice_is(slice_split(&takers, '\n'), b->client)) return 0;
     return job_refuse_absent(b, id);
 }
 
@@ -188,12 +188,12 @@ static void job_remove(struct background *b, struct job *job)
 }
 
 /* Replace the failure reason of the job that was loaded last. */
-static void job_set_failure_reason(struct background *b, struct job *job, struct word why)
+static void job_set_failure_reason(struct background *b, struct job *job, struct slice why)
 {
-    const size_t request_bytes = MIN(job_request(job).bytes, sizeof b->loaded_job - sizeof job->head - WHY_BYTES);
-    reason_format(b->loaded_job + request_bytes, "%.*s", (int)MIN(why.bytes, WHY_BYTES), why.text);
+    const size_t request_bytes = MIN(job_request(job).size, sizeof b->loaded_job - sizeof job->head - WHY_BYTES);
+    reason_format(b->loaded_job + request_bytes, "%.*s", (int)MIN(why.size, WHY_BYTES), why.data);
     job->head.why_bytes = (uint16_t)strlen(b->loaded_job + request_bytes);
-    job->text.bytes = request_bytes + job->head.why_bytes;
+    job->text.size = request_bytes + job->head.why_bytes;
 }
 
 /* --- for the runtime --- */
@@ -215,7 +215,7 @@ void jobs_rewind(const struct background *b, char *record, size_t bytes)
     memcpy(record, &head, sizeof head);
 }
 
-void jobs_add(struct background *b, const char *queue, uint32_t bucket, uint64_t owner, struct word request,
+void jobs_add(struct background *b, const char *queue, uint32_t bucket, uint64_t owner, struct slice request,
               struct job *ret)
 {
     lk_assert(bucket < BUCKETS);
@@ -273,7 +273,7 @@ void jobs_timer(struct background *b, uint64_t number, uint64_t resumed_ns, bool
     }
 
     queue_load(b, job.head.queue, &job.queue);
-    if (job.head.state == JOB_STATE_TAKEN) job_set_failure_reason(b, &job, word_of("the worker did not answer"));
+    if (job.head.state == JOB_STATE_TAKEN) job_set_failure_reason(b, &job, slice_of("the worker did not answer"));
     if (job_has_attempts(&job))
         job_offer(b, &job);
     else
@@ -296,26 +296,26 @@ char *jobs_export(struct background *b, uint64_t number, char *to)
     queue_load(b, job.head.queue, &job.queue);
     char *end = mempcpy(to, &job.head, sizeof job.head);
     end = mempcpy(end, job.queue.name, sizeof job.queue.name);
-    end = stpcpy(end, job_takers(b, &job, scratch).text) + 1;
-    end = mempcpy(end, job.text.text, job.text.bytes);
+    end = stpcpy(end, job_takers(b, &job, scratch).data) + 1;
+    end = mempcpy(end, job.text.data, job.text.size);
 
     job_remove(b, &job);
     queue_store(b, &job.queue);
     return end;
 }
 
-bool jobs_import(struct background *b, uint64_t number, uint64_t due_ns, struct word item, size_t record_bytes_max)
+bool jobs_import(struct background *b, uint64_t number, uint64_t due_ns, struct slice item, size_t record_bytes_max)
 {
     struct job job;
-    const char *name = item.text + sizeof job.head;
-    if (item.bytes < sizeof job.head + LOCKSTEP_WORD_BYTES || !name_is_valid(name) || job_load(b, number, &job))
+    const char *name = item.data + sizeof job.head;
+    if (item.size < sizeof job.head + LOCKSTEP_WORD_BYTES || !name_is_valid(name) || job_load(b, number, &job))
         return false;
 
-    job.text = word_between(name + LOCKSTEP_WORD_BYTES, item.text + item.bytes);
-    struct word takers = word_split(&job.text, 0);
-    if (takers.bytes >= TAKERS_BYTES || job.text.bytes > record_bytes_max - sizeof job.head) return false;
+    job.text = slice_between(name + LOCKSTEP_WORD_BYTES, item.data + item.size);
+    struct slice takers = slice_split(&job.text, 0);
+    if (takers.size >= TAKERS_BYTES || job.text.size > record_bytes_max - sizeof job.head) return false;
 
-    memcpy(&job.head, item.text, sizeof job.head);
+    memcpy(&job.head, item.data, sizeof job.head);
     job_sanitize_head(&job);
 
     /* Queue numbers and links are local to a shard, and are rebuilt here. The job keeps its age. */
@@ -331,7 +331,7 @@ bool jobs_import(struct background *b, uint64_t number, uint64_t due_ns, struct 
     else
         job_store(b, &job, job.head.state, job.head.state != JOB_STATE_FAILED ? due_ns : NEVER);
 
-    if (takers.bytes > 1) system_row_write(b, SYSTEM_ROW_WORKER, NUMBER_KEY(job.number), takers.text, takers.bytes);
+    if (takers.size > 1) system_row_write(b, SYSTEM_ROW_WORKER, NUMBER_KEY(job.number), takers.data, takers.size);
     queue_store(b, &job.queue);
     return true;
 }
@@ -377,12 +377,12 @@ int32_t jobs_take(struct background *b, const struct pb_take_request *request)
 
 /* Find a job on which the client holds the lease. The attempt must match as well as the name, because workers may
  * share a name: a slow worker whose lease has expired must not renew or fail its successor's attempt. */
-static int32_t job_find_leased(struct background *b, struct word queue, struct word id, uint32_t attempt,
+static int32_t job_find_leased(struct background *b, struct slice queue, struct slice id, uint32_t attempt,
                                struct job *ret)
 {
     int32_t code = job_find_own(b, queue, id, 1, ret);
     if (code != 0 || (ret->head.state == JOB_STATE_TAKEN && ret->head.attempt == attempt)) return code;
-    return REFUSE(b, LOCKSTEP_ABSENT, "attempt %" PRIu32 " has no lease on job %.*s", attempt, WORD_SHOWN(id));
+    return REFUSE(b, LOCKSTEP_ABSENT, "attempt %" PRIu32 " has no lease on job %.*s", attempt, SLICE_SHOWN(id));
 }
 
 int32_t jobs_renew(struct background *b, const struct pb_renew_request *request)
@@ -450,7 +450,7 @@ static void job_discard(struct background *b, struct job *job)
 int32_t jobs_retry_or_discard(struct background *b, const struct pb_job_choice *choice, bool retries)
 {
     struct job job;
-    const bool is_job = choice->id.bytes > 0;
+    const bool is_job = choice->id.size > 0;
     uint64_t count_max = COMMAND_JOBS_MAX;
     if (is_job)
         count_max = 1;
@@ -461,7 +461,7 @@ int32_t jobs_retry_or_discard(struct background *b, const struct pb_job_choice *
     int32_t code = is_job ? job_find(b, choice->queue, choice->id, &job) : queue_read(b, choice->queue, &job.queue);
     if (code != 0) return code;
     if (is_job && retries && job.head.state != JOB_STATE_FAILED)
-        return REFUSE(b, LOCKSTEP_NO_RULE, "job %.*s has not failed; it is %s", WORD_SHOWN(choice->id),
+        return REFUSE(b, LOCKSTEP_NO_RULE, "job %.*s has not failed; it is %s", SLICE_SHOWN(choice->id),
                       pb_job_state.names[job.head.state]);
 
     /* Without an id, work through the queue's failed jobs, oldest first. */

@@ -30,7 +30,7 @@ void queue_load(const struct background *b, uint64_t number, struct job_queue *r
 void queue_find(const struct background *b, const char *name, struct job_queue *ret)
 {
     uint64_t number;
-    if (system_row_read(b, SYSTEM_ROW_QUEUE_NAME, word_of(name), &number, sizeof number)) {
+    if (system_row_read(b, SYSTEM_ROW_QUEUE_NAME, slice_of(name), &number, sizeof number)) {
         queue_load(b, number, ret);
         return;
     }
@@ -39,15 +39,15 @@ void queue_find(const struct background *b, const char *name, struct job_queue *
     strcpy(ret->name, name);
 }
 
-int32_t queue_read(struct background *b, struct word word, struct job_queue *ret)
+int32_t queue_read(struct background *b, struct slice word, struct job_queue *ret)
 {
     char name[LOCKSTEP_WORD_BYTES];
 
     /* A name that is too long becomes empty, and so invalid. */
-    const size_t bytes = word.bytes < sizeof name ? word.bytes : 0;
-    memcpy(name, word.text, bytes);
+    const size_t bytes = word.size < sizeof name ? word.size : 0;
+    memcpy(name, word.data, bytes);
     name[bytes] = 0;
-    if (!name_is_valid(name) || strlen(name) != word.bytes)
+    if (!name_is_valid(name) || strlen(name) != word.size)
         return REFUSE(b, LOCKSTEP_MALFORMED, "the name of a queue must have " NAME_FORM);
 
     queue_find(b, name, ret);
@@ -60,7 +60,7 @@ void queue_create(struct background *b, struct job_queue *queue)
 
     queue->number = ++b->state->last_queue;
     queue->links = list_append(b, &b->state->queues, SYSTEM_ROW_QUEUE, 0, queue->number);
-    system_row_write(b, SYSTEM_ROW_QUEUE_NAME, word_of(queue->name), &queue->number, sizeof queue->number);
+    system_row_write(b, SYSTEM_ROW_QUEUE_NAME, slice_of(queue->name), &queue->number, sizeof queue->number);
 }
 
 static bool queue_is_configured(const struct job_queue *queue)
@@ -76,14 +76,14 @@ void queue_store(struct background *b, struct job_queue *queue)
     } else if (queue->number != 0) {
         list_remove(b, &b->state->queues, SYSTEM_ROW_QUEUE, 0, queue->links);
         system_row_remove(b, SYSTEM_ROW_QUEUE, NUMBER_KEY(queue->number));
-        system_row_remove(b, SYSTEM_ROW_QUEUE_NAME, word_of(queue->name));
+        system_row_remove(b, SYSTEM_ROW_QUEUE_NAME, slice_of(queue->name));
     }
 }
 
 static struct pb_queue queue_to_message(const struct background *b, const struct job_queue *queue)
 {
     const struct retries *retries = &queue->retries;
-    return (struct pb_queue){{word_of(queue->name), retries->attempts, retries->backoff_ms, retries->backoff_max_ms},
+    return (struct pb_queue){{slice_of(queue->name), retries->attempts, retries->backoff_ms, retries->backoff_max_ms},
                              queue->open.count,
                              queue->waiting.count,
                              queue->failed.count,
@@ -116,7 +116,7 @@ int32_t queues_configure(struct background *b, const struct pb_queue_settings *w
     return queues_describe(b, wanted->queue);
 }
 
-int32_t queues_describe(struct background *b, struct word name)
+int32_t queues_describe(struct background *b, struct slice name)
 {
     struct job_queue queue;
     if (queue_read(b, name, &queue) != 0) return LOCKSTEP_MALFORMED;

@@ -11,59 +11,59 @@
 
 #include "statemachine/runtime/background/background.h"
 
-static bool system_row_copy(const struct background *b, uint8_t type, struct word key, void *to, size_t bytes,
+static bool system_row_copy(const struct background *b, uint8_t type, struct slice key, void *to, size_t bytes,
                             struct system_row *ret)
 {
     const bool exists = b->hooks->find(b, type, key, ret);
     memset(to, 0, bytes);
-    if (exists) memcpy(to, ret->record.text, MIN(ret->record.bytes, bytes));
+    if (exists) memcpy(to, ret->record.data, MIN(ret->record.size, bytes));
     return exists;
 }
 
-bool system_row_read(const struct background *b, uint8_t type, struct word key, void *to, size_t bytes)
+bool system_row_read(const struct background *b, uint8_t type, struct slice key, void *to, size_t bytes)
 {
     return system_row_copy(b, type, key, to, bytes, &(struct system_row){0});
 }
 
-bool system_row_load(const struct background *b, uint8_t type, struct word key, void *head, size_t head_bytes, char *to,
-                     struct word *ret_text)
+bool system_row_load(const struct background *b, uint8_t type, struct slice key, void *head, size_t head_bytes,
+                     char *to, struct slice *ret_text)
 {
     struct system_row row;
     const bool exists = system_row_copy(b, type, key, head, head_bytes, &row);
-    *ret_text = (struct word){to, 0};
-    if (!exists || row.record.bytes <= head_bytes) return exists;
+    *ret_text = (struct slice){to, 0};
+    if (!exists || row.record.size <= head_bytes) return exists;
 
-    ret_text->bytes = row.record.bytes - head_bytes;
-    memcpy(to, row.record.text + head_bytes, ret_text->bytes);
+    ret_text->size = row.record.size - head_bytes;
+    memcpy(to, row.record.data + head_bytes, ret_text->size);
     return true;
 }
 
-void system_row_write(struct background *b, uint8_t type, struct word key, const void *from, size_t bytes)
+void system_row_write(struct background *b, uint8_t type, struct slice key, const void *from, size_t bytes)
 {
-    b->hooks->write(b, type, key, word_of_bytes(from, bytes), word_of(""), NEVER);
+    b->hooks->write(b, type, key, slice_of_bytes(from, bytes), slice_of(""), NEVER);
 }
 
-void system_row_store(struct background *b, uint8_t type, struct word key, const void *head, size_t head_bytes,
-                      struct word text, uint64_t due_ns)
+void system_row_store(struct background *b, uint8_t type, struct slice key, const void *head, size_t head_bytes,
+                      struct slice text, uint64_t due_ns)
 {
-    b->hooks->write(b, type, key, word_of_bytes(head, head_bytes), text, due_ns);
+    b->hooks->write(b, type, key, slice_of_bytes(head, head_bytes), text, due_ns);
 }
 
 /* Find a row, and copy its record to b->linked_row. The `write` hook must not be given bytes that lie in a row. */
-static bool system_row_detach(struct background *b, uint8_t type, struct word key, struct system_row *ret)
+static bool system_row_detach(struct background *b, uint8_t type, struct slice key, struct system_row *ret)
 {
     if (!b->hooks->find(b, type, key, ret)) return false;
-    ret->record.text = memcpy(b->linked_row, ret->record.text, ret->record.bytes);
+    ret->record.data = memcpy(b->linked_row, ret->record.data, ret->record.size);
     return true;
 }
 
-void system_row_set_timer(struct background *b, uint8_t type, struct word key, uint64_t due_ns)
+void system_row_set_timer(struct background *b, uint8_t type, struct slice key, uint64_t due_ns)
 {
     struct system_row row;
-    if (system_row_detach(b, type, key, &row)) b->hooks->write(b, type, key, row.record, word_of(""), due_ns);
+    if (system_row_detach(b, type, key, &row)) b->hooks->write(b, type, key, row.record, slice_of(""), due_ns);
 }
 
-void system_row_remove(struct background *b, uint8_t type, struct word key)
+void system_row_remove(struct background *b, uint8_t type, struct slice key)
 {
     b->hooks->remove(b, type, key);
 }
@@ -83,7 +83,7 @@ static void list_link(struct background *b, uint8_t type, uint64_t number, size_
     if (!system_row_detach(b, type, NUMBER_KEY(number), &row)) return;
 
     memcpy(b->linked_row + link_at, &value, sizeof value);
-    b->hooks->write(b, type, NUMBER_KEY(number), row.record, word_of(""), row.due_ns);
+    b->hooks->write(b, type, NUMBER_KEY(number), row.record, slice_of(""), row.due_ns);
 }
 
 struct links list_append(struct background *b, struct list *list, uint8_t type, size_t links_at, uint64_t number)

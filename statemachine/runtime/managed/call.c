@@ -331,18 +331,18 @@ static void managed_emit(struct lockstep_state *state, struct lockstep_bytes nam
     managed_call_count_write(call, sizeof event + name.count + bytes);
 }
 
-void managed_call_add_events(struct managed_call *call, struct word bytes)
+void managed_call_add_events(struct managed_call *call, struct slice bytes)
 {
-    if (bytes.bytes == 0) return;
+    if (bytes.size == 0) return;
 
-    uint8_t *to = buffer_claim(&call->events, bytes.bytes);
+    uint8_t *to = buffer_claim(&call->events, bytes.size);
     if (to == NULL) {
         managed_call_fail_no_memory(call);
         return;
     }
 
-    memcpy(to, bytes.text, bytes.bytes);
-    buffer_commit(&call->events, bytes.bytes);
+    memcpy(to, bytes.data, bytes.size);
+    buffer_commit(&call->events, bytes.size);
 }
 
 /* --- timers and jobs --- */
@@ -365,8 +365,8 @@ static void managed_timer_set(struct lockstep_state *state, struct lockstep_byte
 
     if (managed->definition->on_timer == NULL)
         managed_call_refuse(call, LOCKSTEP_NO_RULE, "a timer needs .on_timer in LOCKSTEP_MANAGED");
-    system_row_store(&managed->background, MANAGED_ROW_TIMER, word_of_bytes(name.at, name.count), "", 0,
-                     word_of_bytes(bytes.at, bytes.count), MAX(time_ns, managed->time_ns + 1));
+    system_row_store(&managed->background, MANAGED_ROW_TIMER, slice_of_bytes(name.at, name.count), "", 0,
+                     slice_of_bytes(bytes.at, bytes.count), MAX(time_ns, managed->time_ns + 1));
 }
 
 static bool managed_timer_get(struct lockstep_state *state, struct lockstep_bytes name, uint64_t *ret_time_ns)
@@ -375,7 +375,7 @@ static bool managed_timer_get(struct lockstep_state *state, struct lockstep_byte
     struct system_row row;
     const bool exists = managed_call_allows_timer(call, name) &&
                         managed_rows_find(&managed_of_call(call)->background, MANAGED_ROW_TIMER,
-                                          word_of_bytes(name.at, name.count), &row);
+                                          slice_of_bytes(name.at, name.count), &row);
     if (exists && ret_time_ns != NULL) *ret_time_ns = row.due_ns;
     return exists;
 }
@@ -386,7 +386,7 @@ static bool managed_timer_cancel(struct lockstep_state *state, struct lockstep_b
     if (!managed_call_allows_change(call, "lockstep_timer_cancel") || !managed_timer_get(state, name, NULL))
         return false;
 
-    system_row_remove(&managed_of_call(call)->background, MANAGED_ROW_TIMER, word_of_bytes(name.at, name.count));
+    system_row_remove(&managed_of_call(call)->background, MANAGED_ROW_TIMER, slice_of_bytes(name.at, name.count));
     return true;
 }
 
@@ -418,17 +418,17 @@ static const char *managed_job(struct lockstep_state *state, const char *queue, 
     call->has_jobs = true;
 
     uint64_t owner = JOB_UNDECLARED;
-    if (managed_handles(managed, LOCKSTEP_WORK_ANSWER, word_of(queue)))
+    if (managed_handles(managed, LOCKSTEP_WORK_ANSWER, slice_of(queue)))
         owner = JOB_AWAITED;
-    else if (LOCKSTEP_HAS(managed->definition, handles) && managed_handles(managed, LOCKSTEP_WORK_JOB, word_of(queue)))
+    else if (LOCKSTEP_HAS(managed->definition, handles) && managed_handles(managed, LOCKSTEP_WORK_JOB, slice_of(queue)))
         owner = JOB_IGNORED;
 
     /* Adding a job may emit an event that wakes workers. Buffer that event too, in case the call is undone. */
     managed->events = &call->job_events;
-    jobs_add(&managed->background, queue, JOB_BUCKET, owner, word_of_bytes(request.at, request.count), &job);
+    jobs_add(&managed->background, queue, JOB_BUCKET, owner, slice_of_bytes(request.at, request.count), &job);
     managed->events = events;
 
-    return lockstep_string(state, bytes_of_word(job_id(&job, id)));
+    return lockstep_string(state, bytes_of_slice(job_id(&job, id)));
 }
 
 static void managed_report_backfill(struct lockstep_state *state, const char *name, uint64_t done, uint64_t total,

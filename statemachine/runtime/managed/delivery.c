@@ -21,67 +21,68 @@ enum { TICK_CHANGES_MAX = 4096 }; /* a tick begins no further work after this ma
 
 struct delivery {
     struct pb_kept_message message; /* of the kind "timer", "answer" or "failure" */
-    struct word client;
+    struct slice client;
     bool is_optional; /* an answer for which the job's creator had no handler */
 };
 
-static struct pb_dead_letter managed_describe_dead_letter(struct background *b, struct word text)
+static struct pb_dead_letter managed_describe_dead_letter(struct background *b, struct slice text)
 {
     struct pb_dead_letter kept;
     (void)b;
-    (void)word_split(&text, 0);
-    if (!pb_read(text, &kept)) (void)pb_read(word_of(""), &kept);
+    (void)slice_split(&text, 0);
+    if (!pb_read(text, &kept)) (void)pb_read(slice_of(""), &kept);
     return kept;
 }
 
-static struct delivery delivery_decode(struct word text)
+static struct delivery delivery_decode(struct slice text)
 {
     return (struct delivery){.message = managed_describe_dead_letter(NULL, text).message,
-                             .client = word_before(text, 0)};
+                             .client = slice_before(text, 0)};
 }
 
 /* Encode a delivery for storage. The result is in managed->written, and is valid until the next delivery is encoded. */
-static struct word delivery_encode(struct managed *managed, const struct delivery *delivery, const char *why)
+static struct slice delivery_encode(struct managed *managed, const struct delivery *delivery, const char *why)
 {
-    char *end = mempcpy(managed->written, delivery->client.text, delivery->client.bytes);
+    char *end = mempcpy(managed->written, delivery->client.data, delivery->client.size);
     *end++ = 0;
-    end = pb_write(end, &(struct pb_dead_letter){.message = delivery->message, .why = word_of(why)});
-    return word_between(managed->written, end);
+    end = pb_write(end, &(struct pb_dead_letter){.message = delivery->message, .why = slice_of(why)});
+    return slice_between(managed->written, end);
 }
 
-static struct delivery delivery_of_job(const struct job *job, const char *kind, struct word data, char id[JOB_ID_BYTES])
+static struct delivery delivery_of_job(const struct job *job, const char *kind, struct slice data,
+                                       char id[JOB_ID_BYTES])
 {
-    struct word request = job_request(job);
-    request.bytes = MIN(request.bytes, LOCKSTEP_WORK_BYTES_MAX); /* the job may come from a corrupt snapshot */
-    return (struct delivery){{.kind = word_of(kind),
-                              .queue = word_of(job->queue.name),
+    struct slice request = job_request(job);
+    request.size = MIN(request.size, LOCKSTEP_WORK_BYTES_MAX); /* the job may come from a corrupt snapshot */
+    return (struct delivery){{.kind = slice_of(kind),
+                              .queue = slice_of(job->queue.name),
                               .job = job_id(job, id),
                               .request = request,
                               .data = data},
-                             word_of(""),
+                             slice_of(""),
                              .is_optional = job->head.owner != JOB_AWAITED};
 }
 
-bool managed_handles(const struct managed *managed, enum lockstep_work work, struct word name)
+bool managed_handles(const struct managed *managed, enum lockstep_work work, struct slice name)
 {
     const struct lockstep_managed *author = managed->definition;
     if (work == LOCKSTEP_WORK_TIMER && author->on_timer == NULL) return false;
     if (work == LOCKSTEP_WORK_ANSWER && author->on_answer == NULL) return false;
 
-    return !LOCKSTEP_HAS(author, handles) || author->handles(work, bytes_of_word(name));
+    return !LOCKSTEP_HAS(author, handles) || author->handles(work, bytes_of_slice(name));
 }
 
 /* Whether this version can take a delivery without losing anything. */
 static bool delivery_has_handler(const struct managed *managed, const struct delivery *delivery)
 {
     const struct pb_kept_message *message = &delivery->message;
-    if (word_is(message->kind, "timer")) return managed_handles(managed, LOCKSTEP_WORK_TIMER, message->timer);
+    if (slice_is(message->kind, "timer")) return managed_handles(managed, LOCKSTEP_WORK_TIMER, message->timer);
     if (!managed_handles(managed, LOCKSTEP_WORK_JOB, message->queue)) return false;
-    if (!word_is(message->kind, "answer")) return managed->definition->on_failure != NULL;
+    if (!slice_is(message->kind, "answer")) return managed->definition->on_failure != NULL;
 
     /* Even an empty answer says that the job is done, so it is dropped only if nobody has ever waited for it. */
     if (!delivery->is_optional) return managed_handles(managed, LOCKSTEP_WORK_ANSWER, message->queue);
-    return managed->definition->on_answer != NULL || message->data.bytes == 0;
+    return managed->definition->on_answer != NULL || message->data.size == 0;
 }
 
 static int delivery_call_handler(struct managed *managed, const struct delivery *delivery)
@@ -89,27 +90,27 @@ static int delivery_call_handler(struct managed *managed, const struct delivery 
     const struct pb_kept_message *message = &delivery->message;
     const struct lockstep_managed *author = managed->definition;
     struct lockstep_state *state = &managed->call.interface;
-    const struct lockstep_bytes data = bytes_of_word(message->data);
+    const struct lockstep_bytes data = bytes_of_slice(message->data);
 
     if (!delivery_has_handler(managed, delivery)) {
         managed_call_refuse(&managed->call, LOCKSTEP_NO_RULE,
-                            "this version of the machine has no handler for this %.*s", WORD_SHOWN(message->kind));
+                            "this version of the machine has no handler for this %.*s", SLICE_SHOWN(message->kind));
         return 0;
     }
-    if (word_is(message->kind, "timer")) return author->on_timer(state, bytes_of_word(message->timer), data);
+    if (slice_is(message->kind, "timer")) return author->on_timer(state, bytes_of_slice(message->timer), data);
 
     const struct lockstep_job job = {.size = sizeof job,
-                                     .id = lockstep_string(state, bytes_of_word(message->job)),
-                                     .queue = lockstep_string(state, bytes_of_word(message->queue)),
-                                     .request = bytes_of_word(message->request)};
-    if (!word_is(message->kind, "answer")) return author->on_failure(state, &job, data);
+                                     .id = lockstep_string(state, bytes_of_slice(message->job)),
+                                     .queue = lockstep_string(state, bytes_of_slice(message->queue)),
+                                     .request = bytes_of_slice(message->request)};
+    if (!slice_is(message->kind, "answer")) return author->on_failure(state, &job, data);
     return author->on_answer != NULL ? author->on_answer(state, &job, data) : 0;
 }
 
 static const char *delivery_handler_name(const struct delivery *delivery)
 {
-    if (word_is(delivery->message.kind, "timer")) return "on_timer";
-    return word_is(delivery->message.kind, "answer") ? "on_answer" : "on_failure";
+    if (slice_is(delivery->message.kind, "timer")) return "on_timer";
+    return slice_is(delivery->message.kind, "answer") ? "on_answer" : "on_failure";
 }
 
 /* Run a delivery as a call of its own. Returns 0, a rejection code with the reason in `why`, or a negative fault.
@@ -124,7 +125,7 @@ static int delivery_call(struct managed *managed, const struct delivery *deliver
     char client[CLIENT_NAME_BYTES];
     if (call->failure < 0) return call->failure;
 
-    snprintf(client, sizeof client, "%.*s", WORD_WHOLE(delivery->client));
+    snprintf(client, sizeof client, "%.*s", SLICE_WHOLE(delivery->client));
     command.client = client;
 
     (void)managed_call_begin(call, &command, true);
@@ -165,7 +166,7 @@ static bool delivery_is_postponed(int result)
 /* Deliver work after its row has been removed. If the call is postponed, restore the row from `record` and
  * retry later. Returns whether the delivery became a dead letter. */
 static bool delivery_settle(struct managed *managed, struct delivery *delivery, uint64_t before_bytes,
-                            struct due_row row, struct word record)
+                            struct due_row row, struct slice record)
 {
     const int result = delivery_call(managed, delivery, before_bytes, GROWTH_OF_PROMISED_WORK);
     if (delivery_is_postponed(result))
@@ -191,7 +192,7 @@ static bool managed_tick_find_work(struct background *b, uint64_t *ret_mark)
     const struct due_row row = managed_rows_earliest(managed_of(b));
     if (row.due_ns > b->time_ns || managed_of(b)->call.failure < 0) return false;
 
-    if (ret_mark != NULL) *ret_mark = XXH3_64bits_withSeed(row.key.text, row.key.bytes, row.type) ^ row.due_ns;
+    if (ret_mark != NULL) *ret_mark = XXH3_64bits_withSeed(row.key.data, row.key.size, row.type) ^ row.due_ns;
     return true;
 }
 
@@ -203,12 +204,12 @@ static void managed_tick_deliver(struct managed *managed, struct due_row row, bo
     const uint64_t with_row_bytes = managed_usage_bytes(managed);
     const bool is_timer = row.type == MANAGED_ROW_TIMER;
 
-    struct word record;
+    struct slice record;
     (void)system_row_load(&managed->background, row.type, row.key, managed->loaded, 0, managed->loaded, &record);
     system_row_remove(&managed->background, row.type, row.key);
     struct delivery delivery =
         is_timer
-            ? (struct delivery){{.kind = word_of("timer"), .timer = row.key, .data = record}, .client = word_of("")}
+            ? (struct delivery){{.kind = slice_of("timer"), .timer = row.key, .data = record}, .client = slice_of("")}
             : delivery_decode(record);
 
     if (is_blamed)
@@ -229,8 +230,8 @@ static void managed_tick_do_work(struct background *b, bool is_blamed)
     uint64_t number = 0;
 
     /* The key points into the map, which the work is about to change. */
-    row.key.text = memcpy(key, row.key.text, row.key.bytes);
-    memcpy(&number, key, MIN(row.key.bytes, sizeof number));
+    row.key.data = memcpy(key, row.key.data, row.key.size);
+    memcpy(&number, key, MIN(row.key.size, sizeof number));
 
     if (row.type == SYSTEM_ROW_JOB)
         jobs_timer(b, number, managed->command->resumed_ns, is_blamed);
@@ -248,7 +249,7 @@ void managed_tick(struct managed *managed, bool follows_skip)
 
 /* --- jobs --- */
 
-static struct pb_job managed_describe_job(struct background *b, struct word request)
+static struct pb_job managed_describe_job(struct background *b, struct slice request)
 {
     (void)b;
     return (struct pb_job){.data = request};
@@ -270,24 +271,24 @@ static enum job_return managed_return_job(struct background *b, const struct job
  *
  * LOCKSTEP_MALFORMED means that those bytes may be only a part of the answer. Such a dead letter cannot be resent,
  * so on_answer() never mistakes a part for the whole. */
-static int32_t answer_check(struct managed *managed, const struct pb_finish_request *answer, struct word *data)
+static int32_t answer_check(struct managed *managed, const struct pb_finish_request *answer, struct slice *data)
 {
     int32_t code = 0;
-    if (answer->message.bytes + answer->fields.bytes > 0) {
-        *data = answer->fields.bytes > 0 ? answer->fields : answer->message;
+    if (answer->message.size + answer->fields.size > 0) {
+        *data = answer->fields.size > 0 ? answer->fields : answer->message;
         code = REFUSE(managed, LOCKSTEP_MALFORMED, "a managed machine takes bytes as an answer, and no message");
-    } else if (data->bytes > LOCKSTEP_WORK_BYTES_MAX) {
+    } else if (data->size > LOCKSTEP_WORK_BYTES_MAX) {
         code = REFUSE(managed, LOCKSTEP_MALFORMED, "an answer may have %d bytes, but this one has %zu",
-                      LOCKSTEP_WORK_BYTES_MAX, data->bytes);
+                      LOCKSTEP_WORK_BYTES_MAX, data->size);
     }
 
-    data->bytes = MIN(data->bytes, LOCKSTEP_WORK_BYTES_MAX);
+    data->size = MIN(data->size, LOCKSTEP_WORK_BYTES_MAX);
 
     /* A worker can ask for its answer to become a dead letter, for example after the answer crashed the state
      * machine. */
-    const struct word why = answer->dead_letter;
-    if (why.bytes == 0) return code;
-    return REFUSE(managed, code != 0 ? code : LOCKSTEP_FAULTED, "%.*s", (int)MIN(why.bytes, WHY_BYTES), why.text);
+    const struct slice why = answer->dead_letter;
+    if (why.size == 0) return code;
+    return REFUSE(managed, code != 0 ? code : LOCKSTEP_FAULTED, "%.*s", (int)MIN(why.size, WHY_BYTES), why.data);
 }
 
 int32_t managed_finish_job(struct managed *managed, const struct pb_finish_request *answer)
@@ -299,7 +300,7 @@ int32_t managed_finish_job(struct managed *managed, const struct pb_finish_reque
     if (code != 0) return code;
 
     struct delivery delivery = delivery_of_job(&job, "answer", answer->data, id);
-    delivery.client = word_of(managed->client);
+    delivery.client = slice_of(managed->client);
     code = answer_check(managed, answer, &delivery.message.data);
 
     /* No version wants this answer, so its dead letter could never be retried. */
@@ -312,21 +313,21 @@ int32_t managed_finish_job(struct managed *managed, const struct pb_finish_reque
         return 0;
 
     /* Tell the worker why the answer became a dead letter. */
-    return REPLY(managed, &(struct pb_finish_response){word_of(managed->why[0] != 0 ? managed->why : "kept")});
+    return REPLY(managed, &(struct pb_finish_response){slice_of(managed->why[0] != 0 ? managed->why : "kept")});
 }
 
 /* --- the dry run of an upgrade --- */
 
-static int32_t pending_work_refuse(struct managed *managed, const char *what, struct word name)
+static int32_t pending_work_refuse(struct managed *managed, const char *what, struct slice name)
 {
     return REFUSE(managed, LOCKSTEP_NO_RULE,
                   "the new file has no handler for %s %.*s. Let that work finish, or add --force to turn it into dead "
                   "letters",
-                  what, WORD_SHOWN(name));
+                  what, SLICE_SHOWN(name));
 }
 
 /* A failed job needs no handler, because it waits for an operator. */
-static int32_t pending_work_check_job(struct managed *managed, struct word key)
+static int32_t pending_work_check_job(struct managed *managed, struct slice key)
 {
     struct job_head job;
     struct job_queue queue;
@@ -334,7 +335,7 @@ static int32_t pending_work_check_job(struct managed *managed, struct word key)
     if (job.state == JOB_STATE_FAILED) return 0;
 
     queue_load(&managed->background, job.queue, &queue);
-    const struct word name = word_of(queue.name);
+    const struct slice name = slice_of(queue.name);
     if (!managed_handles(managed, LOCKSTEP_WORK_JOB, name))
         return pending_work_refuse(managed, "the open jobs of the queue", name);
     if (job.owner == JOB_AWAITED && !managed_handles(managed, LOCKSTEP_WORK_ANSWER, name))
@@ -342,9 +343,9 @@ static int32_t pending_work_check_job(struct managed *managed, struct word key)
     return 0;
 }
 
-static int32_t pending_work_check_answer(struct managed *managed, struct word key)
+static int32_t pending_work_check_answer(struct managed *managed, struct slice key)
 {
-    struct word record;
+    struct slice record;
     (void)system_row_load(&managed->background, MANAGED_ROW_ANSWER, key, managed->loaded, 0, managed->loaded, &record);
 
     const struct delivery delivery = delivery_decode(record);
@@ -352,19 +353,19 @@ static int32_t pending_work_check_answer(struct managed *managed, struct word ke
     return pending_work_refuse(managed, "the answers of the queue", delivery.message.queue);
 }
 
-static int32_t pending_work_check_timer(struct managed *managed, struct word name)
+static int32_t pending_work_check_timer(struct managed *managed, struct slice name)
 {
     if (managed_handles(managed, LOCKSTEP_WORK_TIMER, name)) return 0;
 
     /* The rest of a name is usually a key of the application, and the reason goes into the node's log. */
-    return pending_work_refuse(managed, "the pending timer", word_before(name, '/'));
+    return pending_work_refuse(managed, "the pending timer", slice_before(name, '/'));
 }
 
 static int32_t pending_work_check_rows(struct managed *managed, uint8_t type,
-                                       int32_t (*check)(struct managed *managed, struct word key))
+                                       int32_t (*check)(struct managed *managed, struct slice key))
 {
     char buffer[MANAGED_ROW_KEY_BYTES_MAX];
-    struct word key = word_of("");
+    struct slice key = slice_of("");
     int32_t code = 0;
 
     while (code == 0 && managed_rows_next(managed, type, buffer, &key)) {
@@ -385,10 +386,10 @@ int32_t managed_check_pending_work(struct managed *managed)
 /* --- dead letters --- */
 
 /* Whether a dead letter may hold only a part of an answer; see answer_check(). */
-static bool delivery_is_partial(struct word text)
+static bool delivery_is_partial(struct slice text)
 {
     struct pb_dead_letter kept = managed_describe_dead_letter(NULL, text);
-    return kept.message.code == LOCKSTEP_MALFORMED && word_is(kept.message.kind, "answer");
+    return kept.message.code == LOCKSTEP_MALFORMED && slice_is(kept.message.kind, "answer");
 }
 
 /* Deliver a dead letter again, and remove it if that succeeds. The handler sees the name of the worker that sent the
@@ -404,7 +405,7 @@ int32_t managed_resend_dead_letter(struct managed *managed, uint64_t id)
         return REFUSE(managed, LOCKSTEP_MALFORMED, "the machine cannot take this answer; drop the dead letter");
 
     /* Success frees the dead letter's text, so the handler may add that many bytes even to a full state (MS6). */
-    code = delivery_call(managed, &delivery, managed_usage_bytes(managed) + dead_letter.text.bytes, GROWTH_OF_COMMAND);
+    code = delivery_call(managed, &delivery, managed_usage_bytes(managed) + dead_letter.text.size, GROWTH_OF_COMMAND);
     if (code == 0) dead_letter_remove_copies(&managed->background, &dead_letter, 1);
 
     /* A client would take LOCKSTEP_PENDING for a deferred reply. */

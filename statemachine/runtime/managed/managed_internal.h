@@ -94,9 +94,9 @@ static inline struct managed *managed_of(const struct background *b)
     return (struct managed *)((uintptr_t)b - offsetof(struct managed, background));
 }
 
-static inline struct lockstep_bytes bytes_of_word(struct word word)
+static inline struct lockstep_bytes bytes_of_slice(struct slice word)
 {
-    return (struct lockstep_bytes){word.text, word.bytes};
+    return (struct lockstep_bytes){word.data, word.size};
 }
 
 /* --- call.c --- */
@@ -128,7 +128,7 @@ void managed_call_put(struct managed_call *call, enum managed_keyspace keyspace,
 bool managed_call_remove(struct managed_call *call, enum managed_keyspace keyspace, struct lockstep_bytes key);
 
 /* Append bytes from the `events` of an earlier call. A lack of memory sets call->failure. */
-void managed_call_add_events(struct managed_call *call, struct word bytes);
+void managed_call_add_events(struct managed_call *call, struct slice bytes);
 
 /* Tells the node's watchdog that the call is not hung (MS11). */
 void managed_call_progresses(const struct managed_call *call);
@@ -138,14 +138,14 @@ void managed_call_progresses(const struct managed_call *call);
 struct due_row {
     uint64_t due_ns; /* NEVER = no row has a timer */
     uint8_t type;
-    struct word key; /* valid until the next change */
+    struct slice key; /* valid until the next change */
 };
 
 /* Members of struct background_hooks. */
-bool managed_rows_find(const struct background *b, uint8_t type, struct word key, struct system_row *ret);
-void managed_rows_write(struct background *b, uint8_t type, struct word key, struct word head, struct word text,
+bool managed_rows_find(const struct background *b, uint8_t type, struct slice key, struct system_row *ret);
+void managed_rows_write(struct background *b, uint8_t type, struct slice key, struct slice head, struct slice text,
                         uint64_t due_ns);
-void managed_rows_remove(struct background *b, uint8_t type, struct word key);
+void managed_rows_remove(struct background *b, uint8_t type, struct slice key);
 
 /* The row in a value of MANAGED_ROWS. false = the value is absent, or is no row. */
 bool managed_row_read(struct lockstep_bytes value, struct system_row *ret);
@@ -155,7 +155,7 @@ struct due_row managed_rows_earliest(const struct managed *managed);
 
 /* Advance *key to the next row of a type, or return false. Begin with an empty key. The key is copied to `buffer`. */
 bool managed_rows_next(const struct managed *managed, uint8_t type, char buffer[MANAGED_ROW_KEY_BYTES_MAX],
-                       struct word *key);
+                       struct slice *key);
 
 /* Adjust the next rows for the oldest of managed->rewinds, and store what remains to be done (Y42). */
 void managed_rewind_step(struct managed *managed);
@@ -185,7 +185,7 @@ int32_t managed_finish_job(struct managed *managed, const struct pb_finish_reque
 int32_t managed_resend_dead_letter(struct managed *managed, uint64_t id);
 
 /* Whether this version has a handler for the work with this name. */
-bool managed_handles(const struct managed *managed, enum lockstep_work work, struct word name);
+bool managed_handles(const struct managed *managed, enum lockstep_work work, struct slice name);
 
 /* Look for pending work that this version cannot handle (MS15). Returns 0, or a code with the reason in `why`.
  * O(timers + jobs). */
@@ -206,7 +206,7 @@ int managed_check_rows(void *machine, struct runtime_check *ret);
 
 /* Serve the request of a method, outside a call. The reply is the response, or an Error. Returns 0, or the code of
  * the rejection. */
-int32_t managed_operate(struct managed *managed, uint32_t kind, bool is_query, struct word request);
+int32_t managed_operate(struct managed *managed, uint32_t kind, bool is_query, struct slice request);
 void managed_report(void *machine, struct application *ret);
 
 /* --- tables.c and row_json.c: the tables that the author describes (MS20) --- */
@@ -217,10 +217,10 @@ int32_t managed_list_rows(struct managed *managed, const struct pb_list_rows_req
 
 /* Get the JSON of the row TABLE/ID, or the reason why it cannot be shown. This uses the reply, which must be empty.
  * Returns false if there is no such table or row. */
-bool managed_find_row(struct managed *managed, struct word address, struct lockstep_bytes *ret_text);
+bool managed_find_row(struct managed *managed, struct slice address, struct lockstep_bytes *ret_text);
 
 /* Append a JSON object without its whitespace. Returns false if the text is anything else. */
-bool managed_row_json_rewrite(struct word text, struct buffer *to);
+bool managed_row_json_rewrite(struct slice text, struct buffer *to);
 
 /* --- snapshot.c: a checksum, and members of struct lockstep_machine --- */
 

@@ -28,8 +28,8 @@ void managed_events_defer(struct managed *managed)
     for (size_t at = 0; at < buffer_count(events); at += EVENTS_CHUNK_BYTES) {
         const struct events_key key = {managed->time_ns, htobe64(number++)};
         const size_t bytes = MIN(buffer_count(events) - at, EVENTS_CHUNK_BYTES);
-        managed_rows_write(&managed->background, MANAGED_ROW_EVENTS, word_of_bytes(&key, sizeof key), word_of(""),
-                           word_of_bytes(buffer_bytes(events) + at, bytes), NEVER);
+        managed_rows_write(&managed->background, MANAGED_ROW_EVENTS, slice_of_bytes(&key, sizeof key), slice_of(""),
+                           slice_of_bytes(buffer_bytes(events) + at, bytes), NEVER);
     }
 }
 
@@ -37,7 +37,7 @@ void managed_events_release(struct managed *managed)
 {
     struct managed_call *call = &managed->call;
     char key_buffer[MANAGED_ROW_KEY_BYTES_MAX];
-    struct word key = word_of("");
+    struct slice key = slice_of("");
 
     (void)managed_call_begin(call, NULL, true);
     while (managed_rows_next(managed, MANAGED_ROW_EVENTS, key_buffer, &key)) {

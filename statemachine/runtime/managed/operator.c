@@ -13,32 +13,32 @@ enum {
 
 static struct pb_stored_pair managed_describe_pair(const struct lockstep_range *pair, bool is_timer)
 {
-    struct word key = word_of_bytes(pair->key.at, pair->key.count);
-    struct system_row row = {word_of_bytes(pair->value.at, pair->value.count), 0};
+    struct slice key = slice_of_bytes(pair->key.at, pair->key.count);
+    struct system_row row = {slice_of_bytes(pair->value.at, pair->value.count), 0};
     if (is_timer) {
-        key = word_between(key.text + 1, key.text + key.bytes); /* without the row's type */
+        key = slice_between(key.data + 1, key.data + key.size); /* without the row's type */
         (void)managed_row_read(pair->value, &row);
     }
 
     return (struct pb_stored_pair){
-        key, row.record.bytes, {row.record.text, MIN(row.record.bytes, MANAGED_LISTED_BYTES_MAX)}, row.due_ns};
+        key, row.record.size, {row.record.data, MIN(row.record.size, MANAGED_LISTED_BYTES_MAX)}, row.due_ns};
 }
 
 /* Turn a prefix or a start key of the request into a key of the map, in `to`. Timers are stored under their row
  * type followed by their name. */
-static struct lockstep_bytes managed_list_bound(const struct pb_list_keys_request *request, struct word key, char *to)
+static struct lockstep_bytes managed_list_bound(const struct pb_list_keys_request *request, struct slice key, char *to)
 {
     const size_t type_bytes = request->timers ? 1 : 0;
 
     to[0] = (char)MANAGED_ROW_TIMER;
-    memcpy(to + type_bytes, key.text, key.bytes);
-    return (struct lockstep_bytes){to, type_bytes + key.bytes};
+    memcpy(to + type_bytes, key.data, key.size);
+    return (struct lockstep_bytes){to, type_bytes + key.size};
 }
 
 static int32_t managed_list_keys(struct managed *managed, const struct pb_list_keys_request *request)
 {
     char prefix[LOCKSTEP_STATE_KEY_BYTES_MAX + 1], after[LOCKSTEP_STATE_KEY_BYTES_MAX + 1];
-    if (MAX(request->prefix.bytes, request->after.bytes) > LOCKSTEP_STATE_KEY_BYTES_MAX)
+    if (MAX(request->prefix.size, request->after.size) > LOCKSTEP_STATE_KEY_BYTES_MAX)
         return REFUSE(managed, LOCKSTEP_MALFORMED, "a key has at most %d bytes", LOCKSTEP_STATE_KEY_BYTES_MAX);
 
     struct lockstep_map *map = managed->call.map;
@@ -91,7 +91,7 @@ static int32_t managed_drop_dead_letter(struct managed *managed, uint64_t id)
 }
 
 /* The SQL runtime decodes the request and encodes the response itself. */
-static int32_t managed_import_database(struct managed *managed, struct word request)
+static int32_t managed_import_database(struct managed *managed, struct slice request)
 {
     struct managed_call *call = &managed->call;
     const uint64_t before_bytes = managed_usage_bytes(managed);
@@ -99,7 +99,7 @@ static int32_t managed_import_database(struct managed *managed, struct word requ
         return REFUSE(managed, LOCKSTEP_NO_METHOD, "this state machine has no SQL database");
 
     struct lockstep_state *state = managed_call_begin(call, managed->command, true);
-    const int returned = managed->definition->import_database(state, bytes_of_word(request));
+    const int returned = managed->definition->import_database(state, bytes_of_slice(request));
     if (returned == 0) managed_check_quota(managed, before_bytes, GROWTH_OF_COMMAND);
     const int result = managed_call_end(call, returned, NULL);
 
@@ -125,7 +125,7 @@ static int32_t managed_dispatch(struct managed *managed, enum pb_kind kind, cons
     }
 }
 
-int32_t managed_operate(struct managed *managed, uint32_t kind, bool is_query, struct word bytes)
+int32_t managed_operate(struct managed *managed, uint32_t kind, bool is_query, struct slice bytes)
 {
     union pb_any request;
     int32_t code = background_read_request(&managed->background, kind, is_query, bytes, &request);
@@ -133,7 +133,7 @@ int32_t managed_operate(struct managed *managed, uint32_t kind, bool is_query, s
         code = managed_import_database(managed, bytes);
     else if (code == 0)
         code = managed_dispatch(managed, (enum pb_kind)kind, &request);
-    if (code > 0) (void)REPLY(managed, &(struct pb_error){.code = (uint32_t)code, .message = word_of(managed->why)});
+    if (code > 0) (void)REPLY(managed, &(struct pb_error){.code = (uint32_t)code, .message = slice_of(managed->why)});
     return code;
 }
 

@@ -44,8 +44,8 @@ static bool row_json_token(struct row_json *json, const char *token)
 {
     row_json_skip_space(json);
 
-    struct word rest = word_between(json->at, json->end);
-    return word_take(&rest, token) && row_json_copy(json, strlen(token));
+    struct slice rest = slice_between(json->at, json->end);
+    return slice_take(&rest, token) && row_json_copy(json, strlen(token));
 }
 
 static bool row_json_digits(struct row_json *json)
@@ -139,9 +139,9 @@ static bool row_json_value(struct row_json *json, unsigned depth)
            row_json_number(json);
 }
 
-bool managed_row_json_rewrite(struct word text, struct buffer *to)
+bool managed_row_json_rewrite(struct slice text, struct buffer *to)
 {
-    struct row_json json = {text.text, text.text + text.bytes, to};
+    struct row_json json = {text.data, text.data + text.size, to};
     const bool is_object = row_json_token(&json, "{") && row_json_members(&json, true, 1);
 
     row_json_skip_space(&json);

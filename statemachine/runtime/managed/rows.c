@@ -25,13 +25,13 @@ struct row_keys {
     uint8_t bytes[MANAGED_ROW_KEY_BYTES_MAX];
 };
 
-static struct lockstep_bytes row_keys_make(struct row_keys *keys, uint8_t type, struct word key)
+static struct lockstep_bytes row_keys_make(struct row_keys *keys, uint8_t type, struct slice key)
 {
-    lk_assert(DUE_BYTES + 1 + key.bytes <= sizeof keys->bytes);
+    lk_assert(DUE_BYTES + 1 + key.size <= sizeof keys->bytes);
 
     keys->bytes[DUE_BYTES] = type;
-    memcpy(keys->bytes + DUE_BYTES + 1, key.text, key.bytes);
-    keys->row_bytes = 1 + key.bytes;
+    memcpy(keys->bytes + DUE_BYTES + 1, key.data, key.size);
+    keys->row_bytes = 1 + key.size;
     return (struct lockstep_bytes){keys->bytes + DUE_BYTES, keys->row_bytes};
 }
 
@@ -55,7 +55,7 @@ bool managed_row_read(struct lockstep_bytes value, struct system_row *ret)
 
     const char *bytes = value.at;
     memcpy(&ret->due_ns, bytes, sizeof ret->due_ns);
-    ret->record = word_between(bytes + sizeof ret->due_ns, bytes + value.count);
+    ret->record = slice_between(bytes + sizeof ret->due_ns, bytes + value.count);
     return true;
 }
 
@@ -64,13 +64,13 @@ static bool managed_row_get(const struct managed_call *call, struct lockstep_byt
     return managed_row_read(call->map->get(call->map, MANAGED_ROWS, row_key), ret);
 }
 
-bool managed_rows_find(const struct background *b, uint8_t type, struct word key, struct system_row *ret)
+bool managed_rows_find(const struct background *b, uint8_t type, struct slice key, struct system_row *ret)
 {
     struct row_keys keys;
     return managed_row_get(&managed_of(b)->call, row_keys_make(&keys, type, key), ret);
 }
 
-void managed_rows_write(struct background *b, uint8_t type, struct word key, struct word head, struct word text,
+void managed_rows_write(struct background *b, uint8_t type, struct slice key, struct slice head, struct slice text,
                         uint64_t due_ns)
 {
     struct managed_call *call = &managed_of(b)->call;
@@ -80,10 +80,10 @@ void managed_rows_write(struct background *b, uint8_t type, struct word key, str
     const bool had_timer = managed_row_get(call, row_key, &old) && row_has_timer(type, old.due_ns);
 
     uint8_t *value = managed_of(b)->row_value;
-    lk_assert(head.bytes + text.bytes <= SYSTEM_ROW_BYTES_MAX);
+    lk_assert(head.size + text.size <= SYSTEM_ROW_BYTES_MAX);
     uint8_t *end = copy_bytes(value, &due_ns, sizeof due_ns);
-    end = copy_bytes(end, head.text, head.bytes);
-    end = copy_bytes(end, text.text, text.bytes);
+    end = copy_bytes(end, head.data, head.size);
+    end = copy_bytes(end, text.data, text.size);
     managed_call_put(call, MANAGED_ROWS, row_key, (struct lockstep_bytes){value, (size_t)(end - value)});
 
     if (had_timer && old.due_ns == due_ns) return;
@@ -91,11 +91,11 @@ void managed_rows_write(struct background *b, uint8_t type, struct word key, str
     if (!row_has_timer(type, due_ns)) return;
 
     /* A timer that one rewind moves is still older than the next rewind, so it gets no mark. */
-    const struct word mark = managed_of(b)->is_in_rewind_step ? word_of("") : rewinds_mark(&managed_of(b)->rewinds);
-    managed_call_put(call, MANAGED_ROWS, row_keys_due(&keys, due_ns), bytes_of_word(mark));
+    const struct slice mark = managed_of(b)->is_in_rewind_step ? slice_of("") : rewinds_mark(&managed_of(b)->rewinds);
+    managed_call_put(call, MANAGED_ROWS, row_keys_due(&keys, due_ns), bytes_of_slice(mark));
 }
 
-void managed_rows_remove(struct background *b, uint8_t type, struct word key)
+void managed_rows_remove(struct background *b, uint8_t type, struct slice key)
 {
     struct managed_call *call = &managed_of(b)->call;
     struct row_keys keys;
@@ -121,15 +121,15 @@ static bool managed_row_key_fits(struct lockstep_bytes key)
 }
 
 bool managed_rows_next(const struct managed *managed, uint8_t type, char buffer[MANAGED_ROW_KEY_BYTES_MAX],
-                       struct word *key)
+                       struct slice *key)
 {
     struct row_keys keys;
     struct lockstep_range rest = {.prefix = {&type, 1}, .key = row_keys_make(&keys, type, *key)};
     if (!managed->call.map->next(managed->call.map, MANAGED_ROWS, &rest) || !managed_row_key_fits(rest.key))
         return false;
 
-    key->bytes = rest.key.count - 1;
-    key->text = memcpy(buffer, (const char *)rest.key.at + 1, key->bytes);
+    key->size = rest.key.count - 1;
+    key->data = memcpy(buffer, (const char *)rest.key.at + 1, key->size);
     return true;
 }
 
@@ -148,12 +148,12 @@ struct due_row managed_rows_earliest(const struct managed *managed)
     uint64_t big_endian;
     memcpy(&big_endian, key + 1, sizeof big_endian);
     return (struct due_row){be64toh(big_endian), key[DUE_BYTES],
-                            word_of_bytes(key + DUE_BYTES + 1, first.key.count - DUE_BYTES - 1)};
+                            slice_of_bytes(key + DUE_BYTES + 1, first.key.count - DUE_BYTES - 1)};
 }
 
 /* --- rewinds of log time --- */
 
-#define REWINDS_KEY word_of("pass")
+#define REWINDS_KEY slice_of("pass")
 
 static void managed_rewind_row(struct managed *managed, struct row_keys *keys, struct lockstep_bytes value)
 {
@@ -167,35 +167,35 @@ static void managed_rewind_row(struct managed *managed, struct row_keys *keys, s
     uint64_t due_ns = rewind_due_ns(rewind, row.due_ns, 0);
     if (due_ns != row.due_ns) {
         const struct lockstep_bytes mark = map->get(map, MANAGED_ROWS, row_keys_due(keys, row.due_ns));
-        if (!rewind_affects(rewind, word_of_bytes(mark.at, mark.count))) due_ns = row.due_ns;
+        if (!rewind_affects(rewind, slice_of_bytes(mark.at, mark.count))) due_ns = row.due_ns;
     }
     if (due_ns == row.due_ns && type != SYSTEM_ROW_JOB) return;
 
-    row.record.text = memcpy(managed->loaded, row.record.text, row.record.bytes);
-    if (type == SYSTEM_ROW_JOB) jobs_rewind(&managed->background, managed->loaded, row.record.bytes);
+    row.record.data = memcpy(managed->loaded, row.record.data, row.record.size);
+    if (type == SYSTEM_ROW_JOB) jobs_rewind(&managed->background, managed->loaded, row.record.size);
 
-    const struct word key = word_of_bytes(keys->bytes + DUE_BYTES + 1, keys->row_bytes - 1);
-    managed_rows_write(&managed->background, type, key, row.record, word_of(""), due_ns);
+    const struct slice key = slice_of_bytes(keys->bytes + DUE_BYTES + 1, keys->row_bytes - 1);
+    managed_rows_write(&managed->background, type, key, row.record, slice_of(""), due_ns);
 }
 
 /* Visit the rows after the key `cursor`. Returns the next cursor, which lies in `keys`; empty = the pass has ended. */
-static struct word managed_rewind_rows(struct managed *managed, struct word cursor, struct row_keys *keys)
+static struct slice managed_rewind_rows(struct managed *managed, struct slice cursor, struct row_keys *keys)
 {
-    struct lockstep_range rest = {.from = {&(uint8_t){MANAGED_ROW_DUE + 1}, 1}, .key = bytes_of_word(cursor)};
+    struct lockstep_range rest = {.from = {&(uint8_t){MANAGED_ROW_DUE + 1}, 1}, .key = bytes_of_slice(cursor)};
 
     for (size_t bytes = 0; bytes < REWIND_STEP_BYTES;) {
-        if (!managed->call.map->next(managed->call.map, MANAGED_ROWS, &rest)) return word_of("");
+        if (!managed->call.map->next(managed->call.map, MANAGED_ROWS, &rest)) return slice_of("");
         if (!managed_row_key_fits(rest.key)) continue;
 
         /* Rewriting the row frees the pair, so the iteration key must be a copy. */
         const uint8_t *key = rest.key.at;
-        rest.key = row_keys_make(keys, key[0], word_of_bytes(key + 1, rest.key.count - 1));
+        rest.key = row_keys_make(keys, key[0], slice_of_bytes(key + 1, rest.key.count - 1));
         bytes += REWIND_ROW_BYTES + rest.key.count + rest.value.count;
 
         managed_rewind_row(managed, keys, rest.value);
         managed_call_progresses(&managed->call);
     }
-    return word_of_bytes(rest.key.at, rest.key.count);
+    return slice_of_bytes(rest.key.at, rest.key.count);
 }
 
 void managed_rewind_step(struct managed *managed)
@@ -203,14 +203,14 @@ void managed_rewind_step(struct managed *managed)
     struct background *b = &managed->background;
     struct rewinds *rewinds = &managed->rewinds;
     struct rewinds stored;
-    struct word cursor;
+    struct slice cursor;
     (void)system_row_load(b, MANAGED_ROW_REWINDS, REWINDS_KEY, &stored, sizeof stored, managed->written, &cursor);
 
     struct row_keys keys;
     managed->is_in_rewind_step = true;
     cursor = managed_rewind_rows(managed, cursor, &keys);
     managed->is_in_rewind_step = false;
-    if (cursor.bytes == 0) rewinds_remove_first(rewinds);
+    if (cursor.size == 0) rewinds_remove_first(rewinds);
 
     if (rewinds->count > 0)
         system_row_store(b, MANAGED_ROW_REWINDS, REWINDS_KEY, rewinds, sizeof *rewinds, cursor, NEVER);

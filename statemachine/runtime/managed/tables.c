@@ -52,8 +52,8 @@ static bool managed_page_add_table(struct lockstep_page *interface, const char *
     }
 
     const bool is_uncounted = row_count == LOCKSTEP_UNCOUNTED;
-    const struct pb_table_summary table = {word_of(name), is_uncounted ? 0 : row_count, is_uncounted};
-    const size_t name_bytes = table.name.bytes;
+    const struct pb_table_summary table = {slice_of(name), is_uncounted ? 0 : row_count, is_uncounted};
+    const size_t name_bytes = table.name.size;
 
     if (name_bytes == 0 || name_bytes > TABLE_NAME_BYTES_MAX || !text_is_utf8((const uint8_t *)name, name_bytes))
         managed_call_refuse(&managed->call, LOCKSTEP_BAD_SIZE, "the name of a table must have 1 to %d bytes of UTF-8",
@@ -66,19 +66,19 @@ static bool managed_page_add_table(struct lockstep_page *interface, const char *
 }
 
 /* A row that cannot be shown is listed with an error, so that it does not hide the rows after it. */
-static struct pb_table_row managed_page_make_row(struct managed_page *page, struct word id, struct word json,
+static struct pb_table_row managed_page_make_row(struct managed_page *page, struct slice id, struct slice json,
                                                  char error[WHY_BYTES])
 {
     buffer_clear(&page->json);
     if (!managed_row_json_rewrite(json, &page->json)) {
-        reason_format(error, "cannot be shown as a JSON object: %.*s", WORD_WHOLE(json));
-    } else if (page->json.incomplete || !managed_reply_has_space(page->managed, id.bytes + buffer_count(&page->json))) {
+        reason_format(error, "cannot be shown as a JSON object: %.*s", SLICE_WHOLE(json));
+    } else if (page->json.incomplete || !managed_reply_has_space(page->managed, id.size + buffer_count(&page->json))) {
         reason_format(error, "too large for a reply of 2 MiB");
     } else {
-        return (struct pb_table_row){.id = id, .row = word_of_buffer(&page->json)};
+        return (struct pb_table_row){.id = id, .row = slice_of_buffer(&page->json)};
     }
 
-    return (struct pb_table_row){.id = id, .error = word_of(error)};
+    return (struct pb_table_row){.id = id, .error = slice_of(error)};
 }
 
 static bool managed_page_add_row(struct lockstep_page *interface, struct lockstep_bytes id, struct lockstep_bytes json)
@@ -103,7 +103,7 @@ static bool managed_page_add_row(struct lockstep_page *interface, struct lockste
 
     char error[WHY_BYTES];
     const struct pb_table_row row =
-        managed_page_make_row(page, word_of_bytes(id.at, id.count), word_of_bytes(json.at, json.count), error);
+        managed_page_make_row(page, slice_of_bytes(id.at, id.count), slice_of_bytes(json.at, json.count), error);
     (void)REPLY(managed, &(struct pb_list_rows_response){.rows = PB_ITEMS(&row, 1)});
     page->row_count++;
     return true;
@@ -140,40 +140,39 @@ int32_t managed_list_tables(struct managed *managed)
 
 int32_t managed_list_rows(struct managed *managed, const struct pb_list_rows_request *request)
 {
-    const bool is_lookup = request->id.bytes > 0;
-    if (is_lookup && request->after.bytes > 0)
-        return REFUSE(managed, LOCKSTEP_MALFORMED, "give either `id` or `after`");
-    if (MAX(request->id.bytes, request->after.bytes) > ROW_ID_BYTES_MAX)
+    const bool is_lookup = request->id.size > 0;
+    if (is_lookup && request->after.size > 0) return REFUSE(managed, LOCKSTEP_MALFORMED, "give either `id` or `after`");
+    if (MAX(request->id.size, request->after.size) > ROW_ID_BYTES_MAX)
         return REFUSE(managed, LOCKSTEP_MALFORMED, "an id has at most %d bytes", ROW_ID_BYTES_MAX);
 
     char table[TABLE_NAME_BYTES_MAX + 1];
-    snprintf(table, sizeof table, "%.*s", WORD_WHOLE(request->table));
+    snprintf(table, sizeof table, "%.*s", SLICE_WHOLE(request->table));
     struct managed_page page = {
         .interface = {.table = table,
-                      .id = bytes_of_word(request->id),
-                      .after = bytes_of_word(request->after),
+                      .id = bytes_of_slice(request->id),
+                      .after = bytes_of_slice(request->after),
                       .reverse = request->reverse},
         .row_count_max = request->count != 0 ? MIN(request->count, PAGE_ROWS_MAX) : PAGE_ROWS_MAX,
     };
 
     /* A name that was truncated above must not match a shorter one. */
-    const int32_t code = word_is(request->table, table) ? managed_page_fill(managed, &page) : 0;
+    const int32_t code = slice_is(request->table, table) ? managed_page_fill(managed, &page) : 0;
     if (code != 0) return code;
 
     if (!page.has_table)
-        return REFUSE(managed, LOCKSTEP_NO_SUCH_NAME, "there is no table `%.*s`", WORD_SHOWN(request->table));
+        return REFUSE(managed, LOCKSTEP_NO_SUCH_NAME, "there is no table `%.*s`", SLICE_SHOWN(request->table));
     if (is_lookup && page.row_count == 0)
-        return REFUSE(managed, LOCKSTEP_ABSENT, "%s/%.*s does not exist", table, WORD_SHOWN(request->id));
+        return REFUSE(managed, LOCKSTEP_ABSENT, "%s/%.*s does not exist", table, SLICE_SHOWN(request->id));
 
     const bool has_more = page.interface.has_more && page.row_count > 0 && !is_lookup;
     return REPLY(managed, &(struct pb_list_rows_response){.more = has_more});
 }
 
-bool managed_find_row(struct managed *managed, struct word address, struct lockstep_bytes *ret_text)
+bool managed_find_row(struct managed *managed, struct slice address, struct lockstep_bytes *ret_text)
 {
     struct pb_list_rows_request request = {.id = address};
-    request.table = word_split(&request.id, '/');
-    if (request.id.bytes == 0) return false;
+    request.table = slice_split(&request.id, '/');
+    if (request.id.size == 0) return false;
 
     const int32_t code = managed_list_rows(managed, &request);
     if (code == LOCKSTEP_NO_SUCH_NAME || code == LOCKSTEP_ABSENT) return false;
@@ -181,7 +180,7 @@ bool managed_find_row(struct managed *managed, struct word address, struct locks
     struct pb_list rows = PB_ITEMS_IN(managed->reply, (size_t)(managed->reply_end - managed->reply));
     struct pb_table_row row;
     if (pb_next(&rows, &row))
-        *ret_text = bytes_of_word(row.error.bytes > 0 ? row.error : row.row);
+        *ret_text = bytes_of_slice(row.error.size > 0 ? row.error : row.row);
     else
         *ret_text = lockstep_text(managed->why);
     return true;

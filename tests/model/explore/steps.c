@@ -123,7 +123,7 @@ void steps_forget(void)
     memset(initial, 0, sizeof initial);
 }
 
-static uint16_t word_of(const volatile void *at)
+static uint16_t slice_of(const volatile void *at)
 {
     for (unsigned i = 0; i < region_count; i++) {
         uintptr_t offset = (uintptr_t)at - regions[i].at;
@@ -171,7 +171,7 @@ static void record(enum kind kind, uint16_t word, uint64_t value)
 /* Glued accesses count as accesses to their first word. All processes glue the same words. */
 static uint16_t shared_word_at(const volatile void *at)
 {
-    uint16_t word = word_of(at);
+    uint16_t word = slice_of(at);
     if (!is_glued(word)) head = word;
     return word;
 }

@@ -23,7 +23,7 @@ static void print_string(const char *text)
 static void print_value(const struct config_value *value)
 {
     switch (value->type) {
-    case CONFIG_STRING: print_string(value->as.string.text); break;
+    case CONFIG_STRING: print_string(value->as.string.data); break;
     case CONFIG_INTEGER: printf("%" PRId64, value->as.integer); break;
     case CONFIG_BOOLEAN: printf("%s", value->as.boolean ? "true" : "false"); break;
     case CONFIG_ARRAY:

@@ -37,11 +37,11 @@ TEST(the_tree_keeps_values_in_the_order_in_which_they_were_written)
     const struct config_value *cluster = root->as.children.first;
     ck_assert_str_eq(cluster->key, "cluster");
     ck_assert_int_eq(cluster->type, CONFIG_STRING);
-    ck_assert_str_eq(cluster->as.string.text, "demo");
+    ck_assert_str_eq(cluster->as.string.data, "demo");
     const struct config_value *sizes = cluster->next;
     ck_assert_uint_eq(sizes->as.children.count, 3);
     ck_assert_int_eq(sizes->as.children.first->as.integer, 1);
-    ck_assert_str_eq(sizes->as.children.first->next->as.string.text, "zwei");
+    ck_assert_str_eq(sizes->as.children.first->next->as.string.data, "zwei");
     ck_assert(sizes->as.children.last->as.children.first->as.boolean);
     const struct config_value *node = sizes->next;
     ck_assert_ptr_null(node->next);
@@ -99,7 +99,7 @@ TEST(file_is_read_and_one_that_cannot_be_read_is_named)
     struct config *config = NULL;
     struct config_error error;
     ck_assert_int_eq(config_read(path, &config, &error), 0);
-    ck_assert_str_eq(config_find(config_root(config), "cluster")->as.string.text, "demo");
+    ck_assert_str_eq(config_find(config_root(config), "cluster")->as.string.data, "demo");
     config_close(config);
     unlink(path);
 

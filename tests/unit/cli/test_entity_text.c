@@ -58,11 +58,11 @@ TEST(an_entity_is_printed_with_its_condition_fields_and_timer)
         {"a/1", "on", false, 90000000000000, "{\"s\":\"\xc2\x9b\"}", "a/1  on  s=\\xc2\\x9b  timer in 1d1h"},
     };
     for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
-        const struct pb_entity entity = {.address = word_of(cases[i].address),
-                                         .phase = word_of(cases[i].phase),
+        const struct pb_entity entity = {.address = slice_of(cases[i].address),
+                                         .phase = slice_of(cases[i].phase),
                                          .stopped = cases[i].stopped,
                                          .timer_ns = cases[i].timer_ns,
-                                         .record = word_of(cases[i].record)};
+                                         .record = slice_of(cases[i].record)};
         char printed[100];
         FILE *to = fmemopen(printed, sizeof printed, "w");
         entity_print(to, &entity, 5);
@@ -83,15 +83,15 @@ TEST(a_dead_letter_is_printed_with_its_count_and_an_answer_may_be_any_text)
         {9, 1, "answer", "", "b/2", "paid", "{\"n\": \x1b", "dead letter 9: answer paid {\"n\": \\x1b to b/2: no"},
     };
     for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
-        const struct pb_kept_message message = {.kind = word_of(cases[i].kind),
-                                                .from = word_of(cases[i].from),
-                                                .to = word_of(cases[i].to),
+        const struct pb_kept_message message = {.kind = slice_of(cases[i].kind),
+                                                .from = slice_of(cases[i].from),
+                                                .to = slice_of(cases[i].to),
                                                 .code = 1002,
-                                                .message = word_of(cases[i].message),
-                                                .fields = word_of(cases[i].fields)};
+                                                .message = slice_of(cases[i].message),
+                                                .fields = slice_of(cases[i].fields)};
         char printed[100];
         FILE *to = fmemopen(printed, sizeof printed, "w");
-        dead_letter_print(to, &(struct pb_dead_letter){cases[i].id, cases[i].copies, message, word_of("no")});
+        dead_letter_print(to, &(struct pb_dead_letter){cases[i].id, cases[i].copies, message, slice_of("no")});
         fclose(to);
         ck_assert_str_eq(printed, cases[i].printed);
     }

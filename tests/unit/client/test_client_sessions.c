@@ -209,9 +209,9 @@ TEST(a_reply_that_is_too_late_leaves_the_command_applied_and_can_be_asked_for) /
     ck_assert(result.error == LOCKSTEP_ETIMEDOUT && result.fate == LOCKSTEP_APPLIED && result.code == LOCKSTEP_PENDING);
     char bytes[64];
     const struct pb_pending_reply pending = pb_error_of(result.code, result_reply(&result)).pending;
-    ck_assert(word_is(pending.address, "t/late") && pending.number == 7);
+    ck_assert(slice_is(pending.address, "t/late") && pending.number == 7);
     const struct method_request request = {.kind = KIND_AWAIT_REPLY,
-                                           .bytes = word_between(bytes, pb_write(bytes, &pending))};
+                                           .bytes = slice_between(bytes, pb_write(bytes, &pending))};
     tell("reply late");
     ck_assert_int_eq(client_request_wait(client, &request, &result), 0);
     ck_assert_int_eq(result.code, 0);

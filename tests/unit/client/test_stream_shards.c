@@ -49,8 +49,8 @@ static int command_number(const struct lockstep_proposal *proposal)
 {
     struct pb_ask_request request;
     ck_assert(proposal->kind == KIND_ASK &&
-              pb_read(word_of_bytes(proposal->command, proposal->command_bytes), &request));
-    const int number = (int)word_to_number(request.message);
+              pb_read(slice_of_bytes(proposal->command, proposal->command_bytes), &request));
+    const int number = (int)slice_to_number(request.message);
     commands[number].below_epoch = request.below_epoch;
     ck_assert_int_ge(number, keys[commands[number].key].first_allowed);
     return number;
@@ -121,7 +121,7 @@ static void command_serve(int number, bool is_at_owner)
     command->result.reply = (const uint8_t *)command->reply;
     const struct pb_error error = {
         .code = LOCKSTEP_MOVED,
-        .message = word_of("moved"),
+        .message = slice_of("moved"),
         .moved = {.shard = (uint32_t)key->owner.shard, .bucket = key->bucket, .epoch = key->owner.epoch}};
     command->result.reply_bytes = (size_t)(pb_write(command->reply, &error) - command->reply);
 }

@@ -14,17 +14,17 @@ static void keep(struct pair_call *seen, const uint8_t *bytes, size_t n)
     memcpy(seen->last, bytes, n < sizeof seen->last ? n : sizeof seen->last);
 }
 
-static void text_copy(char *to, size_t capacity, struct grpc_text text)
+static void text_copy(char *to, size_t capacity, struct slice text)
 {
-    snprintf(to, capacity, "%.*s", (int)text.bytes, text.at);
+    snprintf(to, capacity, "%.*s", (int)text.size, text.data);
 }
 
 static const char *value_of(const struct grpc_pair *pairs, size_t count, const char *name, size_t *ret_bytes)
 {
     for (size_t i = 0; i < count; i++) {
-        if (!grpc_text_equals(pairs[i].name, name)) continue;
-        *ret_bytes = pairs[i].value.bytes;
-        return pairs[i].value.at;
+        if (!slice_is(pairs[i].name, name)) continue;
+        *ret_bytes = pairs[i].value.size;
+        return pairs[i].value.data;
     }
     *ret_bytes = 0;
     return "";
@@ -35,16 +35,16 @@ static void served_open(void *owner, struct grpc_call *call, const struct grpc_r
     struct pair *pair = owner;
     ck_assert_uint_lt(pair->opened, PAIR_CALLS_MAX);
     struct pair_call *seen = &pair->at_server[pair->opened++];
-    struct grpc_text forward;
+    struct slice forward;
     seen->served = call;
     seen->timeout_ns = request->timeout_ns;
     text_copy(seen->path, sizeof seen->path, request->path);
-    forward.at = value_of(request->pairs, request->pair_count, "lockstep-forward", &forward.bytes);
+    forward.data = value_of(request->pairs, request->pair_count, "lockstep-forward", &forward.size);
     text_copy(seen->forward, sizeof seen->forward, forward);
     grpc_call_user_set(call, seen);
-    if (grpc_text_equals(request->path, "/unknown")) {
+    if (slice_is(request->path, "/unknown")) {
         seen->served = NULL;
-        grpc_call_finish(call, GRPC_UNIMPLEMENTED, grpc_text("there is no such method"), NULL, 0);
+        grpc_call_finish(call, GRPC_UNIMPLEMENTED, slice_of("there is no such method"), NULL, 0);
     }
 }
 
@@ -64,7 +64,7 @@ static void served_half_close(void *owner, struct grpc_call *call)
     seen->half_closes++;
     if (!pair->echo) return;
     seen->served = NULL;
-    grpc_call_finish(call, GRPC_OK, grpc_text(""), NULL, 0);
+    grpc_call_finish(call, GRPC_OK, slice_of(""), NULL, 0);
 }
 
 static void served_cancel(void *owner, struct grpc_call *call)
@@ -97,7 +97,7 @@ static void started_end(void *owner, struct grpc_client_call *call, const struct
 {
     (void)owner;
     struct pair_call *seen = grpc_client_user(call);
-    struct grpc_text leader;
+    struct slice leader;
     ck_assert_ptr_eq(seen->started, call);
     seen->started = NULL;
     seen->ends++;
@@ -105,7 +105,7 @@ static void started_end(void *owner, struct grpc_client_call *call, const struct
     seen->from_server = result->from_server;
     seen->untouched = result->untouched;
     text_copy(seen->message, sizeof seen->message, result->message);
-    leader.at = value_of(result->pairs, result->pair_count, "lockstep-leader", &leader.bytes);
+    leader.data = value_of(result->pairs, result->pair_count, "lockstep-leader", &leader.size);
     text_copy(seen->leader, sizeof seen->leader, leader);
 }
 

@@ -87,8 +87,8 @@ TEST(thousands_of_calls_leave_no_memory_behind)
 TEST(metadata_and_deadline_arrive)
 {
     set_up();
-    const struct grpc_pair pairs[] = {{grpc_text("lockstep-forward"), grpc_text("no")},
-                                      {grpc_text("other"), grpc_text("dropped")}};
+    const struct grpc_pair pairs[] = {{slice_of("lockstep-forward"), slice_of("no")},
+                                      {slice_of("other"), slice_of("dropped")}};
     struct grpc_client_call *call;
     ck_assert_int_eq(grpc_client_start(pair.client, "/echo", 1500000000, pairs, 2, &pair.at_client[0], &call), 0);
     pair.at_client[0].started = call;
@@ -123,10 +123,10 @@ TEST(trailers_and_message_arrive_after_the_replies)
     struct grpc_client_call *call = pair_start(&pair, 0, "/stream");
     ck_assert(pair_run(&pair));
     struct grpc_call *served = pair.at_server[0].served;
-    const struct grpc_pair leader = {grpc_text("lockstep-leader"), grpc_text("127.0.0.1:7402")};
+    const struct grpc_pair leader = {slice_of("lockstep-leader"), slice_of("127.0.0.1:7402")};
     for (unsigned i = 0; i < 10; i++) ck_assert_int_eq(grpc_call_reply(served, (const uint8_t *)"reply", 5), 0);
     pair.at_server[0].served = NULL;
-    grpc_call_finish(served, GRPC_FAILED_PRECONDITION, grpc_text("nicht der F\xc3\xbchrer: 100%"), &leader, 1);
+    grpc_call_finish(served, GRPC_FAILED_PRECONDITION, slice_of("nicht der F\xc3\xbchrer: 100%"), &leader, 1);
     ck_assert(pair_run(&pair));
     ck_assert_uint_eq(pair.at_client[0].messages, 10);
     ck_assert_int_eq(pair.at_client[0].status, GRPC_FAILED_PRECONDITION);
@@ -149,8 +149,8 @@ TEST(positions_do_not_evict_the_headers_that_repeat)
 
         /* These digits all have Huffman codes of the same length. */
         const char position[] = {(char)('3' + i / 49), (char)('3' + i / 7 % 7), (char)('3' + i % 7), '\0'};
-        const struct grpc_pair trailer = {grpc_text("lockstep-position"), grpc_text(position)};
-        grpc_call_finish(pair.at_server[i].served, GRPC_OK, grpc_text(""), &trailer, 1);
+        const struct grpc_pair trailer = {slice_of("lockstep-position"), slice_of(position)};
+        grpc_call_finish(pair.at_server[i].served, GRPC_OK, slice_of(""), &trailer, 1);
         pair.at_server[i].served = NULL;
         ck_assert(pair_run(&pair));
 
@@ -173,7 +173,7 @@ TEST(a_finish_after_the_replies_have_left_still_arrives)
     ck_assert_uint_eq(pair.at_client[0].messages, 1);
     ck_assert_uint_eq(pair.at_client[0].ends, 0);
     pair.at_server[0].served = NULL;
-    grpc_call_finish(served, GRPC_OK, grpc_text(""), NULL, 0);
+    grpc_call_finish(served, GRPC_OK, slice_of(""), NULL, 0);
     ck_assert(pair_run(&pair));
     ck_assert_uint_eq(pair.at_client[0].ends, 1);
     ck_assert_int_eq(pair.at_client[0].status, GRPC_OK);
@@ -407,7 +407,7 @@ TEST(a_draining_server_finishes_what_it_has)
     ck_assert(!grpc_conn_finished(pair.server));
     struct grpc_call *served = pair.at_server[0].served;
     pair.at_server[0].served = NULL;
-    grpc_call_finish(served, GRPC_OK, grpc_text(""), NULL, 0);
+    grpc_call_finish(served, GRPC_OK, slice_of(""), NULL, 0);
     ck_assert(pair_run(&pair));
     ck_assert_int_eq(pair.at_client[0].status, GRPC_OK);
     ck_assert(grpc_conn_finished(pair.server));
@@ -477,8 +477,8 @@ TEST(a_good_client_never_comes_to_the_protocols_bound)
     pair.echo = false;
     pair_open(&pair);
     ck_assert(pair_run(&pair));
-    const struct grpc_pair forward = {grpc_text("lockstep-forward"), grpc_text("no")};
-    const struct grpc_pair leader = {grpc_text("lockstep-leader"), grpc_text("127.0.0.1:7402")};
+    const struct grpc_pair forward = {slice_of("lockstep-forward"), slice_of("no")};
+    const struct grpc_pair leader = {slice_of("lockstep-leader"), slice_of("127.0.0.1:7402")};
     for (unsigned i = 0; i < CALLS; i++) {
         struct grpc_client_call *call;
         ck_assert_int_eq(grpc_client_start(pair.client, "/x", 0, &forward, 1, &pair.at_client[i], &call), 0);
@@ -491,7 +491,7 @@ TEST(a_good_client_never_comes_to_the_protocols_bound)
         struct grpc_call *served = pair.at_server[i].served;
         pair.at_server[i].served = NULL;
         ck_assert_int_eq(grpc_call_reply(served, (const uint8_t *)"y", 1), 0);
-        grpc_call_finish(served, GRPC_ABORTED, grpc_text("a message"), &leader, 1);
+        grpc_call_finish(served, GRPC_ABORTED, slice_of("a message"), &leader, 1);
     }
     ck_assert_uint_lt(grpc_conn_held_bytes(pair.server), GRPC_CONN_BYTES + CALLS * GRPC_CALL_BYTES);
     ck_assert(pair_run(&pair));

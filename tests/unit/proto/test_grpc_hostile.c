@@ -112,8 +112,8 @@ static const struct pair_call *status_of(struct request r, const void *data, siz
 {
     pair_init(&pair);
     pair_open(&pair);
-    const struct grpc_pair extra = {grpc_text(r.extra_name != NULL ? r.extra_name : "x"),
-                                    grpc_text(r.extra_value != NULL ? r.extra_value : "y")};
+    const struct grpc_pair extra = {slice_of(r.extra_name != NULL ? r.extra_name : "x"),
+                                    slice_of(r.extra_value != NULL ? r.extra_value : "y")};
     struct grpc_client_call *call;
     ck_assert_int_eq(
         grpc_client_start(pair.client, r.path != NULL ? r.path : "/echo", 0, &extra, 1, &pair.at_client[0], &call), 0);
@@ -303,7 +303,7 @@ TEST(a_header_list_over_8_KiB_is_refused)
     char *value = malloc(9000);
     ck_assert_ptr_nonnull(value);
     memset(value, 'v', 9000);
-    const struct grpc_pair large = {grpc_text("x-large"), {value, 9000}};
+    const struct grpc_pair large = {slice_of("x-large"), {value, 9000}};
     struct grpc_client_call *call;
     ck_assert_int_eq(grpc_client_start(pair.client, "/echo", 0, &large, 1, &pair.at_client[0], &call), 0);
     pair.at_client[0].started = call;

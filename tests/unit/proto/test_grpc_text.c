@@ -10,11 +10,11 @@
 TEST(a_status_message_is_percent_encoded)
 {
     char to[64];
-    size_t n = grpc_percent_encode(grpc_text("100% f\xc3\xbcr\n\x7f~ "), to, sizeof to);
+    size_t n = grpc_percent_encode(slice_of("100% f\xc3\xbcr\n\x7f~ "), to, sizeof to);
     const char *expected = "100%25 f%C3%BCr%0A%7F~ ";
     ck_assert_uint_eq(n, strlen(expected));
     ck_assert_mem_eq(to, expected, n);
-    n = grpc_percent_decode((struct grpc_text){to, n}, to, sizeof to);
+    n = grpc_percent_decode((struct slice){to, n}, to, sizeof to);
     ck_assert_uint_eq(n, 13);
     ck_assert_mem_eq(to, "100% f\xc3\xbcr\n\x7f~ ", n);
 }
@@ -22,24 +22,24 @@ TEST(a_status_message_is_percent_encoded)
 TEST(an_encoded_message_is_never_truncated_inside_an_escape)
 {
     char to[8];
-    ck_assert_uint_eq(grpc_percent_encode(grpc_text("ab\xff\xff"), to, 7), 5);
-    ck_assert_uint_eq(grpc_percent_encode(grpc_text("ab\xff\xff"), to, 8), 8);
-    ck_assert_uint_eq(grpc_percent_encode(grpc_text("abc"), to, 0), 0);
+    ck_assert_uint_eq(grpc_percent_encode(slice_of("ab\xff\xff"), to, 7), 5);
+    ck_assert_uint_eq(grpc_percent_encode(slice_of("ab\xff\xff"), to, 8), 8);
+    ck_assert_uint_eq(grpc_percent_encode(slice_of("abc"), to, 0), 0);
 }
 
 TEST(a_percent_sign_without_digits_stands_for_itself)
 {
     char to[16];
-    ck_assert_uint_eq(grpc_percent_decode(grpc_text("%zz%4"), to, sizeof to), 5);
+    ck_assert_uint_eq(grpc_percent_decode(slice_of("%zz%4"), to, sizeof to), 5);
     ck_assert_mem_eq(to, "%zz%4", 5);
-    ck_assert_uint_eq(grpc_percent_decode(grpc_text("%41b"), to, 1), 1);
+    ck_assert_uint_eq(grpc_percent_decode(slice_of("%41b"), to, 1), 1);
     ck_assert_mem_eq(to, "A", 1);
 }
 
 static uint64_t timeout(const char *text)
 {
     uint64_t ns = 77;
-    return grpc_timeout_parse(grpc_text(text), &ns) == 0 ? ns : 77;
+    return grpc_timeout_parse(slice_of(text), &ns) == 0 ? ns : 77;
 }
 
 TEST(timeouts_are_digits_and_a_unit)
@@ -63,7 +63,7 @@ TEST(a_formatted_timeout_is_never_shorter)
         uint64_t back = 0;
         size_t n = grpc_timeout_format(values[i], text);
         ck_assert_uint_le(n, 9);
-        ck_assert_int_eq(grpc_timeout_parse((struct grpc_text){text, n}, &back), 0);
+        ck_assert_int_eq(grpc_timeout_parse((struct slice){text, n}, &back), 0);
         ck_assert_uint_ge(back, values[i]);
         ck_assert(back == UINT64_MAX || back - values[i] <= values[i] / 10000000 + 1);
     }

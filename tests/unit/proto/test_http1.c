@@ -133,9 +133,9 @@ TEST(every_form_that_a_server_must_take_is_read)
         ck_assert_msg((i % 2 == 0 ? parse : parse_slowly)(row[0]) == 200, "%s: %s", row[0], reader.why);
         ck_assert_uint_eq(used, strlen(row[0]));
         ck_assert(request.keep_alive && request.takes_chunks);
-        ck_assert(grpc_text_equals((struct grpc_text){request.host, request.host_bytes}, row[1]));
-        ck_assert(grpc_text_equals((struct grpc_text){request.path, request.path_bytes}, row[2]));
-        ck_assert(grpc_text_equals((struct grpc_text){request.query, request.query_bytes}, row[3]));
+        ck_assert(slice_is((struct slice){request.host, request.host_bytes}, row[1]));
+        ck_assert(slice_is((struct slice){request.path, request.path_bytes}, row[2]));
+        ck_assert(slice_is((struct slice){request.query, request.query_bytes}, row[3]));
     }
     ck_assert_int_eq((int)request.method, HTTP1_OTHER);
 }

@@ -11,7 +11,7 @@
 static void expect_target(struct target target, enum target_kind kind, const char *name, uint32_t bucket)
 {
     ck_assert_int_eq(target.kind, kind);
-    if (kind != TARGET_STATE) ck_assert_msg(word_is(target.name, name), "%.*s", WORD_WHOLE(target.name));
+    if (kind != TARGET_STATE) ck_assert_msg(slice_is(target.name, name), "%.*s", SLICE_WHOLE(target.name));
     ck_assert_uint_eq(target.bucket, bucket);
 }
 
@@ -20,9 +20,9 @@ TEST(each_kind_from_ask_on_has_a_method_with_a_path_of_its_own)
     for (uint32_t kind = 0; kind < 300; kind++)
         ck_assert_int_eq(pb_method_of(kind) != NULL,
                          kind >= KIND_ASK && strcmp(pb_enum_name(&pb_kind, kind), "unknown") != 0);
-    FOR_EACH_METHOD(kind) ck_assert_uint_eq(pb_method_kind(pb_method_at(word_of(pb_method_of(kind)->path))), kind);
-    ck_assert_ptr_eq(pb_method_at(word_of("/lockstep.v1.Jobs/Take")), pb_method_of(KIND_TAKE));
-    ck_assert_ptr_null(pb_method_at(word_of("/lockstep.v1.Jobs/Tak")));
+    FOR_EACH_METHOD(kind) ck_assert_uint_eq(pb_method_kind(pb_method_at(slice_of(pb_method_of(kind)->path))), kind);
+    ck_assert_ptr_eq(pb_method_at(slice_of("/lockstep.v1.Jobs/Take")), pb_method_of(KIND_TAKE));
+    ck_assert_ptr_null(pb_method_at(slice_of("/lockstep.v1.Jobs/Tak")));
     ck_assert_ptr_null(pb_method_of(UINT32_MAX));
 }
 
@@ -53,39 +53,39 @@ TEST(a_request_names_its_target_in_its_first_fields) /* Y29 */
         if (method->target == TARGET_JOB) ck_assert_str_eq(method->request->fields[1].name, "id");
     }
     const uint32_t bucket = bucket_of_key("42", 2);
-    expect_target(target_of_request(KIND_ASK, word_of("\n\10order/42")), TARGET_ADDRESS, "order", bucket);
-    expect_target(target_of_request(KIND_READ, word_of("\22\1m\n\12order/42/x")), TARGET_ADDRESS, "order", bucket);
-    expect_target(target_of_request(KIND_SHOW, word_of("\n\10a%2Fb/42")), TARGET_ADDRESS, "a%2Fb", bucket);
-    expect_target(target_of_request(KIND_LIST, word_of("\n\5order\22\00242")), TARGET_TYPE, "order", BUCKET_NONE);
-    expect_target(target_of_request(KIND_TAKE, word_of("\n\3pay")), TARGET_QUEUE, "pay", BUCKET_NONE);
-    expect_target(target_of_request(KIND_FINISH, word_of("\n\3pay\22\0101-100-53")), TARGET_JOB, "pay", 53);
-    expect_target(target_of_request(KIND_RETRY, word_of("\n\3pay")), TARGET_JOB, "pay", BUCKET_NONE);
-    expect_target(target_of_request(KIND_GET_MAP, word_of("")), TARGET_NOTHING, "", BUCKET_NONE);
+    expect_target(target_of_request(KIND_ASK, slice_of("\n\10order/42")), TARGET_ADDRESS, "order", bucket);
+    expect_target(target_of_request(KIND_READ, slice_of("\22\1m\n\12order/42/x")), TARGET_ADDRESS, "order", bucket);
+    expect_target(target_of_request(KIND_SHOW, slice_of("\n\10a%2Fb/42")), TARGET_ADDRESS, "a%2Fb", bucket);
+    expect_target(target_of_request(KIND_LIST, slice_of("\n\5order\22\00242")), TARGET_TYPE, "order", BUCKET_NONE);
+    expect_target(target_of_request(KIND_TAKE, slice_of("\n\3pay")), TARGET_QUEUE, "pay", BUCKET_NONE);
+    expect_target(target_of_request(KIND_FINISH, slice_of("\n\3pay\22\0101-100-53")), TARGET_JOB, "pay", 53);
+    expect_target(target_of_request(KIND_RETRY, slice_of("\n\3pay")), TARGET_JOB, "pay", BUCKET_NONE);
+    expect_target(target_of_request(KIND_GET_MAP, slice_of("")), TARGET_NOTHING, "", BUCKET_NONE);
 }
 
 TEST(a_request_without_one_clear_name_is_about_the_whole_state) /* Y29 */
 {
-    expect_target(target_of_request(KIND_LIST, word_of("")), TARGET_STATE, "", BUCKET_NONE);
-    expect_target(target_of_request(KIND_FINISH, word_of("\22\0101-100-53")), TARGET_STATE, "", 53);
-    expect_target(target_of_request(KIND_ASK, word_of("\n\3a/1\n\3b/1")), TARGET_STATE, "", BUCKET_NONE);
-    expect_target(target_of_request(KIND_ASK, word_of("\n\3a/1\22")), TARGET_STATE, "", BUCKET_NONE);
-    expect_target(target_of_request(KIND_CONFIGURE, word_of("\n\3pay")), TARGET_STATE, "", BUCKET_NONE);
-    expect_target(target_of_request(KIND_PLAIN, word_of("\n\3a/1")), TARGET_STATE, "", BUCKET_NONE);
-    expect_target(target_of_request(255, word_of("\n\3a/1")), TARGET_STATE, "", BUCKET_NONE);
+    expect_target(target_of_request(KIND_LIST, slice_of("")), TARGET_STATE, "", BUCKET_NONE);
+    expect_target(target_of_request(KIND_FINISH, slice_of("\22\0101-100-53")), TARGET_STATE, "", 53);
+    expect_target(target_of_request(KIND_ASK, slice_of("\n\3a/1\n\3b/1")), TARGET_STATE, "", BUCKET_NONE);
+    expect_target(target_of_request(KIND_ASK, slice_of("\n\3a/1\22")), TARGET_STATE, "", BUCKET_NONE);
+    expect_target(target_of_request(KIND_CONFIGURE, slice_of("\n\3pay")), TARGET_STATE, "", BUCKET_NONE);
+    expect_target(target_of_request(KIND_PLAIN, slice_of("\n\3a/1")), TARGET_STATE, "", BUCKET_NONE);
+    expect_target(target_of_request(255, slice_of("\n\3a/1")), TARGET_STATE, "", BUCKET_NONE);
 }
 
 TEST(events_are_limited_to_a_type_or_a_queue_only_by_its_whole_name) /* Y29 */
 {
-    expect_target(target_of_events(word_of("order/"), false), TARGET_TYPE, "order", BUCKET_NONE);
-    expect_target(target_of_events(word_of("order/42"), true), TARGET_TYPE, "order", BUCKET_NONE);
-    expect_target(target_of_events(word_of("order"), false), TARGET_STATE, "", BUCKET_NONE);
-    expect_target(target_of_events(word_of(".queue/pay"), true), TARGET_QUEUE, "pay", BUCKET_NONE);
-    expect_target(target_of_events(word_of(".queue/pay"), false), TARGET_STATE, "", BUCKET_NONE);
+    expect_target(target_of_events(slice_of("order/"), false), TARGET_TYPE, "order", BUCKET_NONE);
+    expect_target(target_of_events(slice_of("order/42"), true), TARGET_TYPE, "order", BUCKET_NONE);
+    expect_target(target_of_events(slice_of("order"), false), TARGET_STATE, "", BUCKET_NONE);
+    expect_target(target_of_events(slice_of(".queue/pay"), true), TARGET_QUEUE, "pay", BUCKET_NONE);
+    expect_target(target_of_events(slice_of(".queue/pay"), false), TARGET_STATE, "", BUCKET_NONE);
 }
 
 TEST(a_refusal_without_a_readable_error_keeps_its_code_and_has_a_reason)
 {
-    ck_assert(word_is(pb_error_of(7, word_of("\10\7\22\2no")).message, "no"));
-    const struct pb_error error = pb_error_of(1009, word_of("\32\2\20\5\22"));
-    ck_assert(error.code == 1009 && error.message.bytes > 0 && error.pending.number == 0);
+    ck_assert(slice_is(pb_error_of(7, slice_of("\10\7\22\2no")).message, "no"));
+    const struct pb_error error = pb_error_of(1009, slice_of("\32\2\20\5\22"));
+    ck_assert(error.code == 1009 && error.message.size > 0 && error.pending.number == 0);
 }

@@ -11,7 +11,7 @@
 extern const uint8_t proto_descriptors[];
 extern const size_t proto_descriptors_bytes;
 
-#define BYTES(literal) ((struct word){literal, sizeof(literal) - 1})
+#define BYTES(literal) ((struct slice){literal, sizeof(literal) - 1})
 
 static struct random source;
 static union pb_any item_space[4096];
@@ -21,12 +21,12 @@ static char encoded[1 << 20], again[sizeof encoded];
 /* --- random messages --- */
 
 /* The lengths lie around the end of a varint of one byte. */
-static struct word word_choose(void)
+static struct slice word_choose(void)
 {
     static char letters[256];
     for (size_t i = 0; letters[sizeof letters - 1] == 0; i++) letters[i] = (char)('a' + i % 26);
     const size_t lengths[] = {0, 1, 5, 127, 128};
-    return (struct word){letters + random_below(&source, 26), lengths[random_below(&source, 5)]};
+    return (struct slice){letters + random_below(&source, 26), lengths[random_below(&source, 5)]};
 }
 
 static uint64_t number_choose(const struct pb_field *field)
@@ -52,11 +52,11 @@ static void message_choose(const struct pb_type *type, void *ret)
                 if (field->message != NULL)
                     message_choose(field->message, (char *)items + i * field->message->bytes);
                 else
-                    ((struct word *)items)[i] = word_choose();
+                    ((struct slice *)items)[i] = word_choose();
         } else if (field->kind == PB_MESSAGE) {
             message_choose(field->message, member);
         } else if (field->kind > PB_FIXED64) {
-            *(struct word *)member = word_choose();
+            *(struct slice *)member = word_choose();
         } else {
             ck_assert(pb_set_number(field, ret, number_choose(field)));
         }
@@ -71,21 +71,21 @@ static void messages_compare(const struct pb_type *type, const void *written, co
             const struct pb_list *items = a;
             struct pb_list list = *(const struct pb_list *)b;
             union pb_any item;
-            struct word word;
+            struct slice word;
             ck_assert_uint_eq(list.count, items->count);
             for (size_t i = 0; i < items->count; i++) {
                 ck_assert(pb_next_as(field->message, &list, field->message != NULL ? (void *)&item : &word));
                 if (field->message != NULL)
                     messages_compare(field->message, (const char *)items->items + i * field->message->bytes, &item);
                 else
-                    ck_assert(word_equals(((const struct word *)items->items)[i], word));
+                    ck_assert(slice_equals(((const struct slice *)items->items)[i], word));
             }
             ck_assert(!pb_next_as(field->message, &list, &item));
         } else if (field->kind == PB_MESSAGE) {
             messages_compare(field->message, a, b);
         } else if (field->kind > PB_FIXED64) {
-            const struct word *first = a, *second = b;
-            ck_assert(word_equals(*first, *second) && (first->text == NULL) == (second->text == NULL));
+            const struct slice *first = a, *second = b;
+            ck_assert(slice_equals(*first, *second) && (first->data == NULL) == (second->data == NULL));
         } else {
             ck_assert_uint_eq(pb_number(field, written), pb_number(field, read));
         }
@@ -94,7 +94,7 @@ static void messages_compare(const struct pb_type *type, const void *written, co
 
 /* Check random messages of each type that a method, a watch or a refusal has. */
 static void check_all_types(uint64_t rounds,
-                            void (*check)(const struct pb_type *type, const void *message, struct word bytes))
+                            void (*check)(const struct pb_type *type, const void *message, struct slice bytes))
 {
     const struct pb_type *types[512] = {&pb_error, &pb_watch_entities_request, &pb_watch_entities_response};
     size_t count = 3;
@@ -112,17 +112,17 @@ static void check_all_types(uint64_t rounds,
         const size_t bytes = pb_bytes_as(type, &message);
         ck_assert_uint_le(bytes, sizeof encoded);
         ck_assert_ptr_eq(pb_write_as(type, encoded, &message), encoded + bytes);
-        check(type, &message, (struct word){encoded, bytes});
+        check(type, &message, (struct slice){encoded, bytes});
     }
 }
 
-static void check_round_trip(const struct pb_type *type, const void *message, struct word bytes)
+static void check_round_trip(const struct pb_type *type, const void *message, struct slice bytes)
 {
     union pb_any read;
     ck_assert_uint_lt(type->field_count, 32); /* the reader has a bit for each field */
     ck_assert_msg(pb_read_as(type, bytes, &read), "%s", type->name);
     messages_compare(type, message, &read);
-    ck_assert(word_equals(word_between(again, pb_write_as(type, again, &read)), bytes));
+    ck_assert(slice_equals(slice_between(again, pb_write_as(type, again, &read)), bytes));
 }
 
 TEST(every_message_is_read_as_it_was_written_and_written_again_alike)
@@ -133,19 +133,16 @@ TEST(every_message_is_read_as_it_was_written_and_written_again_alike)
 static struct transcoder *transcoder;
 
 /* The JSON has no unknown fields, so a field with a wrong number or wire type would be lost on the way. */
-static void check_with_libprotobuf(const struct pb_type *type, const void *message, struct word bytes)
+static void check_with_libprotobuf(const struct pb_type *type, const void *message, struct slice bytes)
 {
     char text[64], why[TRANSCODE_WHY_BYTES] = "";
-    struct transcode_bytes name = {(const uint8_t *)text, (size_t)sprintf(text, "lockstep.v1.%s", type->name)}, json,
-                           back;
-    ck_assert_msg(transcode_module_1.to_json(transcoder, name,
-                                             (struct transcode_bytes){(const uint8_t *)bytes.text, bytes.bytes},
-                                             sizeof again - 1, &json, why) == 0,
-                  "%s: %s", text, why);
-    *(char *)mempcpy(again, json.at, json.count) = 0;
-    json.at = (const uint8_t *)again;
+    struct slice name = {text, (size_t)sprintf(text, "lockstep.v1.%s", type->name)}, json, back;
+    ck_assert_msg(transcode_module_1.to_json(transcoder, name, bytes, sizeof again - 1, &json, why) == 0, "%s: %s",
+                  text, why);
+    *(char *)mempcpy(again, json.data, json.size) = 0;
+    json.data = (const char *)again;
     ck_assert_msg(transcode_module_1.to_protobuf(transcoder, name, json, &back, why) == 0, "%s: %s", text, why);
-    ck_assert_msg(word_equals(word_of_bytes(back.at, back.count), bytes), "%s: %.300s", text, again);
+    ck_assert_msg(slice_equals(slice_of_bytes(back.data, back.size), bytes), "%s: %.300s", text, again);
     for (const struct pb_field *field = type->fields; field < type->fields + type->field_count; field++) {
         if (field->kind != PB_UINT64 || pb_number(field, message) == 0) continue;
         snprintf(text, sizeof text, "\"%s\":\"%llu\"", field->name, (unsigned long long)pb_number(field, message));
@@ -156,7 +153,7 @@ static void check_with_libprotobuf(const struct pb_type *type, const void *messa
 TEST(libprotobuf_reads_every_message_and_writes_the_same_bytes)
 {
     char why[TRANSCODE_WHY_BYTES] = "";
-    ck_assert_msg(transcode_module_1.open((struct transcode_bytes){proto_descriptors, proto_descriptors_bytes},
+    ck_assert_msg(transcode_module_1.open((struct slice){(const char *)proto_descriptors, proto_descriptors_bytes},
                                           &transcoder, why) == 0,
                   "%s", why);
     check_all_types(10, check_with_libprotobuf);
@@ -164,17 +161,17 @@ TEST(libprotobuf_reads_every_message_and_writes_the_same_bytes)
 }
 
 /* The copy ends where the bytes end, so that a sanitizer sees a reader that goes too far. */
-static void check_truncations(const struct pb_type *type, const void *message, struct word bytes)
+static void check_truncations(const struct pb_type *type, const void *message, struct slice bytes)
 {
-    struct lockstep_wire wire = lockstep_wire_of(bytes.text, bytes.bytes);
+    struct lockstep_wire wire = lockstep_wire_of(bytes.data, bytes.size);
     union pb_any read;
     (void)message;
     size_t count = 0;
     for (struct lockstep_wire_field field; lockstep_wire_next(&wire, &field) == 1;) {
-        const size_t end = (size_t)((const char *)wire.at - bytes.text);
+        const size_t end = (size_t)((const char *)wire.at - bytes.data);
         while (++count <= end) {
-            char *copy = memcpy(malloc(count), bytes.text, count);
-            ck_assert_msg(pb_read_as(type, (struct word){copy, count}, &read) == (count == end), "%s of %zu bytes",
+            char *copy = memcpy(malloc(count), bytes.data, count);
+            ck_assert_msg(pb_read_as(type, (struct slice){copy, count}, &read) == (count == end), "%s of %zu bytes",
                           type->name, count);
             free(copy);
         }
@@ -195,7 +192,7 @@ TEST(a_field_that_comes_twice_is_refused_unless_it_is_a_list) /* Y29 */
     struct pb_take_request take;
     struct pb_show_response show;
     struct pb_take_response jobs;
-    ck_assert(pb_read(BYTES("\22\1m\n\3a/1"), &ask) && word_is(ask.address, "a/1") && word_is(ask.message, "m"));
+    ck_assert(pb_read(BYTES("\22\1m\n\3a/1"), &ask) && slice_is(ask.address, "a/1") && slice_is(ask.message, "m"));
     ck_assert(!pb_read(BYTES("\n\3a/1\22\1m\n\3b/1"), &ask));
     ck_assert(!pb_read(BYTES("\n\0\n\3b/1"), &ask));
     ck_assert(!pb_read(BYTES("\n\3a/1\x8a\0\3b/1"), &ask)); /* the same tag in two bytes */
@@ -241,9 +238,9 @@ TEST(a_message_that_does_not_fit_leaves_a_buffer_incomplete)
 {
     struct buffer buffer;
     buffer_open(&buffer, 5);
-    ck_assert(pb_append(&buffer, &(struct pb_queue_name){word_of("abc")}));
+    ck_assert(pb_append(&buffer, &(struct pb_queue_name){slice_of("abc")}));
     ck_assert(pb_append(&buffer, &(struct pb_empty){0}) && !buffer.incomplete);
-    ck_assert(!pb_append(&buffer, &(struct pb_queue_name){word_of("d")}) && buffer.incomplete);
-    ck_assert(word_is(word_of_buffer(&buffer), "\n\3abc"));
+    ck_assert(!pb_append(&buffer, &(struct pb_queue_name){slice_of("d")}) && buffer.incomplete);
+    ck_assert(slice_is(slice_of_buffer(&buffer), "\n\3abc"));
     buffer_close(&buffer);
 }

@@ -24,12 +24,11 @@ static struct transcoder *transcoder;
 
 static void begin(void)
 {
-    const struct word set = word_of_bytes(validator_descriptors, validator_descriptors_bytes);
+    const struct slice set = slice_of_bytes(validator_descriptors, validator_descriptors_bytes);
     char why[TRANSCODE_WHY_BYTES];
     memory = malloc(validator_bytes(set));
-    tree = validator_of_type(validator_make(set, memory), word_of(TREE));
-    ck_assert_int_eq(
-        transcode_module_1.open((struct transcode_bytes){validator_descriptors, set.bytes}, &transcoder, why), 0);
+    tree = validator_of_type(validator_make(set, memory), slice_of(TREE));
+    ck_assert_int_eq(transcode_module_1.open(set, &transcoder, why), 0);
 }
 
 static void finish(void)
@@ -40,17 +39,16 @@ static void finish(void)
 
 TEST_FIXTURE(begin, finish);
 
-static bool library_parses(struct word message)
+static bool library_parses(struct slice message)
 {
     char why[TRANSCODE_WHY_BYTES] = "";
-    (void)transcode_module_1.to_json(transcoder, (struct transcode_bytes){(const uint8_t *)TREE, strlen(TREE)},
-                                     (struct transcode_bytes){(const uint8_t *)message.text, message.bytes}, 1 << 20,
-                                     &(struct transcode_bytes){0}, why);
+    (void)transcode_module_1.to_json(transcoder, (struct slice){TREE, strlen(TREE)}, message, 1 << 20,
+                                     &(struct slice){0}, why);
     return strstr(why, "not a valid " TREE) == NULL; /* the printer has limits of its own */
 }
 
 static const struct {
-    struct word message;
+    struct slice message;
     const char *field, *text;
 } examples[] = {
     {BYTES(""), "", NULL},
@@ -84,21 +82,21 @@ TEST_LOOP(a_mistake_is_named_with_its_innermost_field, 0, EXAMPLES)
 {
     const bool is_accepted = validator_accepts(tree, examples[_i].message, &mistake);
     ck_assert_pstr_eq(mistake.text, examples[_i].text);
-    ck_assert(word_is(mistake.field, examples[_i].field));
+    ck_assert(slice_is(mistake.field, examples[_i].field));
     ck_assert(is_accepted == library_parses(examples[_i].message));
 }
 
 TEST_LOOP(a_tag_or_a_length_has_at_most_five_bytes, 0, 3)
 {
-    static const struct word messages[] = {BYTES("\x8a\x80\x80\x80\x00\x81\x80\x80\x80\x00z"),
-                                           BYTES("\x8a\x80\x80\x80\x80\x00\x01z"),
-                                           BYTES("\x0a\x81\x80\x80\x80\x80\x00z")};
+    static const struct slice messages[] = {BYTES("\x8a\x80\x80\x80\x00\x81\x80\x80\x80\x00z"),
+                                            BYTES("\x8a\x80\x80\x80\x80\x00\x01z"),
+                                            BYTES("\x0a\x81\x80\x80\x80\x80\x00z")};
     ck_assert(validator_accepts(tree, messages[_i], &mistake) == (_i == 0));
     ck_assert(library_parses(messages[_i]) == (_i == 0));
 }
 
 /* Nest fields with this number at the end of the bytes. */
-static struct word nest(uint8_t *end, uint32_t number, unsigned levels)
+static struct slice nest(uint8_t *end, uint32_t number, unsigned levels)
 {
     uint8_t *at = end;
     while (levels-- > 0) {
@@ -106,19 +104,19 @@ static struct word nest(uint8_t *end, uint32_t number, unsigned levels)
         at -= lockstep_wire_head_bytes(count);
         (void)lockstep_wire_put_head(at, number, count);
     }
-    return word_of_bytes(at, (size_t)(end - at));
+    return slice_of_bytes(at, (size_t)(end - at));
 }
 
 TEST(messages_and_groups_nest_as_deeply_as_in_the_library)
 {
     static uint8_t bytes[1 << 20];
     for (unsigned levels = VALIDATOR_NESTING_MAX; levels <= VALIDATOR_NESTING_MAX + 1; levels++) {
-        const struct word message = nest(bytes + sizeof bytes, 3, levels);
+        const struct slice message = nest(bytes + sizeof bytes, 3, levels);
         ck_assert(validator_accepts(tree, message, &mistake) == (levels == VALIDATOR_NESTING_MAX));
         ck_assert(library_parses(message) == (levels == VALIDATOR_NESTING_MAX));
     }
     memset(bytes, 0x7b, sizeof bytes);
-    ck_assert(!validator_accepts(tree, word_of_bytes(bytes, sizeof bytes), &mistake));
+    ck_assert(!validator_accepts(tree, slice_of_bytes(bytes, sizeof bytes), &mistake));
     ck_assert_str_eq(mistake.text, "is nested more than 100 levels deep");
 }
 
@@ -126,11 +124,11 @@ TEST(descriptors_that_nest_without_end_do_not_overflow_the_stack)
 {
     static uint8_t bytes[1 << 20];
     uint8_t *end = bytes + sizeof bytes;
-    struct word set = nest(end, DESCRIPTOR_MESSAGE_NESTED, 250000);
+    struct slice set = nest(end, DESCRIPTOR_MESSAGE_NESTED, 250000);
     for (int i = 0; i < 2; i++) {
-        uint8_t *at = end - set.bytes - lockstep_wire_head_bytes(set.bytes);
-        (void)lockstep_wire_put_head(at, i == 0 ? DESCRIPTOR_FILE_MESSAGE : DESCRIPTOR_SET_FILE, set.bytes);
-        set = word_of_bytes(at, (size_t)(end - at));
+        uint8_t *at = end - set.size - lockstep_wire_head_bytes(set.size);
+        (void)lockstep_wire_put_head(at, i == 0 ? DESCRIPTOR_FILE_MESSAGE : DESCRIPTOR_SET_FILE, set.size);
+        set = slice_of_bytes(at, (size_t)(end - at));
     }
     ck_assert_uint_eq(validator_bytes(set), 0);
 }
@@ -141,11 +139,11 @@ TEST(changed_examples_get_the_answer_of_the_library)
     struct random source;
     random_seed(&source, unit_seed(0x7a11d));
     for (uint64_t round = 0; round < unit_rounds(20000); round++) {
-        const struct word example = examples[random_between(&source, 1, EXAMPLES - 1)].message;
+        const struct slice example = examples[random_between(&source, 1, EXAMPLES - 1)].message;
         uint8_t bytes[32];
-        const struct word message = {memcpy(bytes, example.text, example.bytes), example.bytes};
+        const struct slice message = {memcpy(bytes, example.data, example.size), example.size};
         for (int i = 0; i < 2; i++)
-            bytes[random_below(&source, example.bytes)] ^= (uint8_t)(1 << random_below(&source, 8));
+            bytes[random_below(&source, example.size)] ^= (uint8_t)(1 << random_below(&source, 8));
         if (validator_accepts(tree, message, &mistake) != library_parses(message))
             ck_abort_msg("round %lu", (unsigned long)round);
     }

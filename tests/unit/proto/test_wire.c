@@ -88,7 +88,7 @@ static const void *judge(const ProtobufCMessageDescriptor *descriptor, const str
     ck_assert(decoded != NULL && decoded->n_unknown_fields == 0);
     ck_assert_uint_eq(protobuf_c_message_pack(decoded, again), n);
     ck_assert_mem_eq(again, bytes, n);
-    ck_assert(pb_read_as(type, word_of_bytes(bytes, n), &read));
+    ck_assert(pb_read_as(type, slice_of_bytes(bytes, n), &read));
     ck_assert_ptr_eq(pb_write_as(type, again, &read), again + n);
     ck_assert_mem_eq(again, bytes, n);
     return decoded;
@@ -109,7 +109,7 @@ TEST(a_stream_of_commands_is_what_protobuf_says)
     ck_assert_uint_eq(read->n_commands, COUNT + 1);
     for (size_t i = 0; i <= COUNT; i++) {
         const Lockstep__V1__ProposeRequest *command = read->commands[i];
-        ck_assert(word_equals(word_of_bytes(command->command.data, command->command.len), sent[i].command));
+        ck_assert(slice_equals(slice_of_bytes(command->command.data, command->command.len), sent[i].command));
         ck_assert(command->session == sent[i].session && command->seq == sent[i].seq);
         ck_assert_uint_eq(command->kind, sent[i].kind);
     }
@@ -120,13 +120,13 @@ TEST(a_stream_of_outcomes_is_what_protobuf_says)
 {
     const struct pb_propose_result sent[] = {
         {.outcome = OUTCOME_APPLIED,
-         .response = {.reply = word_of("ok"),
+         .response = {.reply = slice_of("ok"),
                       .code = -5,
                       .index = 7,
                       .position = 8,
                       .durability = DURABILITY_FSYNC,
                       .cluster_id = 9}},
-        {.outcome = OUTCOME_NOT_APPENDED, .error = word_of("full"), .status = 8},
+        {.outcome = OUTCOME_NOT_APPENDED, .error = slice_of("full"), .status = 8},
     };
     ck_assert(arena_open(&arena, 1 << 16));
     const Lockstep__V1__ProposeStreamResponse *read =
@@ -144,7 +144,7 @@ TEST(queries_are_what_protobuf_says)
 {
     ck_assert(arena_open(&arena, 1 << 16));
     const Lockstep__V1__QueryRequest *query = judge(&lockstep__v1__query_request__descriptor, &pb_query_request,
-                                                    &(struct pb_query_request){.query = word_of("get k"),
+                                                    &(struct pb_query_request){.query = slice_of("get k"),
                                                                                .consistency = CONSISTENCY_LOCAL,
                                                                                .min_index = 9,
                                                                                .max_staleness_ms = 7,
@@ -154,19 +154,19 @@ TEST(queries_are_what_protobuf_says)
               query->cluster_id == 11);
     const Lockstep__V1__QueryResponse *answer =
         judge(&lockstep__v1__query_response__descriptor, &pb_query_response,
-              &(struct pb_query_response){.reply = word_of("v"), .code = 3, .index = 4, .cluster_id = 5});
+              &(struct pb_query_response){.reply = slice_of("v"), .code = 3, .index = 4, .cluster_id = 5});
     ck_assert(answer->reply.len == 1 && answer->code == 3 && answer->index == 4 && answer->cluster_id == 5);
     arena_close(&arena);
 }
 
 TEST(field_numbers_may_have_gaps_and_tags_of_two_bytes)
 {
-    const struct pb_member member = {.name = word_of("n1"), .role = word_of("voter")};
+    const struct pb_member member = {.name = slice_of("n1"), .role = slice_of("voter")};
     ck_assert(arena_open(&arena, 1 << 16));
     const Lockstep__V1__LocateResponse *read =
         judge(&lockstep__v1__locate_response__descriptor, &pb_locate_response,
               &(struct pb_locate_response){
-                  .machine = word_of("kv"), .members = PB_ITEMS(&member, 1), .tls = true, .shards = 300});
+                  .machine = slice_of("kv"), .members = PB_ITEMS(&member, 1), .tls = true, .shards = 300});
     ck_assert(read->n_members == 1 && read->tls && read->shards == 300);
     ck_assert_str_eq(read->machine, "kv");
     ck_assert_str_eq(read->members[0]->role, "voter");
@@ -178,9 +178,9 @@ TEST(unknown_fields_are_skipped)
     struct pb_propose_request read;
     /* field 20 as varint, field 31 as bytes, then seq */
     const char bytes[] = "\xa0\x01\x05\xfa\x01\x02xy\x19\x09\0\0\0\0\0\0";
-    ck_assert(pb_read(word_of_bytes(bytes, sizeof bytes), &read));
+    ck_assert(pb_read(slice_of_bytes(bytes, sizeof bytes), &read));
     ck_assert_uint_eq(read.seq, 9);
-    ck_assert_uint_eq(read.command.bytes, 0);
+    ck_assert_uint_eq(read.command.size, 0);
 }
 
 /* protobuf-c allocates about 60 bytes for each byte of this test's message. */
@@ -209,7 +209,7 @@ TEST(random_bytes_are_read_or_refused)
         memcpy(exact + 1, bytes, n);
         struct pb_propose_request request;
         struct pb_propose_result result;
-        (void)pb_read(word_of_bytes(exact + 1, n), &request);
+        (void)pb_read(slice_of_bytes(exact + 1, n), &request);
         for (struct pb_list items = PB_ITEMS_IN(exact + 1, n); pb_next(&items, &result);) {
         }
         free(exact);

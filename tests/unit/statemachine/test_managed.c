@@ -144,7 +144,7 @@ static void note_event(struct lockstep_replies *replies, const void *name, size_
     (void)replies;
     size_t used = strlen(events);
     event_count++;
-    if (word_is(word_of_bytes(name, name_bytes), EVENT_DEAD_LETTER)) count = 0;
+    if (slice_is(slice_of_bytes(name, name_bytes), EVENT_DEAD_LETTER)) count = 0;
     snprintf(events + used, sizeof events - used, "%.*s=%.*s ", (int)name_bytes, (const char *)name, (int)count,
              (const char *)bytes);
 }
@@ -435,7 +435,7 @@ TEST(a_large_call_leaves_no_memory_behind)
 static const char *shown(enum notation_use use, const char *line)
 {
     events[0] = 0;
-    (void)direct_line(&machine, use, word_of(line));
+    (void)direct_line(&machine, use, slice_of(line));
     return (const char *)machine.reply;
 }
 #define shows(query, expected)      ck_assert_str_eq(shown(NOTATION_QUERY, query), expected)
@@ -598,10 +598,10 @@ TEST(timers_are_listed_by_the_prefix_of_their_names)
     struct pb_stored_pair timer;
     says("put bk v, get bk, timer a 5000, timer b1 7000, timer b2 6000, timer b3 8000, job b x", 0, "1-0-0 ");
     ck_assert_int_eq(
-        direct_method(&machine, KIND_LIST_KEYS, &(struct pb_list_keys_request){word_of("b"), word_of("b1"), 1, true}),
+        direct_method(&machine, KIND_LIST_KEYS, &(struct pb_list_keys_request){slice_of("b"), slice_of("b1"), 1, true}),
         0);
     ck_assert(pb_read(direct_reply(&machine), &page) && pb_next(&page.pairs, &timer) && page.left == 1);
-    ck_assert(word_is(timer.key, "b2") && word_is(timer.value, "v") && timer.due_ns == 6000);
+    ck_assert(slice_is(timer.key, "b2") && slice_is(timer.value, "v") && timer.due_ns == 6000);
 }
 
 TEST(init_makes_the_state_of_a_new_cluster_only)
@@ -621,15 +621,15 @@ TEST(init_makes_the_state_of_a_new_cluster_only)
 
 /* --- MS14: jobs. extensions/entities/tests/unit/runtime/ has the attempts, the leases and the back-off. --- */
 
-static const char *finish(const char *id, struct word answer)
+static const char *finish(const char *id, struct slice answer)
 {
     static char why[WHY_BYTES];
     struct pb_finish_response response;
     events[0] = 0;
-    if (direct_method(&machine, KIND_FINISH, &(struct pb_finish_request){.id = word_of(id), .data = answer}) != 0)
+    if (direct_method(&machine, KIND_FINISH, &(struct pb_finish_request){.id = slice_of(id), .data = answer}) != 0)
         return "refused";
     ck_assert(pb_read(direct_reply(&machine), &response));
-    reason_format(why, "%.*s", WORD_WHOLE(response.dead_letter));
+    reason_format(why, "%.*s", SLICE_WHOLE(response.dead_letter));
     return why;
 }
 
@@ -638,11 +638,11 @@ TEST(the_first_answer_ends_a_job_and_may_ask_for_the_next)
     says("job q one", 0, "1-0-0 ");
     machine.client = "ada";
     operates(".take q", "1-0-0 1 one");
-    ck_assert_str_eq(finish("1-0-0", word_of("job q two")), "");
+    ck_assert_str_eq(finish("1-0-0", slice_of("job q two")), "");
     ck_assert_str_eq(events, "q/1-0-0 by ada=one .queue/q= ");
-    ck_assert_str_eq(finish("1-0-0", word_of("")), "refused");
+    ck_assert_str_eq(finish("1-0-0", slice_of("")), "refused");
     operates(".take q", "2-0-0 1 two");
-    ck_assert_str_eq(finish("2-0-0", word_of("")), "");
+    ck_assert_str_eq(finish("2-0-0", slice_of("")), "");
     says("usage", 0, "0 of -2147483648");
 }
 
@@ -651,7 +651,7 @@ TEST(a_refused_answer_is_a_dead_letter_and_is_sent_again_under_its_workers_name)
     says("job q one, job q two", 0, "1-0-0 2-0-0 ");
     machine.client = "ada";
     operates(".take q {\"count\":2}", "1-0-0 1 one\n2-0-0 1 two");
-    ck_assert_str_eq(finish("1-0-0", word_of("return 4")), "refused with code 4");
+    ck_assert_str_eq(finish("1-0-0", slice_of("return 4")), "refused with code 4");
     operates(".done 2-0-0 {\"data\":\"put a 1\",\"dead_letter\":\"skipped\"}", "skipped");
     shows(".dead-letters", "1 1 answer - 4 q 1-0-0 one return 4 refused with code 4\n2 1 answer - 1002 q 2-0-0 two put "
                            "a 1 skipped\n{\"next\":0}");
@@ -666,8 +666,8 @@ TEST(an_answer_that_is_too_long_or_is_a_message_never_reaches_the_machine)
     static char zeros[LOCKSTEP_WORK_BYTES_MAX + 1];
     says("job q *65536, job q *65536, job q x", 0, "1-0-0 2-0-0 3-0-0 ");
     (void)shown(NOTATION_COMMAND, ".take q {\"count\":3}");
-    ck_assert_str_eq(finish("1-0-0", (struct word){zeros, sizeof zeros - 1}), "");
-    ck_assert_str_eq(finish("2-0-0", (struct word){zeros, sizeof zeros}),
+    ck_assert_str_eq(finish("1-0-0", (struct slice){zeros, sizeof zeros - 1}), "");
+    ck_assert_str_eq(finish("2-0-0", (struct slice){zeros, sizeof zeros}),
                      "an answer may have 65536 bytes, but this one has 65537");
     operates(".done 3-0-0 paid {}", "a managed machine takes bytes as an answer, and no message");
     ck_assert_int_eq(restart(&scripted, "2"), 0);
@@ -706,8 +706,8 @@ TEST(timers_and_jobs_outlive_an_upgrade_and_a_version_without_handlers_loses_non
     says("timer a 5000, job q one, job q two", 0, "1-0-0 2-0-0 ");
     ck_assert_int_eq(restart(&least, "1"), 0);
     (void)shown(NOTATION_COMMAND, ".take q {\"count\":2}");
-    ck_assert_str_eq(finish("1-0-0", word_of("")), NO_HANDLER_FOR_ANSWER);
-    ck_assert_str_eq(finish("2-0-0", word_of("put b 1")), NO_HANDLER_FOR_ANSWER);
+    ck_assert_str_eq(finish("1-0-0", slice_of("")), NO_HANDLER_FOR_ANSWER);
+    ck_assert_str_eq(finish("2-0-0", slice_of("put b 1")), NO_HANDLER_FOR_ANSWER);
     operates(".again 1", NO_HANDLER_FOR_ANSWER);
     tick_at(5000, "");
     convert_script = "timer converted 0";
@@ -786,8 +786,8 @@ TEST(a_job_whose_answer_nobody_awaits_needs_only_its_queue) /* MS15 */
     ck_assert(!passes_dry_run(selective()));
 
     (void)shown(NOTATION_COMMAND, ".take mail {\"count\":2}");
-    ck_assert_str_eq(finish("1-0-0", word_of("")), "");
-    ck_assert_str_eq(finish("2-0-0", word_of("data")), NO_HANDLER_FOR_ANSWER);
+    ck_assert_str_eq(finish("1-0-0", slice_of("")), "");
+    ck_assert_str_eq(finish("2-0-0", slice_of("data")), NO_HANDLER_FOR_ANSWER);
 }
 
 TEST(an_answer_that_does_not_matter_leaves_no_dead_letter_after_a_forced_rollback) /* MS15 */
@@ -798,15 +798,15 @@ TEST(an_answer_that_does_not_matter_leaves_no_dead_letter_after_a_forced_rollbac
     ck_assert_int_eq(restart(&least, "1"), 0);
     operates(".take mail", "1-0-0 1 one");
     operates(".take known", "2-0-0 1 two");
-    ck_assert_str_eq(finish("1-0-0", word_of("sent")), "");
-    ck_assert_str_eq(finish("2-0-0", word_of("sent")), NO_HANDLER_FOR_ANSWER);
+    ck_assert_str_eq(finish("1-0-0", slice_of("sent")), "");
+    ck_assert_str_eq(finish("2-0-0", slice_of("sent")), NO_HANDLER_FOR_ANSWER);
 }
 
 TEST(work_that_a_handler_calls_malformed_can_be_retried)
 {
     says("timer A 5000, job q one", 0, "1-0-0 ");
     operates(".take q", "1-0-0 1 one");
-    ck_assert_str_eq(finish("1-0-0", word_of("reject 1001 called")), "called");
+    ck_assert_str_eq(finish("1-0-0", slice_of("reject 1001 called")), "called");
     tick_at(5000, "return 1001");
 
     tick_script = "";
@@ -948,7 +948,7 @@ TEST(above_twice_the_quota_an_answer_and_a_failure_wait_and_do_not_pay_for_thems
     says("job q one, job q two", 0, "1-0-0 2-0-0 ");
     operates(".take q {\"count\":2}", "1-0-0 1 one\n2-0-0 1 two");
     set_quota(1);
-    ck_assert_str_eq(finish("1-0-0", word_of(answer)), "");
+    ck_assert_str_eq(finish("1-0-0", slice_of(answer)), "");
     tick_at(LOCKSTEP_SECONDS(31), "put b 1");
     ck_assert_uint_eq(figures().waiting_messages, 1);
     ck_assert_str_eq(events, "");

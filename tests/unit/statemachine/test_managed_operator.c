@@ -42,7 +42,7 @@ TEST_FIXTURE(sized_open, sized_close);
 static void expect_usage(uint64_t bytes, uint64_t quota, uint64_t keys)
 {
     struct pb_usage usage;
-    ck_assert_int_eq(direct_request(&machine, KIND_GET_USAGE, word_of("")), 0);
+    ck_assert_int_eq(direct_request(&machine, KIND_GET_USAGE, slice_of("")), 0);
     ck_assert(pb_read(direct_reply(&machine), &usage));
     ck_assert(usage.managed && usage.bytes == bytes && usage.quota == quota && usage.keys == keys);
 }
@@ -51,7 +51,7 @@ static struct pb_list_keys_response list_keys(const char *prefix, const char *af
 {
     struct pb_list_keys_response response;
     ck_assert_int_eq(direct_method(&machine, KIND_LIST_KEYS,
-                                   &(struct pb_list_keys_request){word_of(prefix), word_of(after), count, false}),
+                                   &(struct pb_list_keys_request){slice_of(prefix), slice_of(after), count, false}),
                      0);
     ck_assert(pb_read(direct_reply(&machine), &response));
     return response;
@@ -62,7 +62,7 @@ static void expect_page(struct pb_list_keys_response page, const char *expected,
 {
     char text[100] = "";
     for (struct pb_stored_pair pair; pb_next(&page.pairs, &pair);)
-        text_append(text, sizeof text, "%.*s %d %.*s,", WORD_WHOLE(pair.key), (int)pair.size, WORD_WHOLE(pair.value));
+        text_append(text, sizeof text, "%.*s %d %.*s,", SLICE_WHOLE(pair.key), (int)pair.size, SLICE_WHOLE(pair.value));
     ck_assert_str_eq(text, expected);
     ck_assert_uint_eq(page.left, left);
 }
@@ -110,11 +110,11 @@ TEST(page_of_the_longest_keys_and_values_fits_into_a_reply)
     ck_assert_uint_eq(page.left, 21);
     ck_assert_uint_eq(page.pairs.count + page.left, 500);
     ck_assert(pb_next(&page.pairs, &pair));
-    ck_assert_uint_eq(pair.key.bytes, LOCKSTEP_STATE_KEY_BYTES_MAX);
+    ck_assert_uint_eq(pair.key.size, LOCKSTEP_STATE_KEY_BYTES_MAX);
     ck_assert_uint_eq(pair.size, LOCKSTEP_STATE_VALUE_BYTES_MAX);
-    ck_assert_uint_eq(pair.value.bytes, MANAGED_LISTED_BYTES_MAX);
+    ck_assert_uint_eq(pair.value.size, MANAGED_LISTED_BYTES_MAX);
 
-    const struct word too_long = {text, LOCKSTEP_STATE_KEY_BYTES_MAX + 1};
+    const struct slice too_long = {text, LOCKSTEP_STATE_KEY_BYTES_MAX + 1};
     ck_assert_int_eq(direct_method(&machine, KIND_LIST_KEYS, &(struct pb_list_keys_request){.after = too_long}),
                      LOCKSTEP_MALFORMED);
     ck_assert_int_eq(direct_method(&machine, KIND_LIST_KEYS, &(struct pb_list_keys_request){.prefix = too_long}),
@@ -154,10 +154,10 @@ TEST(malformed_requests_are_refused_and_change_nothing)
     };
     for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
         struct pb_error error;
-        ck_assert_msg(direct_request(&machine, cases[i].kind, word_of(cases[i].request)) == cases[i].code, "case %zu",
+        ck_assert_msg(direct_request(&machine, cases[i].kind, slice_of(cases[i].request)) == cases[i].code, "case %zu",
                       i);
         ck_assert(pb_read(direct_reply(&machine), &error) && error.code == (uint32_t)cases[i].code &&
-                  error.message.bytes > 0);
+                  error.message.size > 0);
     }
     expect_usage(0, 2147483648, 0);
 }

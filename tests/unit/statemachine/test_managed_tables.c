@@ -72,7 +72,7 @@ static void store(const char *key, const char *value)
     store_bytes(key, value, strlen(value));
 }
 
-#define ROWS(name, ...) (&(struct pb_list_rows_request){.table = word_of(name), __VA_ARGS__})
+#define ROWS(name, ...) (&(struct pb_list_rows_request){.table = slice_of(name), __VA_ARGS__})
 
 static struct pb_list_rows_response read_page(const struct pb_list_rows_request *request)
 {
@@ -88,7 +88,7 @@ static void expect_ids(const struct pb_list_rows_request *request, const char *e
     char ids[64] = "";
     struct pb_list_rows_response page = read_page(request);
     for (struct pb_table_row row; pb_next(&page.rows, &row);)
-        text_append(ids, sizeof ids, "%.*s%s", WORD_WHOLE(row.id), row.error.bytes > 0 ? "!" : "");
+        text_append(ids, sizeof ids, "%.*s%s", SLICE_WHOLE(row.id), row.error.size > 0 ? "!" : "");
 
     if (page.more) text_append(ids, sizeof ids, "+");
     ck_assert_str_eq(ids, expected);
@@ -98,7 +98,7 @@ static void expect_found(const char *key, const char *expected)
 {
     struct lockstep_bytes value;
     ck_assert(managed_runtime.find(machine.machine, lockstep_text(key), &value));
-    ck_assert_msg(word_is(word_of_bytes(value.at, value.count), expected), "%.*s", (int)value.count,
+    ck_assert_msg(slice_is(slice_of_bytes(value.at, value.count), expected), "%.*s", (int)value.count,
                   (const char *)value.at);
 }
 
@@ -109,10 +109,10 @@ TEST(tables_are_listed_with_their_sizes)
 
     char text[64] = "";
     struct pb_list_tables_response response;
-    ck_assert_int_eq(direct_request(&machine, KIND_LIST_TABLES, word_of("")), 0);
+    ck_assert_int_eq(direct_request(&machine, KIND_LIST_TABLES, slice_of("")), 0);
     ck_assert(pb_read(direct_reply(&machine), &response));
     for (struct pb_table_summary item; pb_next(&response.tables, &item);)
-        text_append(text, sizeof text, "%.*s=%d ", WORD_WHOLE(item.name), item.uncounted ? -1 : (int)item.rows);
+        text_append(text, sizeof text, "%.*s=%d ", SLICE_WHOLE(item.name), item.uncounted ? -1 : (int)item.rows);
     ck_assert_str_eq(text, "json=1 text=0 view=-1 ");
 }
 
@@ -124,16 +124,16 @@ TEST(a_page_continues_after_an_id_in_both_directions_even_if_that_row_is_gone)
     expect_ids(ROWS("json", .count = 2), "ab+");
     expect_ids(ROWS("json", .count = 3), "abc");
     expect_ids(ROWS("json", .reverse = true), "cba");
-    expect_ids(ROWS("json", .id = word_of("b")), "b");
+    expect_ids(ROWS("json", .id = slice_of("b")), "b");
 
     ck_assert_int_eq(direct_say(&machine, "j/b"), 0);
-    expect_ids(ROWS("json", .after = word_of("b")), "c");
-    expect_ids(ROWS("json", .after = word_of("b"), .reverse = true), "a");
+    expect_ids(ROWS("json", .after = slice_of("b")), "c");
+    expect_ids(ROWS("json", .after = slice_of("b"), .reverse = true), "a");
 }
 
 TEST(wrong_requests_are_rejected)
 {
-    const struct word id = word_of("a");
+    const struct slice id = slice_of("a");
     const struct {
         const struct pb_list_rows_request *request;
         int32_t code;
@@ -187,8 +187,8 @@ TEST(a_page_visits_only_its_own_rows_whatever_the_size_of_the_table)
         /* One further visit shows that more rows follow. */
         visits = 0;
         snprintf(key, sizeof key, "%07d", size / 2);
-        ck_assert_int_eq(direct_request(&machine, KIND_LIST_TABLES, word_of("")), 0);
-        ck_assert(read_page(ROWS("json", .after = word_of(key), .count = 25)).more);
+        ck_assert_int_eq(direct_request(&machine, KIND_LIST_TABLES, slice_of("")), 0);
+        ck_assert(read_page(ROWS("json", .after = slice_of(key), .count = 25)).more);
         ck_assert_uint_eq(visits, 26);
 
         visits = 0;
@@ -206,9 +206,9 @@ TEST(a_large_row_gets_its_own_page_and_an_oversized_one_hides_no_other)
     store("t/d", "");
 
     expect_ids(ROWS("text", .count = 4), "a+");
-    expect_ids(ROWS("text", .after = word_of("a")), "b+");
-    expect_ids(ROWS("text", .after = word_of("b")), "c!+");
-    expect_ids(ROWS("text", .after = word_of("c")), "d");
+    expect_ids(ROWS("text", .after = slice_of("a")), "b+");
+    expect_ids(ROWS("text", .after = slice_of("b")), "c!+");
+    expect_ids(ROWS("text", .after = slice_of("c")), "d");
 }
 
 TEST(a_row_becomes_one_printable_line_and_a_debugger_finds_rows_and_keys)

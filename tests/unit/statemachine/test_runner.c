@@ -479,7 +479,7 @@ TEST(a_plain_machine_never_sees_the_request_of_a_method)
     run();
     ck_assert(rig_answer(&rig, &answer));
     ck_assert(answer.reply.error == 0 && answer.reply.code == LOCKSTEP_NO_METHOD);
-    ck_assert(pb_read(word_of_bytes(answer.reply.body, answer.reply.body_bytes), &error));
+    ck_assert(pb_read(slice_of_bytes(answer.reply.body, answer.reply.body_bytes), &error));
     ck_assert_uint_eq(error.code, LOCKSTEP_NO_METHOD);
     ck_assert_uint_eq(rig_probe()->applied, 0);
 
@@ -487,7 +487,7 @@ TEST(a_plain_machine_never_sees_the_request_of_a_method)
     rig_run(&rig);
     ck_assert(rig_answer(&rig, &answer));
     ck_assert(answer.reply.error == 0 && answer.reply.code == LOCKSTEP_NO_METHOD);
-    ck_assert(pb_read(word_of_bytes(answer.reply.body, answer.reply.body_bytes), &error));
+    ck_assert(pb_read(slice_of_bytes(answer.reply.body, answer.reply.body_bytes), &error));
     ck_assert_uint_eq(error.code, LOCKSTEP_NO_METHOD);
     rig_close(&rig);
 }

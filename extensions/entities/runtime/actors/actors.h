@@ -9,8 +9,8 @@
 /* --- kept.c --- */
 
 /* Keep the result of a deferred reply, which is found only with the same hash of a client's name. */
-void kept_add_result(struct entities *e, struct word key, uint32_t client, int32_t code, struct word reply);
-bool kept_find_result(const struct entities *e, struct word key, uint32_t client, struct runtime_answer *ret);
+void kept_add_result(struct entities *e, struct slice key, uint32_t client, int32_t code, struct slice reply);
+bool kept_find_result(const struct entities *e, struct slice key, uint32_t client, struct runtime_answer *ret);
 int entities_recall_key(void *machine, const struct lockstep_command *command, struct runtime_answer *ret);
 struct kept_id kept_id_of(const struct lockstep_command *command);
 
@@ -113,7 +113,7 @@ void turn_reply(struct entities *e);
 /* --- waiting.c --- */
 
 /* Keep a message of the current cause for a later tick. message: "NAME {FIELDS}". */
-void waiting_add(struct entities *e, const struct envelope *envelope, struct word message);
+void waiting_add(struct entities *e, const struct envelope *envelope, struct slice message);
 
 /* Since when the oldest message waits; NEVER = no message waits. */
 uint64_t waiting_since_ns(const struct entities *e);
@@ -128,25 +128,25 @@ void waiting_rewind(const struct entities *e, char *record, size_t bytes);
 
 /* Take a message out of the state, and make its cause and its client the current ones. The text is valid until the
  * next call. */
-struct word waiting_take(struct entities *e, uint64_t number, struct envelope *ret);
+struct slice waiting_take(struct entities *e, uint64_t number, struct envelope *ret);
 
 /* For a move: if the message with this number belongs to the bucket, remove it, write it to `to`, and return the
  * end. Otherwise return NULL. The second function adds such a message to the end of the list. */
 char *waiting_pack(struct entities *e, char *to, uint64_t number, uint32_t bucket);
-void waiting_unpack(struct entities *e, struct word item, uint32_t bucket);
+void waiting_unpack(struct entities *e, struct slice item, uint32_t bucket);
 int32_t waiting_list(struct entities *e, uint64_t page);
 
 /* --- dead_letters.c --- */
 
 /* Keep a message, with the reason in `why`. message: "NAME {FIELDS}". */
-void dead_letters_add(struct entities *e, const struct envelope *envelope, int32_t code, struct word message);
+void dead_letters_add(struct entities *e, const struct envelope *envelope, int32_t code, struct slice message);
 
 /* As waiting_pack() and waiting_unpack(). A dead letter belongs to the bucket of its receiver, and gets a new id. */
 char *dead_letters_pack(struct entities *e, char *to, uint64_t number, uint32_t bucket);
-void dead_letters_unpack(struct entities *e, struct word item);
+void dead_letters_unpack(struct entities *e, struct slice item);
 int32_t dead_letters_resend(struct entities *e, uint64_t id);
 int32_t dead_letters_drop(struct entities *e, const struct pb_drop_dead_letter_request *request);
-struct pb_dead_letter dead_letters_on_describe(struct background *b, struct word text);
+struct pb_dead_letter dead_letters_on_describe(struct background *b, struct slice text);
 
 /* --- jobs.c --- */
 
@@ -156,8 +156,8 @@ int32_t jobs_answer(struct entities *e, const struct pb_finish_request *answer);
 /* For a move: remove the job with this key, and write the head and the record of its item. false = there is no such
  * job. The second function adds such a job to the end of its queue. */
 bool jobs_pack(struct entities *e, const char *key, struct row *ret_head, char *to);
-void jobs_unpack(struct entities *e, const char *key, uint64_t due_ns, struct word item);
-struct pb_job jobs_on_describe(struct background *b, struct word request);
+void jobs_unpack(struct entities *e, const char *key, uint64_t due_ns, struct slice item);
+struct pb_job jobs_on_describe(struct background *b, struct slice request);
 enum job_return jobs_on_return(struct background *b, const struct job *job);
 void jobs_on_discard(struct background *b, const struct job *job);
 
@@ -186,7 +186,7 @@ void handled_write(struct entities *e, struct bucket_pair pair, uint64_t handled
 bool outbox_must_take(const struct entities *e, const struct envelope *envelope);
 
 /* message  "NAME {FIELDS}" */
-void outbox_add(struct entities *e, const struct envelope *envelope, struct word message);
+void outbox_add(struct entities *e, const struct envelope *envelope, struct slice message);
 
 /* A row of any type arrives in the shard (1), or leaves the shard (-1). */
 void outbox_account(struct entities *e, const struct row *head, const char *key, const void *record, int sign);
@@ -202,7 +202,7 @@ int32_t outbox_raise_counts(struct entities *e, struct pb_list pairs);
 
 /* Handle a message that was kept as text (Y8). dispatcher_drain() must follow.
  * is_blamed  the message has crashed the state machine, so no handler may run for it */
-void dispatcher_deliver_kept(struct entities *e, struct envelope *envelope, struct word message, bool is_blamed);
+void dispatcher_deliver_kept(struct entities *e, struct envelope *envelope, struct slice message, bool is_blamed);
 
 /* The same for the oldest waiting message. */
 void dispatcher_deliver_waiting(struct entities *e, bool is_blamed);

@@ -37,7 +37,7 @@ void cause_leave(struct entities *e)
 }
 
 char *message_format_carried(struct entities *e, char *to, const struct envelope *envelope, uint64_t caused,
-                             struct word message)
+                             struct slice message)
 {
     to = format_word(format_number(to, envelope->incarnation), " ");
     to = format_word(format_number(to, caused), " ");
@@ -59,38 +59,38 @@ char *message_format_carried(struct entities *e, char *to, const struct envelope
 
 struct carried {
     uint64_t incarnation, caused, fan_out, cascade;
-    struct word envelope, client;
+    struct slice envelope, client;
 };
 
 /* The only reader of the text that message_format_carried() writes. */
-static struct carried carried_split(struct word text)
+static struct carried carried_split(struct slice text)
 {
     struct carried parts;
-    parts.incarnation = word_to_number(word_split(&text, ' '));
-    parts.caused = word_to_number(word_split(&text, ' '));
-    parts.fan_out = word_to_number(word_split(&text, ' '));
-    parts.cascade = word_to_number(word_split(&text, ' '));
-    parts.envelope = word_split(&text, '\t');
+    parts.incarnation = slice_to_number(slice_split(&text, ' '));
+    parts.caused = slice_to_number(slice_split(&text, ' '));
+    parts.fan_out = slice_to_number(slice_split(&text, ' '));
+    parts.cascade = slice_to_number(slice_split(&text, ' '));
+    parts.envelope = slice_split(&text, '\t');
     parts.client = text;
     return parts;
 }
 
-struct pb_kept_message message_describe_carried(struct word text, struct address addresses[2])
+struct pb_kept_message message_describe_carried(struct slice text, struct address addresses[2])
 {
     return envelope_describe(carried_split(text).envelope, addresses);
 }
 
-bool message_read_carried(struct entities *e, struct word text, struct envelope *ret, struct word *ret_message)
+bool message_read_carried(struct entities *e, struct slice text, struct envelope *ret, struct slice *ret_message)
 {
     const struct carried parts = carried_split(text);
     *ret_message = envelope_read(e, parts.envelope, parts.incarnation, ret);
 
-    const bool is_too_long = ret_message->bytes > LOCKSTEP_WORD_BYTES + RECORD_TEXT_BYTES_MAX;
-    if (ret->to.bytes == 0 || is_too_long || parts.client.bytes >= sizeof e->kept_client) return false;
-    if (word_before(*ret_message, 0).bytes != ret_message->bytes) return false;
+    const bool is_too_long = ret_message->size > LOCKSTEP_WORD_BYTES + RECORD_TEXT_BYTES_MAX;
+    if (ret->to.bytes == 0 || is_too_long || parts.client.size >= sizeof e->kept_client) return false;
+    if (slice_before(*ret_message, 0).size != ret_message->size) return false;
 
-    memcpy(e->kept_client, parts.client.text, parts.client.bytes);
-    e->kept_client[parts.client.bytes] = 0;
+    memcpy(e->kept_client, parts.client.data, parts.client.size);
+    e->kept_client[parts.client.size] = 0;
     e->client = e->kept_client;
 
     e->cause->messages = e->cause->arrived = MIN(parts.caused, CAUSE_FILLED_STATE);

@@ -11,15 +11,15 @@
 
 #include "extensions/entities/runtime/actors/actors.h"
 
-struct pb_dead_letter dead_letters_on_describe(struct background *b, struct word text)
+struct pb_dead_letter dead_letters_on_describe(struct background *b, struct slice text)
 {
-    struct word why = word_before(text, 0);
-    const struct word envelope = word_split(&why, '\t');
+    struct slice why = slice_before(text, 0);
+    const struct slice envelope = slice_split(&why, '\t');
     return (struct pb_dead_letter){.message = envelope_describe(envelope, entities_of(b)->scratch.described),
                                    .why = why};
 }
 
-void dead_letters_add(struct entities *e, const struct envelope *envelope, int32_t code, struct word message)
+void dead_letters_add(struct entities *e, const struct envelope *envelope, int32_t code, struct slice message)
 {
     lk_assert(code != 0);
 
@@ -29,19 +29,19 @@ void dead_letters_add(struct entities *e, const struct envelope *envelope, int32
     end = stpcpy(end, e->why);
     if (e->client[0] != 0) end = stpcpy(end + 1, e->client);
 
-    dead_letters_keep(&e->background, word_between(line, end), envelope->incarnation);
+    dead_letters_keep(&e->background, slice_between(line, end), envelope->incarnation);
 }
 
 /* Find the dead letter with this id, and read its envelope. */
 static int32_t dead_letter_open(struct entities *e, uint64_t id, struct dead_letter *ret, struct envelope *ret_envelope,
-                                struct word *ret_message)
+                                struct slice *ret_message)
 {
     int32_t code = shards_check_dead_letter(e, id);
     if (code == 0) code = shards_check_fence(e);
     if (code == 0) code = dead_letter_find(&e->background, id, ret);
     if (code != 0) return code;
 
-    *ret_message = envelope_read(e, word_before(ret->text, '\t'), ret->head.owner, ret_envelope);
+    *ret_message = envelope_read(e, slice_before(ret->text, '\t'), ret->head.owner, ret_envelope);
     if (bucket_is_served(e, address_bucket(&ret_envelope->to))) return 0;
     return REFUSE(e, LOCKSTEP_ABSENT, "dead letter %" PRIu64 " is moving to another shard, and gets a new id", id);
 }
@@ -63,7 +63,7 @@ char *dead_letters_pack(struct entities *e, char *to, uint64_t number, uint32_t 
     if (address_bucket(&envelope.to) != bucket) return NULL;
 
     to = mempcpy(to, &dead_letter.head, sizeof dead_letter.head);
-    to = mempcpy(to, dead_letter.text.text, dead_letter.text.bytes);
+    to = mempcpy(to, dead_letter.text.data, dead_letter.text.size);
 
     /* Work that leaves counts as settled here, and as caused on the receiving shard, so each shard's totals balance
      * (Y27). */
@@ -72,13 +72,13 @@ char *dead_letters_pack(struct entities *e, char *to, uint64_t number, uint32_t 
     return to;
 }
 
-void dead_letters_unpack(struct entities *e, struct word item)
+void dead_letters_unpack(struct entities *e, struct slice item)
 {
     struct dead_letter_head head;
-    if (item.bytes < sizeof head) return;
+    if (item.size < sizeof head) return;
 
-    memcpy(&head, item.text, sizeof head);
-    (void)dead_letters_insert(&e->background, word_between(item.text + sizeof head, item.text + item.bytes), head.owner,
+    memcpy(&head, item.data, sizeof head);
+    (void)dead_letters_insert(&e->background, slice_between(item.data + sizeof head, item.data + item.size), head.owner,
                               head.copies);
     e->metadata.caused += head.copies;
 }
@@ -88,9 +88,9 @@ void dead_letters_unpack(struct entities *e, struct word item)
  * operator resends it (Y14). */
 static void dead_letter_restore_client(struct entities *e, const struct dead_letter *dead_letter)
 {
-    struct word name = dead_letter->text;
-    (void)word_split(&name, 0);
-    snprintf(e->kept_client, sizeof e->kept_client, "%.*s", (int)name.bytes, name.text);
+    struct slice name = dead_letter->text;
+    (void)slice_split(&name, 0);
+    snprintf(e->kept_client, sizeof e->kept_client, "%.*s", (int)name.size, name.data);
     e->client = e->kept_client;
 }
 
@@ -100,7 +100,7 @@ int32_t dead_letters_resend(struct entities *e, uint64_t id)
 {
     struct dead_letter dead_letter;
     struct envelope envelope;
-    struct word message;
+    struct slice message;
     struct record_capacity record;
 
     int32_t code = dead_letter_open(e, id, &dead_letter, &envelope, &message);
@@ -110,14 +110,14 @@ int32_t dead_letters_resend(struct entities *e, uint64_t id)
     if (code != 0) return code;
 
     dead_letter_settle(e, &dead_letter, &envelope, envelope.kind == LOCKSTEP_TIMER ? dead_letter.head.copies : 1);
-    return REPLY(e, &(struct pb_ask_response){.phase = word_of(turn_phase(e))});
+    return REPLY(e, &(struct pb_ask_response){.phase = slice_of(turn_phase(e))});
 }
 
 int32_t dead_letters_drop(struct entities *e, const struct pb_drop_dead_letter_request *request)
 {
     struct dead_letter dead_letter;
     struct envelope envelope;
-    struct word message;
+    struct slice message;
     int32_t code = dead_letter_open(e, request->id, &dead_letter, &envelope, &message);
     if (code != 0) return code;
 

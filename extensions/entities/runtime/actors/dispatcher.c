@@ -50,7 +50,7 @@ static int32_t dispatcher_check_total(struct entities *e)
                   e->metadata.limits.messages);
 }
 
-static struct word dispatcher_format(struct entities *e, const struct envelope *envelope, const void *record)
+static struct slice dispatcher_format(struct entities *e, const struct envelope *envelope, const void *record)
 {
     return message_format(e->scratch.dispatcher, envelope->layout, record);
 }
@@ -72,7 +72,7 @@ static void dispatcher_deliver(struct entities *e, const struct envelope *envelo
 /* Store a message for later, in the outbox or among the waiting messages. If the sender already has waiting
  * messages, this one waits too, even if it is for another shard. In the outbox it could overtake an earlier message
  * to the same receiver (Y7). */
-static void dispatcher_keep(struct entities *e, const struct envelope *envelope, struct word message)
+static void dispatcher_keep(struct entities *e, const struct envelope *envelope, struct slice message)
 {
     if (e->shards != NULL && !sender_has_waiting(e, &envelope->from) && outbox_must_take(e, envelope))
         outbox_add(e, envelope, message);
@@ -82,7 +82,7 @@ static void dispatcher_keep(struct entities *e, const struct envelope *envelope,
 
 /* If the delivery fails, the original text is returned and not the parsed record. The sender's struct may have
  * fields that the receiver's lacks, and those would otherwise be lost. */
-void dispatcher_deliver_kept(struct entities *e, struct envelope *envelope, struct word message, bool is_blamed)
+void dispatcher_deliver_kept(struct entities *e, struct envelope *envelope, struct slice message, bool is_blamed)
 {
     struct envelope back;
     struct record_capacity record;
@@ -107,7 +107,7 @@ void dispatcher_deliver_kept(struct entities *e, struct envelope *envelope, stru
 void dispatcher_deliver_waiting(struct entities *e, bool is_blamed)
 {
     struct envelope envelope;
-    struct word message = waiting_take(e, e->metadata.waiting.first, &envelope);
+    struct slice message = waiting_take(e, e->metadata.waiting.first, &envelope);
     if (e->shards != NULL && outbox_must_take(e, &envelope))
         outbox_add(e, &envelope, message);
     else

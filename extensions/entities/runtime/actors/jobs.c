@@ -15,9 +15,9 @@
 enum { ANSWER_BYTES_KEPT = LOCKSTEP_WORD_BYTES + RECORD_TEXT_BYTES_MAX };
 
 /* Address an envelope of this kind to the job's entity. Returns the job's own message. */
-static struct word job_envelope(struct entities *e, const struct job *job, uint32_t kind, struct envelope *ret)
+static struct slice job_envelope(struct entities *e, const struct job *job, uint32_t kind, struct envelope *ret)
 {
-    struct scan scan = scan_of(job->text.text, job_request(job).bytes, e->why);
+    struct scan scan = scan_of(job->text.data, job_request(job).size, e->why);
     envelope_begin(ret, kind, NULL);
     ret->code = kind == LOCKSTEP_RETURN ? LOCKSTEP_FAULTED : 0;
     ret->incarnation = job->head.owner;
@@ -31,18 +31,18 @@ void jobs_post(struct entities *e, const struct envelope *envelope, const void *
     lk_assert(envelope->kind == ENVELOPE_JOB);
 
     char *message = format_word(format_address(e->scratch.jobs, &envelope->from), " ");
-    const size_t message_bytes = message_format(message, envelope->layout, record).bytes;
-    const struct word request = word_between(e->scratch.jobs, message + message_bytes);
+    const size_t message_bytes = message_format(message, envelope->layout, record).size;
+    const struct slice request = slice_between(e->scratch.jobs, message + message_bytes);
 
     jobs_add(&e->background, envelope->to.text, address_bucket(&envelope->from), envelope->incarnation, request, &job);
 }
 
-struct pb_job jobs_on_describe(struct background *b, struct word request)
+struct pb_job jobs_on_describe(struct background *b, struct slice request)
 {
     struct address *origin = entities_of(b)->scratch.described;
-    struct scan scan = scan_of(request.text, request.bytes, NULL);
+    struct scan scan = scan_of(request.data, request.size, NULL);
     (void)address_decode(origin, scan_word(&scan));
-    const struct word message = scan_word(&scan);
+    const struct slice message = scan_word(&scan);
     return (struct pb_job){.origin = address_text(origin), .message = message, .fields = scan_rest(&scan)};
 }
 
@@ -54,7 +54,7 @@ enum job_return jobs_on_return(struct background *b, const struct job *job)
     struct envelope envelope;
     struct record_capacity record;
 
-    const struct word message = job_envelope(e, job, LOCKSTEP_RETURN, &envelope);
+    const struct slice message = job_envelope(e, job, LOCKSTEP_RETURN, &envelope);
     if (message_read_kept(e, message, &envelope, &record) != 0) return JOB_RETURN_NOT_HANDLED;
     if (usage_is_above_twice(e)) return JOB_RETURN_LATER;
     if (turn_take(e, &envelope, &record) != 0) return JOB_RETURN_NOT_HANDLED;
@@ -87,7 +87,7 @@ bool jobs_pack(struct entities *e, const char *key, struct row *ret_head, char *
     return true;
 }
 
-void jobs_unpack(struct entities *e, const char *key, uint64_t due_ns, struct word item)
+void jobs_unpack(struct entities *e, const char *key, uint64_t due_ns, struct slice item)
 {
     uint64_t number;
     memcpy(&number, key, sizeof number);
@@ -97,16 +97,16 @@ void jobs_unpack(struct entities *e, const char *key, uint64_t due_ns, struct wo
 /* --- answers --- */
 
 /* Add a worker's text as UTF-8 on a single line, up to `end`. */
-static char *job_format_text(char *to, const char *end, struct word text)
+static char *job_format_text(char *to, const char *end, struct slice text)
 {
-    for (size_t at = 0, count; at < text.bytes; at += MAX(count, 1)) {
-        const uint8_t *character = (const uint8_t *)text.text + at;
+    for (size_t at = 0, count; at < text.size; at += MAX(count, 1)) {
+        const uint8_t *character = (const uint8_t *)text.data + at;
 
         /* A count of 0 stands for a control character or an invalid byte, which becomes a space. */
         if (*character < ' ')
             count = 0;
         else
-            count = *character < 0x80 ? 1 : text_utf8_bytes(character, text.bytes - at);
+            count = *character < 0x80 ? 1 : text_utf8_bytes(character, text.size - at);
 
         if (to + MAX(count, 1) > end) break;
         to = count > 0 ? mempcpy(to, character, count) : mempcpy(to, " ", 1);
@@ -116,18 +116,18 @@ static char *job_format_text(char *to, const char *end, struct word text)
 
 /* Format an unparsable answer for its dead letter. The "(truncated)" prefix makes sure that a partial answer can
  * never parse when resent. */
-static struct word job_format_answer(struct entities *e, const struct pb_finish_request *answer)
+static struct slice job_format_answer(struct entities *e, const struct pb_finish_request *answer)
 {
-    const bool is_truncated = answer->message.bytes + 1 + answer->fields.bytes > ANSWER_BYTES_KEPT;
+    const bool is_truncated = answer->message.size + 1 + answer->fields.size > ANSWER_BYTES_KEPT;
     char *to = format_word(e->scratch.jobs, is_truncated ? "(truncated) " : "");
     const char *end = to + ANSWER_BYTES_KEPT;
 
     to = job_format_text(to, end, answer->message);
-    to = job_format_text(to, end, word_of(" "));
+    to = job_format_text(to, end, slice_of(" "));
     to = job_format_text(to, end, answer->fields);
 
     while (to > e->scratch.jobs && to[-1] == ' ') to--;
-    return word_between(e->scratch.jobs, to);
+    return slice_between(e->scratch.jobs, to);
 }
 
 /* End a job, and deliver its answer to the entity. The answer inherits the job's place in the accounting (Y27). */
@@ -143,21 +143,21 @@ int32_t jobs_answer(struct entities *e, const struct pb_finish_request *answer)
 
     /* Raw bytes are meant for a managed state machine. The job has ended regardless (Y17), so keep them as a dead
      * letter. */
-    const struct pb_finish_request refused = {.message = word_of(""),
+    const struct pb_finish_request refused = {.message = slice_of(""),
                                               .fields = answer->data,
                                               .dead_letter =
-                                                  word_of("an entity takes a message as an answer, and no bytes")};
-    if (answer->data.bytes > 0) answer = &refused;
+                                                  slice_of("an entity takes a message as an answer, and no bytes")};
+    if (answer->data.size > 0) answer = &refused;
 
     /* An empty answer ends the job without a turn. */
-    if (answer->message.bytes + answer->fields.bytes + answer->dead_letter.bytes == 0) {
+    if (answer->message.size + answer->fields.size + answer->dead_letter.size == 0) {
         run_queue_settle(e, &envelope, 1);
         return 0;
     }
 
-    const struct word why = answer->dead_letter;
-    code = why.bytes > 0 ? REFUSE(e, LOCKSTEP_MALFORMED, "%.*s", (int)MIN(why.bytes, WHY_BYTES), why.text)
-                         : message_read(e, answer->message, answer->fields, true, &envelope, &record);
+    const struct slice why = answer->dead_letter;
+    code = why.size > 0 ? REFUSE(e, LOCKSTEP_MALFORMED, "%.*s", (int)MIN(why.size, WHY_BYTES), why.data)
+                        : message_read(e, answer->message, answer->fields, true, &envelope, &record);
 
     /* The job is already gone, so the answer must be handled or stored. Rejecting the command instead would make
      * another worker repeat work that is done (Y17). */
@@ -175,5 +175,5 @@ int32_t jobs_answer(struct entities *e, const struct pb_finish_request *answer)
     if (code == 0) return 0;
 
     /* Tell the worker why the answer became a dead letter. */
-    return REPLY(e, &(struct pb_finish_response){word_of(e->why[0] != 0 ? e->why : "kept")});
+    return REPLY(e, &(struct pb_finish_response){slice_of(e->why[0] != 0 ? e->why : "kept")});
 }

@@ -40,7 +40,7 @@ static uint64_t kept_timer_ns(const struct entities *e, struct kept_id id)
     return next_step_ns + (is_brief ? KEPT_NS_MIN : KEPT_NS);
 }
 
-void kept_add_result(struct entities *e, struct word key, uint32_t client, int32_t code, struct word reply)
+void kept_add_result(struct entities *e, struct slice key, uint32_t client, int32_t code, struct slice reply)
 {
     system_row_store(&e->background, KEPT_ROW_RESULT, key, &(struct kept_head){.check = client, .code = code},
                      kept_head_bytes(KEPT_ROW_RESULT), reply, kept_timer_ns(e, (struct kept_id){0, 0}));
@@ -48,7 +48,7 @@ void kept_add_result(struct entities *e, struct word key, uint32_t client, int32
 
 /* Read a kept reply. Returns false if there is none. ret->reply points into the row, and is valid until the next
  * change. */
-static bool kept_load(const struct entities *e, uint8_t type, struct word key, struct kept_head *head,
+static bool kept_load(const struct entities *e, uint8_t type, struct slice key, struct kept_head *head,
                       struct runtime_answer *ret)
 {
     const size_t head_bytes = kept_head_bytes(type);
@@ -65,7 +65,7 @@ static bool kept_load(const struct entities *e, uint8_t type, struct word key, s
     return true;
 }
 
-bool kept_find_result(const struct entities *e, struct word key, uint32_t client, struct runtime_answer *ret)
+bool kept_find_result(const struct entities *e, struct slice key, uint32_t client, struct runtime_answer *ret)
 {
     struct kept_head head;
     return kept_load(e, KEPT_ROW_RESULT, key, &head, ret) && head.check == client;
@@ -96,7 +96,7 @@ void kept_forget(struct entities *e)
         /* The key passed to a removal must not point into a row. */
         char key[UINT8_MAX];
         memcpy(key, row_key(row), row->key_bytes);
-        system_row_remove(&e->background, row->type, (struct word){key, row->key_bytes});
+        system_row_remove(&e->background, row->type, (struct slice){key, row->key_bytes});
     }
 }
 
@@ -126,12 +126,12 @@ struct kept_id kept_id_of(const struct lockstep_command *command)
 
 /* The row's key starts with the partition key, so that the row moves with its bucket (Y34). The id of the
  * idempotency key follows. */
-static struct word kept_key_of(const struct address *address, struct kept_id id, char ret[UINT8_MAX])
+static struct slice kept_key_of(const struct address *address, struct kept_id id, char ret[UINT8_MAX])
 {
     static_assert(LOCKSTEP_KEY_BYTES_MAX + sizeof id <= UINT8_MAX, "the key of a row");
     id.high &= ~LOCKSTEP_KEY_IS_BRIEF;
-    struct word partition = word_before(address_key(address), '/');
-    return word_between(ret, mempcpy(mempcpy(ret, partition.text, partition.bytes), &id, sizeof id));
+    struct slice partition = slice_before(address_key(address), '/');
+    return slice_between(ret, mempcpy(mempcpy(ret, partition.data, partition.size), &id, sizeof id));
 }
 
 static uint32_t kept_check_of(const struct lockstep_command *command)
@@ -160,7 +160,7 @@ int entities_recall_key(void *machine, const struct lockstep_command *command, s
     envelope_begin(&envelope, LOCKSTEP_MESSAGE, NULL);
 
     if (command->kind != KIND_ASK && command->kind != KIND_ASK_AS_OPERATOR) return RUNTIME_KEY_NOT_KEPT;
-    if (!pb_read(word_of_bytes(command->payload, command->payload_bytes), &request)) return RUNTIME_KEY_NOT_KEPT;
+    if (!pb_read(slice_of_bytes(command->payload, command->payload_bytes), &request)) return RUNTIME_KEY_NOT_KEPT;
     if (address_read(e, request.address, &envelope.to) != 0) return RUNTIME_KEY_NOT_KEPT;
 
     if (!kept_load(e, KEPT_ROW_KEY, kept_key_of(&envelope.to, kept_id_of(command), key), &head, ret))
@@ -177,7 +177,7 @@ int entities_recall_key(void *machine, const struct lockstep_command *command, s
 int32_t kept_check_key(struct entities *e, const struct address *address)
 {
     char bytes[UINT8_MAX];
-    struct word key = kept_key_of(address, kept_id_of(e->command), bytes);
+    struct slice key = kept_key_of(address, kept_id_of(e->command), bytes);
     if (system_row_find(e, KEPT_ROW_KEY, key).row == NULL) return 0;
 
     return REFUSE(
@@ -193,7 +193,7 @@ void kept_add_key(struct entities *e, const struct address *address, uint64_t me
 
     if (code != 0 && !e->has_error) (void)entities_reply_error(e, (struct pb_error){.code = (uint32_t)code});
     system_row_store(&e->background, KEPT_ROW_KEY, kept_key_of(address, kept_id_of(command), key), &head, sizeof head,
-                     word_between(e->reply, e->reply_end),
+                     slice_between(e->reply, e->reply_end),
                      code == LOCKSTEP_PENDING ? NEVER : kept_timer_ns(e, kept_id_of(command)));
 }
 

@@ -32,22 +32,22 @@ extern const struct lockstep_layout layout_of_timer, layout_of_fault, layout_of_
     layout_of_end;
 
 /* From a type and a key, or from TYPE/KEY (Y1). These accept an unknown type. */
-int32_t address_make(struct entities *e, struct word type, struct word key, struct address *ret);
-int32_t address_read(struct entities *e, struct word text, struct address *ret);
+int32_t address_make(struct entities *e, struct slice type, struct slice key, struct address *ret);
+int32_t address_read(struct entities *e, struct slice text, struct address *ret);
 int32_t address_check_type(struct entities *e, const struct address *address);
 void address_of_row(const struct entities *e, const struct row *row, struct address *ret);
 
 /* Read a message into envelope->layout and a record, for the envelope's kind and receiver.
  * is_kept  Y24: another version, or a worker, may have written the message */
-int32_t message_read(struct entities *e, struct word name, struct word fields, bool is_kept, struct envelope *envelope,
-                     struct record_capacity *ret);
+int32_t message_read(struct entities *e, struct slice name, struct slice fields, bool is_kept,
+                     struct envelope *envelope, struct record_capacity *ret);
 
 /* The same for a kept text "NAME {FIELDS}". */
-int32_t message_read_kept(struct entities *e, struct word message, struct envelope *envelope,
+int32_t message_read_kept(struct entities *e, struct slice message, struct envelope *envelope,
                           struct record_capacity *ret);
 
 /* Write "NAME {FIELDS}" to a buffer of ROW_BYTES_MAX. */
-struct word message_format(char *to, const struct lockstep_layout *layout, const void *record);
+struct slice message_format(char *to, const struct lockstep_layout *layout, const void *record);
 
 /* Encode an AskResponse (Y9). layout: NULL = there is no answer. */
 char *message_write_reply(struct entities *e, char *to, const char *phase, const struct lockstep_layout *layout,
@@ -60,16 +60,16 @@ int32_t message_refuse_answer(struct entities *e, const struct lockstep_layout *
 void message_name_choices(struct entities *e, const struct envelope *envelope, uint32_t phase);
 
 /* Write "KIND FROM TO CODE NAME {FIELDS}". A returned message keeps the code with which it came back. */
-char *envelope_format(char *to, const struct envelope *envelope, int32_t code, struct word message);
+char *envelope_format(char *to, const struct envelope *envelope, int32_t code, struct slice message);
 
 /* Read such a text up to its message, and return the message. */
-struct word envelope_read(struct entities *e, struct word text, uint64_t incarnation, struct envelope *ret);
+struct slice envelope_read(struct entities *e, struct slice text, uint64_t incarnation, struct envelope *ret);
 
 /* The same for a client. The result points into the text and into `addresses`. */
-struct pb_kept_message envelope_describe(struct word text, struct address addresses[2]);
+struct pb_kept_message envelope_describe(struct slice text, struct address addresses[2]);
 
 /* Read an address from a system row. Any other text gives nobody's address, of an unknown type. */
-void address_read_kept(struct entities *e, struct word text, struct address *ret);
+void address_read_kept(struct entities *e, struct slice text, struct address *ret);
 
 /* The kind of the rules that take this message. */
 static inline uint32_t envelope_rule_kind(const struct envelope *envelope)
@@ -119,7 +119,7 @@ void sender_count_waiting(struct entities *e, const struct address *address, int
 bool sender_has_waiting(const struct entities *e, const struct address *address);
 
 /* Take over the incarnation from the key and the record of another shard's row. */
-void sender_unpack(struct entities *e, struct word key, struct word record);
+void sender_unpack(struct entities *e, struct slice key, struct slice record);
 
 /* --- run_queue.c --- */
 
@@ -192,13 +192,13 @@ void cause_leave(struct entities *e);
  * shard needs.
  * caused  the messages that the message's cause has led to */
 char *message_format_carried(struct entities *e, char *to, const struct envelope *envelope, uint64_t caused,
-                             struct word message);
+                             struct slice message);
 
 /* Read such a text, which is untrusted, and make its client and its cause the current ones. false = the text is no
  * message. */
-bool message_read_carried(struct entities *e, struct word text, struct envelope *ret, struct word *ret_message);
+bool message_read_carried(struct entities *e, struct slice text, struct envelope *ret, struct slice *ret_message);
 
 /* The same for a client, as envelope_describe(). */
-struct pb_kept_message message_describe_carried(struct word text, struct address addresses[2]);
+struct pb_kept_message message_describe_carried(struct slice text, struct address addresses[2]);
 
 #endif

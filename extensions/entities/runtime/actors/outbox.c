@@ -153,7 +153,7 @@ bool outbox_must_take(const struct entities *e, const struct envelope *envelope)
     return sent.sent != sent.confirmed;
 }
 
-void outbox_add(struct entities *e, const struct envelope *envelope, struct word message)
+void outbox_add(struct entities *e, const struct envelope *envelope, struct slice message)
 {
     struct bucket_pair pair = envelope_pair(envelope);
     lk_assert(pair.from != pair.to); /* messages within a bucket are always local (SH4) */
@@ -162,11 +162,11 @@ void outbox_add(struct entities *e, const struct envelope *envelope, struct word
     sent.sent++;
     sent_write(e, pair, sent);
 
-    struct word text = word_between(
+    struct slice text = slice_between(
         e->scratch.outbox, message_format_carried(e, e->scratch.outbox, envelope, e->cause->messages, message));
-    struct row head = {.type = SYSTEM_ROW_OUTBOX, .key_bytes = sizeof(uint64_t), .record_bytes = (uint32_t)text.bytes};
-    system_row_write(&e->background, SYSTEM_ROW_OUTBOX, NUMBER_KEY(outbox_number(pair, sent.sent)), text.text,
-                     text.bytes);
+    struct row head = {.type = SYSTEM_ROW_OUTBOX, .key_bytes = sizeof(uint64_t), .record_bytes = (uint32_t)text.size};
+    system_row_write(&e->background, SYSTEM_ROW_OUTBOX, NUMBER_KEY(outbox_number(pair, sent.sent)), text.data,
+                     text.size);
 
     outbox_account(e, &head, NULL, NULL, 1);
     e->metadata.caused--; /* the sender's turn has counted the message */

@@ -50,10 +50,10 @@ static uint32_t replies_hash(const char *name)
 }
 
 /* Build the key under which a settled reply is kept: the entity's address followed by the reply's number. */
-static struct word replies_result_key(const struct address *address, uint64_t number, char ret[UINT8_MAX])
+static struct slice replies_result_key(const struct address *address, uint64_t number, char ret[UINT8_MAX])
 {
     static_assert(ADDRESS_BYTES + sizeof number <= UINT8_MAX, "the key of a row");
-    return word_between(ret, mempcpy(mempcpy(ret, address->text, address->bytes), &number, sizeof number));
+    return slice_between(ret, mempcpy(mempcpy(ret, address->text, address->bytes), &number, sizeof number));
 }
 
 /* --- the pending replies of one entity --- */
@@ -123,7 +123,7 @@ static void pending_announce(struct entities *e, uint64_t number)
 /* Settle a pending reply. Its result is stored for the client to fetch, and an event wakes the call that waits for
  * it. The caller removes the reply from the entity's row with pending_store(). */
 static void pending_settle(struct entities *e, const struct address *address, struct pending *pending, int32_t code,
-                           struct word result)
+                           struct slice result)
 {
     char key[UINT8_MAX];
     pending->deadline_ns = 0;
@@ -131,7 +131,7 @@ static void pending_settle(struct entities *e, const struct address *address, st
     /* If the deferring command is still running, the result becomes its ordinary reply, and nothing needs storing. */
     if (pending == &e->replies->request) {
         e->replies->request_code = code;
-        e->reply_end = mempcpy(e->reply, result.text, result.bytes);
+        e->reply_end = mempcpy(e->reply, result.data, result.size);
         return;
     }
 
@@ -146,9 +146,9 @@ static void pending_fail(struct entities *e, const struct address *address, stru
                          const char *why)
 {
     char *error = e->replies->text;
-    const char *end = pb_write(error, &(struct pb_error){.code = (uint32_t)code, .message = word_of(why)});
+    const char *end = pb_write(error, &(struct pb_error){.code = (uint32_t)code, .message = slice_of(why)});
 
-    pending_settle(e, address, pending, code, word_between(error, end));
+    pending_settle(e, address, pending, code, slice_between(error, end));
 }
 
 /* --- in a turn --- */
@@ -224,7 +224,7 @@ static bool reply_deliver(struct entities *e, const struct envelope *reply, cons
         pending_fail(e, &reply->to, pending, reply->code, (const char *)record + offsetof(struct refusal, why));
     else
         pending_settle(e, &reply->to, pending, 0,
-                       word_between(text, message_write_reply(e, text, *(const char **)phase, reply->layout, record)));
+                       slice_between(text, message_write_reply(e, text, *(const char **)phase, reply->layout, record)));
     return true;
 }
 
@@ -289,7 +289,7 @@ void replies_end(struct entities *e, const struct address *address)
 void replies_timer(struct entities *e, const struct row *row)
 {
     struct address address;
-    address_set(&address, (struct word){row_key(row), row->key_bytes});
+    address_set(&address, (struct slice){row_key(row), row->key_bytes});
     pending_load(e, &address);
 
     for (struct pending *pending = e->replies->pending; pending < e->replies->pending + e->replies->count; pending++)

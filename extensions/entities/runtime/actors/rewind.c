@@ -72,7 +72,7 @@ static bool rewind_next_entity(struct entities *e, const struct rewind *rewind, 
     return true;
 }
 
-static void rewind_set_mark(struct entities *e, struct word mark)
+static void rewind_set_mark(struct entities *e, struct slice mark)
 {
     e->rows->timer_mark = mark;
     e->system_rows->timer_mark = mark;
@@ -94,7 +94,7 @@ void rewind_step(struct entities *e)
     const struct rewind *rewind = &pass->rewinds.items[0];
 
     /* A timer that this rewind moves is still older than the next rewind, so it gets no mark. */
-    rewind_set_mark(e, word_of(""));
+    rewind_set_mark(e, slice_of(""));
 
     for (size_t bytes = 0; bytes < REWIND_STEP_BYTES && !entities_have_failed(e); bytes += REWIND_ROW_BYTES) {
         if (!rewind_next_system_row(e, rewind, &bytes) && !rewind_next_entity(e, rewind, &bytes)) {

@@ -80,12 +80,12 @@ bool sender_has_waiting(const struct entities *e, const struct address *address)
 
 /* Import a sender's row during a move. Its waiting messages were unpacked earlier and counted one by one, so the
  * local count is kept instead of the imported one. */
-void sender_unpack(struct entities *e, struct word key, struct word record)
+void sender_unpack(struct entities *e, struct slice key, struct slice record)
 {
     struct address address;
     struct sender sender = {0};
     address_set(&address, key);
-    memcpy(&sender, record.text, record.bytes < sizeof sender ? record.bytes : sizeof sender);
+    memcpy(&sender, record.data, record.size < sizeof sender ? record.size : sizeof sender);
 
     sender.waiting = sender_read(e, &address).waiting;
     sender_write(e, &address, sender);

@@ -51,7 +51,7 @@ static void supervision_escalate(struct entities *e, const struct envelope *fail
     strcpy(fault.why, e->why);
 
     size_t posted = e->run_queue->count;
-    if (address_make(e, word_of(supervisor), address_key(&failed->to), &envelope.to) == 0)
+    if (address_make(e, slice_of(supervisor), address_key(&failed->to), &envelope.to) == 0)
         (void)run_queue_post(e, &envelope, &fault);
     run_queue_commit(e, posted, false);
 }
@@ -66,7 +66,7 @@ static void supervision_report(struct entities *e, struct type *type, const stru
     if (e->time_ns < type->quiet_until_ns) return;
     type->quiet_until_ns = e->time_ns + LOCKSTEP_SECONDS(10);
 
-    reason_format(address, "%.*s", WORD_SHOWN(address_text(&failed->to)));
+    reason_format(address, "%.*s", SLICE_SHOWN(address_text(&failed->to)));
     snprintf(line, sizeof line, "fault of %.60s at %s: %s", address, failed->layout->name, e->why);
     e->host->log(e->host->context, line);
 }

@@ -92,7 +92,7 @@ static void tick_keep_timer(struct entities *e, struct envelope *envelope, const
 /* Fire an entity's timer. Every path moves or clears the timer; otherwise the tick would find the same timer again. */
 static void tick_entity(struct entities *e, const struct row *timer, bool is_blamed)
 {
-    const struct word key = {row_key(timer), timer->key_bytes};
+    const struct slice key = {row_key(timer), timer->key_bytes};
     const struct slot slot = entity_find_key(e, e->type_numbers[timer->type], key);
     const struct row *row = slot.row;
     lk_assert(row != NULL);

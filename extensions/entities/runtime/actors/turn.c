@@ -98,12 +98,12 @@ static void turn_post_to(struct entities *e, uint32_t kind, const struct lockste
     envelope_begin(&envelope, kind, layout);
 
     char digits[20];
-    struct word key = to->text != NULL ? (struct word){to->text, strnlen(to->text, LOCKSTEP_KEY_BYTES_MAX + 1)}
-                                       : (struct word){digits, (size_t)(format_number(digits, to->number) - digits)};
+    struct slice key = to->text != NULL ? (struct slice){to->text, strnlen(to->text, LOCKSTEP_KEY_BYTES_MAX + 1)}
+                                        : (struct slice){digits, (size_t)(format_number(digits, to->number) - digits)};
 
     if (!name_is_valid(to->type))
         turn_fail(e, "the type in an address must have " NAME_FORM "; a client is no entity");
-    else if (address_make(e, word_of(to->type), key, &envelope.to) != 0)
+    else if (address_make(e, slice_of(to->type), key, &envelope.to) != 0)
         turn_fail(e, e->why);
     else
         turn_post(e, &envelope, message);
@@ -126,7 +126,7 @@ static void turn_job(struct lockstep_turn *handle, const char *queue, const stru
     if (!name_is_valid(queue)) turn_fail(e, "the name of a queue must have " NAME_FORM);
     if (!turn_validate_message(e, layout, message)) return;
 
-    address_set(&envelope.to, word_of(queue));
+    address_set(&envelope.to, slice_of(queue));
     turn_post(e, &envelope, message);
 }
 
@@ -176,7 +176,7 @@ static void turn_decide(struct lockstep_turn *handle, const char *type, uint32_t
 {
     struct entities *e = turn_machine(handle);
     const struct address *self = &e->turn->envelope->to;
-    uint8_t number = type != NULL ? types_find(e, word_of(type)) : TYPE_UNKNOWN;
+    uint8_t number = type != NULL ? types_find(e, slice_of(type)) : TYPE_UNKNOWN;
     const char *supervisor = number != TYPE_UNKNOWN ? e->types[number].behaviour->supervisor : NULL;
 
     if (supervisor == NULL || strcmp(supervisor, e->types[self->type].behaviour->type) != 0)
@@ -185,7 +185,7 @@ static void turn_decide(struct lockstep_turn *handle, const char *type, uint32_t
 
     /* Escalation has already stopped the supervised entity, so STOP needs no message. */
     if (e->turn->code != 0 || strategy == LOCKSTEP_STOP) return;
-    turn_post_to(e, ENVELOPE_CONTROL, &(struct lockstep_address){type, address_key(self).text, 0},
+    turn_post_to(e, ENVELOPE_CONTROL, &(struct lockstep_address){type, address_key(self).data, 0},
                  strategy == LOCKSTEP_RESUME ? &layout_of_resume : &layout_of_restart, NULL);
 }
 
@@ -240,7 +240,7 @@ static void turn_log(struct lockstep_turn *handle, const char *text)
     char line[2 * WHY_BYTES], address[WHY_BYTES], printable[WHY_BYTES];
     if (e->is_dry_run) return;
 
-    reason_format(address, "%.*s", WORD_SHOWN(address_text(&e->turn->envelope->to)));
+    reason_format(address, "%.*s", SLICE_SHOWN(address_text(&e->turn->envelope->to)));
     reason_format(printable, "%.*s", WHY_BYTES - 1, text != NULL ? text : "");
     snprintf(line, sizeof line, "%.200s: %s", address, printable);
     e->host->log(e->host->context, line);
@@ -279,8 +279,8 @@ static struct lockstep_address address_for_handler(const struct entities *e, con
         type = e->types[address->type].behaviour->type;
     }
 
-    struct word key = address_key(address);
-    return (struct lockstep_address){type, key.text, word_to_number(key)};
+    struct slice key = address_key(address);
+    return (struct lockstep_address){type, key.data, slice_to_number(key)};
 }
 
 /* Find the rule that handles the message. An entity that does not exist yet is in its first phase (Y2). */
@@ -498,7 +498,7 @@ static int32_t turn_deliver(struct entities *e, const struct envelope *envelope,
 __attribute__((noinline)) static void turn_count_fault(struct entities *e, const struct address *address, int32_t code)
 {
     char text[2 * WHY_BYTES];
-    snprintf(text, sizeof text, "%.*s: %s", WORD_SHOWN(address_text(address)), e->why);
+    snprintf(text, sizeof text, "%.*s: %s", SLICE_SHOWN(address_text(address)), e->why);
     e->host->end_call(e->host->context, code, text, strlen(text));
 }
 

@@ -16,9 +16,9 @@ struct waiting_head {
 };
 
 /* Estimate the usage of a waiting message with this text. The estimate ignores rounding and a row's overhead. */
-static uint64_t waiting_size(struct word text)
+static uint64_t waiting_size(struct slice text)
 {
-    return sizeof(struct row) + sizeof(uint64_t) + sizeof(struct waiting_head) + text.bytes;
+    return sizeof(struct row) + sizeof(uint64_t) + sizeof(struct waiting_head) + text.size;
 }
 
 /* A waiting message belongs to its sender's bucket, which also holds the sender's count of waiting messages. */
@@ -27,7 +27,7 @@ static uint32_t waiting_bucket(const struct envelope *envelope)
     return address_bucket(envelope->from.bytes != 0 ? &envelope->from : &envelope->to);
 }
 
-void waiting_add(struct entities *e, const struct envelope *envelope, struct word message)
+void waiting_add(struct entities *e, const struct envelope *envelope, struct slice message)
 {
     struct cause *cause = e->cause;
 
@@ -46,7 +46,7 @@ void waiting_add(struct entities *e, const struct envelope *envelope, struct wor
     struct waiting_head head = {list_append(&e->background, &e->metadata.waiting, SYSTEM_ROW_WAITING, 0, number),
                                 e->time_ns, cause->number, envelope->incarnation};
     char *to = e->scratch.waiting.added;
-    const struct word text = word_between(to, envelope_format(to, envelope, 0, message));
+    const struct slice text = slice_between(to, envelope_format(to, envelope, 0, message));
     system_row_store(&e->background, SYSTEM_ROW_WAITING, NUMBER_KEY(number), &head, sizeof head, text, NEVER);
 
     cause->waiting_bytes += waiting_size(text);
@@ -77,7 +77,7 @@ bool waiting_first_is_answer(struct entities *e)
 {
     struct waiting_head head;
     struct envelope envelope;
-    struct word text;
+    struct slice text;
     (void)system_row_load(&e->background, SYSTEM_ROW_WAITING, NUMBER_KEY(e->metadata.waiting.first), &head, sizeof head,
                           e->scratch.waiting.loaded, &text);
 
@@ -104,11 +104,11 @@ bool waiting_ends_first_cause(struct entities *e)
     return true;
 }
 
-struct word waiting_take(struct entities *e, uint64_t number, struct envelope *ret)
+struct slice waiting_take(struct entities *e, uint64_t number, struct envelope *ret)
 {
     struct cause *cause = e->cause;
     struct waiting_head head;
-    struct word text;
+    struct slice text;
 
     (void)system_row_load(&e->background, SYSTEM_ROW_WAITING, NUMBER_KEY(number), &head, sizeof head,
                           e->scratch.waiting.loaded, &text);
@@ -122,7 +122,7 @@ struct word waiting_take(struct entities *e, uint64_t number, struct envelope *r
     e->client = cause->client;
     cause_match_cascade(e, cause);
 
-    struct word message = envelope_read(e, text, head.incarnation, ret);
+    struct slice message = envelope_read(e, text, head.incarnation, ret);
     cause->waiting--;
     cause->waiting_bytes -= waiting_size(text);
     sender_count_waiting(e, &ret->from, -1);
@@ -134,7 +134,7 @@ char *waiting_pack(struct entities *e, char *to, uint64_t number, uint32_t bucke
     struct envelope envelope;
     if (number % BUCKETS != bucket) return NULL;
 
-    struct word message = waiting_take(e, number, &envelope);
+    struct slice message = waiting_take(e, number, &envelope);
     to = message_format_carried(e, to, &envelope, e->cause->messages, message);
 
     cause_leave(e);
@@ -143,10 +143,10 @@ char *waiting_pack(struct entities *e, char *to, uint64_t number, uint32_t bucke
     return to;
 }
 
-void waiting_unpack(struct entities *e, struct word item, uint32_t bucket)
+void waiting_unpack(struct entities *e, struct slice item, uint32_t bucket)
 {
     struct envelope envelope;
-    struct word message;
+    struct slice message;
     if (message_read_carried(e, item, &envelope, &message) && waiting_bucket(&envelope) == bucket) {
         waiting_add(e, &envelope, message);
         e->metadata.caused++;
@@ -160,7 +160,7 @@ static void waiting_reply(struct background *b, uint64_t number)
 {
     struct entities *e = entities_of(b);
     struct waiting_head head;
-    struct word text;
+    struct slice text;
     struct address addresses[2];
     (void)system_row_load(&e->background, SYSTEM_ROW_WAITING, NUMBER_KEY(number), &head, sizeof head,
                           e->scratch.waiting.loaded, &text);

@@ -29,21 +29,21 @@ static uint64_t chunk_number(uint32_t bucket, uint32_t index)
     return (uint64_t)index * BUCKETS + bucket;
 }
 
-struct word chunks_find(const struct entities *e, uint32_t bucket, uint32_t index)
+struct slice chunks_find(const struct entities *e, uint32_t bucket, uint32_t index)
 {
     const struct row *row = system_row_find(e, SYSTEM_ROW_CHUNK, NUMBER_KEY(chunk_number(bucket, index))).row;
-    return row != NULL ? (struct word){row_record(row), row->record_bytes} : word_of("");
+    return row != NULL ? (struct slice){row_record(row), row->record_bytes} : slice_of("");
 }
 
-void chunks_append(struct entities *e, uint32_t number, struct bucket *bucket, struct word chunk)
+void chunks_append(struct entities *e, uint32_t number, struct bucket *bucket, struct slice chunk)
 {
-    lk_assert(chunk.bytes > 0 && chunk.bytes <= CHUNK_BYTES_MAX);
+    lk_assert(chunk.size > 0 && chunk.size <= CHUNK_BYTES_MAX);
     lk_assert(bucket->state == BUCKET_STATE_PACKING || bucket->state == BUCKET_STATE_RECEIVING);
 
     system_row_write(&e->background, SYSTEM_ROW_CHUNK, NUMBER_KEY(chunk_number(number, bucket->chunk_end++)),
-                     chunk.text, chunk.bytes);
-    bucket->bytes += chunk.bytes;
-    bucket->sum = XXH3_64bits_withSeed(chunk.text, chunk.bytes, bucket->sum);
+                     chunk.data, chunk.size);
+    bucket->bytes += chunk.size;
+    bucket->sum = XXH3_64bits_withSeed(chunk.data, chunk.size, bucket->sum);
 }
 
 bool chunks_drop(struct entities *e, uint32_t number, struct bucket *bucket)
@@ -74,7 +74,7 @@ static void packing_flush(struct packing *packing)
 {
     if (packing->bytes > 0)
         chunks_append(packing->e, packing->number, packing->bucket,
-                      (struct word){packing->e->scratch.chunks.chunk, packing->bytes});
+                      (struct slice){packing->e->scratch.chunks.chunk, packing->bytes});
     packing->bytes = 0;
 }
 
@@ -199,7 +199,7 @@ bool chunks_pack(struct entities *e, uint32_t number, struct bucket *bucket)
 struct item {
     struct row head;
     const char *key;
-    struct word record;
+    struct slice record;
     struct record_capacity entity; /* the record of an entity, aligned and whole */
 };
 
@@ -208,31 +208,31 @@ static bool item_is_sound_entity(struct entities *e, struct item *item)
 {
     const struct type *type = &e->types[item->head.type];
     const struct lockstep_layout *layout = type->behaviour->record;
-    if (key_flaw((struct word){item->key, item->head.key_bytes}) != NULL || item->head.phase >= type->phase_count ||
-        item->head.condition > CONDITION_OVERDUE || item->record.bytes > layout->bytes)
+    if (key_flaw((struct slice){item->key, item->head.key_bytes}) != NULL || item->head.phase >= type->phase_count ||
+        item->head.condition > CONDITION_OVERDUE || item->record.size > layout->bytes)
         return false;
 
     entity_load(e, item->head.type, NULL, &item->entity);
-    memcpy(&item->entity, item->record.text, item->record.bytes);
+    memcpy(&item->entity, item->record.data, item->record.size);
     return record_clean(layout, &item->entity, e->why) &&
-           record_stored_bytes(layout, &item->entity) == item->record.bytes;
+           record_stored_bytes(layout, &item->entity) == item->record.size;
 }
 
 /* Parse and validate the next item, and advance *chunk past it. Returns false at the end of the chunk, and for an
  * item that is malformed or belongs to another bucket. */
-static bool item_read(struct entities *e, uint32_t bucket, struct word *chunk, struct item *ret)
+static bool item_read(struct entities *e, uint32_t bucket, struct slice *chunk, struct item *ret)
 {
     struct row *head = &ret->head;
-    if (chunk->bytes < sizeof *head) return false;
-    memcpy(head, chunk->text, sizeof *head);
+    if (chunk->size < sizeof *head) return false;
+    memcpy(head, chunk->data, sizeof *head);
 
     size_t bytes = sizeof *head + head->key_bytes + head->record_bytes;
-    if (bytes > chunk->bytes || head->record_bytes > (head->type == SYSTEM_ROW_JOB ? ITEM_BYTES_MAX : LINE_BYTES_MAX))
+    if (bytes > chunk->size || head->record_bytes > (head->type == SYSTEM_ROW_JOB ? ITEM_BYTES_MAX : LINE_BYTES_MAX))
         return false;
 
-    ret->key = chunk->text + sizeof *head;
-    ret->record = (struct word){ret->key + head->key_bytes, head->record_bytes};
-    *chunk = word_between(chunk->text + bytes, chunk->text + chunk->bytes);
+    ret->key = chunk->data + sizeof *head;
+    ret->record = (struct slice){ret->key + head->key_bytes, head->record_bytes};
+    *chunk = slice_between(chunk->data + bytes, chunk->data + chunk->size);
 
     if (head->type < e->type_count)
         return bucket_of_key(ret->key, head->key_bytes) == bucket && item_is_sound_entity(e, ret);
@@ -241,18 +241,18 @@ static bool item_read(struct entities *e, uint32_t bucket, struct word *chunk, s
            system_row_bucket(head->type, ret->key, head->key_bytes) == bucket;
 }
 
-bool chunks_are_sound(struct entities *e, uint32_t bucket, struct word chunk)
+bool chunks_are_sound(struct entities *e, uint32_t bucket, struct slice chunk)
 {
     struct item item;
-    bool is_sound = chunk.bytes > 0 && chunk.bytes <= CHUNK_BYTES_MAX;
-    while (is_sound && chunk.bytes > 0) is_sound = item_read(e, bucket, &chunk, &item);
+    bool is_sound = chunk.size > 0 && chunk.size <= CHUNK_BYTES_MAX;
+    while (is_sound && chunk.size > 0) is_sound = item_read(e, bucket, &chunk, &item);
     return is_sound;
 }
 
 static void item_put(struct entities *e, struct item *item)
 {
     const uint8_t type = item->head.type;
-    const struct word key = {item->key, item->head.key_bytes};
+    const struct slice key = {item->key, item->head.key_bytes};
     const bool is_entity = type < SYSTEM_ROW_FIRST;
     const struct slot slot = is_entity ? entity_find_key(e, type, key) : system_row_find(e, type, key);
     if (slot.row != NULL) return;
@@ -263,8 +263,8 @@ static void item_put(struct entities *e, struct item *item)
     if (is_entity)
         entity_write(e, &slot, &item->head, &item->entity);
     else
-        rows_put(entities_store_of(e, type), &slot, item->head, 0, item->record.text);
-    item_account(e, &item->head, item->key, item->record.text, 1);
+        rows_put(entities_store_of(e, type), &slot, item->head, 0, item->record.data);
+    item_account(e, &item->head, item->key, item->record.data, 1);
 }
 
 /* Insert one item. `packed_ns` is the log time at which the item was packed, and is only in the future after a
@@ -272,7 +272,7 @@ static void item_put(struct entities *e, struct item *item)
 static void item_unpack(struct entities *e, struct item *item, uint32_t bucket, uint64_t packed_ns)
 {
     /* Get a writable pointer to the record, which lies in e->scratch.chunks.chunk. */
-    char *record = e->scratch.chunks.chunk + (item->record.text - e->scratch.chunks.chunk);
+    char *record = e->scratch.chunks.chunk + (item->record.data - e->scratch.chunks.chunk);
 
     const struct rewind rewind = {.from_ns = packed_ns, .to_ns = e->time_ns, .last_reply = UINT64_MAX};
     if (packed_ns > e->time_ns && item->head.type < KEPT_ROW_RESULT && item->head.type != SYSTEM_ROW_WAITING)
@@ -283,7 +283,7 @@ static void item_unpack(struct entities *e, struct item *item, uint32_t bucket, 
     case SYSTEM_ROW_WAITING: waiting_unpack(e, item->record, bucket); break;
     case SYSTEM_ROW_DEAD_LETTER: dead_letters_unpack(e, item->record); break;
     case SYSTEM_ROW_JOB: jobs_unpack(e, item->key, item->head.due_ns, item->record); break;
-    case SYSTEM_ROW_SENDER: sender_unpack(e, (struct word){item->key, item->head.key_bytes}, item->record); break;
+    case SYSTEM_ROW_SENDER: sender_unpack(e, (struct slice){item->key, item->head.key_bytes}, item->record); break;
     default: item_put(e, item);
     }
 }
@@ -296,8 +296,8 @@ bool chunks_unpack(struct entities *e, uint32_t number, struct bucket *bucket)
     for (unsigned rows = 0, chunks = 0;
          bucket->chunk_first < bucket->chunk_end && rows < STEP_ROWS && chunks < STEP_CHUNKS; chunks++) {
         /* Work on a copy, because unpacking changes the store that holds the chunk. */
-        struct word chunk = chunks_find(e, number, bucket->chunk_first);
-        chunk.text = memcpy(e->scratch.chunks.chunk, chunk.text, chunk.bytes);
+        struct slice chunk = chunks_find(e, number, bucket->chunk_first);
+        chunk.data = memcpy(e->scratch.chunks.chunk, chunk.data, chunk.size);
         system_row_remove(&e->background, SYSTEM_ROW_CHUNK, NUMBER_KEY(chunk_number(number, bucket->chunk_first++)));
         for (; !entities_have_failed(e) && item_read(e, number, &chunk, &item); rows++)
             item_unpack(e, &item, number, bucket->time_ns);

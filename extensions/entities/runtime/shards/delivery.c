@@ -10,7 +10,7 @@
 #include "extensions/entities/runtime/shards/shards.h"
 
 struct shard_delivery {
-    struct word text; /* of message_format_carried() */
+    struct slice text; /* of message_format_carried() */
     struct bucket_pair pair;
     uint64_t seq;
     bool is_blamed;
@@ -23,7 +23,7 @@ static void delivery_run(struct entities *e, const void *context)
 {
     const struct shard_delivery *delivery = context;
     struct envelope envelope;
-    struct word message;
+    struct slice message;
     (void)message_read_carried(e, delivery->text, &envelope, &message);
     if (delivery->has_filled_state) e->cause->messages = CAUSE_FILLED_STATE;
     cause_match_cascade(e, e->cause);
@@ -39,7 +39,7 @@ static void delivery_run(struct entities *e, const void *context)
 static bool delivery_read(struct entities *e, const struct pb_carried_message *carried, struct shard_delivery *ret)
 {
     struct envelope envelope;
-    struct word message;
+    struct slice message;
     ret->seq = carried->number;
     ret->text = carried->content;
     if (!message_read_carried(e, ret->text, &envelope, &message) || envelope.from.bytes == 0) return false;
@@ -48,7 +48,7 @@ static bool delivery_read(struct entities *e, const struct pb_carried_message *c
     const struct cause *cause = e->cause;
     ret->has_filled_state =
         usage_is_above_twice(e) && usage_can_take_dead_letters(e) &&
-        (cause->messages >= CAUSE_FILLED_STATE || usage_is_too_much_for_one(e, ret->text.bytes, cause->fan_out));
+        (cause->messages >= CAUSE_FILLED_STATE || usage_is_too_much_for_one(e, ret->text.size, cause->fan_out));
     return envelope.kind == LOCKSTEP_MESSAGE || envelope.kind == LOCKSTEP_RETURN;
 }
 

@@ -14,11 +14,11 @@
 
 bool gather_begin(struct entities *e, struct gather *gather, const struct pb_list_request *request)
 {
-    const struct word covered = request->gathered.covered;
+    const struct slice covered = request->gathered.covered;
     *gather = (struct gather){.request = request, .missing = BUCKET_NONE};
-    if (covered.bytes != 0 && covered.bytes != sizeof gather->covered)
+    if (covered.size != 0 && covered.size != sizeof gather->covered)
         return reason_format(e->why, "`gathered` is no page of another shard");
-    memcpy(gather->covered, covered.text, covered.bytes);
+    memcpy(gather->covered, covered.data, covered.size);
 
     /* Counting down leaves the lowest uncovered bucket in `missing`. */
     for (uint32_t bucket = BUCKETS; bucket-- > 0;) {
@@ -36,26 +36,26 @@ bool gather_begin(struct entities *e, struct gather *gather, const struct pb_lis
 }
 
 /* Whether the first place comes before the second in the list. An empty bound comes after all places. */
-static bool gather_is_before(const struct gather *gather, struct word a, struct word b)
+static bool gather_is_before(const struct gather *gather, struct slice a, struct slice b)
 {
-    if (a.bytes == 0 || b.bytes == 0) return a.bytes != 0;
+    if (a.size == 0 || b.size == 0) return a.size != 0;
 
-    int order = memcmp(a.text, b.text, MIN(a.bytes, b.bytes));
-    if (order == 0) order = (a.bytes > b.bytes) - (a.bytes < b.bytes);
+    int order = memcmp(a.data, b.data, MIN(a.size, b.size));
+    if (order == 0) order = (a.size > b.size) - (a.size < b.size);
     return gather->request->reverse ? order > 0 : order < 0;
 }
 
 /* Merge both pages into the reply, as a ListResponse if the page is finished, and otherwise as a Gathered. Returns
  * the new bound. */
-static struct word gather_merge(struct entities *e, const struct gather *gather, struct pb_list own,
-                                struct word own_bound)
+static struct slice gather_merge(struct entities *e, const struct gather *gather, struct pb_list own,
+                                 struct slice own_bound)
 {
     const struct pb_gathered *earlier = &gather->request->gathered;
 
     /* Stop at the earlier of the two bounds. If one shard stopped reading at "f" and the other at "m", the first may
      * still have a "g". Listing the other's "h" would move the cursor past that entity for good. */
-    struct word bound = gather_is_before(gather, own_bound, earlier->bound) ? own_bound : earlier->bound;
-    struct word last = bound;
+    struct slice bound = gather_is_before(gather, own_bound, earlier->bound) ? own_bound : earlier->bound;
+    struct slice last = bound;
 
     struct pb_list lists[2] = {earlier->entities, own};
     struct pb_placed_entity heads[2];
@@ -81,16 +81,16 @@ void gather_send_on(struct entities *e, const struct pb_list_request *request)
 {
     struct pb_error error;
     char *begin = e->reply_end;
-    (void)pb_read(word_between(e->reply, begin), &error);
+    (void)pb_read(slice_between(e->reply, begin), &error);
 
     /* Encode the request first: its fields may point into the scratch memory that entities_take_reply() overwrites. */
     e->reply_end = pb_write(begin, request);
-    const struct word both = entities_take_reply(e);
-    error.moved.request = word_between(both.text + (begin - e->reply), both.text + both.bytes);
+    const struct slice both = entities_take_reply(e);
+    error.moved.request = slice_between(both.data + (begin - e->reply), both.data + both.size);
     (void)entities_reply_error(e, error);
 }
 
-int32_t gather_end(struct entities *e, struct gather *gather, struct word *bound)
+int32_t gather_end(struct entities *e, struct gather *gather, struct slice *bound)
 {
     struct pb_gathered own;
     struct pb_list_request next = *gather->request;

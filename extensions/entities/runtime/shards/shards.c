@@ -183,7 +183,7 @@ static int32_t shards_learn_map(struct entities *e, const struct shard_map *map,
     /* Record the unknown shard's endpoints, which GetHistory reports to a rejoin. */
     if (!is_from_operator && shards_map_is_from_stranger(e, map)) {
         const char *endpoints = map->shards[map->self].endpoints;
-        system_row_write(&e->background, SYSTEM_ROW_STRANGER, word_of(""), endpoints, strlen(endpoints));
+        system_row_write(&e->background, SYSTEM_ROW_STRANGER, slice_of(""), endpoints, strlen(endpoints));
         return 0;
     }
 
@@ -286,19 +286,19 @@ int32_t shards_fence(struct entities *e, struct pb_fence_request request)
     return code;
 }
 
-int32_t shards_publish(struct entities *e, struct word endpoints)
+int32_t shards_publish(struct entities *e, struct slice endpoints)
 {
     int32_t code = shards_check_running(e);
     if (code != 0) return code;
-    if (!shard_endpoints_are_valid(endpoints.text, endpoints.bytes))
+    if (!shard_endpoints_are_valid(endpoints.data, endpoints.size))
         return REFUSE(e, LOCKSTEP_MALFORMED, "the endpoints of a shard have 1 to 1,023 bytes, without blanks");
 
     struct shard *own = &e->shards->map.shards[e->metadata.shard.number];
-    if (word_is(endpoints, own->endpoints)) return 0;
+    if (slice_is(endpoints, own->endpoints)) return 0;
 
     own->version++;
     memset(own->endpoints, 0, sizeof own->endpoints);
-    memcpy(own->endpoints, endpoints.text, endpoints.bytes);
+    memcpy(own->endpoints, endpoints.data, endpoints.size);
     shards_store_map(e);
     return 0;
 }
@@ -307,7 +307,7 @@ int32_t shards_publish(struct entities *e, struct word endpoints)
 
 int32_t shards_tell_secret(struct entities *e)
 {
-    return REPLY(e, &(struct pb_secret){word_of_bytes(shards_secret(e), LOCKSTEP_SECRET_BYTES)});
+    return REPLY(e, &(struct pb_secret){slice_of_bytes(shards_secret(e), LOCKSTEP_SECRET_BYTES)});
 }
 
 /* Check that this cluster can become the shard that the map describes. Any shard but the first starts without
@@ -329,12 +329,12 @@ static int32_t shards_check_join(struct entities *e, const struct shard_map *map
     return 0;
 }
 
-static int32_t shards_join_map(struct entities *e, struct shard_map *map, struct word secret)
+static int32_t shards_join_map(struct entities *e, struct shard_map *map, struct slice secret)
 {
     struct membership joined = {.number = map->self, .group = map->group, .cluster_id = e->cluster_id};
-    if (secret.bytes != (map->self != 1 ? sizeof joined.secret : 0))
+    if (secret.size != (map->self != 1 ? sizeof joined.secret : 0))
         return REFUSE(e, LOCKSTEP_MALFORMED, "each shard but the first needs the secret of shard 1");
-    memcpy(joined.secret, secret.text, secret.bytes);
+    memcpy(joined.secret, secret.data, secret.size);
 
     int32_t code = shards_check_join(e, map);
     if (code != 0 || e->shards != NULL) return code; /* a repeated Join changes nothing */
@@ -374,7 +374,7 @@ int32_t shards_describe_mark(struct entities *e)
                                   .position = e->metadata.shard.mark_position,
                                   .last_position = e->position,
                                   .time_ns = e->time_ns,
-                                  .version = word_of(definition->version)};
+                                  .version = slice_of(definition->version)};
 
     (void)shards_describe_map(e);
     (void)pb_read(entities_take_reply(e), &state.map);
@@ -408,7 +408,7 @@ int32_t shards_describe_history(struct entities *e)
     const struct membership *own = &e->metadata.shard;
     if (shards_check_member(e) != 0) return LOCKSTEP_NO_RULE;
 
-    const struct row *stranger = system_row_find(e, SYSTEM_ROW_STRANGER, word_of("")).row;
+    const struct row *stranger = system_row_find(e, SYSTEM_ROW_STRANGER, slice_of("")).row;
     for (uint32_t number = 1; number <= e->shards->map.last; number++) {
         struct seen seen;
         const bool is_there = system_row_read(&e->background, SYSTEM_ROW_SEEN, NUMBER_KEY(number), &seen, sizeof seen);
@@ -422,9 +422,9 @@ int32_t shards_describe_history(struct entities *e)
                                 .position = own->fenced_position != 0 ? own->fenced_position : e->position,
                                 .time_ns = own->fenced_position != 0 ? own->fenced_ns : e->time_ns},
                         .stranger = stranger != NULL
-                                        ? word_of_bytes(row_record(stranger),
-                                                        MIN(stranger->record_bytes, (size_t)SHARD_ENDPOINTS_BYTES - 1))
-                                        : word_of("")});
+                                        ? slice_of_bytes(row_record(stranger),
+                                                         MIN(stranger->record_bytes, (size_t)SHARD_ENDPOINTS_BYTES - 1))
+                                        : slice_of("")});
 }
 
 int32_t shards_hold(struct entities *e)
@@ -446,7 +446,7 @@ int32_t shards_release(struct entities *e, uint64_t cluster_id)
     e->metadata.shard.cluster_id = e->cluster_id;
     e->metadata.shard.is_rejoining = false;
     e->metadata.shard.fenced_position = e->metadata.shard.fenced_ns = 0;
-    system_row_remove(&e->background, SYSTEM_ROW_STRANGER, word_of(""));
+    system_row_remove(&e->background, SYSTEM_ROW_STRANGER, slice_of(""));
 
     /* Restart the clock of each served bucket, so that the time spent fenced does not count against job leases. */
     for (uint32_t number = 0; holds && number < BUCKETS; number++) {

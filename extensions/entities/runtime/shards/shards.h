@@ -31,7 +31,7 @@ int32_t shards_list_tasks(struct entities *e, uint64_t turn);
 int32_t shards_gossip(struct entities *e);
 int32_t shards_compare(struct entities *e, const struct pb_shard_map *message);
 int32_t shards_learn(struct entities *e, const struct pb_shard_map *message, bool is_from_operator);
-int32_t shards_publish(struct entities *e, struct word endpoints);
+int32_t shards_publish(struct entities *e, struct slice endpoints);
 
 /* --- delivery.c --- */
 
@@ -47,11 +47,11 @@ bool chunks_unpack(struct entities *e, uint32_t number, struct bucket *bucket);
 bool chunks_drop(struct entities *e, uint32_t number, struct bucket *bucket);
 
 /* Empty = there is no such chunk. Valid until the next search for a system row. */
-struct word chunks_find(const struct entities *e, uint32_t bucket, uint32_t index);
+struct slice chunks_find(const struct entities *e, uint32_t bucket, uint32_t index);
 
 /* Whether another shard's chunk can be unpacked into this bucket. */
-bool chunks_are_sound(struct entities *e, uint32_t bucket, struct word chunk);
-void chunks_append(struct entities *e, uint32_t number, struct bucket *bucket, struct word chunk);
+bool chunks_are_sound(struct entities *e, uint32_t bucket, struct slice chunk);
+void chunks_append(struct entities *e, uint32_t number, struct bucket *bucket, struct slice chunk);
 
 /* --- moves.c --- */
 
@@ -80,7 +80,7 @@ bool gather_begin(struct entities *e, struct gather *gather, const struct pb_lis
 
 /* The reply is a Gathered with the own entities up to *bound. Merge them into the page. Returns 0 if the reply is
  * now the finished page, whose bound is *bound; or the rejection that sends the request on. */
-int32_t gather_end(struct entities *e, struct gather *gather, struct word *bound);
+int32_t gather_end(struct entities *e, struct gather *gather, struct slice *bound);
 
 /* Add the request for the next shard to a rejection LOCKSTEP_MOVED. */
 void gather_send_on(struct entities *e, const struct pb_list_request *request);

@@ -89,9 +89,9 @@ enum { LOAD_SAMPLE_BITS = 4, LOAD_KEYS_SHOWN = 3, LOAD_SAMPLES_MIN = 4 };
 #define LOAD_HALF_LIFE_NS LOCKSTEP_SECONDS(10)
 
 /* The partition key of an address: its key up to the first slash. Entities that share it always share a bucket. */
-static struct word load_partition_key(const struct address *address)
+static struct slice load_partition_key(const struct address *address)
 {
-    return word_before(address_key(address), '/');
+    return slice_before(address_key(address), '/');
 }
 
 void load_sample(struct entities *e, const struct address *address)
@@ -111,8 +111,8 @@ void load_sample(struct entities *e, const struct address *address)
     load->samples = (load->samples >> halvings) + 1;
 
     /* Misra-Gries: count the key if it has a slot or one is free, and otherwise decrement every counter. */
-    const struct word wanted = load_partition_key(address);
-    for (key = load->keys; key < end && !word_equals(load_partition_key(&key->address), wanted); key++)
+    const struct slice wanted = load_partition_key(address);
+    for (key = load->keys; key < end && !slice_equals(load_partition_key(&key->address), wanted); key++)
         if (key->samples == 0) free_slot = key;
     if (key < end)
         key->samples++;
@@ -141,7 +141,7 @@ void load_describe(struct entities *e)
         char text[3 * ADDRESS_BYTES]; /* an escaped byte takes three characters */
         struct address partition;
         address_set(&partition, load_partition_key(&key->address));
-        const struct pb_busy_key busy = {word_between(text, format_address(text, &partition)),
+        const struct pb_busy_key busy = {slice_between(text, format_address(text, &partition)),
                                          address_bucket(&key->address), (uint32_t)(100 * key->samples / load->samples)};
         (void)REPLY(e, &(struct pb_shard_state){.busiest = PB_ITEMS(&busy, 1)});
     }
@@ -215,7 +215,7 @@ int32_t shards_check_running(struct entities *e)
 
 int32_t shards_reply_step(struct entities *e, enum pb_kind kind)
 {
-    const struct word request = entities_take_reply(e);
+    const struct slice request = entities_take_reply(e);
     return REPLY(e, &(struct pb_relay_step){.kind = kind, .request = request});
 }
 

@@ -26,10 +26,10 @@ static inline void entity_translate(const struct entities *e, uint8_t number, st
     if (slot->layout != type->state.layout) layouts_convert(type, slot);
 }
 
-struct slot entity_find_key(const struct entities *e, uint8_t type, struct word key)
+struct slot entity_find_key(const struct entities *e, uint8_t type, struct slice key)
 {
     lk_assert(type < e->type_count);
-    struct slot slot = rows_find(e->rows, e->types[type].state.id, key.text, key.bytes);
+    struct slot slot = rows_find(e->rows, e->types[type].state.id, key.data, key.size);
 
     entity_translate(e, type, &slot);
     return slot;
@@ -64,10 +64,10 @@ struct pb_entity entity_describe(struct entities *e, const struct row *head, con
 {
     const struct lockstep_behaviour *behaviour = e->types[head->type].behaviour;
     char *text = e->scratch.entity.record;
-    return (struct pb_entity){.phase = word_of(behaviour->phases[head->phase]),
+    return (struct pb_entity){.phase = slice_of(behaviour->phases[head->phase]),
                               .stopped = head->condition != CONDITION_RUNNING,
                               .timer_ns = head->due_ns != NEVER ? head->due_ns : 0,
-                              .record = word_between(text, format_record(text, behaviour->record, record))};
+                              .record = slice_between(text, format_record(text, behaviour->record, record))};
 }
 
 /* --- writing --- */
@@ -148,7 +148,7 @@ void entity_announce_conversion(struct entities *e, const struct slot *slot)
 
     struct address address;
     struct record_capacity record;
-    address_join(slot->type, word_of(type->behaviour->type), (struct word){slot->key, slot->key_bytes}, &address);
+    address_join(slot->type, slice_of(type->behaviour->type), (struct slice){slot->key, slot->key_bytes}, &address);
     entity_load(e, slot->type, slot->row, &record);
     entity_emit_event(e, &address, slot, slot->row, false, &record);
 }

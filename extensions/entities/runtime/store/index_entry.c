@@ -31,9 +31,9 @@ uint8_t *index_entry_write_double(uint8_t *to, double number)
     return index_entry_write_number(to, number < 0 ? -bits : bits, number < 0);
 }
 
-uint8_t *index_entry_write_text(uint8_t *to, struct word text)
+uint8_t *index_entry_write_text(uint8_t *to, struct slice text)
 {
-    to = mempcpy(to, text.text, text.bytes);
+    to = mempcpy(to, text.data, text.size);
     *to++ = 0;
     return to;
 }
@@ -47,62 +47,62 @@ size_t index_entry_value_bytes(const uint8_t *value, bool is_text)
 /* --- keys --- */
 
 /* Whether a part of a key sorts numerically: up to 20 digits without a leading zero (Y38). */
-static bool key_part_is_number(struct word part)
+static bool key_part_is_number(struct slice part)
 {
-    for (size_t i = 0; i < part.bytes; i++)
-        if (part.text[i] < '0' || part.text[i] > '9') return false;
+    for (size_t i = 0; i < part.size; i++)
+        if (part.data[i] < '0' || part.data[i] > '9') return false;
 
-    return part.bytes == 1 || (part.bytes > 1 && part.bytes <= KEY_DIGITS_MAX && part.text[0] != '0');
+    return part.size == 1 || (part.size > 1 && part.size <= KEY_DIGITS_MAX && part.data[0] != '0');
 }
 
 /* Write a part of a key. `digits` is the length of the number that starts with this part, or 0 if the part is text. */
-static uint8_t *key_part_write(uint8_t *to, struct word part, size_t digits)
+static uint8_t *key_part_write(uint8_t *to, struct slice part, size_t digits)
 {
     if (digits != 0) {
         *to++ = KEY_NUMBER_MARK;
         *to++ = (uint8_t)digits;
     }
-    return mempcpy(to, part.text, part.bytes);
+    return mempcpy(to, part.data, part.size);
 }
 
-uint8_t *index_entry_write_key(uint8_t *to, struct word key)
+uint8_t *index_entry_write_key(uint8_t *to, struct slice key)
 {
-    for (const char *at = key.text, *end = at + key.bytes; at < end;) {
-        struct word part = word_before(word_between(at, end), '/');
-        to = key_part_write(to, part, key_part_is_number(part) ? part.bytes : 0);
-        at += part.bytes;
+    for (const char *at = key.data, *end = at + key.size; at < end;) {
+        struct slice part = slice_before(slice_between(at, end), '/');
+        to = key_part_write(to, part, key_part_is_number(part) ? part.size : 0);
+        at += part.size;
         if (at < end) *to++ = (uint8_t)*at++;
     }
     return to;
 }
 
-static struct word key_last_part(struct word key)
+static struct slice key_last_part(struct slice key)
 {
-    const char *slash = memrchr(key.text, '/', key.bytes);
-    return slash != NULL ? word_between(slash + 1, key.text + key.bytes) : key;
+    const char *slash = memrchr(key.data, '/', key.size);
+    return slash != NULL ? slice_between(slash + 1, key.data + key.size) : key;
 }
 
 /* If the prefix ends in a number, its matches are not adjacent: "4" matches 4, 40 to 49, 400 to 499, and also "4a".
  * There is one range for each possible count of digits, and a last range for the texts. */
-unsigned index_entry_count_ranges(struct word prefix)
+unsigned index_entry_count_ranges(struct slice prefix)
 {
-    struct word last = key_last_part(prefix);
-    return key_part_is_number(last) ? KEY_DIGITS_MAX - (unsigned)last.bytes + 2 : 1;
+    struct slice last = key_last_part(prefix);
+    return key_part_is_number(last) ? KEY_DIGITS_MAX - (unsigned)last.size + 2 : 1;
 }
 
-uint8_t *index_entry_write_prefix(uint8_t *to, struct word prefix, unsigned nth)
+uint8_t *index_entry_write_prefix(uint8_t *to, struct slice prefix, unsigned nth)
 {
-    struct word last = key_last_part(prefix);
-    to = index_entry_write_key(to, word_between(prefix.text, last.text));
-    return key_part_write(to, last, nth + 1 < index_entry_count_ranges(prefix) ? last.bytes + nth : 0);
+    struct slice last = key_last_part(prefix);
+    to = index_entry_write_key(to, slice_between(prefix.data, last.data));
+    return key_part_write(to, last, nth + 1 < index_entry_count_ranges(prefix) ? last.size + nth : 0);
 }
 
-struct word index_entry_read_key(const uint8_t *at, const uint8_t *end, char to[LOCKSTEP_KEY_BYTES_MAX])
+struct slice index_entry_read_key(const uint8_t *at, const uint8_t *end, char to[LOCKSTEP_KEY_BYTES_MAX])
 {
     size_t bytes = 0;
     for (; at < end; at++) {
         if (*at == KEY_NUMBER_MARK) at += 2;
         to[bytes++] = (char)*at;
     }
-    return (struct word){to, bytes};
+    return (struct slice){to, bytes};
 }

@@ -11,7 +11,7 @@
 #ifndef LOCKSTEP_EXTENSIONS_ENTITIES_RUNTIME_STORE_INDEX_ENTRY_H
 #define LOCKSTEP_EXTENSIONS_ENTITIES_RUNTIME_STORE_INDEX_ENTRY_H
 
-#include "base/word.h"
+#include "base/slice.h"
 #include "lockstep/entity.h"
 
 enum {
@@ -23,18 +23,18 @@ enum {
 /* number  in two's complement if is_negative. A bool is the number 0 or 1. */
 uint8_t *index_entry_write_number(uint8_t *to, uint64_t number, bool is_negative);
 uint8_t *index_entry_write_double(uint8_t *to, double number);
-uint8_t *index_entry_write_text(uint8_t *to, struct word text);
-uint8_t *index_entry_write_key(uint8_t *to, struct word key);
+uint8_t *index_entry_write_text(uint8_t *to, struct slice text);
+uint8_t *index_entry_write_key(uint8_t *to, struct slice key);
 
 /* The keys with a prefix lie in one or more ranges: "4" also begins the numbers 40 to 49, 400 to 499, and so on.
  * index_entry_write_prefix() writes the bytes that begin all keys of the nth range, counted from 0 in rising order. */
-unsigned index_entry_count_ranges(struct word prefix);
-uint8_t *index_entry_write_prefix(uint8_t *to, struct word prefix, unsigned nth);
+unsigned index_entry_count_ranges(struct slice prefix);
+uint8_t *index_entry_write_prefix(uint8_t *to, struct slice prefix, unsigned nth);
 
 /* The size of the value that begins here. */
 size_t index_entry_value_bytes(const uint8_t *value, bool is_text);
 
 /* Read the key between `at` and `end` into `to`. */
-struct word index_entry_read_key(const uint8_t *at, const uint8_t *end, char to[LOCKSTEP_KEY_BYTES_MAX]);
+struct slice index_entry_read_key(const uint8_t *at, const uint8_t *end, char to[LOCKSTEP_KEY_BYTES_MAX]);
 
 #endif

@@ -23,25 +23,25 @@ static bool index_refuse_field(const struct lockstep_layout *layout, char *why)
 }
 
 /* Follow a path such as address.town. The offset in *ret counts from the beginning of this layout. */
-static bool index_find_field(const struct lockstep_layout *layout, struct word path, struct lockstep_field *ret,
+static bool index_find_field(const struct lockstep_layout *layout, struct slice path, struct lockstep_field *ret,
                              char *why)
 {
-    struct word name = word_split(&path, '.');
+    struct slice name = slice_split(&path, '.');
     const struct lockstep_field *field = layout->fields, *end = field + layout->field_count;
-    while (field < end && !word_is(name, field->name)) field++;
+    while (field < end && !slice_is(name, field->name)) field++;
     if (field == end) return index_refuse_field(layout, why);
     if (field->items_max != 0)
         return reason_format(why, "%s is a list, and an index needs a single value", field->name);
 
     if (field->kind == LOCKSTEP_STRUCT) {
-        if (path.bytes == 0)
+        if (path.size == 0)
             return reason_format(why, "%s is a struct; name a field of it, as in %s.FIELD", field->name, field->name);
         if (!index_find_field(field->layout, path, ret, why)) return false;
         ret->offset += field->offset;
         return true;
     }
 
-    if (name.text[name.bytes] == '.') return reason_format(why, "%s is not a struct", field->name);
+    if (name.data[name.size] == '.') return reason_format(why, "%s is not a struct", field->name);
     if (field->bytes > INDEX_TEXT_BYTES_MAX)
         return reason_format(why, "an indexed text may have %d bytes, and %s has %u", INDEX_TEXT_BYTES_MAX, field->name,
                              field->bytes);
@@ -52,19 +52,19 @@ static bool index_find_field(const struct lockstep_layout *layout, struct word p
 
 /* Parse one index declaration: "key", "phase", FIELD or "phase+FIELD". Returns false, with the reason in `why`, if
  * it is invalid. */
-static bool index_read(const struct lockstep_layout *layout, struct word item, struct index *ret, char *why)
+static bool index_read(const struct lockstep_layout *layout, struct slice item, struct index *ret, char *why)
 {
-    struct word first = word_before(item, '+'), by = item;
-    *ret = (struct index){.has_phase = word_is(first, "phase")};
+    struct slice first = slice_before(item, '+'), by = item;
+    *ret = (struct index){.has_phase = slice_is(first, "phase")};
 
     /* "phase" alone is short for "phase+key". */
     if (ret->has_phase)
-        by = first.bytes < item.bytes ? word_between(first.text + first.bytes + 1, item.text + item.bytes)
-                                      : word_of("key");
+        by = first.size < item.size ? slice_between(first.data + first.size + 1, item.data + item.size)
+                                    : slice_of("key");
 
-    if (by.bytes >= sizeof ret->by) return reason_format(why, "its name may have %zu bytes", sizeof ret->by - 1);
-    memcpy(ret->by, by.text, by.bytes);
-    return word_is(by, "key") || index_find_field(layout, word_of(ret->by), &ret->field, why);
+    if (by.size >= sizeof ret->by) return reason_format(why, "its name may have %zu bytes", sizeof ret->by - 1);
+    memcpy(ret->by, by.data, by.size);
+    return slice_is(by, "key") || index_find_field(layout, slice_of(ret->by), &ret->field, why);
 }
 
 bool indexes_read(const struct lockstep_behaviour *behaviour, struct index ret[INDEXES_MAX], uint32_t *ret_count,
@@ -75,16 +75,16 @@ bool indexes_read(const struct lockstep_behaviour *behaviour, struct index ret[I
         at += strspn(at, ", ");
         if (*at == 0) break;
 
-        struct word item = {at, strcspn(at, ", ")};
-        at += item.bytes;
+        struct slice item = {at, strcspn(at, ", ")};
+        at += item.size;
 
         if (count == INDEXES_MAX) return reason_format(why, "it has more than %d indexes", INDEXES_MAX);
         if (!index_read(behaviour->record, item, &ret[count], why))
-            return reason_format(why, "index `%.*s`: %s", WORD_SHOWN(item), why);
+            return reason_format(why, "index `%.*s`: %s", SLICE_SHOWN(item), why);
 
         for (const struct index *other = ret; other < ret + count; other++)
             if (other->has_phase == ret[count].has_phase && strcmp(other->by, ret[count].by) == 0)
-                return reason_format(why, "index `%.*s`: an earlier index is the same", WORD_SHOWN(item));
+                return reason_format(why, "index `%.*s`: an earlier index is the same", SLICE_SHOWN(item));
     }
 
     *ret_count = count;
@@ -111,7 +111,7 @@ static uint8_t *index_write_value(uint8_t *to, const struct lockstep_field *fiel
     const char *text = record + field->offset;
 
     if (field->kind == LOCKSTEP_TEXT)
-        return index_entry_write_text(to, (struct word){text, strnlen(text, bytes - field->offset)});
+        return index_entry_write_text(to, (struct slice){text, strnlen(text, bytes - field->offset)});
     if (field->kind == LOCKSTEP_DOUBLE) return index_entry_write_double(to, field_double(field, record, 0));
 
     uint64_t number = field_item(field, record, 0);
@@ -137,7 +137,7 @@ static void index_begin_entry(const struct type *type, const struct index *index
     ret->bytes = (size_t)(to - ret->at);
 }
 
-static void index_end_entry(struct index_entry *entry, struct word key)
+static void index_end_entry(struct index_entry *entry, struct slice key)
 {
     entry->bytes = (size_t)(index_entry_write_key(entry->at + entry->bytes, key) - entry->at);
 }
@@ -173,7 +173,7 @@ static void index_remove(struct entities *e, const struct stored_index *index, c
 void indexes_update(struct entities *e, const struct slot *slot, const struct row *head, const void *record)
 {
     const struct type *type = &e->types[slot->type];
-    const struct word key = {slot->key, slot->key_bytes};
+    const struct slice key = {slot->key, slot->key_bytes};
     for (uint32_t i = 0; i < type->index_count && !entities_have_failed(e); i++) {
         const struct index *index = &type->indexes[i];
         struct index_entry before, after;
@@ -203,7 +203,7 @@ void indexes_fill(struct entities *e, const struct slot *slot)
 
         struct index_entry entry;
         index_begin_entry(type, &type->indexes[i], slot->row, row_record(slot->row), &entry);
-        index_end_entry(&entry, (struct word){slot->key, slot->key_bytes});
+        index_end_entry(&entry, (struct slice){slot->key, slot->key_bytes});
         index_add(e, &entry);
     }
 }
@@ -218,7 +218,7 @@ uint32_t indexes_missing_bytes(const struct entities *e, const struct slot *slot
 
         struct index_entry entry;
         index_begin_entry(type, &type->indexes[i], slot->row, row_record(slot->row), &entry);
-        index_end_entry(&entry, (struct word){slot->key, slot->key_bytes});
+        index_end_entry(&entry, (struct slice){slot->key, slot->key_bytes});
 
         const struct lockstep_bytes key = {entry.at, entry.bytes};
         if (e->map->get(e->map, KEYSPACE_INDEXES, key).at == NULL) bytes += index_entry_usage(&entry);

@@ -57,13 +57,13 @@ static inline void rows_copy_key(const struct rows *rows, void *to, const void *
 }
 
 static inline struct lockstep_bytes rows_pair_key(const struct rows *rows, uint8_t to[PAIR_KEY_BYTES_MAX],
-                                                  uint32_t bucket, uint8_t type, struct word key)
+                                                  uint32_t bucket, uint8_t type, struct slice key)
 {
     to[0] = (uint8_t)(bucket >> 8);
     to[1] = (uint8_t)bucket;
     to[2] = type;
-    rows_copy_key(rows, to + ROW_PREFIX_BYTES, key.text, key.bytes);
-    return (struct lockstep_bytes){to, ROW_PREFIX_BYTES + key.bytes};
+    rows_copy_key(rows, to + ROW_PREFIX_BYTES, key.data, key.size);
+    return (struct lockstep_bytes){to, ROW_PREFIX_BYTES + key.size};
 }
 
 static uint32_t pair_key_bucket(const uint8_t *key)
@@ -72,12 +72,12 @@ static uint32_t pair_key_bucket(const uint8_t *key)
 }
 
 static struct lockstep_bytes rows_timer_key(const struct rows *rows, uint8_t to[PAIR_KEY_BYTES_MAX], uint64_t due_ns,
-                                            uint8_t type, struct word key)
+                                            uint8_t type, struct slice key)
 {
     memcpy(to, &(uint64_t){htobe64(due_ns)}, sizeof due_ns);
     to[sizeof due_ns] = type;
-    rows_copy_key(rows, to + TIMER_PREFIX_BYTES, key.text, key.bytes);
-    return (struct lockstep_bytes){to, TIMER_PREFIX_BYTES + key.bytes};
+    rows_copy_key(rows, to + TIMER_PREFIX_BYTES, key.data, key.size);
+    return (struct lockstep_bytes){to, TIMER_PREFIX_BYTES + key.size};
 }
 
 static inline struct system_row row_value_read(struct lockstep_bytes value, struct value_head *ret_head)
@@ -96,25 +96,25 @@ static inline struct system_row row_value_read(struct lockstep_bytes value, stru
 
 /* --- finding --- */
 
-static inline uint32_t rows_bucket(const struct rows *rows, uint8_t type, struct word key)
+static inline uint32_t rows_bucket(const struct rows *rows, uint8_t type, struct slice key)
 {
-    return rows->bucket_of == NULL ? bucket_of_key(key.text, key.bytes) : rows->bucket_of(type, key.text, key.bytes);
+    return rows->bucket_of == NULL ? bucket_of_key(key.data, key.size) : rows->bucket_of(type, key.data, key.size);
 }
 
 /* Fill the slot for a pair, which may be absent. */
-static inline void rows_fill_slot(struct rows *rows, uint32_t bucket, uint8_t type, struct word key,
+static inline void rows_fill_slot(struct rows *rows, uint32_t bucket, uint8_t type, struct slice key,
                                   struct lockstep_bytes value, struct slot *ret)
 {
-    struct row head = {.due_ns = NEVER, .type = type, .key_bytes = (uint8_t)key.bytes};
-    *ret = (struct slot){.key = key.text, .type = type, .key_bytes = head.key_bytes, .bucket = bucket, .stored = head};
+    struct row head = {.due_ns = NEVER, .type = type, .key_bytes = (uint8_t)key.size};
+    *ret = (struct slot){.key = key.data, .type = type, .key_bytes = head.key_bytes, .bucket = bucket, .stored = head};
     if (value.at == NULL) return;
 
     struct value_head value_head;
     const struct system_row content = row_value_read(value, &value_head);
-    lk_assert(sizeof head + key.bytes + content.record.bytes <= sizeof rows->found);
+    lk_assert(sizeof head + key.size + content.record.size <= sizeof rows->found);
 
     head.due_ns = content.due_ns;
-    head.record_bytes = (uint32_t)content.record.bytes;
+    head.record_bytes = (uint32_t)content.record.size;
     head.phase = value_head.phase;
     head.condition = value_head.condition;
 
@@ -122,14 +122,14 @@ static inline void rows_fill_slot(struct rows *rows, uint32_t bucket, uint8_t ty
     ret->stored = head;
     ret->row = rows->found;
     *ret->row = head;
-    uint8_t *record = copy_bytes((uint8_t *)rows->found + sizeof head, key.text, key.bytes);
-    copy_bytes(record, content.record.text, content.record.bytes);
+    uint8_t *record = copy_bytes((uint8_t *)rows->found + sizeof head, key.data, key.size);
+    copy_bytes(record, content.record.data, content.record.size);
 }
 
 struct slot rows_find(struct rows *rows, uint8_t type, const char *key, size_t key_bytes)
 {
     uint8_t bytes[PAIR_KEY_BYTES_MAX];
-    const struct word word = {key, key_bytes};
+    const struct slice word = {key, key_bytes};
     const uint32_t bucket = rows_bucket(rows, type, word);
     const struct lockstep_bytes pair_key = rows_pair_key(rows, bytes, bucket, type, word);
 
@@ -152,7 +152,7 @@ void rows_prefetch(const struct rows *rows, const struct row_name *names, size_t
     rows->map->prefetch(rows->map, rows->keyspace, keys, count);
 }
 
-bool rows_peek(const struct rows *rows, uint8_t type, struct word key, struct system_row *ret)
+bool rows_peek(const struct rows *rows, uint8_t type, struct slice key, struct system_row *ret)
 {
     /* Most state machines have no row of many types, so the count saves a search. */
     if (rows_count(rows, type) == 0) return false;
@@ -169,10 +169,10 @@ bool rows_peek(const struct rows *rows, uint8_t type, struct word key, struct sy
 bool rows_next(struct rows *rows, uint8_t type, struct row_cursor *cursor, uint32_t end, struct slot *ret)
 {
     uint8_t bytes[PAIR_KEY_BYTES_MAX];
-    struct word key = {cursor->key, cursor->key_bytes};
+    struct slice key = {cursor->key, cursor->key_bytes};
     if (rows_count(rows, type) == 0) return false;
 
-    for (uint32_t bucket = cursor->bucket; bucket < end; key.bytes = 0) {
+    for (uint32_t bucket = cursor->bucket; bucket < end; key.size = 0) {
         struct lockstep_range rest = {.key = rows_pair_key(rows, bytes, bucket, type, key)};
         if (!rows->map->next(rows->map, rows->keyspace, &rest)) return false;
 
@@ -182,9 +182,9 @@ bool rows_next(struct rows *rows, uint8_t type, struct row_cursor *cursor, uint3
         bucket = pair_key_bucket(found) + (found_type > type);
         if (found_type != type || bucket >= end) continue;
 
-        key.bytes = rest.key.count - ROW_PREFIX_BYTES;
-        rows_copy_key(rows, cursor->key, found + ROW_PREFIX_BYTES, key.bytes);
-        cursor->key_bytes = (uint8_t)key.bytes;
+        key.size = rest.key.count - ROW_PREFIX_BYTES;
+        rows_copy_key(rows, cursor->key, found + ROW_PREFIX_BYTES, key.size);
+        cursor->key_bytes = (uint8_t)key.size;
         cursor->bucket = bucket;
         rows_fill_slot(rows, bucket, type, key, rest.value, ret);
         return true;
@@ -211,7 +211,7 @@ uint32_t rows_count_in_bucket(const struct rows *rows, uint32_t bucket)
 bool rows_next_timer(const struct rows *rows, struct row_timer *timer)
 {
     uint8_t bytes[PAIR_KEY_BYTES_MAX];
-    const struct word last = {timer->key, timer->head.key_bytes};
+    const struct slice last = {timer->key, timer->head.key_bytes};
     struct lockstep_range rest = {.key = rows_timer_key(rows, bytes, timer->head.due_ns, timer->head.type, last)};
     if (!rows->map->next(rows->map, rows->keyspace + 1, &rest)) return false;
 
@@ -225,14 +225,14 @@ bool rows_next_timer(const struct rows *rows, struct row_timer *timer)
     return true;
 }
 
-struct word rows_timer_mark(const struct rows *rows, const struct slot *slot)
+struct slice rows_timer_mark(const struct rows *rows, const struct slot *slot)
 {
     uint8_t bytes[PAIR_KEY_BYTES_MAX];
-    const struct word key = {slot->key, slot->key_bytes};
+    const struct slice key = {slot->key, slot->key_bytes};
     const struct lockstep_bytes timer = rows_timer_key(rows, bytes, slot->stored.due_ns, slot->stored.type, key);
 
     const struct lockstep_bytes mark = rows->map->get(rows->map, rows->keyspace + 1, timer);
-    return word_of_bytes(mark.at, mark.count);
+    return slice_of_bytes(mark.at, mark.count);
 }
 
 /* The runner asks after every batch, so the answer is cached. */
@@ -249,7 +249,7 @@ const struct row *rows_earliest(struct rows *rows)
 static void rows_move_timer(struct rows *rows, const struct slot *slot, uint64_t due_ns)
 {
     uint8_t bytes[PAIR_KEY_BYTES_MAX];
-    const struct word key = {slot->key, slot->key_bytes};
+    const struct slice key = {slot->key, slot->key_bytes};
     const uint64_t old_ns = slot->stored.due_ns;
     if (old_ns <= rows->earliest.head.due_ns || due_ns <= rows->earliest.head.due_ns) rows->knows_earliest = false;
 
@@ -259,7 +259,7 @@ static void rows_move_timer(struct rows *rows, const struct slot *slot, uint64_t
     }
     if (due_ns != NEVER) {
         const struct lockstep_bytes timer = rows_timer_key(rows, bytes, due_ns, slot->stored.type, key);
-        const struct lockstep_bytes mark = {rows->timer_mark.text, rows->timer_mark.bytes};
+        const struct lockstep_bytes mark = {rows->timer_mark.data, rows->timer_mark.size};
         rows->has_failed |= rows->map->put(rows->map, rows->keyspace + 1, timer, mark) != 0;
     }
 }
@@ -303,7 +303,7 @@ void rows_put(struct rows *rows, const struct slot *slot, struct row head, uint8
     end = copy_bytes(end, record, head.record_bytes);
 
     uint8_t bytes[PAIR_KEY_BYTES_MAX];
-    const struct word key = {slot->key, slot->key_bytes};
+    const struct slice key = {slot->key, slot->key_bytes};
     const struct lockstep_bytes pair_key = rows_pair_key(rows, bytes, slot->bucket, head.type, key);
     const struct lockstep_bytes value = {rows->value, (size_t)(end - rows->value)};
     rows->written_bytes += value.count;
@@ -316,7 +316,7 @@ void rows_remove(struct rows *rows, const struct slot *slot)
     if (slot->row == NULL || rows->has_failed) return;
 
     uint8_t bytes[PAIR_KEY_BYTES_MAX];
-    const struct word key = {slot->key, slot->key_bytes};
+    const struct slice key = {slot->key, slot->key_bytes};
     const struct lockstep_bytes pair_key = rows_pair_key(rows, bytes, slot->bucket, slot->stored.type, key);
     rows->has_failed = rows->map->remove(rows->map, rows->keyspace, pair_key) == LOCKSTEP_ENOMEM;
 
@@ -360,7 +360,7 @@ struct rows *rows_open(struct lockstep_map *map, enum keyspace keyspace, row_buc
     rows->keyspace = keyspace;
     rows->totals = map->totals(map, keyspace);
     rows->bucket_of = bucket_of;
-    rows->timer_mark = word_of("");
+    rows->timer_mark = slice_of("");
     return rows;
 }
 

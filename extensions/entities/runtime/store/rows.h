@@ -91,7 +91,7 @@ struct rows {
     bool has_failed, keeps_undo, knows_earliest;
     size_t undo_bytes;
     uint64_t written_bytes, written_bytes_before_undo;
-    struct word timer_mark; /* is stored with each timer that is set (Y42) */
+    struct slice timer_mark; /* is stored with each timer that is set (Y42) */
     struct row_counts counts, counts_before_undo;
     struct row_timer earliest;
 
@@ -112,14 +112,14 @@ struct slot rows_find(struct rows *rows, uint8_t type, const char *key, size_t k
 
 struct row_name {
     uint8_t type;
-    struct word key;
+    struct slice key;
 };
 
 /* Announce up to MAP_PREFETCH_KEYS_MAX rows that will probably be searched next. This only affects speed. */
 void rows_prefetch(const struct rows *rows, const struct row_name *names, size_t count);
 
 /* Read a row without copying it, so that earlier slots stay valid. The record is valid until any row changes. */
-bool rows_peek(const struct rows *rows, uint8_t type, struct word key, struct system_row *ret);
+bool rows_peek(const struct rows *rows, uint8_t type, struct slice key, struct system_row *ret);
 
 /* Advance the cursor to the next row of a type, by bucket and key. The slot's key lies in the cursor. Returns false
  * if there is none before the bucket `end`. Takes at most two searches for each bucket that it passes.
@@ -183,7 +183,7 @@ uint32_t rows_count_in_bucket(const struct rows *rows, uint32_t bucket);
 bool rows_next_timer(const struct rows *rows, struct row_timer *timer);
 
 /* The mark of a row's timer, valid until any row changes. */
-struct word rows_timer_mark(const struct rows *rows, const struct slot *slot);
+struct slice rows_timer_mark(const struct rows *rows, const struct slot *slot);
 
 /* The time, type and key of the earliest timer, valid until a timer changes. Without timers, the time is NEVER. */
 const struct row *rows_earliest(struct rows *rows);

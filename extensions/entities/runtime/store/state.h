@@ -256,17 +256,17 @@ static inline struct rows *entities_store_of(const struct entities *e, uint8_t t
 }
 
 /* Take the bytes out of the reply, so that they can become a part of another message. Valid until the next call. */
-static inline struct word entities_take_reply(struct entities *e)
+static inline struct slice entities_take_reply(struct entities *e)
 {
     const char *end = mempcpy(e->scratch.reply, e->reply, (size_t)(e->reply_end - e->reply));
     e->reply_end = e->reply;
-    return word_between(e->scratch.reply, end);
+    return slice_between(e->scratch.reply, end);
 }
 
 /* Make the reply this Error, with the reason in `why`. Returns the code. */
 static inline int32_t entities_reply_error(struct entities *e, struct pb_error error)
 {
-    error.message = word_of(e->why);
+    error.message = slice_of(e->why);
     e->reply_end = pb_write(e->reply, &error);
     e->has_error = true;
     return (int32_t)error.code;

@@ -9,8 +9,8 @@
 /* --- types.c --- */
 
 void types_prepare(struct entities *e, const struct lockstep_entities *definition);
-uint8_t types_find(const struct entities *e, struct word name); /* may return TYPE_UNKNOWN */
-int32_t types_refuse_unknown(struct entities *e, struct word name);
+uint8_t types_find(const struct entities *e, struct slice name); /* may return TYPE_UNKNOWN */
+int32_t types_refuse_unknown(struct entities *e, struct slice name);
 
 /* Give a type the state of a new type with this id. */
 void type_begin(struct entities *e, uint8_t number, uint8_t id);
@@ -52,23 +52,23 @@ bool layouts_have_changed(const struct type *type, const struct slot *slot);
 /* --- entity.c --- */
 
 /* Make the address of an entity from the number and the name of its type, and its key. */
-static inline void address_join(uint8_t number, struct word type, struct word key, struct address *ret)
+static inline void address_join(uint8_t number, struct slice type, struct slice key, struct address *ret)
 {
-    lk_assert(type.bytes + 1 + key.bytes < sizeof ret->text);
+    lk_assert(type.size + 1 + key.size < sizeof ret->text);
 
     char *to = ret->text;
-    for (size_t i = 0; i < type.bytes; i++) *to++ = type.text[i];
+    for (size_t i = 0; i < type.size; i++) *to++ = type.data[i];
     *to++ = '/';
-    for (size_t i = 0; i < key.bytes; i++) *to++ = key.text[i];
+    for (size_t i = 0; i < key.size; i++) *to++ = key.data[i];
     *to = 0;
 
     ret->type = number;
-    ret->key_at = (uint8_t)(type.bytes + 1);
+    ret->key_at = (uint8_t)(type.size + 1);
     ret->bytes = (uint8_t)(to - ret->text);
 }
 
 /* As rows_find() and rows_next(). The row has this version's layout, and its numbers for the type and the phase. */
-struct slot entity_find_key(const struct entities *e, uint8_t type, struct word key);
+struct slot entity_find_key(const struct entities *e, uint8_t type, struct slice key);
 bool entity_next(const struct entities *e, uint8_t type, struct row_cursor *cursor, uint32_t end, struct slot *ret);
 
 static inline struct slot entity_find(const struct entities *e, const struct address *address)
@@ -198,12 +198,12 @@ uint64_t system_row_new_number_in(struct entities *e, uint8_t type, uint32_t buc
 row_bucket_function system_row_bucket;
 /* Whether a system row or a kept reply with this head, which is untrusted, may be stored. */
 bool system_row_is_sound(const struct row *head);
-struct slot system_row_find(const struct entities *e, uint8_t type, struct word key); /* as rows_find() */
+struct slot system_row_find(const struct entities *e, uint8_t type, struct slice key); /* as rows_find() */
 
 /* Members of struct background_hooks. */
-bool system_rows_on_find(const struct background *b, uint8_t type, struct word key, struct system_row *ret);
-void system_rows_on_write(struct background *b, uint8_t type, struct word key, struct word head, struct word text,
+bool system_rows_on_find(const struct background *b, uint8_t type, struct slice key, struct system_row *ret);
+void system_rows_on_write(struct background *b, uint8_t type, struct slice key, struct slice head, struct slice text,
                           uint64_t due_ns);
-void system_rows_on_remove(struct background *b, uint8_t type, struct word key);
+void system_rows_on_remove(struct background *b, uint8_t type, struct slice key);
 
 #endif

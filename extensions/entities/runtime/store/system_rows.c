@@ -59,31 +59,31 @@ bool system_row_is_sound(const struct row *head)
     }
 }
 
-struct slot system_row_find(const struct entities *e, uint8_t type, struct word key)
+struct slot system_row_find(const struct entities *e, uint8_t type, struct slice key)
 {
     lk_assert(type >= SYSTEM_ROW_FIRST && type < TYPE_UNKNOWN);
-    return rows_find(entities_store_of(e, type), type, key.text, key.bytes);
+    return rows_find(entities_store_of(e, type), type, key.data, key.size);
 }
 
-bool system_rows_on_find(const struct background *b, uint8_t type, struct word key, struct system_row *ret)
+bool system_rows_on_find(const struct background *b, uint8_t type, struct slice key, struct system_row *ret)
 {
     return rows_peek(entities_store_of(entities_of(b), type), type, key, ret);
 }
 
-void system_rows_on_write(struct background *b, uint8_t type, struct word key, struct word head, struct word text,
+void system_rows_on_write(struct background *b, uint8_t type, struct slice key, struct slice head, struct slice text,
                           uint64_t due_ns)
 {
     struct entities *e = entities_of(b);
-    lk_assert(head.bytes + text.bytes <= sizeof e->scratch.system_rows);
+    lk_assert(head.size + text.size <= sizeof e->scratch.system_rows);
 
     const struct slot slot = system_row_find(e, type, key);
-    if (text.bytes > 0) memcpy(mempcpy(e->scratch.system_rows, head.text, head.bytes), text.text, text.bytes);
+    if (text.size > 0) memcpy(mempcpy(e->scratch.system_rows, head.data, head.size), text.data, text.size);
     rows_put(entities_store_of(e, type), &slot,
-             (struct row){.due_ns = due_ns, .record_bytes = (uint32_t)(head.bytes + text.bytes)}, 0,
-             text.bytes > 0 ? e->scratch.system_rows : head.text);
+             (struct row){.due_ns = due_ns, .record_bytes = (uint32_t)(head.size + text.size)}, 0,
+             text.size > 0 ? e->scratch.system_rows : head.data);
 }
 
-void system_rows_on_remove(struct background *b, uint8_t type, struct word key)
+void system_rows_on_remove(struct background *b, uint8_t type, struct slice key)
 {
     struct entities *e = entities_of(b);
     if (rows_count(entities_store_of(e, type), type) == 0) return;

@@ -204,16 +204,16 @@ void types_prepare(struct entities *e, const struct lockstep_entities *definitio
 
 /* --- searches --- */
 
-uint8_t types_find(const struct entities *e, struct word name)
+uint8_t types_find(const struct entities *e, struct slice name)
 {
     for (uint8_t i = 0; i < e->type_count; i++)
-        if (word_is(name, e->types[i].behaviour->type)) return i;
+        if (slice_is(name, e->types[i].behaviour->type)) return i;
     return TYPE_UNKNOWN;
 }
 
-int32_t types_refuse_unknown(struct entities *e, struct word name)
+int32_t types_refuse_unknown(struct entities *e, struct slice name)
 {
-    reason_format(e->why, "there is no type %.*s; the types are", WORD_SHOWN(name));
+    reason_format(e->why, "there is no type %.*s; the types are", SLICE_SHOWN(name));
     for (uint8_t i = 0; i < e->type_count; i++)
         text_append(e->why, WHY_BYTES, "%s %s", i > 0 ? "," : "", e->types[i].behaviour->type);
     return LOCKSTEP_NO_SUCH_NAME;

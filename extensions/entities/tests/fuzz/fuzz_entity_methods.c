@@ -31,7 +31,7 @@ static uint64_t number_choose(const struct pb_field *field)
     return field->kind == PB_BOOL ? input_byte(&input) % 4 == 0 : CHOOSE(numbers);
 }
 
-static struct word word_choose(const struct pb_field *field)
+static struct slice word_choose(const struct pb_field *field)
 {
     static const struct {
         const char *field, *values[4];
@@ -48,13 +48,13 @@ static struct word word_choose(const struct pb_field *field)
     };
     const uint8_t choice = input_byte(&input);
     if (choice >= 240) { /* the input's own bytes */
-        const struct word own = word_of_bytes(input.at, MIN(input.left, (size_t)(choice - 240) * 9));
-        for (size_t i = 0; i < own.bytes; i++) (void)input_byte(&input);
+        const struct slice own = slice_of_bytes(input.at, MIN(input.left, (size_t)(choice - 240) * 9));
+        for (size_t i = 0; i < own.size; i++) (void)input_byte(&input);
         return own;
     }
     for (size_t i = 0; i < sizeof meanings / sizeof *meanings; i++)
-        if (strcmp(meanings[i].field, field->name) == 0) return word_of(meanings[i].values[choice % 4]);
-    return choice % 8 == 0 ? word_of("1") : (struct word){field->is_optional ? NULL : "", 0};
+        if (strcmp(meanings[i].field, field->name) == 0) return slice_of(meanings[i].values[choice % 4]);
+    return choice % 8 == 0 ? slice_of("1") : (struct slice){field->is_optional ? NULL : "", 0};
 }
 
 static void message_fill(const struct pb_type *type, void *message);
@@ -72,7 +72,7 @@ static void field_fill(const struct pb_field *field, void *message)
     } else if (field->kind <= PB_FIXED64) {
         (void)pb_set_number(field, message, number_choose(field));
     } else {
-        *(struct word *)member = word_choose(field);
+        *(struct slice *)member = word_choose(field);
     }
 }
 
@@ -94,10 +94,10 @@ static void message_change(const struct pb_type *type, void *message)
         *(struct pb_list *)member = PB_ITEMS(item, 1);
     } else if (field->kind == PB_MESSAGE && !field->is_repeated) {
         message_change(field->message, member);
-    } else if (field->kind == PB_BYTES && ((struct word *)member)->bytes > 0) { /* in the packet's own copy */
-        const struct word bytes = *(struct word *)member;
-        const size_t high = input_byte(&input), at = (high << 8 | input_byte(&input)) % bytes.bytes;
-        ((uint8_t *)bytes.text)[at] = input_byte(&input);
+    } else if (field->kind == PB_BYTES && ((struct slice *)member)->size > 0) { /* in the packet's own copy */
+        const struct slice bytes = *(struct slice *)member;
+        const size_t high = input_byte(&input), at = (high << 8 | input_byte(&input)) % bytes.size;
+        ((uint8_t *)bytes.data)[at] = input_byte(&input);
     } else {
         field_fill(field, message);
     }
@@ -109,7 +109,7 @@ static void request_send(uint32_t cluster, enum pb_kind kind, const union pb_any
     struct pb_list jobs = rig_response()->take_response.jobs;
     struct pb_job taken;
     if (kind == KIND_TAKE && rig.last->code == 0 && pb_next(&jobs, &taken))
-        snprintf(job, sizeof job, "%.*s", WORD_WHOLE(taken.id));
+        snprintf(job, sizeof job, "%.*s", SLICE_WHOLE(taken.id));
 }
 
 static void play_filled_request(void)
@@ -133,7 +133,7 @@ static void play_changed_request(void)
             union pb_any request;
             const struct pb_type *type = pb_method_of(packet->kind)->request;
             if (packet->kind == KIND_LIST_TASKS || packet->cluster == RIG_CLUSTERS ||
-                !pb_read_as(type, (struct word){packet->bytes, packet->count}, &request))
+                !pb_read_as(type, (struct slice){packet->bytes, packet->count}, &request))
                 continue;
             message_change(type, &request);
             request_send(packet->cluster, packet->kind, &request);
@@ -169,7 +169,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
     for (unsigned way = WAY_JOB; way < WAYS; way++)
         (void)rig_send(0, "> purse/0 pay {\"to\":%u,\"way\":%u}", way == WAY_DEFERRED, way);
     job[0] = 0;
-    request_send(0, KIND_TAKE, &(union pb_any){.take_request = {.queue = word_of("books")}});
+    request_send(0, KIND_TAKE, &(union pb_any){.take_request = {.queue = slice_of("books")}});
     for (unsigned steps = 0; steps < STEPS_MAX && input.left > 0; steps++) play_step();
     for (unsigned steps = 0; steps < 8; steps++) rig_step();
     for (uint32_t cluster = 0; cluster < 2; cluster++) rig_restore_twin(cluster);

@@ -155,9 +155,9 @@ int rig_connect(struct rig *rig)
     return fd;
 }
 
-static void text_copy(char *to, size_t capacity, struct grpc_text text)
+static void text_copy(char *to, size_t capacity, struct slice text)
 {
-    snprintf(to, capacity, "%.*s", (int)text.bytes, text.at != NULL ? text.at : "");
+    snprintf(to, capacity, "%.*s", (int)text.size, text.data != NULL ? text.data : "");
 }
 
 static void on_message(void *owner, struct grpc_client_call *call, const uint8_t *bytes, size_t n)
@@ -185,20 +185,18 @@ static void on_end(void *owner, struct grpc_client_call *call, const struct grpc
     text_copy(seen->message, sizeof seen->message, result->message);
     for (size_t i = 0; i < result->pair_count; i++) {
         struct grpc_pair pair = result->pairs[i];
-        if (grpc_text_equals(pair.name, "lockstep-leader")) text_copy(seen->leader, sizeof seen->leader, pair.value);
-        if (grpc_text_equals(pair.name, "lockstep-outcome")) text_copy(seen->outcome, sizeof seen->outcome, pair.value);
-        if (grpc_text_equals(pair.name, "lockstep-cause")) text_copy(seen->cause, sizeof seen->cause, pair.value);
-        if (grpc_text_equals(pair.name, "lockstep-code")) text_copy(seen->code, sizeof seen->code, pair.value);
-        if (grpc_text_equals(pair.name, "lockstep-error-bin")) text_copy(seen->error, sizeof seen->error, pair.value);
-        if (grpc_text_equals(pair.name, "lockstep-cluster-id"))
+        if (slice_is(pair.name, "lockstep-leader")) text_copy(seen->leader, sizeof seen->leader, pair.value);
+        if (slice_is(pair.name, "lockstep-outcome")) text_copy(seen->outcome, sizeof seen->outcome, pair.value);
+        if (slice_is(pair.name, "lockstep-cause")) text_copy(seen->cause, sizeof seen->cause, pair.value);
+        if (slice_is(pair.name, "lockstep-code")) text_copy(seen->code, sizeof seen->code, pair.value);
+        if (slice_is(pair.name, "lockstep-error-bin")) text_copy(seen->error, sizeof seen->error, pair.value);
+        if (slice_is(pair.name, "lockstep-cluster-id"))
             text_copy(seen->cluster_id, sizeof seen->cluster_id, pair.value);
-        if (grpc_text_equals(pair.name, "lockstep-position"))
-            text_copy(seen->position, sizeof seen->position, pair.value);
-        if (grpc_text_equals(pair.name, "lockstep-durability"))
+        if (slice_is(pair.name, "lockstep-position")) text_copy(seen->position, sizeof seen->position, pair.value);
+        if (slice_is(pair.name, "lockstep-durability"))
             text_copy(seen->durability, sizeof seen->durability, pair.value);
-        if (grpc_text_equals(pair.name, "lockstep-repeated"))
-            text_copy(seen->repeated, sizeof seen->repeated, pair.value);
-        if (grpc_text_equals(pair.name, "lockstep-retry-after-ms"))
+        if (slice_is(pair.name, "lockstep-repeated")) text_copy(seen->repeated, sizeof seen->repeated, pair.value);
+        if (slice_is(pair.name, "lockstep-retry-after-ms"))
             text_copy(seen->retry_after, sizeof seen->retry_after, pair.value);
     }
 }
@@ -238,7 +236,7 @@ void client_close(struct client *client)
 struct grpc_client_call *client_call_with(struct client *client, unsigned index, const char *path, const void *bytes,
                                           size_t n, uint64_t timeout_ns, bool no_forward)
 {
-    const struct grpc_pair pair = {grpc_text("lockstep-forward"), grpc_text("no")};
+    const struct grpc_pair pair = {slice_of("lockstep-forward"), slice_of("no")};
     struct client_call *seen = &client->calls[index];
     memset(seen, 0, sizeof *seen);
     ck_assert_int_eq(grpc_client_start(client->grpc, path, timeout_ns, &pair, no_forward ? 1 : 0, seen, &seen->call),
@@ -255,17 +253,17 @@ struct grpc_client_call *rig_call(struct client *client, unsigned index, const c
     return call;
 }
 
-struct client_call *rig_request(struct client *client, unsigned index, const char *path, struct word request,
+struct client_call *rig_request(struct client *client, unsigned index, const char *path, struct slice request,
                                 uint64_t timeout_ns, const char *const *metadata)
 {
     struct grpc_pair pairs[GRPC_PAIRS_MAX] = {0};
     struct client_call *seen = &client->calls[index];
     size_t count = 0;
     for (; metadata != NULL && metadata[0] != NULL; metadata += 2)
-        pairs[count++] = (struct grpc_pair){grpc_text(metadata[0]), grpc_text(metadata[1])};
+        pairs[count++] = (struct grpc_pair){slice_of(metadata[0]), slice_of(metadata[1])};
     memset(seen, 0, sizeof *seen);
     ck_assert_int_eq(grpc_client_start(client->grpc, path, timeout_ns, pairs, count, seen, &seen->call), 0);
-    ck_assert_int_eq(grpc_client_message(seen->call, (const uint8_t *)request.text, request.bytes), 0);
+    ck_assert_int_eq(grpc_client_message(seen->call, (const uint8_t *)request.data, request.size), 0);
     grpc_client_half_close(seen->call);
     return seen;
 }
@@ -278,46 +276,46 @@ static char *rig_memory(size_t bytes)
     return memory[uses++ % 16];
 }
 
-struct word rig_encode(const struct pb_type *type, const void *message)
+struct slice rig_encode(const struct pb_type *type, const void *message)
 {
     char *to = rig_memory(pb_bytes_as(type, message));
-    return word_between(to, pb_write_as(type, to, message));
+    return slice_between(to, pb_write_as(type, to, message));
 }
 
-struct word rig_wrap(enum rpc rpc, uint32_t kind, struct word request)
+struct slice rig_wrap(enum rpc rpc, uint32_t kind, struct slice request)
 {
     const struct pb_propose_request command = {.command = request, .kind = kind};
-    char *to = rig_memory(request.bytes + 64);
-    if (rpc == RPC_PROPOSE) return word_between(to, pb_write(to, &command));
+    char *to = rig_memory(request.size + 64);
+    if (rpc == RPC_PROPOSE) return slice_between(to, pb_write(to, &command));
     if (rpc == RPC_QUERY)
-        return word_between(to, pb_write(to, &(struct pb_query_request){.query = request, .kind = kind}));
-    return word_between(to, pb_write(to, &(struct pb_propose_stream_request){PB_ITEMS(&command, 1)}));
+        return slice_between(to, pb_write(to, &(struct pb_query_request){.query = request, .kind = kind}));
+    return slice_between(to, pb_write(to, &(struct pb_propose_stream_request){PB_ITEMS(&command, 1)}));
 }
 
-struct reply rig_reply(int32_t code, struct word body)
+struct reply rig_reply(int32_t code, struct slice body)
 {
-    return (struct reply){.code = code, .body = (const uint8_t *)body.text, .body_bytes = body.bytes};
+    return (struct reply){.code = code, .body = (const uint8_t *)body.data, .body_bytes = body.size};
 }
 
 void rig_expect_error(const struct client_call *call, enum grpc_status status, const char *outcome,
                       struct pb_error error)
 {
     char encoded[sizeof call->error];
-    error.message = word_of("");
-    const struct word bytes = ENCODED(error);
-    *text_write_base64(encoded, bytes.text, bytes.bytes) = 0;
+    error.message = slice_of("");
+    const struct slice bytes = ENCODED(error);
+    *text_write_base64(encoded, bytes.data, bytes.size) = 0;
     ck_assert_uint_eq(call->ends, 1);
     ck_assert_msg(call->status == (int)status, "status %d: %s", call->status, call->message);
     ck_assert_str_eq(call->outcome, outcome);
-    ck_assert_uint_eq(word_to_number(word_of(call->code)), error.code);
+    ck_assert_uint_eq(slice_to_number(slice_of(call->code)), error.code);
     ck_assert_str_eq(call->error, encoded);
 }
 
-void rig_add_event(struct rig *rig, const char *name, struct word data)
+void rig_add_event(struct rig *rig, const char *name, struct slice data)
 {
     static uint8_t bytes[8192];
     const struct event_record head = {++rig->node.view.last, 0, (uint32_t)strlen(name)};
-    uint8_t *end = mempcpy(mempcpy(mempcpy(bytes, &head, sizeof head), name, head.name_bytes), data.text, data.bytes);
+    uint8_t *end = mempcpy(mempcpy(mempcpy(bytes, &head, sizeof head), name, head.name_bytes), data.data, data.size);
     ck_assert(topics_add(rig->node.view.topics, &(struct mailbox_record){RECORD_EVENT, (uint32_t)(end - bytes), bytes},
                          &(size_t){0}));
 }

@@ -85,22 +85,22 @@ struct grpc_client_call *client_call_with(struct client *client, unsigned index,
                                           size_t n, uint64_t timeout_ns, bool no_forward);
 
 /* Start a call with one whole request. metadata  names and values in turn, and then NULL; may be NULL */
-struct client_call *rig_request(struct client *client, unsigned index, const char *path, struct word request,
+struct client_call *rig_request(struct client *client, unsigned index, const char *path, struct slice request,
                                 uint64_t timeout_ns, const char *const *metadata);
 #define METADATA(...) ((const char *const[]){__VA_ARGS__, NULL})
 
 /* A message of proto/api/pb.h as bytes, which stay valid for the next 15 uses. */
 #define ENCODED(...) rig_encode(PB_TYPE_OF((&(__VA_ARGS__))), &(__VA_ARGS__))
-struct word rig_encode(const struct pb_type *type, const void *message);
+struct slice rig_encode(const struct pb_type *type, const void *message);
 /* The request of Propose, ProposeStream or Query for these bytes; valid as long as the result of ENCODED(). */
-struct word rig_wrap(enum rpc rpc, uint32_t kind, struct word request);
+struct slice rig_wrap(enum rpc rpc, uint32_t kind, struct slice request);
 /* The machine's answer with this code and these bytes. */
-struct reply rig_reply(int32_t code, struct word body);
+struct reply rig_reply(int32_t code, struct slice body);
 /* Check the trailers of a call that the machine has ended with this Error, whose message is not compared. */
 void rig_expect_error(const struct client_call *call, enum grpc_status status, const char *outcome,
                       struct pb_error error);
 /* Add a command with a single event to the node's history. */
-void rig_add_event(struct rig *rig, const char *name, struct word data);
+void rig_add_event(struct rig *rig, const char *name, struct slice data);
 
 /* Send the request, settle, and return the response. *ret_closed says whether the server closed the connection. */
 const char *rig_http(struct rig *rig, const char *request, bool *ret_closed);

@@ -347,7 +347,7 @@ TEST(neither_padding_nor_length_hides_an_operators_command) /* F7 */
     RIG_RUN_UNTIL(&rig, rig.node.asked_count == 1);
     ck_assert_uint_eq(lines_with("audit.log", " .drop\xc3\xa9\\\","), 1);
     fake_answer(&rig.node, 1, 0);
-    request.fields.bytes = sizeof text;
+    request.fields.size = sizeof text;
     rig_request(client, 1, path, ENCODED(request), 0, NULL);
     RIG_RUN_UNTIL(&rig, client->calls[1].ends > 0);
     ck_assert_ptr_nonnull(strstr(client->calls[1].message, "too long for the audit log"));
@@ -357,8 +357,8 @@ TEST(traffic_between_shards_needs_the_permission_shard) /* F3 */
 {
     struct client *client = client_open(&rig, 0);
     ann.permissions = PERMISSIONS_ALL & ~PERMISSION_SHARD;
-    rig_request(client, 0, pb_method_of(KIND_DELIVER)->path, word_of(""), 0, NULL);
-    rig_request(client, 1, rpc_path(RPC_QUERY), rig_wrap(RPC_QUERY, KIND_READ_CHUNK, word_of("")), 0, NULL);
+    rig_request(client, 0, pb_method_of(KIND_DELIVER)->path, slice_of(""), 0, NULL);
+    rig_request(client, 1, rpc_path(RPC_QUERY), rig_wrap(RPC_QUERY, KIND_READ_CHUNK, slice_of("")), 0, NULL);
     RIG_RUN_UNTIL(&rig, client->calls[0].ends + client->calls[1].ends + rig.node.asked_count == 2);
     for (unsigned i = 0; i < 2; i++)
         ck_assert_ptr_nonnull(strstr(client->calls[i].message, "lacks the permission \"shard\""));
@@ -392,7 +392,7 @@ static void limit_ann(void)
 
 /* Make a call, and let the node give an empty answer. */
 static const struct client_call *call_and_answer(struct client *client, unsigned number, const char *path,
-                                                 struct word request)
+                                                 struct slice request)
 {
     const struct client_call *call = rig_request(client, number, path, request, 0, METADATA("lockstep-wait", "no"));
     const uint32_t open = fake_open_count(&rig.node);
@@ -403,24 +403,24 @@ static const struct client_call *call_and_answer(struct client *client, unsigned
 }
 
 /* A request with this text in its first field. more  further fields */
-static struct word request_with_text(struct word text, const char *more)
+static struct slice request_with_text(struct slice text, const char *more)
 {
     static char request[128];
-    char *end = mempcpy(request + sprintf(request, "\n%c", (int)text.bytes), text.text, text.bytes);
-    return word_between(request, stpcpy(end, more));
+    char *end = mempcpy(request + sprintf(request, "\n%c", (int)text.size), text.data, text.size);
+    return slice_between(request, stpcpy(end, more));
 }
 
 static const struct client_call *call_with_text(struct client *client, unsigned number, enum rpc rpc, const char *text,
                                                 const char *more)
 {
-    return call_and_answer(client, number, rpc_path(rpc), request_with_text(word_of(text), more));
+    return call_and_answer(client, number, rpc_path(rpc), request_with_text(slice_of(text), more));
 }
 
 /* The same for Propose or Query with a request of this kind. */
 static const struct client_call *call_with_kind(struct client *client, unsigned number, enum rpc rpc, enum pb_kind kind,
                                                 const char *text)
 {
-    return call_and_answer(client, number, rpc_path(rpc), rig_wrap(rpc, kind, request_with_text(word_of(text), "")));
+    return call_and_answer(client, number, rpc_path(rpc), rig_wrap(rpc, kind, request_with_text(slice_of(text), "")));
 }
 
 /* clang-format off */
@@ -431,7 +431,7 @@ static const struct client_call *call_with_kind(struct client *client, unsigned 
     "1-2-3"
 static const struct limited_request {
     enum pb_kind kind;
-    struct word text;
+    struct slice text;
     const char *more;
     const char *lacks; /* NULL = allowed */
 } limited_requests[] = {
@@ -522,7 +522,7 @@ TEST(a_limited_permission_allows_only_its_type_or_queue) /* F10 */
     for (size_t i = 0; i < sizeof limited_requests / sizeof *limited_requests; i++) {
         const struct limited_request *limited = &limited_requests[i];
         const struct pb_method *method = pb_method_of(limited->kind);
-        const struct word request = request_with_text(limited->text, limited->more);
+        const struct slice request = request_with_text(limited->text, limited->more);
         expect_lack_or_response(call_and_answer(client, 0, method->path, request), limited->lacks);
         for (enum rpc rpc = RPC_PROPOSE; rpc <= RPC_QUERY; rpc++)
             if (method->is_query == (rpc == RPC_QUERY))
@@ -565,10 +565,10 @@ TEST(write_allows_the_query_of_a_deferred_reply_and_no_other) /* SV16 */
 
 TEST(a_narrowed_permission_reaches_a_call_that_waits_for_its_reply) /* F5, SV17 */
 {
-    const struct pb_error pending = {.message = word_of("not yet"), .pending = {word_of("user/1"), 7}};
+    const struct pb_error pending = {.message = slice_of("not yet"), .pending = {slice_of("user/1"), 7}};
     struct client *client = client_open(&rig, 0);
     rig.node.status.runner.started = rig.node.status.runner.has_entities = true;
-    rig_request(client, 0, pb_method_of(KIND_ASK)->path, request_with_text(word_of("user/1"), ""), 0, NULL);
+    rig_request(client, 0, pb_method_of(KIND_ASK)->path, request_with_text(slice_of("user/1"), ""), 0, NULL);
     RIG_RUN_UNTIL(&rig, rig.node.asked_count == 1);
     fake_reply(&rig.node, rig_reply(LOCKSTEP_PENDING, ENCODED(pending)));
     limit_ann();
@@ -586,7 +586,7 @@ TEST(read_alone_lists_no_raw_state_jobs_or_dead_letters) /* F13 */
 
     for (size_t i = 0; i < sizeof kinds / sizeof *kinds; i++) {
         const char *path = pb_method_of(kinds[i])->path;
-        const struct word empty = word_of("");
+        const struct slice empty = slice_of("");
         ann = (struct access_row){.name = "ann", .permissions = PERMISSION_READ | PERMISSION_MONITOR};
         expect_lack(call_and_answer(client, 0, path, empty), "operate");
         expect_lack(call_and_answer(client, 0, rpc_path(RPC_QUERY), rig_wrap(RPC_QUERY, kinds[i], empty)), "operate");
@@ -608,7 +608,7 @@ TEST(an_import_needs_operate_and_write_and_is_audited_without_its_pages) /* F3, 
     struct client *client = client_open(&rig, 0);
 
     ann.permissions = PERMISSION_WRITE;
-    expect_lack(call_and_answer(client, 0, path, word_of("")), "operate");
+    expect_lack(call_and_answer(client, 0, path, slice_of("")), "operate");
 
     ann.permissions = PERMISSION_WRITE | PERMISSION_OPERATE;
     expect_lack_or_response(call_and_answer(client, 0, path, ENCODED(request)), NULL);
@@ -616,7 +616,7 @@ TEST(an_import_needs_operate_and_write_and_is_audited_without_its_pages) /* F3, 
 
     limit_ann();
     ann.permissions = PERMISSION_OPERATE;
-    expect_lack(call_and_answer(client, 0, path, word_of("")), "write");
+    expect_lack(call_and_answer(client, 0, path, slice_of("")), "write");
 }
 
 TEST(a_reader_lists_only_the_jobs_that_it_may_take) /* F13 */
@@ -634,9 +634,9 @@ TEST_LOOP(only_an_operator_receives_dead_letters_as_events, 0, 2) /* F13 */
     const bool is_operator = _i == 1;
     struct client *client = client_open(&rig, 0);
     ann.permissions = is_operator ? PERMISSION_READ | PERMISSION_OPERATE : PERMISSION_READ;
-    rig_add_event(&rig, EVENT_DEAD_LETTER, word_of("secret"));
+    rig_add_event(&rig, EVENT_DEAD_LETTER, slice_of("secret"));
 
-    const struct word from_start = ENCODED((struct pb_watch_request){.start.position = 1});
+    const struct slice from_start = ENCODED((struct pb_watch_request){.start.position = 1});
     const struct client_call *all = call_and_answer(client, 0, rpc_path(RPC_WATCH), from_start);
     ck_assert_uint_gt(all->messages, 0);
     ck_assert_int_eq(memmem(all->last, all->last_bytes, "secret", strlen("secret")) != NULL, is_operator);

@@ -54,7 +54,7 @@ static bool receive_available(int fd, size_t *bytes)
 
 static const struct client_call *query_start(struct client *client, unsigned index)
 {
-    return rig_request(client, index, rpc_path(RPC_QUERY), rig_wrap(RPC_QUERY, 0, word_of("q")), 0, NULL);
+    return rig_request(client, index, rpc_path(RPC_QUERY), rig_wrap(RPC_QUERY, 0, slice_of("q")), 0, NULL);
 }
 
 static int query_status(struct client *client)

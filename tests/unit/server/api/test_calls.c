@@ -121,7 +121,7 @@ TEST(command_with_an_unknown_outcome_is_not_sent_again) /* SV5 */
 static struct client_call *start_with_key(unsigned index, const char *path, const char *key, size_t count,
                                           const char *request)
 {
-    const struct grpc_pair pair = {grpc_text("idempotency-key"), grpc_text(key)}, pairs[] = {pair, pair};
+    const struct grpc_pair pair = {slice_of("idempotency-key"), slice_of(key)}, pairs[] = {pair, pair};
     struct client_call *call = &client->calls[index];
     ck_assert_int_eq(grpc_client_start(client->grpc, path, 0, pairs, count, call, &call->call), 0);
     ck_assert_int_eq(grpc_client_message(call->call, (const uint8_t *)request, strlen(request)), 0);
@@ -154,7 +154,7 @@ TEST_LOOP(command_with_a_key_is_sent_again_after_an_unknown_outcome, 0, 2) /* SV
 TEST(command_is_not_sent_again_when_its_key_may_be_forgotten) /* SV11 */
 {
     struct client_call *call = &client->calls[0];
-    const struct grpc_pair key = {grpc_text("idempotency-key"), grpc_text("7f3a")};
+    const struct grpc_pair key = {slice_of("idempotency-key"), slice_of("7f3a")};
     uint64_t expiry_ns = node_sessions(&rig.node)->expiry_ns;
     ck_assert_int_eq(grpc_client_start(client->grpc, COUNTER "Add", 2 * expiry_ns, &key, 1, call, &call->call), 0);
     ck_assert_int_eq(grpc_client_message(call->call, (const uint8_t *)"xx", 2), 0);
@@ -192,7 +192,7 @@ TEST_LOOP(answer_of_the_table_of_keys_says_what_became_of_the_command, 0, sizeof
 TEST_LOOP(repeated_answer_is_marked_and_a_repeated_refusal_asks_for_a_new_key, 0, 4) /* SV11 */
 {
     struct client_call *call = start_with_key(0, COUNTER "Add", "7f3a", 1, "xx");
-    struct reply reply = rig_reply(_i < 2 ? 0 : LOCKSTEP_OVER_QUOTA, word_of("over the quota"));
+    struct reply reply = rig_reply(_i < 2 ? 0 : LOCKSTEP_OVER_QUOTA, slice_of("over the quota"));
     reply.is_repeated = _i % 2 == 1;
     fake_reply(&rig.node, reply);
     rig_settle(&rig);
@@ -287,8 +287,8 @@ TEST_LOOP(command_runs_only_in_the_cluster_that_it_names, 0, sizeof precondition
 {
     join_cluster();
     const char *const *metadata = METADATA("lockstep-cluster-id", preconditions[_i].cluster_id);
-    const struct client_call *call = rig_request(client, 0, COUNTER "Add", word_of("xx"), 0, metadata);
-    const struct client_call *propose = rig_request(client, 1, rpc_path(RPC_PROPOSE), word_of(""), 0, metadata);
+    const struct client_call *call = rig_request(client, 0, COUNTER "Add", slice_of("xx"), 0, metadata);
+    const struct client_call *propose = rig_request(client, 1, rpc_path(RPC_PROPOSE), slice_of(""), 0, metadata);
     rig_settle(&rig);
 
     const bool is_met = preconditions[_i].status == GRPC_OK;
@@ -309,7 +309,7 @@ TEST(precondition_that_does_not_fit_into_the_metadata_is_not_ignored) /* SV27 */
     memset(filler, 'f', sizeof filler - 1);
     const char *const *metadata = METADATA("lockstep-f", filler, "lockstep-cluster-id", "00000000c0ffee02");
 
-    const struct client_call *call = rig_request(client, 0, COUNTER "Add", word_of("xx"), 0, metadata);
+    const struct client_call *call = rig_request(client, 0, COUNTER "Add", slice_of("xx"), 0, metadata);
     rig_settle(&rig);
 
     ck_assert_uint_eq(open_count(), 0);
@@ -389,7 +389,7 @@ TEST(each_method_has_its_calls_errors_and_latency_also_across_an_upgrade)
     rig_wait(&rig, 1100);
     fake_answer(&rig.node, 1, 0);
     start(2, COUNTER "Add", false);
-    fake_reply(&rig.node, rig_reply(GRPC_NOT_FOUND, word_of("no")));
+    fake_reply(&rig.node, rig_reply(GRPC_NOT_FOUND, slice_of("no")));
     struct client_call *stream = start(3, COUNTER "AddEach", true);
     ck_assert_int_eq(grpc_client_message(stream->call, (const uint8_t *)"xy", 2), 0);
     rig.node.auto_answer = true;
@@ -412,7 +412,7 @@ TEST_LOOP(client_cannot_write_a_call_itself_nor_any_other_kind_without_a_method,
                               KIND_ASK - 1, KIND_CALL + 0x10000, _i == 0 ? KIND_ASK : KIND_READ};
     for (unsigned i = 0; i < sizeof kinds / sizeof *kinds; i++) {
         const struct client_call *call =
-            rig_request(client, i, rpc_path(rpcs[_i]), rig_wrap(rpcs[_i], kinds[i], word_of("")), 0, NULL);
+            rig_request(client, i, rpc_path(rpcs[_i]), rig_wrap(rpcs[_i], kinds[i], slice_of("")), 0, NULL);
         rig_settle(&rig);
         ck_assert_int_eq(call->status, GRPC_INVALID_ARGUMENT);
         ck_assert_uint_eq(rig.node.asked_count, 0);
@@ -549,14 +549,14 @@ TEST(stream_gets_a_step_for_its_events_and_once_a_second) /* SV7, SV8 */
 {
     struct step_chunk asleep = {
         .next = STEP_NEXT_AFTER_EVENT, .cursor = {"cursor", 6}, .text = {"a", 1}, .position = 1};
-    rig_add_event(&rig, "a1", word_of(""));
+    rig_add_event(&rig, "a1", slice_of(""));
     start(0, COUNTER "Follow", false);
     ck_assert_int_eq(newest()->query.consistency, NODE_FOLLOWER);
     give(asleep);
-    rig_add_event(&rig, "b", word_of(""));
+    rig_add_event(&rig, "b", slice_of(""));
     rig_settle(&rig);
     ck_assert_uint_eq(open_count(), 0);
-    rig_add_event(&rig, "a2", word_of(""));
+    rig_add_event(&rig, "a2", slice_of(""));
     rig_settle(&rig);
     ck_assert_uint_eq(open_count(), 1);
     ck_assert_int_eq(newest()->query.consistency, NODE_BOUNDED_STALE);
@@ -566,7 +566,7 @@ TEST(stream_gets_a_step_for_its_events_and_once_a_second) /* SV7, SV8 */
     ck_assert(!step.has_request && step.origin == 1 && step.cursor.count == 6);
 
     asleep.position = rig.node.view.last;
-    rig_add_event(&rig, "a3", word_of("")); /* while the answer is on its way */
+    rig_add_event(&rig, "a3", slice_of("")); /* while the answer is on its way */
     give(asleep);
     ck_assert_uint_eq(open_count(), 1);
     asleep.position = rig.node.view.last;
@@ -597,12 +597,12 @@ TEST(stream_that_waits_for_many_prefixes_gets_no_step_for_other_events) /* SV7 *
 
     start(0, COUNTER "Follow", false);
     give(asleep);
-    rig_add_event(&rig, "pods/1/a", word_of(""));
-    rig_add_event(&rig, "pods/2", word_of(""));
+    rig_add_event(&rig, "pods/1/a", slice_of(""));
+    rig_add_event(&rig, "pods/2", slice_of(""));
     rig_settle(&rig);
     ck_assert_uint_eq(open_count(), 0);
-    rig_add_event(&rig, "pods/3/a", word_of(""));
-    rig_add_event(&rig, "pods/2/a", word_of(""));
+    rig_add_event(&rig, "pods/3/a", slice_of(""));
+    rig_add_event(&rig, "pods/2/a", slice_of(""));
     rig_settle(&rig);
     ck_assert_uint_eq(open_count(), 1);
 }
@@ -736,10 +736,10 @@ TEST(stop_answers_more_waiting_calls_than_an_iteration_takes)
 /* --- reflection and health --- */
 
 /* Append a file to a set. start  the file's first fields; imports  names of a single letter */
-static uint8_t *file_put(uint8_t *to, struct word start, const char *name, const char *imports)
+static uint8_t *file_put(uint8_t *to, struct slice start, const char *name, const char *imports)
 {
-    uint8_t file[2048], *end = file + start.bytes;
-    if (start.bytes > 0) memcpy(file, start.text, start.bytes);
+    uint8_t file[2048], *end = file + start.size;
+    if (start.size > 0) memcpy(file, start.data, start.size);
     end = lockstep_wire_put_bytes(end, DESCRIPTOR_NAME, name, strlen(name));
     for (; *imports != 0; imports++) end = lockstep_wire_put_bytes(end, DESCRIPTOR_FILE_IMPORT, imports, 1);
     return lockstep_wire_put_bytes(to, DESCRIPTOR_SET_FILE, file, (size_t)(end - file));
@@ -755,11 +755,11 @@ static const char *reflected(uint32_t ask, const char *what)
     rig_call(client, 0, rpc_path(RPC_REFLECTION), request, count + strlen(what), false);
     rig_settle(&rig);
     const struct client_call *call = &client->calls[0];
-    struct word list = descriptor_field(word_of_bytes(call->last, call->last_bytes), ask == 7 ? 6 : 4), item;
+    struct slice list = descriptor_field(slice_of_bytes(call->last, call->last_bytes), ask == 7 ? 6 : 4), item;
     names[0] = 0;
-    for (struct lockstep_wire wire = lockstep_wire_of(list.text, list.bytes); descriptor_next(&wire, 1, &item);) {
+    for (struct lockstep_wire wire = lockstep_wire_of(list.data, list.size); descriptor_next(&wire, 1, &item);) {
         item = descriptor_field(item, DESCRIPTOR_NAME);
-        text_append(names, sizeof names, "%.*s ", WORD_WHOLE(item));
+        text_append(names, sizeof names, "%.*s ", SLICE_WHOLE(item));
     }
     return names;
 }
@@ -768,10 +768,10 @@ TEST(reflection_gives_the_machines_files_with_their_imports) /* SV12 */
 {
     enum { FILE_NAMED = 3, SYMBOL = 4, SERVICES = 7 };
     static const uint8_t unserved[] = "\x32\x08\n\x06Unused";
-    const struct word none = {NULL, 0}, before = {service->descriptors.at, service->descriptors.count};
+    const struct slice none = {NULL, 0}, before = {service->descriptors.at, service->descriptors.count};
     uint8_t set[4096], *end = file_put(set, descriptor_field(before, DESCRIPTOR_SET_FILE), "", "abz");
     end = file_put(end, none, "a", "bc");
-    end = file_put(end, word_of_bytes(unserved, sizeof unserved - 1), "b", "");
+    end = file_put(end, slice_of_bytes(unserved, sizeof unserved - 1), "b", "");
     end = file_put(end, none, "c", "a");
     end = file_put(end, none, "d", "");
     service->descriptors = (struct lockstep_bytes){set, (size_t)(end - set)};
@@ -798,7 +798,7 @@ TEST(reflection_gives_the_machines_files_with_their_imports) /* SV12 */
 TEST(reflection_never_defines_a_moved_symbol_twice)
 {
     enum { SYMBOL = 4 };
-    const struct word package_and_service = word_of("\022\013lockstep.v1\062\007\012\005Admin");
+    const struct slice package_and_service = slice_of("\022\013lockstep.v1\062\007\012\005Admin");
     uint8_t set[256];
 
     uint8_t *end = file_put(set, package_and_service, "lockstep/v1/lockstep.proto", "");

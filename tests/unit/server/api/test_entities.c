@@ -134,7 +134,7 @@ TEST_LOOP(no_part_of_a_url_becomes_another_verb_type_or_field, 0, sizeof request
     ck_assert_uint_eq(resource.kind, requests[_i].kind);
     const struct pb_type *type =
         resource.kind != KIND_PLAIN ? pb_method_of(resource.kind)->request : &pb_watch_entities_request;
-    ck_assert(word_equals(word_of_buffer(&bytes), rig_encode(type, requests[_i].message)));
+    ck_assert(slice_equals(slice_of_buffer(&bytes), rig_encode(type, requests[_i].message)));
     buffer_close(&bytes);
 }
 
@@ -249,7 +249,7 @@ static void fail_next(int error)
     reply_next((struct reply){.error = error});
 }
 
-static void answer_next(struct word response)
+static void answer_next(struct slice response)
 {
     reply_next(rig_reply(0, response));
 }
@@ -259,7 +259,7 @@ static void show_next(const char *phase, log_position position)
 {
     struct pb_show_response response = {.position = position};
     if (phase != NULL)
-        response.entity = (struct pb_entity){.address = W("order/42"), .phase = word_of(phase), .record = W("{}")};
+        response.entity = (struct pb_entity){.address = W("order/42"), .phase = slice_of(phase), .record = W("{}")};
     answer_next(ENCODED(response));
 }
 
@@ -267,7 +267,7 @@ static void add_event(const char *address, const char *phase)
 {
     rig_add_event(&rig, address,
                   ENCODED((struct pb_entity){
-                      .phase = word_of(phase), .ended = strcmp(phase, "shipped") == 0, .record = W("{}")}));
+                      .phase = slice_of(phase), .ended = strcmp(phase, "shipped") == 0, .record = W("{}")}));
 }
 
 TEST(machine_without_entities_has_no_such_paths)
@@ -330,19 +330,19 @@ TEST(refusal_has_its_code_and_a_repetition_is_marked) /* HE2, SV11 */
 TEST(worker_waits_for_a_job_and_renews_it)
 {
     put(REQUEST("POST /v1/jobs/pay/take", "Lockstep-Wait: no\r\n"));
-    answer_next(word_of(""));
+    answer_next(slice_of(""));
     EXPECT("\r\n\r\n{\"jobs\":[]}\n");
 
     put(REQUEST("POST /v1/jobs/pay/take", ""));
     answer_next(ENCODED((struct pb_queue){.waiting = 0}));
-    rig_add_event(&rig, ".queue/pay", word_of(""));
+    rig_add_event(&rig, ".queue/pay", slice_of(""));
     answer_next(ENCODED((struct pb_queue){.waiting = 1}));
     answer_next(ENCODED((struct pb_take_response){PB_ITEMS(&job, 1)}));
     EXPECT("\r\n\r\n{\"jobs\":[{\"id\":\"1-2-3\",");
 
     put(REQUEST("POST /v1/jobs/pay/1-2-3/renew", ""));
     ck_assert_uint_eq(fake_oldest(&rig.node)->command.kind, KIND_RENEW);
-    answer_next(word_of(""));
+    answer_next(slice_of(""));
     EXPECT("\r\n\r\n{}\n");
     ck_assert(has_come("HTTP/1.1 200"));
 }
@@ -457,7 +457,7 @@ TEST(client_that_does_not_read_holds_one_batch_and_is_told_of_its_gap) /* W5 */
 {
     static char content[4000];
     memset(content, '1', sizeof content);
-    const struct word entity = ENCODED((struct pb_entity){.phase = W("placed"), .record = {content, sizeof content}});
+    const struct slice entity = ENCODED((struct pb_entity){.phase = W("placed"), .record = {content, sizeof content}});
     put(REQUEST("GET /v1/events/order", ""));
     show_next(NULL, 0);
     for (unsigned i = 0; i < 12000; i++) { /* more than the history, the topic and the kernel hold */

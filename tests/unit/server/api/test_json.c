@@ -27,11 +27,11 @@ static _Atomic bool is_held, is_large_held, is_inside;
 static _Atomic unsigned slow_jobs,
     slow_jobs_before; /* a request with a blank is slow; those before the last other one */
 
-static int held_to_protobuf(struct transcoder *transcoder, struct transcode_bytes type, struct transcode_bytes json,
-                            struct transcode_bytes *ret, char why[TRANSCODE_WHY_BYTES])
+static int held_to_protobuf(struct transcoder *transcoder, struct slice type, struct slice json, struct slice *ret,
+                            char why[TRANSCODE_WHY_BYTES])
 {
-    for (is_inside = true; is_held || (is_large_held && json.count > JSON_SMALL_JOB_BYTES);) usleep(100);
-    if (memchr(json.at, ' ', json.count) != NULL) {
+    for (is_inside = true; is_held || (is_large_held && json.size > JSON_SMALL_JOB_BYTES);) usleep(100);
+    if (memchr(json.data, ' ', json.size) != NULL) {
         clock_advance_ms(10);
         usleep(1000);
         slow_jobs++;
@@ -41,14 +41,14 @@ static int held_to_protobuf(struct transcoder *transcoder, struct transcode_byte
     return transcode_module_1.to_protobuf(transcoder, type, json, ret, why);
 }
 
-static int held_to_json(struct transcoder *transcoder, struct transcode_bytes type, struct transcode_bytes message,
-                        size_t json_bytes_max, struct transcode_bytes *ret, char why[TRANSCODE_WHY_BYTES])
+static int held_to_json(struct transcoder *transcoder, struct slice type, struct slice message, size_t json_bytes_max,
+                        struct slice *ret, char why[TRANSCODE_WHY_BYTES])
 {
     while (is_held) usleep(100);
     return transcode_module_1.to_json(transcoder, type, message, json_bytes_max, ret, why);
 }
 
-static int linked_open(struct transcode_bytes descriptors, struct transcoder **ret, char why[TRANSCODE_WHY_BYTES])
+static int linked_open(struct slice descriptors, struct transcoder **ret, char why[TRANSCODE_WHY_BYTES])
 {
     return transcode_module_1.open(descriptors, ret, why);
 }

@@ -14,11 +14,11 @@
 extern const uint8_t shapes_descriptors[];
 extern const size_t shapes_descriptors_bytes;
 
-#define BYTES(literal) ((struct transcode_bytes){(const uint8_t *)(literal), sizeof(literal) - 1})
+#define BYTES(literal) ((struct slice){(literal), sizeof(literal) - 1})
 
 static const struct transcode_module *const module = &json_process_module;
 static struct transcoder *transcoder;
-static struct transcode_bytes result;
+static struct slice result;
 static char why[TRANSCODE_WHY_BYTES];
 
 /* Messages are written from their end, so that a length is known before its field's head. */
@@ -39,7 +39,7 @@ int main(int argc, char **argv)
 static void open_shapes(void)
 {
     ck_assert_int_eq(
-        module->open((struct transcode_bytes){shapes_descriptors, shapes_descriptors_bytes}, &transcoder, why), 0);
+        module->open((struct slice){(const char *)shapes_descriptors, shapes_descriptors_bytes}, &transcoder, why), 0);
     front = space + sizeof space;
 }
 
@@ -50,43 +50,42 @@ static void close_shapes(void)
 
 TEST_FIXTURE(open_shapes, close_shapes);
 
-static struct transcode_bytes written(void)
+static struct slice written(void)
 {
-    return (struct transcode_bytes){front, (size_t)(space + sizeof space - front)};
+    return (struct slice){(const char *)front, (size_t)(space + sizeof space - front)};
 }
 
-static void prepend(struct transcode_bytes bytes)
+static void prepend(struct slice bytes)
 {
-    front -= bytes.count;
-    memcpy(front, bytes.at, bytes.count);
+    front -= bytes.size;
+    memcpy(front, bytes.data, bytes.size);
 }
 
 /* Make all written bytes the content of a field with this tag. */
-static void wrap(struct transcode_bytes tag)
+static void wrap(struct slice tag)
 {
     uint8_t length[5];
     size_t n = 0;
-    for (size_t rest = written().count; n == 0 || rest > 0; rest >>= 7)
+    for (size_t rest = written().size; n == 0 || rest > 0; rest >>= 7)
         length[n++] = (uint8_t)((rest & 127) | (rest > 127 ? 128 : 0));
-    prepend((struct transcode_bytes){length, n});
+    prepend((struct slice){(const char *)length, n});
     prepend(tag);
 }
 
 static int to_protobuf(const char *json)
 {
-    return module->to_protobuf(transcoder, BYTES("shapes.Shape"),
-                               (struct transcode_bytes){(const uint8_t *)json, strlen(json)}, &result, why);
+    return module->to_protobuf(transcoder, BYTES("shapes.Shape"), (struct slice){json, strlen(json)}, &result, why);
 }
 
-static int to_json(struct transcode_bytes message)
+static int to_json(struct slice message)
 {
     return module->to_json(transcoder, BYTES("shapes.Shape"), message, 1 << 20, &result, why);
 }
 
-static void assert_json(struct transcode_bytes message, const char *expected)
+static void assert_json(struct slice message, const char *expected)
 {
     ck_assert_msg(to_json(message) == 0, "%s", why);
-    char *text = strndup((const char *)result.at, result.count);
+    char *text = strndup(result.data, result.size);
     ck_assert_str_eq(text, expected);
     free(text);
 }
@@ -107,8 +106,8 @@ TEST(json_follows_the_conventions_of_grpc_gateway)
     };
     for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
         ck_assert_msg(to_protobuf(rows[i][0]) == 0, "%s: %s", rows[i][0], why);
-        memcpy(space, result.at, result.count);
-        assert_json((struct transcode_bytes){space, result.count}, rows[i][1]);
+        memcpy(space, result.data, result.size);
+        assert_json((struct slice){(const char *)space, result.size}, rows[i][1]);
     }
 }
 
@@ -119,8 +118,8 @@ TEST(the_spelling_of_json_does_not_change_the_message) /* SV11 */
         "{ \"numbers\": [\"1\", 2], \"name\": \"\", \"color\": 1, \"leaseId\": \"5\" }"};
     for (size_t i = 0; i < sizeof spellings / sizeof *spellings; i++) {
         ck_assert_int_eq(to_protobuf(spellings[i]), 0);
-        ck_assert_uint_eq(result.count, 8);
-        ck_assert_mem_eq(result.at, "\x10\x05\x28\x01\x32\x02\x01\x02", 8);
+        ck_assert_uint_eq(result.size, 8);
+        ck_assert_mem_eq(result.data, "\x10\x05\x28\x01\x32\x02\x01\x02", 8);
     }
 }
 
@@ -210,7 +209,7 @@ TEST(the_json_of_a_response_is_limited)
 TEST(hostile_descriptors_are_refused)
 {
     const struct {
-        struct transcode_bytes file;
+        struct slice file;
         const char *why;
     } rows[] = {
         {BYTES("\xff"), "malformed"},

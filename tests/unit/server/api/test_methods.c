@@ -3,9 +3,9 @@
 #include "server/api/http/http.h"
 #include "tests/unit/server/api/rig.h"
 
-#define PLACE ENCODED((struct pb_ask_request){.address = word_of("order/1"), .message = word_of("place")})
-#define TAKE  ENCODED((struct pb_take_request){.queue = word_of("pay")})
-#define JOBS  ENCODED((struct pb_take_response){PB_ITEMS(&(struct pb_job){.id = word_of("1-2-3")}, 1)})
+#define PLACE ENCODED((struct pb_ask_request){.address = slice_of("order/1"), .message = slice_of("place")})
+#define TAKE  ENCODED((struct pb_take_request){.queue = slice_of("pay")})
+#define JOBS  ENCODED((struct pb_take_response){PB_ITEMS(&(struct pb_job){.id = slice_of("1-2-3")}, 1)})
 #define KEY   "idempotency-key", "k"
 
 static struct rig rig;
@@ -30,7 +30,7 @@ static void finish(void)
 
 TEST_FIXTURE(begin, finish);
 
-static const struct client_call *start(enum pb_kind kind, struct word request, uint64_t timeout_ms,
+static const struct client_call *start(enum pb_kind kind, struct slice request, uint64_t timeout_ms,
                                        const char *const *metadata)
 {
     const char *path = kind != KIND_PLAIN ? pb_method_of(kind)->path : rpc_path(RPC_ENTITY_WATCH);
@@ -51,15 +51,15 @@ static void reply_to(enum pb_kind kind, struct reply reply)
     rig_settle(&rig);
 }
 
-static void answer(enum pb_kind kind, struct word response)
+static void answer(enum pb_kind kind, struct slice response)
 {
     reply_to(kind, rig_reply(0, response));
 }
 
-static void expect_response(const struct client_call *call, struct word response)
+static void expect_response(const struct client_call *call, struct slice response)
 {
     ck_assert_msg(call->ends == 1 && call->status == GRPC_OK && call->messages == 1, "%s", call->message);
-    ck_assert(word_equals(word_of_bytes(call->last, call->last_bytes), response));
+    ck_assert(slice_equals(slice_of_bytes(call->last, call->last_bytes), response));
 }
 
 /* --- calls with one response --- */
@@ -68,11 +68,11 @@ TEST(each_method_reaches_the_node_with_its_kind_and_its_reply_is_the_response)
 {
     for (enum pb_kind kind = KIND_ASK; kind <= KIND_PUBLISH; kind++) {
         if (pb_method_of(kind) == NULL) continue;
-        const struct word request = word_of("\xa0\x06\x01"), response = word_of("\xa8\x06\x02"); /* unknown fields */
+        const struct slice request = slice_of("\xa0\x06\x01"), response = slice_of("\xa8\x06\x02"); /* unknown fields */
         const struct client_call *call = start(kind, request, 0, METADATA("lockstep-wait", "no"));
         const struct fake_asked *asked = fake_oldest(&rig.node);
-        ck_assert(
-            word_equals(word_of_bytes(asked->bytes, asked->command.payload_bytes + asked->query.query_bytes), request));
+        ck_assert(slice_equals(slice_of_bytes(asked->bytes, asked->command.payload_bytes + asked->query.query_bytes),
+                               request));
         ck_assert(asked->may_forward && (!asked->is_query || asked->query.consistency == NODE_FOLLOWER));
         answer(kind, response);
         expect_response(call, response);
@@ -94,7 +94,7 @@ static const struct {
 
 TEST_LOOP(refusal_has_a_status_a_code_and_its_error, 0, sizeof refusals / sizeof *refusals)
 {
-    const struct pb_error error = {.code = refusals[_i].code, .message = word_of("why")};
+    const struct pb_error error = {.code = refusals[_i].code, .message = slice_of("why")};
     const struct client_call *call = start(KIND_ASK, PLACE, 0, NULL);
     reply_to(KIND_ASK, rig_reply((int32_t)error.code, ENCODED(error)));
     rig_expect_error(call, refusals[_i].status, refusals[_i].outcome, error);
@@ -106,7 +106,7 @@ TEST(pending_reply_of_the_longest_address_fits_into_the_trailers) /* SV17 */
 {
     char address[LOCKSTEP_WORD_BYTES + LOCKSTEP_KEY_BYTES_MAX];
     const struct pb_error error = {.code = LOCKSTEP_PENDING,
-                                   .message = word_of("not yet"),
+                                   .message = slice_of("not yet"),
                                    .pending = {{memset(address, 'a', sizeof address), sizeof address}, UINT64_MAX}};
     struct reply reply = rig_reply(LOCKSTEP_PENDING, ENCODED(error));
     const struct client_call *call = start(KIND_ASK, PLACE, 0, METADATA(KEY, "lockstep-wait", "no"));
@@ -117,7 +117,7 @@ TEST(pending_reply_of_the_longest_address_fits_into_the_trailers) /* SV17 */
 TEST_LOOP(repeated_answer_is_marked_and_a_repeated_refusal_asks_for_a_new_key, 0, 2) /* SV11 */
 {
     struct reply reply =
-        _i == 0 ? rig_reply(0, word_of("")) : rig_reply(7, ENCODED((struct pb_error){.message = word_of("why")}));
+        _i == 0 ? rig_reply(0, slice_of("")) : rig_reply(7, ENCODED((struct pb_error){.message = slice_of("why")}));
     const struct client_call *call = start(KIND_ASK, PLACE, 0, METADATA(KEY));
     reply.is_repeated = true;
     reply_to(KIND_ASK, reply);
@@ -132,12 +132,12 @@ TEST(key_of_an_ask_may_be_brief_and_the_calls_of_a_worker_have_none) /* SV11 */
         start(KIND_ASK, PLACE, 0, METADATA(KEY, "lockstep-key-minutes", is_brief ? "1" : "60"));
         ck_assert_uint_eq(fake_oldest(&rig.node)->command.session, id.session | (is_brief ? LOCKSTEP_KEY_IS_BRIEF : 0));
         ck_assert_uint_eq(fake_oldest(&rig.node)->command.seq, id.seq);
-        answer(KIND_ASK, word_of(""));
+        answer(KIND_ASK, slice_of(""));
     }
     for (enum pb_kind kind = KIND_TAKE; kind <= KIND_FAIL; kind++) {
         start(kind, TAKE, 0, METADATA(KEY, "lockstep-wait", "no"));
         ck_assert_uint_eq(fake_oldest(&rig.node)->command.session | fake_oldest(&rig.node)->command.seq, 0);
-        answer(kind, word_of(""));
+        answer(kind, slice_of(""));
     }
 }
 
@@ -165,26 +165,26 @@ static void answer_look(uint64_t waiting)
 TEST(take_that_may_not_wait_is_a_single_command)
 {
     const struct client_call *call = start(KIND_TAKE, TAKE, 0, METADATA("lockstep-wait", "no"));
-    answer(KIND_TAKE, word_of(""));
-    expect_response(call, word_of(""));
+    answer(KIND_TAKE, slice_of(""));
+    expect_response(call, slice_of(""));
 }
 
 TEST(take_waits_without_commands_until_its_queue_has_a_job) /* SV7 */
 {
     const struct client_call *call = start(KIND_TAKE, TAKE, 0, NULL);
     answer_look(0);
-    rig_add_event(&rig, ".queue/payments", word_of(""));
+    rig_add_event(&rig, ".queue/payments", slice_of(""));
     rig_wait(&rig, 2000);
     ck_assert_uint_eq(fake_open_count(&rig.node) + call->ends, 0);
 
-    rig_add_event(&rig, ".queue/pay", word_of(""));
+    rig_add_event(&rig, ".queue/pay", slice_of(""));
     rig_settle(&rig);
     answer_look(1);
     reply_to(KIND_TAKE, (struct reply){.index = 30}); /* another worker was faster */
     ck_assert_uint_eq(fake_oldest(&rig.node)->query.min_index, 30);
     answer_look(0);
 
-    rig_add_event(&rig, ".queue/pay", word_of(""));
+    rig_add_event(&rig, ".queue/pay", slice_of(""));
     rig_settle(&rig);
     answer_look(1);
     answer(KIND_TAKE, JOBS);
@@ -199,7 +199,7 @@ TEST(take_without_a_job_is_answered_shortly_before_its_deadline)
     rig_wait(&rig, 1400);
     ck_assert_uint_eq(call->ends, 0);
     rig_wait(&rig, 300);
-    expect_response(call, word_of(""));
+    expect_response(call, slice_of(""));
 }
 
 TEST(take_whose_command_is_in_the_node_waits_for_its_jobs_until_the_deadline)
@@ -235,25 +235,25 @@ TEST(node_that_stops_sends_its_workers_to_another_node)
 static void expect_event(const uint8_t *bytes, size_t count, const char *phase, const char *bookmark)
 {
     struct pb_watch_entities_response response;
-    ck_assert(pb_read(word_of_bytes(bytes, count), &response));
-    ck_assert(word_is(response.entity.address, "order/1") && word_is(response.entity.phase, phase));
-    ck_assert_msg(word_is(response.bookmark, bookmark), "%.*s", WORD_WHOLE(response.bookmark));
+    ck_assert(pb_read(slice_of_bytes(bytes, count), &response));
+    ck_assert(slice_is(response.entity.address, "order/1") && slice_is(response.entity.phase, phase));
+    ck_assert_msg(slice_is(response.bookmark, bookmark), "%.*s", SLICE_WHOLE(response.bookmark));
 }
 
 TEST(watch_of_an_entity_has_its_state_and_then_its_changes_and_resumes_without_the_state) /* SV19 */
 {
-    struct pb_watch_entities_request request = {.address = word_of("order/1")};
-    const struct pb_show_response shown = {.entity = {.address = request.address, .phase = word_of("new")}};
+    struct pb_watch_entities_request request = {.address = slice_of("order/1")};
+    const struct pb_show_response shown = {.entity = {.address = request.address, .phase = slice_of("new")}};
     const struct client_call *call = start(KIND_PLAIN, ENCODED(request), 0, NULL);
     answer(KIND_SHOW, ENCODED(shown));
     expect_event(call->first, call->first_bytes, "new", "000000000000004d-1-0");
-    rig_add_event(&rig, "order/1", ENCODED((struct pb_entity){.phase = word_of("placed")}));
+    rig_add_event(&rig, "order/1", ENCODED((struct pb_entity){.phase = slice_of("placed")}));
     rig_settle(&rig);
     expect_event(call->last, call->last_bytes, "placed", "000000000000004d-1-1");
     grpc_client_cancel(call->call);
 
-    rig_add_event(&rig, "order/1", ENCODED((struct pb_entity){.phase = word_of("paid")}));
-    request.bookmark = word_of("000000000000004d-1-1");
+    rig_add_event(&rig, "order/1", ENCODED((struct pb_entity){.phase = slice_of("paid")}));
+    request.bookmark = slice_of("000000000000004d-1-1");
     start(KIND_PLAIN, ENCODED(request), 0, NULL);
     answer(KIND_SHOW, ENCODED(shown));
     expect_event(call->first, call->first_bytes, "paid", "000000000000004d-2-1");
@@ -263,19 +263,19 @@ TEST(watch_refuses_an_unknown_type_a_foreign_bookmark_and_an_endless_bookmark)
 {
     static char endless[4000 * 22];
     const struct client_call *call =
-        start(KIND_PLAIN, ENCODED((struct pb_watch_entities_request){.address = word_of("oder")}), 0, NULL);
+        start(KIND_PLAIN, ENCODED((struct pb_watch_entities_request){.address = slice_of("oder")}), 0, NULL);
     reply_to(KIND_SHOW,
-             rig_reply(LOCKSTEP_NO_SUCH_NAME, ENCODED((struct pb_error){.message = word_of("no such type")})));
+             rig_reply(LOCKSTEP_NO_SUCH_NAME, ENCODED((struct pb_error){.message = slice_of("no such type")})));
     rig_expect_error(call, GRPC_NOT_FOUND, "refused", (struct pb_error){.code = LOCKSTEP_NO_SUCH_NAME});
 
-    start(KIND_PLAIN, ENCODED((struct pb_watch_entities_request){word_of("order"), word_of("000000000000004e-1-0")}), 0,
-          NULL);
-    answer(KIND_SHOW, word_of(""));
+    start(KIND_PLAIN, ENCODED((struct pb_watch_entities_request){slice_of("order"), slice_of("000000000000004e-1-0")}),
+          0, NULL);
+    answer(KIND_SHOW, slice_of(""));
     RIG_RUN_UNTIL(&rig, call->ends == 1);
     ck_assert(call->status == GRPC_NOT_FOUND && call->messages == 0);
 
     for (char *at = endless; at < endless + sizeof endless; at += 22) memcpy(at, "000000000000004d-10-0,", 22);
-    start(KIND_PLAIN, ENCODED((struct pb_watch_entities_request){word_of("order"), {endless, sizeof endless}}), 0,
+    start(KIND_PLAIN, ENCODED((struct pb_watch_entities_request){slice_of("order"), {endless, sizeof endless}}), 0,
           NULL);
     RIG_IDLE_UNTIL(&rig, call->ends + fake_open_count(&rig.node) > 0);
     ck_assert(call->ends == 1 && call->status == GRPC_INVALID_ARGUMENT);

@@ -7,13 +7,13 @@
 #include "tests/support/clock.h"
 #include "tests/unit/server/api/rig.h"
 
-#define PENDING_REPLY ((struct pb_pending_reply){word_of("cart/1"), 7})
+#define PENDING_REPLY ((struct pb_pending_reply){slice_of("cart/1"), 7})
 #define PENDING_ERROR                                                                                                  \
-    ((struct pb_error){.code = LOCKSTEP_PENDING, .message = word_of("not yet"), .pending = PENDING_REPLY})
+    ((struct pb_error){.code = LOCKSTEP_PENDING, .message = slice_of("not yet"), .pending = PENDING_REPLY})
 #define PENDING       ENCODED(PENDING_ERROR)
-#define HOLD          ENCODED((struct pb_ask_request){.address = word_of("cart/1"), .message = word_of("hold")})
-#define HELD          ENCODED((struct pb_ask_response){.phase = word_of("held")})
-#define REFUSAL(text) ENCODED((struct pb_error){.message = word_of(text)})
+#define HOLD          ENCODED((struct pb_ask_request){.address = slice_of("cart/1"), .message = slice_of("hold")})
+#define HELD          ENCODED((struct pb_ask_response){.phase = slice_of("held")})
+#define REFUSAL(text) ENCODED((struct pb_error){.message = slice_of(text)})
 
 enum { CLUSTER_ID = 77, INDEX = 30, POSITION = 3 };
 
@@ -23,7 +23,7 @@ static struct topics *topics;
 
 static void add_event(const char *name)
 {
-    rig_add_event(&rig, name, word_of(""));
+    rig_add_event(&rig, name, slice_of(""));
 }
 
 static void begin(void)
@@ -54,7 +54,7 @@ static uint32_t open_count(void)
 }
 
 /* Answer the oldest request. A query has seen all events so far. */
-static void answer_only(int32_t code, struct word body)
+static void answer_only(int32_t code, struct slice body)
 {
     struct reply reply = rig_reply(code, body);
     reply.index = fake_oldest(&rig.node)->is_query ? INDEX + 1 : INDEX;
@@ -62,7 +62,7 @@ static void answer_only(int32_t code, struct word body)
     fake_reply(&rig.node, reply);
 }
 
-static void answer(int32_t code, struct word body)
+static void answer(int32_t code, struct slice body)
 {
     answer_only(code, body);
     rig_settle(&rig);
@@ -70,13 +70,13 @@ static void answer(int32_t code, struct word body)
 
 static void start(struct client_call *call)
 {
-    const struct word request = HOLD;
+    const struct slice request = HOLD;
     ck_assert_int_eq(grpc_client_start(client->grpc, pb_method_of(KIND_ASK)->path, 0, NULL, 0, call, &call->call), 0);
-    ck_assert_int_eq(grpc_client_message(call->call, (const uint8_t *)request.text, request.bytes), 0);
+    ck_assert_int_eq(grpc_client_message(call->call, (const uint8_t *)request.data, request.size), 0);
 }
 
 /* Make a call whose first answer is pending. wait  the value of the metadata lockstep-wait */
-static struct client_call *defer_at(unsigned index, const char *path, struct word request, uint64_t timeout_ns,
+static struct client_call *defer_at(unsigned index, const char *path, struct slice request, uint64_t timeout_ns,
                                     const char *wait)
 {
     struct client_call *call = rig_request(client, index, path, request, timeout_ns, METADATA("lockstep-wait", wait));
@@ -100,17 +100,17 @@ static struct reply reply_of(const struct client_call *call)
 {
     struct pb_query_response response;
     ck_assert(call->ends == 1 && call->status == GRPC_OK);
-    ck_assert(pb_read(word_of_bytes(call->last, call->last_bytes), &response));
+    ck_assert(pb_read(slice_of_bytes(call->last, call->last_bytes), &response));
     return (struct reply){.code = response.code,
                           .index = response.index,
-                          .body = (const uint8_t *)response.reply.text,
-                          .body_bytes = response.reply.bytes};
+                          .body = (const uint8_t *)response.reply.data,
+                          .body_bytes = response.reply.size};
 }
 
 static void expect_held(const struct client_call *call)
 {
     ck_assert(call->ends == 1 && call->status == GRPC_OK);
-    ck_assert(word_equals(word_of_bytes(call->last, call->last_bytes), HELD));
+    ck_assert(slice_equals(slice_of_bytes(call->last, call->last_bytes), HELD));
 }
 
 static void expect_given_up(const struct client_call *call, enum grpc_status status, const char *words)
@@ -132,7 +132,7 @@ TEST(call_sleeps_until_its_own_event_and_reads_after_its_command) /* SV16 */
     ck_assert_uint_eq(open_count(), 1);
     const struct fake_asked *asked = fake_oldest(&rig.node);
     ck_assert_uint_eq(asked->query.kind, KIND_AWAIT_REPLY);
-    ck_assert(word_equals(word_of_bytes(asked->bytes, asked->query.query_bytes), ENCODED(PENDING_REPLY)));
+    ck_assert(slice_equals(slice_of_bytes(asked->bytes, asked->query.query_bytes), ENCODED(PENDING_REPLY)));
     ck_assert_uint_eq(asked->query.min_index, INDEX);
     ck_assert_uint_eq(asked->query.cluster_id, CLUSTER_ID);
     answer(5, REFUSAL("sold out"));
@@ -176,7 +176,7 @@ TEST(repeated_command_asks_for_its_reply_before_it_sleeps) /* SV16 */
 
 TEST(query_waits_like_a_command)
 {
-    const struct word request = ENCODED(PENDING_REPLY);
+    const struct slice request = ENCODED(PENDING_REPLY);
     struct client_call *query =
         defer_at(0, rpc_path(RPC_QUERY), rig_wrap(RPC_QUERY, KIND_AWAIT_REPLY, request), 0, "yes");
     struct client_call *method = defer_at(1, pb_method_of(KIND_AWAIT_REPLY)->path, request, 0, "yes");
@@ -184,7 +184,7 @@ TEST(query_waits_like_a_command)
     rig_settle(&rig);
     answer(0, HELD);
     answer(0, HELD);
-    ck_assert(reply_of(query).code == 0 && reply_of(query).body_bytes == HELD.bytes);
+    ck_assert(reply_of(query).code == 0 && reply_of(query).body_bytes == HELD.size);
     expect_held(method);
 }
 
@@ -212,15 +212,15 @@ TEST(pending_answer_is_passed_on_if_the_client_asks_for_that_or_the_machine_is_p
 {
     struct pb_propose_response response;
     expect_given_up(defer_with(0, 0, "no"), GRPC_DEADLINE_EXCEEDED, "not to wait");
-    const struct word query = rig_wrap(RPC_QUERY, KIND_AWAIT_REPLY, ENCODED(PENDING_REPLY));
+    const struct slice query = rig_wrap(RPC_QUERY, KIND_AWAIT_REPLY, ENCODED(PENDING_REPLY));
     ck_assert_int_eq(reply_of(defer_at(1, rpc_path(RPC_QUERY), query, 0, "no")).code, LOCKSTEP_PENDING);
     const struct client_call *call =
         defer_at(2, rpc_path(RPC_PROPOSE), rig_wrap(RPC_PROPOSE, KIND_ASK, HOLD), 0, "yes");
-    ck_assert(pb_read(word_of_bytes(call->last, call->last_bytes), &response));
+    ck_assert(pb_read(slice_of_bytes(call->last, call->last_bytes), &response));
     ck_assert(response.code == LOCKSTEP_PENDING && response.index == INDEX && response.position == POSITION);
     rig.node.status.runner.has_entities = false;
     ck_assert_int_eq(
-        reply_of(defer_at(3, rpc_path(RPC_QUERY), rig_wrap(RPC_QUERY, KIND_PLAIN, word_of("x")), 0, "yes")).code,
+        reply_of(defer_at(3, rpc_path(RPC_QUERY), rig_wrap(RPC_QUERY, KIND_PLAIN, slice_of("x")), 0, "yes")).code,
         LOCKSTEP_PENDING);
 }
 

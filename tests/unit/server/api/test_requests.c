@@ -39,7 +39,7 @@ static size_t propose_bytes(uint8_t *to, const char *command)
 static void propose_without_retries(void)
 {
     uint8_t bytes[64];
-    const struct word request = word_of_bytes(bytes, propose_bytes(bytes, "x"));
+    const struct slice request = slice_of_bytes(bytes, propose_bytes(bytes, "x"));
     rig_request(client, 0, LOCKSTEP "Propose", request, 0, METADATA("lockstep-retry", "no"));
 }
 
@@ -69,11 +69,11 @@ TEST(a_command_is_proposed_and_its_outcome_answered)
     ck_assert_uint_eq(seen(0)->ends, 1);
     ck_assert_int_eq(seen(0)->status, GRPC_OK);
     struct pb_propose_response response;
-    ck_assert(pb_read(word_of_bytes(seen(0)->last, seen(0)->last_bytes), &response));
+    ck_assert(pb_read(slice_of_bytes(seen(0)->last, seen(0)->last_bytes), &response));
     ck_assert_uint_eq(response.position, 1);
     ck_assert_uint_eq(response.index, 101);
     ck_assert_uint_eq(response.durability, 1);
-    ck_assert_mem_eq(response.reply.text, "put k v", 7);
+    ck_assert_mem_eq(response.reply.data, "put k v", 7);
     ck_assert(api_drained(rig.api));
     rig_close(&rig);
 }
@@ -152,7 +152,7 @@ TEST(a_machines_refusal_is_an_answer)
     rig_settle(&rig);
     struct pb_propose_response response;
     ck_assert_int_eq(seen(0)->status, GRPC_OK);
-    ck_assert(pb_read(word_of_bytes(seen(0)->last, seen(0)->last_bytes), &response));
+    ck_assert(pb_read(slice_of_bytes(seen(0)->last, seen(0)->last_bytes), &response));
     ck_assert_int_eq(response.code, -3);
     rig_close(&rig);
 }
@@ -184,7 +184,7 @@ TEST(sessions_are_commands_of_their_own_kind) /* M1 */
     propose_ends((struct reply){.index = 3, .position = 17, .body = (const uint8_t *)&id, .body_bytes = sizeof id});
     struct pb_open_session_response response;
     ck_assert_int_eq(seen(0)->status, GRPC_OK);
-    ck_assert(pb_read(word_of_bytes(seen(0)->last, seen(0)->last_bytes), &response));
+    ck_assert(pb_read(slice_of_bytes(seen(0)->last, seen(0)->last_bytes), &response));
     ck_assert_uint_eq(response.session, id);
     ck_assert_uint_eq(response.expiry_ms, 30000);
     ck_assert_uint_eq(response.window, 64);
@@ -227,8 +227,8 @@ static void fail_attempt(int error)
 TEST_LOOP(unary_calls_wait_for_the_next_leader, 0, 5) /* SV4 */
 {
     static const enum rpc rpcs[] = {RPC_PROPOSE, RPC_QUERY, RPC_OPEN_SESSION, RPC_KEEP_ALIVE, RPC_CLOSE_SESSION};
-    const struct word request =
-        _i < 2 ? rig_wrap(rpcs[_i], KIND_PLAIN, word_of("abc")) : ENCODED((struct pb_keep_alive_request){17});
+    const struct slice request =
+        _i < 2 ? rig_wrap(rpcs[_i], KIND_PLAIN, slice_of("abc")) : ENCODED((struct pb_keep_alive_request){17});
     set_up();
 
     rig.node.refuse = LOCKSTEP_EUNAVAILABLE;
@@ -261,7 +261,7 @@ TEST(a_command_that_finds_no_leader_in_time_is_not_appended) /* SV4 */
 TEST(a_command_without_a_session_is_traced_and_not_repeated_after_an_unknown_outcome) /* SV4, M13 */
 {
     set_up();
-    rig_request(client, 0, LOCKSTEP "Propose", rig_wrap(RPC_PROPOSE, KIND_PLAIN, word_of("x")), 0, NULL);
+    rig_request(client, 0, LOCKSTEP "Propose", rig_wrap(RPC_PROPOSE, KIND_PLAIN, slice_of("x")), 0, NULL);
     fail_attempt(LOCKSTEP_EUNKNOWN);
 
     ck_assert(rig.node.asked[0].command.is_traced);
@@ -295,7 +295,7 @@ TEST(a_session_that_the_first_copy_has_closed_counts_as_closed)
 TEST(a_query_that_may_crash_leaders_is_not_sent_to_a_third)
 {
     set_up();
-    rig_request(client, 0, LOCKSTEP "Query", rig_wrap(RPC_QUERY, KIND_PLAIN, word_of("x")), 0, NULL);
+    rig_request(client, 0, LOCKSTEP "Query", rig_wrap(RPC_QUERY, KIND_PLAIN, slice_of("x")), 0, NULL);
     fail_attempt(LOCKSTEP_ECLOSED);
     fail_attempt(LOCKSTEP_ECLOSED);
 
@@ -369,8 +369,8 @@ TEST(queries_are_asked_and_answered)
     rig_settle(&rig);
     struct pb_query_response response;
     ck_assert_int_eq(seen(0)->status, GRPC_OK);
-    ck_assert(pb_read(word_of_bytes(seen(0)->last, seen(0)->last_bytes), &response));
-    ck_assert_mem_eq(response.reply.text, "get k", 5);
+    ck_assert(pb_read(slice_of_bytes(seen(0)->last, seen(0)->last_bytes), &response));
+    ck_assert_mem_eq(response.reply.data, "get k", 5);
     ck_assert_uint_eq(response.index, 5);
     ck_assert_uint_eq(response.cluster_id, 0xc1);
     rig_call(client, 0, LOCKSTEP "Query", bytes, n, false);
@@ -1026,7 +1026,7 @@ TEST(connections_take_turns_when_time_is_short)
     rig_open(&rig);
     client = client_open(&rig, 0);
     struct client *other = client_open(&rig, 1);
-    struct pb_propose_request request = {.command = word_of_bytes(command, sizeof command)};
+    struct pb_propose_request request = {.command = slice_of_bytes(command, sizeof command)};
     size_t n = pb_bytes(&(struct pb_propose_stream_request){PB_ITEMS(&request, 1)});
     (void)pb_write(bytes, &(struct pb_propose_stream_request){PB_ITEMS(&request, 1)});
     struct grpc_client_call *stream = rig_call(client, 0, LOCKSTEP "ProposeStream", bytes, n, true);

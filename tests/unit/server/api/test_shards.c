@@ -8,15 +8,15 @@
 #include "tests/support/clock.h"
 #include "tests/unit/server/api/rig.h"
 
-#define PLACE  ENCODED((struct pb_ask_request){.address = word_of("order/1"), .message = word_of("place")})
-#define PLACED ENCODED((struct pb_ask_response){.phase = word_of("placed")})
-#define TAKE   ENCODED((struct pb_take_request){.queue = word_of("pay")})
-#define JOBS   ENCODED((struct pb_take_response){PB_ITEMS(&(struct pb_job){.id = word_of("1-2-3")}, 1)})
+#define PLACE  ENCODED((struct pb_ask_request){.address = slice_of("order/1"), .message = slice_of("place")})
+#define PLACED ENCODED((struct pb_ask_response){.phase = slice_of("placed")})
+#define TAKE   ENCODED((struct pb_take_request){.queue = slice_of("pay")})
+#define JOBS   ENCODED((struct pb_take_response){PB_ITEMS(&(struct pb_job){.id = slice_of("1-2-3")}, 1)})
 #define PENDING                                                                                                        \
-    ((struct pb_error){.code = LOCKSTEP_PENDING, .message = word_of("not yet"), .pending = {word_of("order/1"), 7}})
+    ((struct pb_error){.code = LOCKSTEP_PENDING, .message = slice_of("not yet"), .pending = {slice_of("order/1"), 7}})
 #define MOVED                                                                                                          \
     ((struct pb_error){                                                                                                \
-        .code = LOCKSTEP_MOVED, .message = word_of("moved"), .moved = {.shard = 2, .bucket = 1, .epoch = 1}})
+        .code = LOCKSTEP_MOVED, .message = slice_of("moved"), .moved = {.shard = 2, .bucket = 1, .epoch = 1}})
 #define ASK_PATH "/lockstep.v1.Entities/Ask"
 #define NEAR_ID  "00000000000000a1"
 #define OWNER_ID "00000000000000b2"
@@ -102,18 +102,18 @@ static uint32_t kind_of(const struct fake_asked *asked)
 static bool answer_routine(unsigned shard)
 {
     struct node *node = &rigs[shard].node;
-    const struct pb_shard_record shards[] = {{1, SHARD_STATUS_ACTIVE, 1, 0xa1, word_of(near->address), 0, 0},
+    const struct pb_shard_record shards[] = {{1, SHARD_STATUS_ACTIVE, 1, 0xa1, slice_of(near->address), 0, 0},
                                              {2, removed_at != 0 ? SHARD_STATUS_REMOVED : SHARD_STATUS_ACTIVE, 1, 0xb2,
-                                              word_of(owner->address), removed_at, 0}};
+                                              slice_of(owner->address), removed_at, 0}};
     const struct pb_owned_range all = {.count = BUCKETS, .shard = removed_at != 0 ? 1 : 2, .epoch = removed_at != 0};
-    struct word response = word_of("");
+    struct slice response = slice_of("");
     switch (fake_oldest(node)->cancelled ? KIND_KEEP_SESSION : kind_of(fake_oldest(node))) {
     case KIND_GET_MAP:
         response = ENCODED((struct pb_shard_map){
             .self = shard + 1, .application = 0xa1, .shards = PB_ITEMS(shards, 2), .ranges = PB_ITEMS(&all, 1)});
         break;
     case KIND_GET_QUEUE: response = ENCODED((struct pb_queue){.waiting = waiting_jobs[shard]}); break;
-    case KIND_OPEN_SESSION: response = word_of("session1"); break;
+    case KIND_OPEN_SESSION: response = slice_of("session1"); break;
     case KIND_KEEP_SESSION: break;
     default: return false;
     }
@@ -150,7 +150,7 @@ static const struct fake_asked *await_request(struct rig *rig, enum pb_kind kind
     return asked;
 }
 
-static void answer(struct rig *rig, enum pb_kind kind, int32_t code, struct word body)
+static void answer(struct rig *rig, enum pb_kind kind, int32_t code, struct slice body)
 {
     struct reply reply = rig_reply(code, body);
     (void)await_request(rig, kind);
@@ -158,19 +158,19 @@ static void answer(struct rig *rig, enum pb_kind kind, int32_t code, struct word
     fake_reply(&rig->node, reply);
 }
 
-static const struct client_call *start(const char *path, struct word request, uint64_t timeout_ms,
+static const struct client_call *start(const char *path, struct slice request, uint64_t timeout_ms,
                                        const char *const *metadata)
 {
     return rig_request(client, 0, path, request, timeout_ms * API_MS, metadata);
 }
 
-static void expect_response(const struct client_call *call, struct word response)
+static void expect_response(const struct client_call *call, struct slice response)
 {
     char bytes[64];
-    response.text = memcpy(bytes, response.text, response.bytes);
+    response.data = memcpy(bytes, response.data, response.size);
     RUN_UNTIL(call->ends == 1);
     ck_assert_msg(call->status == GRPC_OK, "%s", call->message);
-    ck_assert(word_equals(word_of_bytes(call->last, call->last_bytes), response));
+    ck_assert(slice_equals(slice_of_bytes(call->last, call->last_bytes), response));
 }
 
 static void expect_failure(const struct client_call *call, enum grpc_status status, const char *outcome,
@@ -186,14 +186,14 @@ static void expect_failure(const struct client_call *call, enum grpc_status stat
 
 TEST(call_that_names_another_cluster_is_refused) /* SH14 */
 {
-    const struct word query = word_of("\x10\x31"); /* GetUsage */
+    const struct slice query = slice_of("\x10\x31"); /* GetUsage */
     const struct client_call *call = start(rpc_path(RPC_QUERY), query, 0, METADATA("lockstep-cluster-id", NEAR_ID));
-    answer(near, KIND_GET_USAGE, 0, word_of(""));
+    answer(near, KIND_GET_USAGE, 0, slice_of(""));
     RUN_UNTIL(call->ends == 1 && call->status == GRPC_OK);
     const char *const paths[] = {ASK_PATH, rpc_path(RPC_QUERY), rpc_path(RPC_PROPOSE_STREAM), rpc_path(RPC_WATCH),
                                  rpc_path(RPC_OPEN_SESSION)};
     for (unsigned i = 0; i < sizeof paths / sizeof *paths; i++) {
-        expect_failure(start(paths[i], word_of(""), 0, METADATA("lockstep-cluster-id", OWNER_ID)), GRPC_UNAVAILABLE,
+        expect_failure(start(paths[i], slice_of(""), 0, METADATA("lockstep-cluster-id", OWNER_ID)), GRPC_UNAVAILABLE,
                        "not-appended", "not a member");
         ck_assert_str_eq(call->cause, "cluster");
     }
@@ -221,9 +221,9 @@ TEST(owner_gets_a_call_with_the_name_and_the_key_of_its_client) /* SV18, F12 */
         start(ASK_PATH, PLACE, 0, METADATA("idempotency-key", "k", "lockstep-key-minutes", "1"));
     const struct fake_asked *asked = await_request(owner, KIND_ASK);
     ck_assert(asked->command.session == (key.session | LOCKSTEP_KEY_IS_BRIEF) && asked->command.seq == key.seq);
-    ck_assert(word_equals(word_of_bytes(asked->bytes, asked->command.payload_bytes), PLACE));
+    ck_assert(slice_equals(slice_of_bytes(asked->bytes, asked->command.payload_bytes), PLACE));
     ck_assert_uint_eq(fake_open_count(&near->node), 0);
-    struct reply reply = rig_reply(7, ENCODED((struct pb_error){.message = word_of("why")}));
+    struct reply reply = rig_reply(7, ENCODED((struct pb_error){.message = slice_of("why")}));
     reply.is_repeated = true;
     fake_reply(&owner->node, reply);
     expect_failure(call, GRPC_FAILED_PRECONDITION, "refused", "why");
@@ -262,7 +262,7 @@ TEST(node_forwards_after_its_own_redirect_and_without_a_leader) /* SV18 */
 
 TEST(ask_that_names_an_epoch_is_refused_before_any_log)
 {
-    const struct word ask = ENCODED((struct pb_ask_request){.address = word_of("order/1"), .below_epoch = 1});
+    const struct slice ask = ENCODED((struct pb_ask_request){.address = slice_of("order/1"), .below_epoch = 1});
     expect_failure(start(ASK_PATH, ask, 0, NULL), GRPC_INVALID_ARGUMENT, "not-appended", "malformed");
 }
 
@@ -314,7 +314,7 @@ TEST(deferred_reply_waits_at_the_owner) /* SV16, SV18 */
     const struct client_call *call = defer(0);
     run_for(200);
     ck_assert_uint_eq(call->ends + fake_open_count(&owner->node), 0);
-    rig_add_event(owner, ".reply/7", word_of(""));
+    rig_add_event(owner, ".reply/7", slice_of(""));
     answer(owner, KIND_AWAIT_REPLY, 0, PLACED);
     expect_response(call, PLACED);
 }
@@ -338,7 +338,7 @@ TEST(forwarded_request_counts_as_memory_of_the_node_after_its_call_has_ended) /*
 {
     static char fields[200000];
     const struct pb_ask_request ask = {
-        word_of("order/1"), word_of("place"), {memset(fields, ' ', sizeof fields), sizeof fields}, 0};
+        slice_of("order/1"), slice_of("place"), {memset(fields, ' ', sizeof fields), sizeof fields}, 0};
     static char bytes[sizeof fields + 64];
     struct grpc_client_call *call;
     client->calls[0] = (struct client_call){0};
@@ -358,14 +358,14 @@ TEST(forwarded_request_counts_as_memory_of_the_node_after_its_call_has_ended) /*
 TEST_LOOP(take_finds_the_job_of_any_shard_and_waits_for_one, 0, SHARDS) /* SV18 */
 {
     const char *path = pb_method_of(KIND_TAKE)->path;
-    expect_response(start(path, TAKE, 0, METADATA("lockstep-wait", "no")), word_of(""));
+    expect_response(start(path, TAKE, 0, METADATA("lockstep-wait", "no")), slice_of(""));
     const struct client_call *call = start(path, TAKE, 0, NULL);
     RUN_UNTIL(near->api->watchers.count + owner->api->watchers.count == SHARDS);
     run_for(100);
     ck_assert_uint_eq(call->ends, 0);
     const uint64_t begin_ms = clock_now_ms();
     waiting_jobs[_i] = 1;
-    rig_add_event(&rigs[_i], ".queue/pay", word_of(""));
+    rig_add_event(&rigs[_i], ".queue/pay", slice_of(""));
     answer(&rigs[_i], KIND_TAKE, 0, JOBS);
     expect_response(call, JOBS);
     ck_assert_uint_lt(clock_now_ms() - begin_ms, 300); /* by the event, and not by the next round */
@@ -385,7 +385,7 @@ TEST(shard_that_does_not_answer_holds_up_no_job_of_another_shard) /* SV18 */
 TEST(takes_with_short_deadlines_learn_to_leave_out_a_frozen_shard) /* SV18 */
 {
     const char *path = pb_method_of(KIND_TAKE)->path;
-    expect_response(start(path, TAKE, 0, METADATA("lockstep-wait", "no")), word_of("")); /* connects to both shards */
+    expect_response(start(path, TAKE, 0, METADATA("lockstep-wait", "no")), slice_of("")); /* connects to both shards */
     is_owner_frozen = true;
     for (unsigned i = 0; i < 6; i++) {
         const struct client_call *call = start(path, TAKE, 300, NULL);
@@ -417,18 +417,18 @@ TEST(take_that_is_too_large_keeps_no_other_take_from_a_shard) /* SV18 */
 static struct pb_watch_entities_response last_response(const struct client_call *call)
 {
     struct pb_watch_entities_response response;
-    ck_assert_msg(call->ends == 0 && pb_read(word_of_bytes(call->last, call->last_bytes), &response), "%s",
+    ck_assert_msg(call->ends == 0 && pb_read(slice_of_bytes(call->last, call->last_bytes), &response), "%s",
                   call->message);
     return response;
 }
 
 static const struct client_call *watch(const char *address, const char *bookmark)
 {
-    const struct pb_show_response shown = {.entity = {.address = word_of("order/1"), .phase = word_of("new")},
+    const struct pb_show_response shown = {.entity = {.address = slice_of("order/1"), .phase = slice_of("new")},
                                            .position = owner->node.view.last};
     const struct client_call *call =
         start(rpc_path(RPC_ENTITY_WATCH),
-              ENCODED((struct pb_watch_entities_request){word_of(address), word_of(bookmark)}), 0, NULL);
+              ENCODED((struct pb_watch_entities_request){slice_of(address), slice_of(bookmark)}), 0, NULL);
     (void)await_request(owner, KIND_SHOW);
     answer(owner, KIND_SHOW, 0, ENCODED(shown));
     RUN_UNTIL(call->messages + call->ends > 0);
@@ -437,8 +437,8 @@ static const struct client_call *watch(const char *address, const char *bookmark
 
 static void change(struct rig *rig, const struct client_call *call, const char *phase)
 {
-    rig_add_event(rig, "order/1", ENCODED((struct pb_entity){.phase = word_of(phase)}));
-    RUN_UNTIL(word_is(last_response(call).entity.phase, phase));
+    rig_add_event(rig, "order/1", ENCODED((struct pb_entity){.phase = slice_of(phase)}));
+    RUN_UNTIL(slice_is(last_response(call).entity.phase, phase));
 }
 
 TEST(watch_of_a_type_has_the_changes_of_all_shards_and_resumes_at_each) /* SV18 */
@@ -447,30 +447,30 @@ TEST(watch_of_a_type_has_the_changes_of_all_shards_and_resumes_at_each) /* SV18 
     const struct client_call *call = watch("order", "");
     change(near, call, "a");
     change(owner, call, "b");
-    snprintf(bookmark, sizeof bookmark, "%.*s", WORD_WHOLE(last_response(call).bookmark));
+    snprintf(bookmark, sizeof bookmark, "%.*s", SLICE_WHOLE(last_response(call).bookmark));
     ck_assert_msg(strstr(bookmark, NEAR_ID) != NULL && strstr(bookmark, OWNER_ID) != NULL, "%s", bookmark);
     grpc_client_cancel(call->call);
     RUN_UNTIL(near->api->watchers.count + owner->api->watchers.count == 0);
 
-    rig_add_event(owner, "order/1", ENCODED((struct pb_entity){.phase = word_of("missed")}));
+    rig_add_event(owner, "order/1", ENCODED((struct pb_entity){.phase = slice_of("missed")}));
     watch("order", bookmark);
-    RUN_UNTIL(word_is(last_response(call).entity.phase, "missed"));
+    RUN_UNTIL(slice_is(last_response(call).entity.phase, "missed"));
 }
 
 TEST(busy_watch_of_a_type_spreads_when_its_cluster_becomes_a_shard) /* SV18 */
 {
     near->node.status.runner.shards = 0;
     const struct client_call *call = start(
-        rpc_path(RPC_ENTITY_WATCH), ENCODED((struct pb_watch_entities_request){.address = word_of("order")}), 0, NULL);
-    answer(near, KIND_SHOW, 0, word_of(""));
+        rpc_path(RPC_ENTITY_WATCH), ENCODED((struct pb_watch_entities_request){.address = slice_of("order")}), 0, NULL);
+    answer(near, KIND_SHOW, 0, slice_of(""));
     change(near, call, "a");
     near->node.status.runner.shards = SHARDS;
     for (unsigned i = 0; i < 100 && fake_open_count(&owner->node) == 0; i++) {
-        rig_add_event(near, "order/2", word_of(""));
+        rig_add_event(near, "order/2", slice_of(""));
         run_for_a_moment();
     }
     ck_assert_uint_eq(fake_open_count(&owner->node), 1);
-    answer(owner, KIND_SHOW, 0, word_of(""));
+    answer(owner, KIND_SHOW, 0, slice_of(""));
     change(owner, call, "b");
 }
 
@@ -479,20 +479,20 @@ TEST_LOOP(move_tells_that_an_entity_is_absent_only_if_it_has_existed, 0, 2) /* S
     const char *bookmark = _i ? NEAR_ID "-1-0" : "x" NEAR_ID "-1-0";
     const struct client_call *call =
         start(rpc_path(RPC_ENTITY_WATCH),
-              ENCODED((struct pb_watch_entities_request){word_of("order/1"), word_of(bookmark)}), 0, NULL);
-    answer(owner, KIND_SHOW, 0, word_of(""));
+              ENCODED((struct pb_watch_entities_request){slice_of("order/1"), slice_of(bookmark)}), 0, NULL);
+    answer(owner, KIND_SHOW, 0, slice_of(""));
     RUN_UNTIL(call->messages + call->ends > 0);
     ck_assert_int_eq(last_response(call).absent, _i);
-    ck_assert(word_is(last_response(call).bookmark, "x" OWNER_ID "-1-0"));
+    ck_assert(slice_is(last_response(call).bookmark, "x" OWNER_ID "-1-0"));
     change(owner, call, "placed");
-    ck_assert_int_ne(last_response(call).bookmark.text[0], 'x');
+    ck_assert_int_ne(last_response(call).bookmark.data[0], 'x');
 }
 
 TEST(watch_of_an_entity_follows_it_at_its_owner_until_the_node_stops) /* SV18, SV19 */
 {
     const struct client_call *call = watch("order/1", "");
-    ck_assert(word_is(last_response(call).entity.phase, "new") &&
-              word_is(last_response(call).bookmark, OWNER_ID "-1-0"));
+    ck_assert(slice_is(last_response(call).entity.phase, "new") &&
+              slice_is(last_response(call).bookmark, OWNER_ID "-1-0"));
     change(owner, call, "placed");
     ck_assert_uint_eq(near->api->watchers.count, 0);
     api_stop(near->api);
@@ -502,7 +502,7 @@ TEST(watch_of_an_entity_follows_it_at_its_owner_until_the_node_stops) /* SV18, S
 
 TEST(watch_goes_on_with_the_present_state_when_its_entity_has_moved) /* SV19 */
 {
-    struct pb_show_response shown = {.entity = {.address = word_of("order/1"), .phase = word_of("new")}};
+    struct pb_show_response shown = {.entity = {.address = slice_of("order/1"), .phase = slice_of("new")}};
     near->node.served_epoch = 1;
     const struct client_call *call =
         start(rpc_path(RPC_ENTITY_WATCH), ENCODED((struct pb_watch_entities_request){.address = shown.entity.address}),
@@ -510,12 +510,12 @@ TEST(watch_goes_on_with_the_present_state_when_its_entity_has_moved) /* SV19 */
     answer(near, KIND_SHOW, 0, ENCODED(shown));
     near->node.served_epoch = 0;
     RUN_UNTIL(fake_open_count(&owner->node) > 0);
-    shown.entity.phase = word_of("moved");
+    shown.entity.phase = slice_of("moved");
     shown.epoch = 1;
     answer(owner, KIND_SHOW, 0, ENCODED(shown));
-    RUN_UNTIL(word_is(last_response(call).entity.phase, "moved"));
+    RUN_UNTIL(slice_is(last_response(call).entity.phase, "moved"));
     change(owner, call, "paid");
-    ck_assert(word_is(word_before(last_response(call).bookmark, '-'), "00000000000000b3")); /* with the epoch */
+    ck_assert(slice_is(slice_before(last_response(call).bookmark, '-'), "00000000000000b3")); /* with the epoch */
 }
 
 TEST(watch_of_an_entity_asks_again_when_its_shard_is_silent) /* SV19 */
@@ -526,9 +526,9 @@ TEST(watch_of_an_entity_asks_again_when_its_shard_is_silent) /* SV19 */
     near->node.served_epoch = 2;
     (void)await_request(near, KIND_SHOW);
     answer(near, KIND_SHOW, 0,
-           ENCODED((struct pb_show_response){.entity = {.address = word_of("order/1"), .phase = word_of("moved")},
+           ENCODED((struct pb_show_response){.entity = {.address = slice_of("order/1"), .phase = slice_of("moved")},
                                              .epoch = 1}));
-    RUN_UNTIL(word_is(word_before(last_response(call).bookmark, '-'), "00000000000000a2")); /* with the epoch */
+    RUN_UNTIL(slice_is(slice_before(last_response(call).bookmark, '-'), "00000000000000a2")); /* with the epoch */
     change(near, call, "paid");
 }
 
@@ -540,8 +540,8 @@ TEST_LOOP(watch_of_a_type_ends_if_it_lacks_events_of_a_shard_that_is_gone, 0, 2)
     const char *bookmark = _i == 0 ? NEAR_ID "-1-0," OWNER_ID "-5-0" : NEAR_ID "-1-0," OWNER_ID "-6-0";
     const struct client_call *call =
         start(rpc_path(RPC_ENTITY_WATCH),
-              ENCODED((struct pb_watch_entities_request){word_of("order"), word_of(bookmark)}), 0, NULL);
-    answer(near, KIND_SHOW, 0, word_of(""));
+              ENCODED((struct pb_watch_entities_request){slice_of("order"), slice_of(bookmark)}), 0, NULL);
+    answer(near, KIND_SHOW, 0, slice_of(""));
     run_for(2000);
     if (_i == 0)
         expect_failure(call, GRPC_OUT_OF_RANGE, "not-appended", "removed");
@@ -621,12 +621,12 @@ TEST(relay_that_works_for_a_client_can_only_read_and_write_entities_and_jobs) /*
     rows[OWNER][ANN].permissions = PERMISSIONS_ALL;
     connect_to_owner(RELAY, RPC_WORKS_FOR "ann\n");
     for (unsigned i = 0; i < sizeof paths / sizeof *paths; i++)
-        expect_failure(start(paths[i], word_of(""), 0, NULL), GRPC_PERMISSION_DENIED, "not-appended",
+        expect_failure(start(paths[i], slice_of(""), 0, NULL), GRPC_PERMISSION_DENIED, "not-appended",
                        "client ann lacks");
-    expect_failure(start(rpc_path(RPC_WATCH), word_of("\x18\x01"), 0, NULL), GRPC_PERMISSION_DENIED, "not-appended",
+    expect_failure(start(rpc_path(RPC_WATCH), slice_of("\x18\x01"), 0, NULL), GRPC_PERMISSION_DENIED, "not-appended",
                    "\"tail\"");
     owner->node.status.runner.shards = 0; /* so the machine may have no entities */
-    expect_failure(start(rpc_path(RPC_PROPOSE), word_of(""), 0, NULL), GRPC_PERMISSION_DENIED, "not-appended",
+    expect_failure(start(rpc_path(RPC_PROPOSE), slice_of(""), 0, NULL), GRPC_PERMISSION_DENIED, "not-appended",
                    "\"write\"");
 }
 
@@ -670,7 +670,7 @@ TEST(forwarded_request_is_never_forwarded_again) /* SV18 */
     RUN_UNTIL(call->ends == 1);
     rig_expect_error(call, GRPC_FAILED_PRECONDITION, "refused", MOVED);
 
-    start(rpc_path(RPC_ENTITY_WATCH), ENCODED((struct pb_watch_entities_request){.address = word_of("order")}), 0,
+    start(rpc_path(RPC_ENTITY_WATCH), ENCODED((struct pb_watch_entities_request){.address = slice_of("order")}), 0,
           NULL);
     RUN_UNTIL(call->ends == 1);
     ck_assert_int_eq(call->status, GRPC_PERMISSION_DENIED);

@@ -92,7 +92,7 @@ TEST(messages_are_answered_in_the_order_sent_when_all_their_outcomes_are_known)
     ck_assert_uint_eq(result_count(), 3);
     ck_assert_uint_eq(result_of(0).outcome, OUTCOME_APPLIED);
     ck_assert_uint_eq(result_of(2).response.position, 3);
-    ck_assert_mem_eq(result_of(2).response.reply.text, "c3", 2);
+    ck_assert_mem_eq(result_of(2).response.reply.data, "c3", 2);
     fake_answer(&rig.node, 1, 0);
     rig_settle(&rig);
     ck_assert_uint_eq(seen()->messages, 2);
@@ -131,7 +131,7 @@ TEST(an_empty_message_has_an_empty_answer)
 
 TEST(a_full_node_rejects_the_remaining_commands_of_a_stream_that_asks_not_to_wait)
 {
-    const struct grpc_pair no_waiting = {grpc_text("lockstep-wait"), grpc_text("no")};
+    const struct grpc_pair no_waiting = {slice_of("lockstep-wait"), slice_of("no")};
     set_up_with(&no_waiting, 1);
     rig.node.capacity = 2;
 
@@ -260,7 +260,7 @@ TEST(at_a_follower_a_stream_names_the_leader)
 /* A command must not overtake an earlier forwarded command, or arrive when that command was lost. */
 TEST(a_stream_that_may_be_forwarded_has_one_command_out_at_a_time)
 {
-    const struct grpc_pair forward = {grpc_text("lockstep-forward"), grpc_text("yes")};
+    const struct grpc_pair forward = {slice_of("lockstep-forward"), slice_of("yes")};
     set_up();
     client->calls[0] = (struct client_call){0};
     ck_assert_int_eq(grpc_client_start(client->grpc, STREAM, 0, &forward, 1, &client->calls[0], &call), 0);
@@ -315,7 +315,7 @@ TEST(each_outcome_of_a_message_is_told)
     ck_assert_uint_eq(result_of(0).outcome, OUTCOME_APPLIED);
     ck_assert_uint_eq(result_of(1).outcome, OUTCOME_UNKNOWN);
     ck_assert_int_eq(result_of(1).status, GRPC_ABORTED);
-    ck_assert_uint_gt(result_of(1).error.bytes, 10);
+    ck_assert_uint_gt(result_of(1).error.size, 10);
     ck_assert_uint_eq(result_of(2).outcome, OUTCOME_NOT_APPENDED);
     ck_assert_int_eq(seen()->status, GRPC_UNAVAILABLE);
     rig_close(&rig);
@@ -338,7 +338,7 @@ TEST(what_a_session_answers_is_a_result_and_the_stream_goes_on) /* M1 */
     ck_assert_int_eq(result_of(1).status, GRPC_OUT_OF_RANGE);
     ck_assert_uint_eq(result_of(2).outcome, OUTCOME_REPLY_DROPPED);
     ck_assert_int_eq(result_of(2).status, GRPC_ALREADY_EXISTS);
-    ck_assert_uint_gt(result_of(2).error.bytes, 10);
+    ck_assert_uint_gt(result_of(2).error.size, 10);
     ck_assert_uint_eq(result_of(3).outcome, OUTCOME_APPLIED);
     send_commands(5, 1);
     rig_settle(&rig);
@@ -526,7 +526,7 @@ TEST(a_skipped_or_quarantined_command_fails_alone_and_in_its_place) /* X7 */
         ck_assert_int_eq(result_of(i).quarantined, outcomes[i] == OUTCOME_NOT_APPENDED);
     }
     ck_assert_uint_eq(result_of(0).response.position, 1);
-    ck_assert_mem_eq(result_of(3).response.reply.text, "c4", 2);
+    ck_assert_mem_eq(result_of(3).response.reply.data, "c4", 2);
     ck_assert_uint_eq(seen()->ends, 0);
     rig_close(&rig);
 }

@@ -21,7 +21,7 @@ static void rig_event(struct lockstep_replies *replies, const void *name, size_t
 {
     for (uint32_t i = 0; i < RIG_CLUSTERS && rig.on_event != NULL; i++)
         if (replies == &rig.clusters[i].machine.replies)
-            rig.on_event(word_of_bytes(name, name_bytes), word_of_bytes(bytes, count));
+            rig.on_event(slice_of_bytes(name, name_bytes), slice_of_bytes(bytes, count));
 
     if (name_bytes != strlen(EVENT_RELAY) || memcmp(name, EVENT_RELAY, name_bytes) != 0) return;
     for (struct rig_cluster *cluster = rig.clusters; cluster < rig.clusters + RIG_CLUSTERS; cluster++)
@@ -85,7 +85,7 @@ static void rig_compare_replicas(struct rig_cluster *cluster)
 {
     struct direct *machine = &cluster->machine, *twin = &cluster->twin;
     lk_assert(machine->outcome <= LOCKSTEP_REJECT && machine->code == twin->code);
-    lk_assert(word_equals(direct_reply(machine), direct_reply(twin)));
+    lk_assert(slice_equals(direct_reply(machine), direct_reply(twin)));
     lk_assert(direct_hash(machine).low == direct_hash(twin).low);
 }
 
@@ -98,7 +98,7 @@ static void rig_tick(struct rig_cluster *cluster)
     rig_compare_replicas(cluster);
 }
 
-static void rig_log(uint32_t number, enum pb_kind kind, struct word bytes)
+static void rig_log(uint32_t number, enum pb_kind kind, struct slice bytes)
 {
     const struct pb_method *method = pb_method_of(kind);
     union pb_any request;
@@ -106,9 +106,9 @@ static void rig_log(uint32_t number, enum pb_kind kind, struct word bytes)
     buffer_open(&text, INT32_MAX);
     struct json json = json_to_buffer(&text);
     if (pb_read_as(method->request, bytes, &request)) pb_json_write(&json, NULL, method->request, &request);
-    const struct word shown = word_before(word_of_buffer(&text), '\n');
+    const struct slice shown = slice_before(slice_of_buffer(&text), '\n');
     fprintf(stderr, "%" PRIu64 " c%u %s %.*s -> %d %.200s\n", rig.now_ns / RIG_MS, number,
-            strrchr(method->path, '/') + 1, (int)(shown.bytes < 300 ? shown.bytes : 300), shown.text, rig.last->code,
+            strrchr(method->path, '/') + 1, (int)(shown.size < 300 ? shown.size : 300), shown.data, rig.last->code,
             rig_reply());
     buffer_close(&text);
 }
@@ -118,7 +118,7 @@ static uint64_t rig_mark_of(const struct direct *direct)
     return ((const struct entities *)direct->machine)->metadata.shard.mark;
 }
 
-int32_t rig_request(uint32_t number, enum pb_kind kind, uint64_t key, struct word request)
+int32_t rig_request(uint32_t number, enum pb_kind kind, uint64_t key, struct slice request)
 {
     struct rig_cluster *cluster = &rig.clusters[number];
     rig.last = &cluster->machine;
@@ -144,7 +144,7 @@ int32_t rig_call(uint32_t cluster, enum pb_kind kind, const void *request)
     struct buffer bytes;
     buffer_open(&bytes, INT32_MAX);
     lk_assert(pb_append_as(pb_method_of(kind)->request, &bytes, request));
-    int32_t code = rig_request(cluster, kind, 0, word_of_buffer(&bytes));
+    int32_t code = rig_request(cluster, kind, 0, slice_of_buffer(&bytes));
     buffer_close(&bytes);
     return code;
 }
@@ -190,7 +190,7 @@ __attribute__((format(printf, 2, 0))) static enum pb_kind rig_translate(struct b
     const enum notation_use use = line[0] == '?'   ? NOTATION_QUERY
                                   : line[0] == '!' ? NOTATION_OPERATORS_COMMAND
                                                    : NOTATION_COMMAND;
-    const enum pb_kind kind = notation_read(word_of(line + 2), use, ret, why);
+    const enum pb_kind kind = notation_read(slice_of(line + 2), use, ret, why);
     lk_assert(kind != KIND_PLAIN);
     return kind;
 }
@@ -202,7 +202,7 @@ int32_t rig_send(uint32_t cluster, const char *format, ...)
     va_start(arguments, format);
     const enum pb_kind kind = rig_translate(&request, format, arguments);
     va_end(arguments);
-    int32_t code = rig_request(cluster, kind, 0, word_of_buffer(&request));
+    int32_t code = rig_request(cluster, kind, 0, slice_of_buffer(&request));
     buffer_close(&request);
     return code;
 }
@@ -217,17 +217,17 @@ int32_t rig_route(uint32_t cluster, uint64_t key, const char *format, ...)
     va_end(arguments);
     for (unsigned hops = 0; hops < 3 * RIG_CLUSTERS && code == LOCKSTEP_MOVED; hops++) {
         code = rig.clusters[cluster].is_down ? LOCKSTEP_EUNREACHABLE
-                                             : rig_request(cluster, kind, key, word_of_buffer(&request));
+                                             : rig_request(cluster, kind, key, slice_of_buffer(&request));
         if (code != LOCKSTEP_MOVED) break;
         const struct pb_moved moved = rig_response()->error.moved;
-        const uint32_t bucket = target_of_request(kind, word_of_buffer(&request)).bucket;
+        const uint32_t bucket = target_of_request(kind, slice_of_buffer(&request)).bucket;
         lk_assert(bucket == moved.bucket || bucket == BUCKET_NONE);
         lk_assert(moved.shard != 0);
         if (moved.shard == cluster + 1 || moved.shard > RIG_CLUSTERS) break;
         cluster = moved.shard - 1;
-        if (moved.request.bytes == 0) continue;
+        if (moved.request.size == 0) continue;
         buffer_clear(&request);
-        lk_assert(buffer_append(&request, moved.request.text, moved.request.bytes));
+        lk_assert(buffer_append(&request, moved.request.data, moved.request.size));
     }
     buffer_close(&request);
     return code;
@@ -313,10 +313,10 @@ static void rig_answer(const struct rig_packet *packet, struct lockstep_result r
 
 static void rig_deliver(const struct rig_packet *packet)
 {
-    const struct word request = {packet->bytes, packet->count};
+    const struct slice request = {packet->bytes, packet->count};
     struct pb_batch batch;
     bool is_poison = rig.has_poison && packet->kind == KIND_DELIVER && pb_read(request, &batch) && !batch.broken &&
-                     memmem(request.text, request.bytes, " poison", 7) != NULL;
+                     memmem(request.data, request.size, " poison", 7) != NULL;
     if (!rig_is_reachable(packet->cluster) ||
         (packet->cluster_id != 0 && packet->cluster_id != rig.clusters[packet->cluster].cluster_id) ||
         (rig.has_faults && random_chance(&rig.random, 1, 30))) {
@@ -366,8 +366,8 @@ static void rig_run_relay(uint32_t home, struct relay **relay)
                                 request.shard == 0 ? home : rig_find(request.endpoints),
                                 request.shard == 0 ? 0 : request.cluster_id,
                                 request.kind,
-                                memcpy(malloc(request.bytes.bytes + 1), request.bytes.text, request.bytes.bytes),
-                                request.bytes.bytes};
+                                memcpy(malloc(request.bytes.size + 1), request.bytes.data, request.bytes.size),
+                                request.bytes.size};
 }
 
 void rig_step(void)
@@ -393,10 +393,10 @@ static bool rig_is_at_rest(void)
 {
     for (uint32_t i = 0; i < RIG_CLUSTERS; i++) {
         if (rig.clusters[i].is_down) continue;
-        if (rig_request(i, KIND_GET_SHARD_STATE, 0, word_of("")) != 0) return false;
+        if (rig_request(i, KIND_GET_SHARD_STATE, 0, slice_of("")) != 0) return false;
         const struct pb_shard_state state = rig_response()->shard_state;
         if (state.outbox_messages != 0 || state.moves != 0) return false;
-        if (rig_request(i, KIND_GET_USAGE, 0, word_of("")) != 0 || rig_response()->usage.waiting_messages != 0)
+        if (rig_request(i, KIND_GET_USAGE, 0, slice_of("")) != 0 || rig_response()->usage.waiting_messages != 0)
             return false;
     }
     return true;
@@ -412,7 +412,7 @@ void rig_settle(void)
 
 /* --- the operator --- */
 
-static int rig_operate(void *context, const char *endpoints, enum pb_kind kind, struct word request,
+static int rig_operate(void *context, const char *endpoints, enum pb_kind kind, struct slice request,
                        struct group_answer *ret)
 {
     static char reply[1 << 16];
@@ -420,13 +420,13 @@ static int rig_operate(void *context, const char *endpoints, enum pb_kind kind, 
     (void)context;
     if (rig.has_faults && random_chance(&rig.random, 1, 8)) rig_step();
     for (uint64_t n = rig.steps_at_each_call ? random_below(&rig.random, 30) : 0; n > 0; n--) rig_step();
-    *ret = (struct group_answer){.reply = word_of(""), .why = "is down"};
+    *ret = (struct group_answer){.reply = slice_of(""), .why = "is down"};
     if (!rig_is_reachable(number)) return LOCKSTEP_EUNREACHABLE;
     int32_t code = rig_request(number, kind, 0, request);
-    const struct word answer = code != 0 ? rig_response()->error.message : direct_reply(rig.last);
-    lk_assert(answer.bytes < sizeof reply);
-    *(char *)mempcpy(reply, answer.text, answer.bytes) = 0;
-    *ret = (struct group_answer){{reply, answer.bytes},
+    const struct slice answer = code != 0 ? rig_response()->error.message : direct_reply(rig.last);
+    lk_assert(answer.size < sizeof reply);
+    *(char *)mempcpy(reply, answer.data, answer.size) = 0;
+    *ret = (struct group_answer){{reply, answer.size},
                                  code != 0 ? reply : "",
                                  rig.clusters[number].cluster_id,
                                  pb_method_of(kind)->is_query ? 0 : rig.last->position};

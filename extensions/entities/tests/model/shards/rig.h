@@ -46,11 +46,11 @@ extern struct rig {
     bool has_faults; /* the network misbehaves, and relays restart */
     bool has_poison; /* a batch with the message `poison` is skipped */
     bool holds_relays;
-    bool steps_at_each_call;                                 /* much happens between the requests of the group */
-    void (*on_step)(void);                                   /* may be NULL */
-    void (*on_event)(struct word name, struct word content); /* may be NULL */
-    unsigned waits_left;                                     /* for the group's pauses */
-    char differences[4096], plan[4096];                      /* that the operator was shown */
+    bool steps_at_each_call;                                   /* much happens between the requests of the group */
+    void (*on_step)(void);                                     /* may be NULL */
+    void (*on_event)(struct slice name, struct slice content); /* may be NULL */
+    unsigned waits_left;                                       /* for the group's pauses */
+    char differences[4096], plan[4096];                        /* that the operator was shown */
     bool accepts_differences;
     struct rig_cluster clusters[RIG_CLUSTERS];
     struct rig_packet packets[RIG_PACKETS], old_packets[RIG_OLD_PACKETS];
@@ -69,7 +69,7 @@ void rig_step(void);
 void rig_settle(void);
 
 /* Send any bytes to one cluster, as the request of a method. key  an idempotency key, 0 = none. Returns the code. */
-int32_t rig_request(uint32_t cluster, enum pb_kind kind, uint64_t key, struct word request);
+int32_t rig_request(uint32_t cluster, enum pb_kind kind, uint64_t key, struct slice request);
 /* The same for the struct of the method's request. */
 int32_t rig_call(uint32_t cluster, enum pb_kind kind, const void *request);
 /* The same for a line in the notation, after '>' for a command, '!' for an operator's command, or '?' for a query. */

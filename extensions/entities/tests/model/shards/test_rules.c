@@ -67,15 +67,15 @@ struct step {
 static void step_keep(struct step *step)
 {
     const struct pb_relay_step next = rig_response()->relay_step;
-    ck_assert(next.kind != KIND_PLAIN && next.request.bytes <= sizeof step->bytes);
+    ck_assert(next.kind != KIND_PLAIN && next.request.size <= sizeof step->bytes);
     step->kind = next.kind;
-    step->count = next.request.bytes;
-    memcpy(step->bytes, next.request.text, step->count);
+    step->count = next.request.size;
+    memcpy(step->bytes, next.request.data, step->count);
 }
 
 static int32_t step_send(uint32_t cluster, const struct step *step)
 {
-    return rig_request(cluster, step->kind, 0, (struct word){step->bytes, step->count});
+    return rig_request(cluster, step->kind, 0, (struct slice){step->bytes, step->count});
 }
 
 /* The command that delivers the outbox of shard 1 to shard 2. */
@@ -171,7 +171,7 @@ TEST(a_repeated_batch_is_handled_once_and_a_message_after_a_gap_is_not_handled) 
     const struct step *batch = batch_for_shard_2();
     struct pb_batch rest;
     struct pb_carried_message second;
-    ck_assert(pb_read(((struct word){batch->bytes, batch->count}), &rest));
+    ck_assert(pb_read(((struct slice){batch->bytes, batch->count}), &rest));
     for (int i = 0; i < 2; i++) ck_assert(pb_next(&rest.messages, &second));
     rest.messages = PB_ITEMS(&second, 1);
     OK(rig_call(1, KIND_DELIVER, &rest));
@@ -301,7 +301,7 @@ TEST(a_bucket_takes_along_its_timers_jobs_keys_replies_and_dead_letters) /* SH1 
 TEST(a_repeated_key_names_a_place_in_the_log_of_its_new_shard) /* SH1 */
 {
     char bytes[32];
-    const char *end = pb_write(bytes, &(struct pb_ask_request){word_of("pad/0"), word_of("pad"), word_of("{}"), 0});
+    const char *end = pb_write(bytes, &(struct pb_ask_request){slice_of("pad/0"), slice_of("pad"), slice_of("{}"), 0});
     const struct lockstep_command command = {.kind = KIND_ASK,
                                              .session = UINT64_C(1) << 63,
                                              .seq = 9,
@@ -368,7 +368,8 @@ TEST(a_bucket_with_a_changed_byte_is_declined) /* SH7 */
 
 static int32_t pad_below_epoch(uint32_t cluster, uint64_t epoch)
 {
-    return rig_call(cluster, KIND_ASK, &(struct pb_ask_request){word_of("pad/0"), word_of("pad"), word_of(""), epoch});
+    return rig_call(cluster, KIND_ASK,
+                    &(struct pb_ask_request){slice_of("pad/0"), slice_of("pad"), slice_of(""), epoch});
 }
 
 TEST(a_request_that_names_an_epoch_stays_refused_when_its_bucket_comes_back) /* SH8 */
@@ -405,10 +406,10 @@ TEST(a_bucket_that_moves_while_a_page_is_gathered_is_listed_once) /* SH11 */
 {
     OK(rig_send(0, "> pad/0 pad {}"));
     ck_assert_int_eq(rig_send(0, "? .list pad {\"by\":\"n\"}"), LOCKSTEP_MOVED);
-    const struct word request = rig_response()->error.moved.request;
-    char *query = memcpy(malloc(request.bytes), request.text, request.bytes);
+    const struct slice request = rig_response()->error.moved.request;
+    char *query = memcpy(malloc(request.size), request.data, request.size);
     move("pad/0", 2);
-    OK(rig_request(1, KIND_LIST, 0, (struct word){query, request.bytes}));
+    OK(rig_request(1, KIND_LIST, 0, (struct slice){query, request.size}));
     ck_assert_str_eq(rig_reply(), "pad/0 open running 0 {\"count\":0,\"n\":0}\n{\"next\":\"\"}");
     free(query);
 }
@@ -482,9 +483,9 @@ TEST(a_scan_visits_only_the_keys_with_its_prefix) /* Y18 */
 {
     OK(rig_send(0, "> purse/0 fill {\"count\":4200}")); /* more than a page visits */
 
-    OK(rig_call(0, KIND_LIST, &(struct pb_list_request){.prefix = word_of("0/99")}));
+    OK(rig_call(0, KIND_LIST, &(struct pb_list_request){.prefix = slice_of("0/99")}));
     ck_assert_uint_eq(rig_response()->list_response.entities.count, 11);
-    ck_assert_uint_eq(rig_response()->list_response.next.bytes, 0);
+    ck_assert_uint_eq(rig_response()->list_response.next.size, 0);
 }
 
 static unsigned event_count;
@@ -496,7 +497,7 @@ static void note_event(struct lockstep_replies *replies, const void *name, size_
     struct pb_entity entity;
     (void)replies, (void)name_bytes;
     if (*(const char *)name == '.') return;
-    ck_assert(pb_read(word_of_bytes(bytes, count), &entity));
+    ck_assert(pb_read(slice_of_bytes(bytes, count), &entity));
     event_count++;
     event_epoch = entity.epoch;
 }
@@ -636,7 +637,7 @@ TEST(a_shard_names_its_busiest_partition_keys_and_forgets_them)
             (void)(i % 2 ? rig_send(0, "> pad/%u/%u pad {}", hot, i) : rig_send(0, "> pad/k%u pad {}", i));
         OK(rig_send(0, "? .shard"));
         struct pb_list keys = rig_response()->shard_state.busiest;
-        ck_assert(keys.count == 1 && pb_next(&keys, &busy) && word_to_number(busy.key) == hot && busy.key.bytes == 1);
+        ck_assert(keys.count == 1 && pb_next(&keys, &busy) && slice_to_number(busy.key) == hot && busy.key.size == 1);
         ck_assert(busy.percent >= 35 && busy.percent <= 60);
         rig.now_ns += LOCKSTEP_SECONDS(100);
     }
@@ -717,7 +718,7 @@ TEST(a_round_is_void_if_another_backup_or_a_new_shard_comes_between) /* SH10 */
 
 static int32_t publish(uint32_t cluster, const char *endpoints)
 {
-    return rig_call(cluster, KIND_PUBLISH, &(struct pb_endpoints){word_of(endpoints)});
+    return rig_call(cluster, KIND_PUBLISH, &(struct pb_endpoints){slice_of(endpoints)});
 }
 
 TEST(a_shard_that_nobody_can_reach_publishes_its_members_and_the_others_learn_them) /* SH13 */
@@ -730,7 +731,7 @@ TEST(a_shard_that_nobody_can_reach_publishes_its_members_and_the_others_learn_th
     OK(publish(1, "d1"));
     rig_settle();
     ck_assert_int_eq(cents_of(1), 5);
-    for (unsigned count = 0; !word_is(record_at(2, 2).endpoints, "d1"); count++) {
+    for (unsigned count = 0; !slice_is(record_at(2, 2).endpoints, "d1"); count++) {
         ck_assert_uint_lt(count, 100);
         steps(100);
     }
@@ -752,7 +753,7 @@ TEST(only_changed_members_get_a_new_version_and_an_older_map_does_not_undo_it) /
     older.kind = KIND_LEARN;
     OK(step_send(1, &older));
     const struct pb_shard_record record = record_at(1, 2);
-    ck_assert(record.version == version + 1 && word_is(record.endpoints, "c1,d1"));
+    ck_assert(record.version == version + 1 && slice_is(record.endpoints, "c1,d1"));
     ck_assert_uint_eq(record.cluster_id, rig.clusters[1].cluster_id);
 }
 
@@ -762,8 +763,8 @@ TEST(a_restored_copy_of_a_shard_publishes_nothing_and_its_map_says_that_it_is_fe
     ck_assert_int_eq(publish(2, "c2"), LOCKSTEP_FENCED);
     ck_assert_int_eq(publish(3, "c3"), LOCKSTEP_NO_RULE);
     steps(100);
-    ck_assert(word_is(record_at(0, 2).endpoints, "c1"));
-    ck_assert(word_is(record_at(2, 2).endpoints, "c1"));
+    ck_assert(slice_is(record_at(0, 2).endpoints, "c1"));
+    ck_assert(slice_is(record_at(2, 2).endpoints, "c1"));
     ck_assert_int_eq(rig_response()->shard_map.mode, SHARD_MODE_FENCED);
 }
 
@@ -809,7 +810,7 @@ TEST(a_map_from_before_a_rejoin_leads_no_message_astray) /* SH9 */
     char *map = memcpy(malloc(map_bytes), rig.last->reply, map_bytes);
     for (uint32_t i = 0; i < 2; i++) backup_restore(i, backups[i]);
     ck_assert_int_eq(rig_rejoin(), 0);
-    ck_assert_int_eq(rig_request(1, KIND_LEARN, 0, (struct word){map, map_bytes}), LOCKSTEP_NO_RULE);
+    ck_assert_int_eq(rig_request(1, KIND_LEARN, 0, (struct slice){map, map_bytes}), LOCKSTEP_NO_RULE);
     OK(PAY(1, 2, WAY_PLAIN));
     steps(100);
     ck_assert_int_eq(cents_of(2), 5);
@@ -1016,7 +1017,7 @@ static void send_a_garbled_command(void)
     /* With another length, a nested message would hardly ever be read. */
     const size_t rest = random_chance(&rig.random, 3, 4) ? buffer_count(&text) : at + cut;
     if (rest < old->count) buffer_append(&text, old->bytes + rest, old->count - rest);
-    (void)rig_request(old->cluster, old->kind, 0, word_of_buffer(&text));
+    (void)rig_request(old->cluster, old->kind, 0, slice_of_buffer(&text));
     buffer_close(&text);
 }
 
@@ -1024,19 +1025,19 @@ TEST(a_page_so_far_that_is_too_large_is_refused) /* SH11 */
 {
     static char record[LOCKSTEP_REPLY_BYTES_MAX];
     char covered[BUCKETS / 8] = {0};
-    struct pb_placed_entity large = {word_of("\376"), {.record = {memset(record, ' ', sizeof record), sizeof record}}};
+    struct pb_placed_entity large = {slice_of("\376"), {.record = {memset(record, ' ', sizeof record), sizeof record}}};
     const struct pb_list_request request = {
-        .type = word_of("pad"),
-        .by = word_of("n"),
+        .type = slice_of("pad"),
+        .by = slice_of("n"),
         .count = 2000,
         .gathered = {.covered = {covered, sizeof covered}, .entities = PB_ITEMS(&large, 1)}};
     OK(rig_send(0, "> purse/0 fill {\"count\":1000}"));
     for (int is_last = 0; is_last <= 1; is_last++) {
         covered[bucket_of_key("1", 1) / 8] = (char)(is_last << bucket_of_key("1", 1) % 8);
-        large.entity.record.bytes = sizeof record;
+        large.entity.record.size = sizeof record;
         ck_assert_int_eq(rig_call(0, KIND_LIST, &request), LOCKSTEP_MALFORMED);
         HAS(rig_reply(), "too long");
-        large.entity.record.bytes = 511 << 10; /* just below the limit */
+        large.entity.record.size = 511 << 10; /* just below the limit */
         ck_assert_int_eq(rig_call(0, KIND_LIST, &request), is_last ? 0 : LOCKSTEP_MOVED);
     }
 }

@@ -314,14 +314,14 @@ enum { BACKFILLED_PADS = 60 };
 static unsigned pad_events[PURSES][BACKFILLED_PADS];
 
 /* The first shard announces every pad, in the epoch in which it has served that pad (SH12). */
-static void count_pad_event(struct word name, struct word content)
+static void count_pad_event(struct slice name, struct slice content)
 {
     struct pb_entity entity;
-    if (!word_is(word_split(&name, '/'), "pad")) return;
+    if (!slice_is(slice_split(&name, '/'), "pad")) return;
     lk_assert(pb_read(content, &entity) && entity.epoch == 0);
 
-    const uint64_t purse = word_to_number(word_split(&name, '/'));
-    pad_events[purse][word_to_number(name)]++;
+    const uint64_t purse = slice_to_number(slice_split(&name, '/'));
+    pad_events[purse][slice_to_number(name)]++;
 }
 
 TEST(each_entity_is_converted_once_while_buckets_move_and_shards_are_restored)

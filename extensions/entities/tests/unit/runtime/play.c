@@ -22,9 +22,9 @@ static void print_event(struct lockstep_replies *replies, const void *name, size
     if (!shows_events) return;
     struct buffer text;
     buffer_open(&text, INT32_MAX);
-    notation_write_event(&text, word_of_bytes(name, name_bytes), word_of_bytes(bytes, count));
+    notation_write_event(&text, slice_of_bytes(name, name_bytes), slice_of_bytes(bytes, count));
     fprintf(output, "  event %.*s:%s%.*s\n", (int)name_bytes, (const char *)name, count > 0 ? " " : "",
-            WORD_WHOLE(word_of_buffer(&text)));
+            SLICE_WHOLE(slice_of_buffer(&text)));
     buffer_close(&text);
 }
 
@@ -131,7 +131,7 @@ static uint64_t count_listed(enum pb_kind kind, const void *request, uint64_t *p
 
 static uint64_t count_jobs(const char *queue, bool failed)
 {
-    struct pb_list_jobs_request request = {.queue = word_of(queue), .failed = failed};
+    struct pb_list_jobs_request request = {.queue = slice_of(queue), .failed = failed};
     return count_listed(KIND_LIST_JOBS, &request, &request.page);
 }
 
@@ -140,7 +140,7 @@ static void check_conservation(void)
 {
     struct pb_usage usage;
     struct pb_page_request request = {0};
-    lk_assert(direct_request(machine, KIND_GET_USAGE, word_of("")) == 0);
+    lk_assert(direct_request(machine, KIND_GET_USAGE, slice_of("")) == 0);
     lk_assert(pb_read(direct_reply(machine), &usage));
     lk_assert(usage.caused - usage.settled ==
               usage.jobs + usage.failed_jobs + usage.dead_letters + usage.waiting_messages);
@@ -156,23 +156,23 @@ static void step_ramble(const char *id, size_t bytes)
     static char text[100000];
     memset(text, 'x', sizeof text);
     text[sprintf(text, ".done %.*s", (int)(bytes < 40 ? bytes : 40), id)] = ' ';
-    (void)direct_line(machine, NOTATION_COMMAND, (struct word){text, sizeof text});
+    (void)direct_line(machine, NOTATION_COMMAND, (struct slice){text, sizeof text});
     print_reply();
 }
 
 /* Y29: a query that is limited to a type shows no line about another type. The replies of handlers begin with a phase, and
  * name no type. */
-static void check_target(struct word query)
+static void check_target(struct slice query)
 {
     struct buffer request;
     buffer_open(&request, INT32_MAX);
     const enum pb_kind kind = notation_read(query, NOTATION_QUERY, &request, (char[WHY_BYTES]){0});
-    const struct target target = target_of_request(kind, word_of_buffer(&request));
+    const struct target target = target_of_request(kind, slice_of_buffer(&request));
     const bool is_limited = (target.kind == TARGET_TYPE || kind == KIND_SHOW) && machine->code == 0;
-    const size_t length = target.name.bytes;
+    const size_t length = target.name.size;
     for (const char *line = is_limited ? (const char *)machine->reply : ""; *line != 0 && *line != '{';
          line += strcspn(line, "\n"), line += *line != 0)
-        lk_assert(strncmp(line, target.name.text, length) == 0 && (line[length] == '/' || line[length] == ' '));
+        lk_assert(strncmp(line, target.name.data, length) == 0 && (line[length] == '/' || line[length] == ' '));
     buffer_close(&request);
 }
 
@@ -198,7 +198,7 @@ static void step(const char *line, size_t bytes)
     number %= 100000;
     machine->replies.event = print_event;
     if (bytes >= 2 && (line[0] == '>' || line[0] == '!' || line[0] == '?')) {
-        const struct word request = {line + 2, bytes - 2};
+        const struct slice request = {line + 2, bytes - 2};
         (void)direct_line(machine,
                           line[0] == '?'   ? NOTATION_QUERY
                           : line[0] == '!' ? NOTATION_OPERATORS_COMMAND

@@ -46,9 +46,9 @@ static struct application report;
 static void count_event(struct lockstep_replies *replies, const void *name, size_t name_bytes, const void *bytes,
                         size_t count)
 {
-    struct word key = word_of_bytes(name, name_bytes);
+    struct slice key = slice_of_bytes(name, name_bytes);
     (void)replies, (void)bytes, (void)count;
-    if (word_is(word_split(&key, '/'), "seat")) events[word_to_number(key)]++;
+    if (slice_is(slice_split(&key, '/'), "seat")) events[slice_to_number(key)]++;
 }
 
 static void version_open(struct version *v, struct lockstep_behaviour seat)

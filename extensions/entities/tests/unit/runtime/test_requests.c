@@ -61,21 +61,21 @@ static const struct {
 TEST_LOOP(a_line_gives_its_request_or_a_reason, 0, sizeof lines / sizeof *lines)
 {
     const char *expected = lines[_i].expected;
-    ck_assert_int_eq(notation_read(word_of(lines[_i].line), lines[_i].use, &bytes, why), lines[_i].kind);
+    ck_assert_int_eq(notation_read(slice_of(lines[_i].line), lines[_i].use, &bytes, why), lines[_i].kind);
     if (lines[_i].kind == KIND_PLAIN) {
         ck_assert_msg(strstr(why, expected) != NULL, "%s", why);
     } else {
         const size_t count =
             strlen(expected) + (lines[_i].kind == KIND_LIST ? 3 : 0); /* the empty `equal` has a zero byte */
-        ck_assert(word_equals(word_of_buffer(&bytes), (struct word){expected, count}));
+        ck_assert(slice_equals(slice_of_buffer(&bytes), (struct slice){expected, count}));
     }
 }
 
 TEST(a_reply_that_cannot_be_read_is_not_printed)
 {
-    notation_write_reply(&bytes, KIND_TAKE, 0, word_of("\n\5\n\3a"));
-    notation_write_event(&bytes, word_of("a/1"), word_of("\22\5on"));
-    ck_assert(word_is(word_of_buffer(&bytes), "(no valid TakeResponse)"));
+    notation_write_reply(&bytes, KIND_TAKE, 0, slice_of("\n\5\n\3a"));
+    notation_write_event(&bytes, slice_of("a/1"), slice_of("\22\5on"));
+    ck_assert(slice_is(slice_of_buffer(&bytes), "(no valid TakeResponse)"));
 }
 
 TEST(plain_bytes_unknown_methods_and_wrong_messages_change_nothing)
@@ -85,10 +85,10 @@ TEST(plain_bytes_unknown_methods_and_wrong_messages_change_nothing)
     ck_assert_int_eq(machine.code, LOCKSTEP_NO_METHOD);
     direct_query(&machine, ".usage", 6);
     ck_assert_int_eq(machine.code, LOCKSTEP_NO_METHOD);
-    ck_assert_int_eq(direct_request(&machine, (enum pb_kind)255, word_of("")), LOCKSTEP_NO_METHOD);
-    ck_assert_int_eq(direct_request(&machine, KIND_LIST_KEYS, word_of("")), LOCKSTEP_NO_METHOD);
-    ck_assert_int_eq(direct_request(&machine, KIND_ASK, word_of("\n\5cat/1\22\3act\n\5dog/1")), LOCKSTEP_MALFORMED);
-    ck_assert_int_eq(direct_request(&machine, KIND_ASK, word_of("\n\5cat/1\22\3act\32")), LOCKSTEP_MALFORMED);
+    ck_assert_int_eq(direct_request(&machine, (enum pb_kind)255, slice_of("")), LOCKSTEP_NO_METHOD);
+    ck_assert_int_eq(direct_request(&machine, KIND_LIST_KEYS, slice_of("")), LOCKSTEP_NO_METHOD);
+    ck_assert_int_eq(direct_request(&machine, KIND_ASK, slice_of("\n\5cat/1\22\3act\n\5dog/1")), LOCKSTEP_MALFORMED);
+    ck_assert_int_eq(direct_request(&machine, KIND_ASK, slice_of("\n\5cat/1\22\3act\32")), LOCKSTEP_MALFORMED);
 
     static const char command[] = "\n\5cat/1\22\3act"; /* sent as a query */
     machine.answered = 0;
@@ -104,18 +104,18 @@ TEST(show_tells_the_position_of_the_state)
 {
     struct pb_show_response response;
     for (int i = 0; i < 3; i++) ck_assert_int_eq(direct_say(&machine, "cat/1 act"), 0);
-    ck_assert_int_eq(direct_method(&machine, KIND_SHOW, &(struct pb_show_request){.address = word_of("cat/1")}), 0);
-    ck_assert(pb_read(direct_reply(&machine), &response) && word_is(response.entity.phase, "awake"));
+    ck_assert_int_eq(direct_method(&machine, KIND_SHOW, &(struct pb_show_request){.address = slice_of("cat/1")}), 0);
+    ck_assert(pb_read(direct_reply(&machine), &response) && slice_is(response.entity.phase, "awake"));
     ck_assert_uint_eq(response.position, 3);
 }
 
 TEST(a_request_with_its_fields_in_another_order_is_a_repetition) /* Y34 */
 {
     machine.key = 1;
-    ck_assert_int_eq(direct_request(&machine, KIND_ASK, word_of("\n\5cat/1\22\4feed\32\7{\"n\":1}")), 0);
-    ck_assert_int_eq(direct_request(&machine, KIND_ASK, word_of("\32\7{\"n\":1}\22\4feed\40\11\n\5cat/1")), 0);
+    ck_assert_int_eq(direct_request(&machine, KIND_ASK, slice_of("\n\5cat/1\22\4feed\32\7{\"n\":1}")), 0);
+    ck_assert_int_eq(direct_request(&machine, KIND_ASK, slice_of("\32\7{\"n\":1}\22\4feed\40\11\n\5cat/1")), 0);
     ck_assert_uint_eq(machine.position, 1);
-    ck_assert_int_eq(direct_request(&machine, KIND_ASK, word_of("\32\7{\"n\":2}\22\4feed\n\5cat/1")),
+    ck_assert_int_eq(direct_request(&machine, KIND_ASK, slice_of("\32\7{\"n\":2}\22\4feed\n\5cat/1")),
                      LOCKSTEP_KEY_REUSED);
 }
 
@@ -126,15 +126,15 @@ TEST(a_worker_can_send_back_the_text_that_it_has_read)
     char answer[256];
     ck_assert_int_eq(direct_say(&machine, "nest/1 nest {\"best\":{\"grams\":1,\"name\":\"\\u0085\\u007f\"}}"), 0);
     ck_assert_int_eq(direct_say(&machine, "nest/1 act {\"as\":\"job\"}"), 0);
-    ck_assert_int_eq(direct_method(&machine, KIND_TAKE, &(struct pb_take_request){.queue = word_of("keepers")}), 0);
+    ck_assert_int_eq(direct_method(&machine, KIND_TAKE, &(struct pb_take_request){.queue = slice_of("keepers")}), 0);
     ck_assert(pb_read(direct_reply(&machine), &response) && pb_next(&response.jobs, &job));
-    ck_assert(word_is(job.fields, "{\"is_warm\":false,\"grams\":1,\"spots\":[],\"name\":\"\\u0085\\u007f\"}"));
+    ck_assert(slice_is(job.fields, "{\"is_warm\":false,\"grams\":1,\"spots\":[],\"name\":\"\\u0085\\u007f\"}"));
 
-    snprintf(answer, sizeof answer, "{\"best\":%.*s,\"is_high\":true}", WORD_WHOLE(job.fields));
-    ck_assert_int_eq(
-        direct_method(&machine, KIND_FINISH,
-                      &(struct pb_finish_request){.id = job.id, .message = word_of("nest"), .fields = word_of(answer)}),
-        0);
+    snprintf(answer, sizeof answer, "{\"best\":%.*s,\"is_high\":true}", SLICE_WHOLE(job.fields));
+    ck_assert_int_eq(direct_method(&machine, KIND_FINISH,
+                                   &(struct pb_finish_request){
+                                       .id = job.id, .message = slice_of("nest"), .fields = slice_of(answer)}),
+                     0);
     ck_assert_uint_eq(machine.reply_bytes, 0); /* no dead letter */
     ck_assert_int_eq(direct_ask(&machine, "nest/1"), 0);
     ck_assert_ptr_nonnull(strstr((const char *)machine.reply, "\"is_high\":true"));
