@@ -243,7 +243,7 @@ static int table_open(struct opening *o)
 
     rc = options->kv->begin_read(s->map, &o->txn);
     if (rc != 0) return opening_check_disk(o, rc, "data.mdb cannot be read");
-    rc = table_state_read(options->kv, o->txn, &s->table);
+    rc = table_state_read(options->kv, o->txn, &s->log.table);
 
     /* An empty data.mdb is expected as long as no start has completed. has_table stays false in that case. */
     if (rc == LOCKSTEP_ENOTFOUND && o->boot.stored == 0) return 0;
@@ -251,26 +251,27 @@ static int table_open(struct opening *o)
     case 0: break;
     case LOCKSTEP_ENOTFOUND:
         return opening_refuse(o, LOCKSTEP_ECORRUPT, "its log was lost: data.mdb is empty; %s", ADVICE_LOST);
-    case LOCKSTEP_EVERSION: return refuse_format(o, "the state record in data.mdb", s->table.format);
+    case LOCKSTEP_EVERSION: return refuse_format(o, "the state record in data.mdb", s->log.table.format);
     default:
         return opening_refuse(o, rc, "the state record in data.mdb is corrupt, votes may be lost; %s", ADVICE_LOST);
     }
 
-    if (s->table.member_id != options->member_id || s->table.group != options->group)
+    if (s->log.table.member_id != options->member_id || s->log.table.group != options->group)
         return opening_refuse(o, LOCKSTEP_EFOREIGN,
                               "data.mdb belongs to member %016" PRIx64 ", group %" PRIu32 ", this is %016" PRIx64
                               ", group %" PRIu32 "; %s",
-                              s->table.member_id, s->table.group, options->member_id, options->group, ADVICE_LOST);
+                              s->log.table.member_id, s->log.table.group, options->member_id, options->group,
+                              ADVICE_LOST);
 
     /* A crash during a start leaves data.mdb at one of these two starts; see the table at the top of the file (I3). */
-    if (s->table.boot != o->boot.boot && s->table.boot != o->boot.stored)
+    if (s->log.table.boot != o->boot.boot && s->log.table.boot != o->boot.stored)
         return opening_refuse(o, LOCKSTEP_ECORRUPT,
                               "data.mdb is from start %" PRIu64 " and the file 'boot' from start %" PRIu64
                               ": " ADVICE_TIMES,
-                              boot_counter(s->table.boot), boot_counter(o->boot.boot));
+                              boot_counter(s->log.table.boot), boot_counter(o->boot.boot));
 
     /* The state machine restores the snapshot and then applies the log, so there must be no gap between the two. */
-    const struct table_state *table = &s->table;
+    const struct table_state *table = &s->log.table;
     raft_index snapshot = table->snapshot.base.index;
     if (table->base.index > snapshot || snapshot > table->last_index)
         return opening_refuse(o, LOCKSTEP_ECORRUPT,
@@ -312,13 +313,13 @@ static int snapshots_recover(struct opening *o)
 static void table_bootstrap(struct opening *o)
 {
     const struct storage_options *options = o->options;
-    o->storage->table = (struct table_state){.group = options->group,
-                                             .member_id = options->member_id,
-                                             .journal_id = o->boot.journal_id,
-                                             .base = options->bootstrap,
-                                             .last_index = options->bootstrap.index,
-                                             .last_crc = options->bootstrap.crc,
-                                             .checkpoint = journal_bootstrap()};
+    o->storage->log.table = (struct table_state){.group = options->group,
+                                                 .member_id = options->member_id,
+                                                 .journal_id = o->boot.journal_id,
+                                                 .base = options->bootstrap,
+                                                 .last_index = options->bootstrap.index,
+                                                 .last_crc = options->bootstrap.crc,
+                                                 .checkpoint = journal_bootstrap()};
 }
 
 /* Report a range of entries that the caller should fetch from other members. Ranges that do not fit the result are
@@ -334,7 +335,7 @@ static void missing_add(struct opening *o, const struct storage_missing *missing
 static int log_patch(struct opening *o)
 {
     struct storage *s = o->storage;
-    const struct table_state *table = &s->table;
+    const struct table_state *table = &s->log.table;
     for (uint32_t i = 0; o->has_table && i < o->options->patch_count; i++) {
         const struct storage_patch *patch = &o->options->patches[i];
         const uint8_t *entry = NULL;
@@ -365,7 +366,7 @@ static int log_patch(struct opening *o)
 static int log_check(struct opening *o, raft_index first)
 {
     struct storage *s = o->storage;
-    struct table_state *table = &s->table;
+    struct table_state *table = &s->log.table;
     uint64_t bytes_after_snapshot = 0;
     struct storage_missing run = {0}; /* the current run of consecutive bad entries; index 0 = none */
     uint32_t expected = table->last_crc;
@@ -420,23 +421,23 @@ static int table_last(struct opening *o)
 {
     struct storage *s = o->storage;
     uint64_t last = 0;
-    if (!o->has_table || s->table.last_index == s->table.base.index) {
-        s->stored_base = s->table.base;
+    if (!o->has_table || s->log.table.last_index == s->log.table.base.index) {
+        s->log.stored_base = s->log.table.base;
         return 0;
     }
 
     int rc = s->kv->last(o->txn, TABLE_ENTRIES, &last);
     const uint8_t *entry = NULL;
     struct entry_header header;
-    if (rc == 0) rc = table_entry_read(s->kv, o->txn, s->table.last_index, &entry, &header);
+    if (rc == 0) rc = table_entry_read(s->kv, o->txn, s->log.table.last_index, &entry, &header);
     if (rc == LOCKSTEP_EVERSION) return refuse_format(o, "an entry in data.mdb", header.version);
     if (rc == LOCKSTEP_EIO) return opening_check_disk(o, rc, "data.mdb cannot be read");
 
-    if (rc != 0 || last != s->table.last_index || header.header_crc != s->table.last_crc)
+    if (rc != 0 || last != s->log.table.last_index || header.header_crc != s->log.table.last_crc)
         return opening_refuse(o, LOCKSTEP_ECORRUPT, "entry %" PRIu64 " in data.mdb is corrupt or missing; %s",
-                              s->table.last_index, ADVICE_LOST);
+                              s->log.table.last_index, ADVICE_LOST);
 
-    s->stored_base = entry_base_after(&header);
+    s->log.stored_base = entry_base_after(&header);
     return 0;
 }
 
@@ -450,8 +451,8 @@ static int journal_find(struct opening *o)
     int rc = 0;
     if (!o->has_table && o->journal_directory != o->options->directory)
         rc = storage_name_flush(disk, o->journal_directory);
-    if (rc == 0 && !o->has_table) rc = journal_create(disk, o->journal_directory, s->table.journal_id);
-    if (rc == 0) rc = journal_open(&s->journal, disk, o->journal_directory, false);
+    if (rc == 0 && !o->has_table) rc = journal_create(disk, o->journal_directory, s->log.table.journal_id);
+    if (rc == 0) rc = journal_open(&s->journal.file, disk, o->journal_directory, false);
 
     switch (rc) {
     case 0: break;
@@ -469,13 +470,13 @@ static int journal_find(struct opening *o)
                               "stop that process first, and keep only one of the directories",
                               o->journal_directory);
     case LOCKSTEP_ECORRUPT: return opening_refuse(o, rc, "the first page of its journal is corrupt; %s", ADVICE_LOST);
-    case LOCKSTEP_EVERSION: return refuse_format(o, "its journal", s->journal.version);
+    case LOCKSTEP_EVERSION: return refuse_format(o, "its journal", s->journal.file.version);
     default:
         return opening_refuse(o, rc, "its journal in %s cannot be opened: %s; %s", o->journal_directory,
                               lockstep_error_text(rc), ADVICE_DISK);
     }
 
-    if (s->journal.id != s->table.journal_id)
+    if (s->journal.file.id != s->log.table.journal_id)
         return opening_refuse(o, LOCKSTEP_EFOREIGN,
                               "the journal in %s belongs to another directory; correct journal_dir, or %s",
                               o->journal_directory, ADVICE_LOST);
@@ -487,7 +488,7 @@ static int journal_find(struct opening *o)
 static int journal_reserve(struct opening *o)
 {
     struct storage *s = o->storage;
-    int rc = s->journal.disk->reserve(s->journal.file, s->shape.bytes);
+    int rc = s->journal.file.disk->reserve(s->journal.file.file, s->shape.bytes);
     if (rc == 0) return 0;
     return opening_refuse(
         o, rc, "no space for a journal of %" PRIu64 " bytes in %s: %s; free some disk space or lower [storage] journal",
@@ -499,14 +500,15 @@ static int opening_replay(struct opening *o)
 {
     struct storage *s = o->storage;
     if (!o->has_table) {
-        o->recovery.end = s->table.checkpoint;
-        o->recovery.commit = s->table.base.index;
+        o->recovery.end = s->log.table.checkpoint;
+        o->recovery.commit = s->log.table.base.index;
         return 0;
     }
 
     char why[512] = "";
-    int rc = recovery_replay(&s->journal, s->kv, o->txn, &s->table, &s->stored_base, &o->boot, o->options->patches,
-                             o->options->patch_count, o->power_lost, &o->recovery, why, sizeof why);
+    int rc =
+        recovery_replay(&s->journal.file, s->kv, o->txn, &s->log.table, &s->log.stored_base, &o->boot,
+                        o->options->patches, o->options->patch_count, o->power_lost, &o->recovery, why, sizeof why);
     if (o->recovery.missing.index != 0) missing_add(o, &o->recovery.missing);
     return rc == 0 ? 0 : opening_refuse(o, rc, "%s", why);
 }
@@ -545,9 +547,9 @@ static struct storage_configuration *configuration_add(struct storage *s, raft_i
 static int configuration_stored(struct opening *o)
 {
     struct storage *s = o->storage;
-    if (!o->has_table || s->table.configuration_index == 0) return 0;
+    if (!o->has_table || s->log.table.configuration_index == 0) return 0;
 
-    struct storage_configuration *stored = configuration_add(s, s->table.configuration_index);
+    struct storage_configuration *stored = configuration_add(s, s->log.table.configuration_index);
     if (stored == NULL) return opening_refuse(o, LOCKSTEP_ENOMEM, "out of memory; free some memory");
     int rc = table_configuration_read(s->kv, o->txn, stored->index, &stored->configuration);
     if (rc == 0) return 0;
@@ -575,13 +577,13 @@ static void opening_find_versions(const struct opening *o, struct version_needs 
 {
     const struct storage *s = o->storage;
     struct storage_configuration next = {.configuration.machine.active.runtime = o->options->bootstrap_runtime};
-    *ret = (struct version_needs){.base = s->table.snapshot.base.index};
+    *ret = (struct version_needs){.base = s->log.table.snapshot.base.index};
 
     if (!o->has_table || table_configuration_at(s->kv, o->txn, ret->base, &next) == 0) version_needs_follow(ret, &next);
 
     next.index = ret->base;
     while (o->has_table && s->kv->seek(o->txn, TABLE_CONFIGURATIONS, next.index + 1, &next.index) == 0 &&
-           next.index < s->table.configuration_index)
+           next.index < s->log.table.configuration_index)
         if (table_configuration_read(s->kv, o->txn, next.index, &next.configuration) == 0)
             version_needs_follow(ret, &next);
 
@@ -639,7 +641,7 @@ static int ring_fill(struct opening *o, uint32_t entry_bytes_max)
         if (from->patch != NULL)
             memcpy(to, from->patch, from->bytes);
         else
-            rc = s->journal.disk->pread(s->journal.file, to, from->bytes, from->offset, &count);
+            rc = s->journal.file.disk->pread(s->journal.file.file, to, from->bytes, from->offset, &count);
         if (rc != 0) return opening_check_disk(o, rc, "its journal cannot be read");
 
         rc = entry_header_read(to, count, &header);
@@ -673,7 +675,7 @@ static int ring_fill(struct opening *o, uint32_t entry_bytes_max)
  * only in boot_commit(), so an interrupted repair loses no vote and no entry. */
 static int replacement_adopt(struct opening *o)
 {
-    struct table_state *table = &o->storage->table;
+    struct table_state *table = &o->storage->log.table;
     if (o->options->replacement == NULL) return 0;
 
     const struct storage_snapshot *snapshot = &o->options->replacement->snapshot;
@@ -697,12 +699,12 @@ static int replacement_adopt(struct opening *o)
 static int replacement_restart_log(struct opening *o)
 {
     struct storage *s = o->storage;
-    s->stored_base = s->table.base = s->table.snapshot.base;
-    s->table.last_index = s->stored_base.index;
-    s->table.last_crc = s->stored_base.crc;
+    s->log.stored_base = s->log.table.base = s->log.table.snapshot.base;
+    s->log.table.last_index = s->log.stored_base.index;
+    s->log.table.last_crc = s->log.stored_base.crc;
 
     const struct storage_install_configuration *from = &o->options->replacement->configuration;
-    s->table.configuration_index = from->index;
+    s->log.table.configuration_index = from->index;
     s->configuration_count = 0;
     if (from->index == 0) return 0;
 
@@ -721,7 +723,7 @@ static int replacement_publish(struct opening *o)
     const struct storage *s = o->storage;
     if (o->options->replacement == NULL) return 0;
 
-    int rc = snapshot_file_publish(s->disk, s->directory, SNAPSHOT_NAME_INCOMING, s->table.snapshot.base.index);
+    int rc = snapshot_file_publish(s->disk, s->directory, SNAPSHOT_NAME_INCOMING, s->log.table.snapshot.base.index);
     return opening_check_disk(o, rc, "the received snapshot cannot be renamed");
 }
 
@@ -805,20 +807,20 @@ static int opening_relocate(struct opening *o)
 {
     struct storage *s = o->storage;
     struct entry_base last = ring_last(s->ring);
-    raft_index first = s->stored_base.index + 1;
+    raft_index first = s->log.stored_base.index + 1;
 
     /* Until boot_commit(), a crash recovers from the old frames. So stop one lap after the old checkpoint. */
-    uint64_t checkpoint_lsn = journal_lsn(&s->shape, s->table.checkpoint.lap, s->table.checkpoint.offset);
+    uint64_t checkpoint_lsn = journal_lsn(&s->shape, s->log.table.checkpoint.lap, s->log.table.checkpoint.offset);
     uint64_t limit = checkpoint_lsn + journal_span(&s->shape);
 
     struct request request = {
         .has_hard_state = true, .hard_state = o->recovery.hard_state, .commit = o->recovery.commit, .relocation = true};
-    s->group_now = (struct frame_group){.group = s->table.group,
-                                        .term = o->recovery.hard_state.term,
-                                        .vote = o->recovery.hard_state.vote,
-                                        .last_index = last.index,
-                                        .last_crc = last.crc,
-                                        .commit = o->recovery.commit};
+    s->journal.group_now = (struct frame_group){.group = s->log.table.group,
+                                                .term = o->recovery.hard_state.term,
+                                                .vote = o->recovery.hard_state.vote,
+                                                .last_index = last.index,
+                                                .last_crc = last.crc,
+                                                .commit = o->recovery.commit};
 
     do {
         if (first <= last.index) {
@@ -831,7 +833,7 @@ static int opening_relocate(struct opening *o)
         }
 
         storage_batch_add(s, &request);
-        if (journal_end_after(&s->journal, FRAME_HEADER_BYTES_MAX + request.bytes + FRAME_PAGE_BYTES) > limit)
+        if (journal_end_after(&s->journal.file, FRAME_HEADER_BYTES_MAX + request.bytes + FRAME_PAGE_BYTES) > limit)
             return opening_refuse(o, LOCKSTEP_ENOSPC,
                                   "its journal of %" PRIu64 " bytes has no space for the %" PRIu64
                                   " bytes of live entries; set [storage] journal to a larger size",
@@ -840,7 +842,7 @@ static int opening_relocate(struct opening *o)
         int rc = storage_frame_write(s);
         if (rc != 0) return opening_check_disk(o, rc, "its journal cannot be written");
     } while (first <= last.index);
-    s->relocation_from_seq = 0;
+    s->journal.relocation_from_seq = 0;
     return 0;
 }
 
@@ -855,7 +857,8 @@ static int table_shrink(struct opening *o)
     if (rc != 0) return opening_check_disk(o, rc, "data.mdb cannot be read");
 
     bool is_mostly_free = free_bytes > MAX(s->kv->file_bytes(s->map) / 2, SHRINK_BYTES_MIN);
-    bool is_surplus = free_bytes / SHRINK_PER_KEPT > s->keep_bytes || free_bytes > budget_log_bytes(s->space_bytes);
+    bool is_surplus =
+        free_bytes / SHRINK_PER_KEPT > s->keep_bytes || free_bytes > budget_log_bytes(s->from_log.space_bytes);
     if (!is_mostly_free || !is_surplus) return 0;
 
     s->kv->abort(o->txn);
@@ -878,12 +881,12 @@ static int boot_commit(struct opening *o)
     s->kv->abort(o->txn); /* an open read transaction would keep old pages in use */
     o->txn = NULL;
 
-    struct table_state next = s->table;
+    struct table_state next = s->log.table;
     next.boot = o->boot.boot;
     next.shape = s->shape;
     next.checkpoint = o->recovery.end;
     next.hard_state = o->recovery.hard_state;
-    next.flushed_seq = s->journal.last.seq;
+    next.flushed_seq = s->journal.file.last.seq;
     next.install_index = 0; /* referred to frames of the previous boot */
 
     struct kv_txn *txn = NULL;
@@ -895,7 +898,7 @@ static int boot_commit(struct opening *o)
     if (rc == LOCKSTEP_EFULL) rc = LOCKSTEP_ENOSPC; /* the map is closed after either error */
     if (rc != 0) return opening_check_disk(o, rc, "data.mdb cannot be written");
 
-    s->table = next;
+    s->log.table = next;
     return 0;
 }
 
@@ -947,12 +950,12 @@ static int memory_open(struct opening *o, uint32_t entry_bytes_max)
             o->options->ring_bytes);
 
     /* The most frames that fit between the checkpoint and the newest frame; each takes at least a page. */
-    s->frame_capacity = journal_span(&s->shape) / FRAME_PAGE_BYTES + 2;
-    s->frames = calloc(s->frame_capacity, sizeof *s->frames);
+    s->from_journal.frame_capacity = journal_span(&s->shape) / FRAME_PAGE_BYTES + 2;
+    s->from_journal.frames = calloc(s->from_journal.frame_capacity, sizeof *s->from_journal.frames);
     s->install.bytes = malloc(SNAPSHOT_INSTALL_BYTES_MAX);
 
-    if (rc != 0 || s->frames == NULL || s->install.bytes == NULL ||
-        !mpsc_open(&s->requests, STORAGE_REQUESTS_MAX, sizeof(struct request)))
+    if (rc != 0 || s->from_journal.frames == NULL || s->install.bytes == NULL ||
+        !mpsc_open(&s->from_loop.requests, STORAGE_REQUESTS_MAX, sizeof(struct request)))
         return opening_refuse(o, LOCKSTEP_ENOMEM,
                               "no memory for a ring of %" PRIu64 " bytes; free some memory or lower [limits] ring",
                               o->options->ring_bytes);
@@ -968,26 +971,27 @@ static void counters_start(struct opening *o)
     ring_status_read(s->ring, &ring);
     struct entry_base last = ring_last(s->ring);
 
-    s->submitted_pos = ring.tail;
-    s->submitted_last = last.index;
-    s->submitted_crc = last.crc;
-    s->hard_state = o->recovery.hard_state;
-    s->hard_state_durable = o->recovery.hard_state;
+    s->loop.submitted_pos = ring.tail;
+    s->loop.submitted_last = last.index;
+    s->loop.submitted_crc = last.crc;
+    s->loop.hard_state = o->recovery.hard_state;
+    s->log.hard_state_durable = o->recovery.hard_state;
 
-    s->frames_seen = s->table.checkpoint.seq;
+    s->log.frames_seen = s->log.table.checkpoint.seq;
     storage_frames_poll(s);
 
-    atomic_store(&s->durable_pos, ring.tail);
-    atomic_store(&s->taken_space_bytes, 0);
-    atomic_store(&s->durable_ticket, 0);
-    atomic_store(&s->stored, s->stored_base.index);
-    atomic_store(&s->commit, s->stored_base.index);
-    atomic_store(&s->base_index, s->table.base.index);
-    atomic_store(&s->snapshot_bytes, s->table.snapshot.bytes);
-    atomic_store(&s->snapshot_ns, s->table.snapshot.base.time_ns);
-    atomic_store(&s->snapshot_index, s->table.snapshot.base.index);
-    atomic_store(&s->entries_bytes, s->table.entries_bytes);
-    atomic_store(&s->reclaimed, journal_lsn(&s->shape, s->table.checkpoint.lap, s->table.checkpoint.offset));
+    atomic_store(&s->from_journal.durable_pos, ring.tail);
+    atomic_store(&s->from_journal.taken_space_bytes, 0);
+    atomic_store(&s->from_journal.durable_ticket, 0);
+    atomic_store(&s->from_log.stored, s->log.stored_base.index);
+    atomic_store(&s->from_loop.commit, s->log.stored_base.index);
+    atomic_store(&s->from_log.base_index, s->log.table.base.index);
+    atomic_store(&s->from_log.snapshot_bytes, s->log.table.snapshot.bytes);
+    atomic_store(&s->from_log.snapshot_ns, s->log.table.snapshot.base.time_ns);
+    atomic_store(&s->from_log.snapshot_index, s->log.table.snapshot.base.index);
+    atomic_store(&s->from_log.entries_bytes, s->log.table.entries_bytes);
+    atomic_store(&s->from_log.reclaimed,
+                 journal_lsn(&s->shape, s->log.table.checkpoint.lap, s->log.table.checkpoint.offset));
 }
 
 /* Build the term runs of the whole log in s->runs. A run is a sequence of consecutive entries with the same term;
@@ -998,21 +1002,21 @@ static int recovered_runs(struct opening *o, uint32_t *ret_count)
     struct storage *s = o->storage;
     const struct recovery *recovery = &o->recovery;
     uint32_t more = (uint32_t)recovery->entry_count + 1; /* + 1 for a new incarnation */
-    int rc = table_runs_read(s->kv, o->txn, &s->table, more, &s->runs);
+    int rc = table_runs_read(s->kv, o->txn, &s->log.table, more, &s->runs);
     if (rc == LOCKSTEP_ENOMEM) return opening_refuse(o, rc, "out of memory; free some memory");
 
     /* The newest run must have the term of the last stored entry. */
-    uint32_t count = o->restarts_log ? 0 : (uint32_t)s->table.run_count;
-    raft_index base = s->table.base.index;
-    raft_term term = count != 0 && rc == 0 ? s->runs[count - 1].term : s->table.base.term;
-    if (rc != 0 || term != s->stored_base.term)
+    uint32_t count = o->restarts_log ? 0 : (uint32_t)s->log.table.run_count;
+    raft_index base = s->log.table.base.index;
+    raft_term term = count != 0 && rc == 0 ? s->runs[count - 1].term : s->log.table.base.term;
+    if (rc != 0 || term != s->log.stored_base.term)
         return opening_refuse(o, LOCKSTEP_ECORRUPT, "the terms of the log in data.mdb are corrupt; %s", ADVICE_LOST);
 
     /* A stored run may lie partly or wholly in the compacted part of the log. Drop the runs that end at or below the
      * base, and make the first remaining run begin directly after the base. */
     uint32_t gone = 0;
     while (gone < count) {
-        raft_index run_last = gone + 1 < count ? s->runs[gone + 1].first_index - 1 : s->stored_base.index;
+        raft_index run_last = gone + 1 < count ? s->runs[gone + 1].first_index - 1 : s->log.stored_base.index;
         if (run_last > base) break;
         gone++;
     }
@@ -1054,14 +1058,14 @@ static int open_steps(struct opening *o)
     storage_space_measure(s);
 
     /* An existing journal never shrinks, even if a smaller size is configured. */
-    s->shape = journal_shape(MAX(options->journal_bytes, s->table.shape.bytes), entry_bytes_max);
-    s->shape.frame_bytes_max = MAX(s->shape.frame_bytes_max, s->table.shape.frame_bytes_max);
+    s->shape = journal_shape(MAX(options->journal_bytes, s->log.table.shape.bytes), entry_bytes_max);
+    s->shape.frame_bytes_max = MAX(s->shape.frame_bytes_max, s->log.table.shape.frame_bytes_max);
 
     /* Verify the log in data.mdb, and find the live tail in the journal. Entries before the snapshot's last one serve
      * only other readers, and can be as large as the state. storage_read() verifies them (J7). */
     rc = replacement_adopt(o);
     if (rc == 0) rc = log_patch(o);
-    if (rc == 0) rc = log_check(o, s->table.snapshot.base.index);
+    if (rc == 0) rc = log_check(o, s->log.table.snapshot.base.index);
     if (rc == 0) rc = table_last(o);
     if (rc == 0) rc = journal_find(o);
     if (rc == 0) rc = opening_replay_with_fallback(o);
@@ -1072,7 +1076,7 @@ static int open_steps(struct opening *o)
 
     /* Load the tail and finish the checks. The start is recorded only after all of them have passed, so that a
      * rejected directory stays as it was (I3). */
-    ring_start(s->ring, &s->stored_base);
+    ring_start(s->ring, &s->log.stored_base);
     rc = ring_fill(o, entry_bytes_max);
     if (rc == 0) rc = opening_check_level(o, opening_newest_level(o));
     if (rc == 0) rc = opening_check_age(o);
@@ -1080,14 +1084,14 @@ static int open_steps(struct opening *o)
     if (rc == 0 && options->new_incarnation != NULL) rc = incarnation_begin(o, &run_count);
     if (rc == 0) rc = table_shrink(o);
     if (rc == 0) rc = journal_reserve(o);
-    if (rc == 0 && o->boot.boot != o->next.boot) rc = boot_store(o, o->has_table ? s->table.boot : 0);
+    if (rc == 0 && o->boot.boot != o->next.boot) rc = boot_store(o, o->has_table ? s->log.table.boot : 0);
     if (rc != 0) return rc;
 
     /* Rewrite the tail, and then switch to the new frames atomically (J3). */
-    journal_start(&s->journal, &s->shape, &o->recovery.end, o->boot.boot);
-    if (options->level == DURABILITY_LEVEL_FSYNC) s->disk->bypass_cache(s->journal.file);
+    journal_start(&s->journal.file, &s->shape, &o->recovery.end, o->boot.boot);
+    if (options->level == DURABILITY_LEVEL_FSYNC) s->disk->bypass_cache(s->journal.file.file);
     rc = opening_relocate(o); /* flushed at every durability level, because data.mdb will rely on these frames */
-    s->journal.unflushed = options->level != DURABILITY_LEVEL_FSYNC;
+    s->journal.file.unflushed = options->level != DURABILITY_LEVEL_FSYNC;
     if (rc == 0) rc = replacement_publish(o);
 
     /* Commit twice, so that both of LMDB's meta pages name this start. A flipped bit can make LMDB choose the older
@@ -1101,17 +1105,17 @@ static int open_steps(struct opening *o)
     if (rc == 0) rc = boot_store(o, o->boot.boot); /* last: from now on, a crash of the host can lose promises */
     if (rc != 0) return rc;
 
-    s->boot = o->boot;
+    s->shared.boot = o->boot;
     s->tables.format_level = o->boot.format_level;
     s->promise_ns = options->promise_ns;
     counters_start(o);
 
     *o->result = (struct storage_recovered){.hard_state = o->recovery.hard_state,
-                                            .base = s->table.base,
-                                            .snapshot = s->table.snapshot,
+                                            .base = s->log.table.base,
+                                            .snapshot = s->log.table.snapshot,
                                             .last = ring_last(s->ring),
                                             .commit = o->recovery.commit,
-                                            .stored = s->stored_base.index,
+                                            .stored = s->log.stored_base.index,
                                             .boot = o->boot.boot,
                                             .promise_ns = o->boot.promise_ns,
                                             .runs = s->runs,
@@ -1128,8 +1132,8 @@ static struct storage *storage_allocate(const struct storage_options *options)
     struct storage *s = calloc(1, sizeof *s);
     if (s == NULL) return NULL;
 
-    pthread_mutex_init(&s->newest_lock, NULL);
-    pthread_mutex_init(&s->boot_lock, NULL);
+    pthread_mutex_init(&s->shared.newest_lock, NULL);
+    pthread_mutex_init(&s->shared.boot_lock, NULL);
     s->kv = options->kv;
     s->disk = options->disk;
     snprintf(s->directory, sizeof s->directory, "%s", options->directory);
@@ -1141,7 +1145,7 @@ static struct storage *storage_allocate(const struct storage_options *options)
     s->wake = options->wake;
     s->wake_context = options->wake_context;
     s->flush_times = options->flush_times;
-    s->frame_mean_ns = STORAGE_SLOW_FRAME_NS;
+    s->from_journal.frame_mean_ns = STORAGE_SLOW_FRAME_NS;
     s->clock_ns = options->clock_ns;
     s->wall_ns = options->wall_ns;
     s->chunk_bytes = options->chunk_bytes != 0 ? options->chunk_bytes : SNAPSHOT_CHUNK_BYTES;
@@ -1217,8 +1221,8 @@ int storage_open(const struct storage_options *options, struct storage **ret, st
     /* After corruption, tell the caller enough to fetch the missing data from other members. */
     if (rc == LOCKSTEP_ECORRUPT) {
         ret_recovered->boot = o.boot.boot;
-        ret_recovered->stored = o.storage->table.last_index;
-        ret_recovered->base = o.storage->table.base;
+        ret_recovered->stored = o.storage->log.table.last_index;
+        ret_recovered->base = o.storage->log.table.base;
         uint32_t count = o.storage->configuration_count;
         if (count != 0) ret_recovered->members = o.storage->configurations[count - 1];
     } else if (rc != 0) {
@@ -1235,37 +1239,38 @@ int storage_open(const struct storage_options *options, struct storage **ret, st
 
 int storage_promise_over(struct storage *s)
 {
-    pthread_mutex_lock(&s->boot_lock);
-    s->boot.promise_ns = s->promise_ns;
-    int rc = boot_write(s->disk, s->directory, &s->boot);
-    pthread_mutex_unlock(&s->boot_lock);
+    pthread_mutex_lock(&s->shared.boot_lock);
+    s->shared.boot.promise_ns = s->promise_ns;
+    int rc = boot_write(s->disk, s->directory, &s->shared.boot);
+    pthread_mutex_unlock(&s->shared.boot_lock);
     return rc;
 }
 
 void storage_format_level_raise(struct storage *s, uint32_t level)
 {
-    if (level <= s->boot.format_level) return;
+    if (level <= s->shared.boot.format_level) return;
 
-    pthread_mutex_lock(&s->boot_lock);
-    s->boot.format_level = level;
-    (void)boot_write(s->disk, s->directory, &s->boot); /* after an error, a start finds the level in the log */
-    pthread_mutex_unlock(&s->boot_lock);
+    pthread_mutex_lock(&s->shared.boot_lock);
+    s->shared.boot.format_level = level;
+    (void)boot_write(s->disk, s->directory, &s->shared.boot); /* after an error, a start finds the level in the log */
+    pthread_mutex_unlock(&s->shared.boot_lock);
 
     s->tables.format_level = level;
 }
 
 bool storage_knows_start(const struct storage *s, uint64_t start)
 {
-    return boot_knows(&s->boot, start);
+    return boot_knows(&s->shared.boot, start);
 }
 
 void storage_fail_as_stale_copy(struct storage *s, bool for_good)
 {
-    pthread_mutex_lock(&s->boot_lock);
-    bool must_write = for_good && !s->boot.outdated;
-    s->boot.outdated |= for_good;
-    if (must_write) (void)boot_write(s->disk, s->directory, &s->boot); /* on error, the members will report it again */
-    pthread_mutex_unlock(&s->boot_lock);
+    pthread_mutex_lock(&s->shared.boot_lock);
+    bool must_write = for_good && !s->shared.boot.outdated;
+    s->shared.boot.outdated |= for_good;
+    if (must_write)
+        (void)boot_write(s->disk, s->directory, &s->shared.boot); /* on error, the members will report it again */
+    pthread_mutex_unlock(&s->shared.boot_lock);
     storage_fail(s, LOCKSTEP_ECORRUPT, ADVICE_OUTDATED);
 }
 
@@ -1274,10 +1279,10 @@ void storage_fail_as_stale_copy(struct storage *s, bool for_good)
  * host_boot makes the next start treat that like a power loss. */
 static void clean_stop_record(struct storage *s)
 {
-    struct boot boot = s->boot;
-    if (!s->journal.unflushed || boot.boot == 0 || atomic_load(&s->failed) != 0) return;
+    struct boot boot = s->shared.boot;
+    if (!s->journal.file.unflushed || boot.boot == 0 || atomic_load(&s->shared.failed) != 0) return;
 
-    boot.clean = journal_flush(&s->journal) == 0;
+    boot.clean = journal_flush(&s->journal.file) == 0;
     if (!boot.clean) boot.host_boot = 0;
     (void)boot_write(s->disk, s->directory, &boot);
 }
@@ -1287,17 +1292,17 @@ void storage_close(struct storage *s)
     if (s == NULL) return;
     clean_stop_record(s);
 
-    journal_close(&s->journal);
+    journal_close(&s->journal.file);
     if (s->map != NULL) s->kv->close(s->map);
-    mpsc_close(&s->requests);
+    mpsc_close(&s->from_loop.requests);
     storage_snapshot_close(s);
     storage_tables_close(s);
     ring_close(s->ring);
-    pthread_mutex_destroy(&s->boot_lock);
-    pthread_mutex_destroy(&s->newest_lock);
+    pthread_mutex_destroy(&s->shared.boot_lock);
+    pthread_mutex_destroy(&s->shared.newest_lock);
 
     free(s->install.bytes);
-    free(s->frames);
+    free(s->from_journal.frames);
     free(s->runs);
     free(s->configurations);
     free(s);

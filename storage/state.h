@@ -1,8 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* state.h - the data that the three threads of a storage share, and which thread may use which part. Private to
- * storage/.
+/* state.h - the state of a storage, divided by the thread that owns it. Private to storage/.
  *
  *   loop --requests--> journal thread --frames[]--> log thread --stored, reclaimed--> loop and journal thread
+ *
+ * Each of the four threads has a struct of its own: `loop`, `journal`, `log` and `snapshots`. A thread publishes to the
+ * others through its `from_` struct, and they write there only to acknowledge or take what was published.
+ * While the storage opens or closes, one thread uses everything.
  *
  * All numbers only grow: tickets count requests, seqs count frames, LSNs count the journal's bytes.
  * Threads exchange data only through atomic counters, and through records that such a counter hands over
@@ -113,34 +116,8 @@ struct ticket {
     ring_pos pos;         /* where the request's new entries begin; UINT64_MAX = none */
 };
 
-struct storage {
-    struct ring *ring;
-    const struct kv *kv;
-    struct kv_map *map;
-    struct journal_shape shape;
-    struct boot boot;          /* as stored; all zero until the storage is open */
-    pthread_mutex_t boot_lock; /* protects `boot` and its file, which the loop and the control thread write */
-    uint64_t promise_ns;       /* how long the leases that this process grants last */
-    const struct disk *disk;
-    char directory[STORAGE_PATH_BYTES_MAX];
-    uint64_t ring_bytes;
-    uint32_t group;
-    uint32_t chunk_bytes;                        /* of snapshots that this node takes */
-    uint64_t keep_bytes;                         /* of entries to keep before a snapshot */
-    _Atomic uint64_t keep_more_bytes;            /* in addition to keep_bytes */
-    _Atomic uint64_t retain_index, retain_bytes; /* storage_retain(); retain_bytes 0 = nothing is retained */
-    uint64_t keep_ns;            /* limits the age of kept entries, in log time before the snapshot; 0 = no limit */
-    _Atomic uint64_t expired_ns; /* storage_expire(); 0 = it was not called */
-    void (*wake)(void *context, enum storage_thread thread);
-    void *wake_context;
-    struct histogram *flush_times;
-    uint64_t (*clock_ns)(void *wake_context);
-    uint64_t (*wall_ns)(void *wake_context);
-    struct storage_term_run *runs; /* from recovery, for the caller; until close */
-    struct storage_configuration *configurations;
-    uint32_t configuration_count;
-
-    /* --- loop --- */
+/* Only the loop uses these. */
+struct storage_loop {
     uint64_t ticket;                      /* of the newest request */
     uint64_t persist_seq;                 /* the newest persist that is completely queued */
     ring_pos submitted_pos;               /* end of the newest submitted range */
@@ -152,29 +129,34 @@ struct storage {
     uint32_t submitted_crc;
     ring_pos log_woken_pos; /* end of the committed entries when the log thread was last woken */
     struct ticket tickets[STORAGE_REQUESTS_MAX];
+};
 
-    /* --- loop to others --- */
+/* What the loop publishes to the other threads. */
+struct storage_from_loop {
     struct mpsc requests;
     _Atomic uint64_t commit;        /* the log thread may store entries up to this index */
     _Atomic bool relocation_queued; /* hard states queued before the relocation may use up their reserve */
     _Atomic bool space_wanted;      /* entries were rejected because the journal is full */
+};
 
-    /* The next chunk or command for a leader's snapshot. Owned by the loop while the command is INSTALL_NONE, else by
-     * the log thread. */
-    struct {
-        _Atomic int command;
-        uint32_t chunk_bytes;
-        struct storage_snapshot snapshot;
-        uint64_t offset;
-        size_t count;
-        uint8_t *bytes; /* SNAPSHOT_INSTALL_BYTES_MAX */
-        struct storage_install_configuration configuration;
-        bool begun; /* loop only: true from storage_install to storage_install_done */
-        struct entry_base base;
-    } install;
-    struct storage_incoming incoming_shown; /* handed over together with the command */
+/* The next chunk or command for a leader's snapshot, and the result of the last one. Owned by the loop while the
+ * command is INSTALL_NONE, else by the log thread. */
+struct storage_install_handover {
+    _Atomic int command;
+    uint32_t chunk_bytes;
+    struct storage_snapshot snapshot;
+    uint64_t offset;
+    size_t count;
+    uint8_t *bytes; /* SNAPSHOT_INSTALL_BYTES_MAX */
+    struct storage_install_configuration configuration;
+    bool begun; /* loop only: true from storage_install to storage_install_done */
+    struct entry_base base;
+    struct storage_incoming incoming_shown;
+};
 
-    /* --- the thread that takes snapshots; `is` is handed over with TAKEN_COMPLETE --- */
+/* Only the thread that takes snapshots uses these, except that TAKEN_COMPLETE hands `taking.is` and `flush` over to
+ * the log thread. */
+struct storage_snapshot_thread {
     struct {
         struct snapshot_file *file;
         struct compress *stream;
@@ -183,11 +165,24 @@ struct storage {
         int error;
         struct storage_snapshot is;
     } taking;
-    _Atomic int taken;            /* enum taken */
-    _Atomic uint64_t taken_bytes; /* written so far, for the disk budget */
+    struct table_flush flush;
+    struct table_spills spills;
 
-    /* --- journal thread --- */
-    struct journal journal;
+    struct table_compaction compactions[TABLE_COMPACTIONS_MAX]; /* in no order */
+    unsigned compaction_count;
+    uint64_t backlog_bytes_max;          /* the backlog of all compactions just after the last flush */
+    uint64_t output_bytes_max, retry_ns; /* after a failure, compactions must be smaller until this time */
+
+    struct table_check check;
+    uint64_t reopened_id; /* the inaccessible file that was tried last; 0 = begin a new round */
+    uint64_t reopen_ns;   /* when the next round is due */
+    uint64_t scrub_ns;    /* the wall clock at the start, or when the last periodic check began; 0 = not read yet */
+    struct table_read_ahead ahead;
+};
+
+/* Only the journal thread uses these. */
+struct storage_journal_thread {
+    struct journal file;
     struct request batch[JOURNAL_PARTS_MAX]; /* taken from the queue, for the next frame */
     uint32_t batch_count;
     uint64_t batch_bytes;
@@ -200,8 +195,10 @@ struct storage {
     uint64_t full_until_ns;      /* after ENOSPC: when to try again */
     bool marker_due;             /* no frame records yet that the last frame was flushed */
     uint64_t last_reserve_bytes; /* a marker must leave these bytes free, too */
+};
 
-    /* --- journal thread to others --- */
+/* What the journal thread publishes to the other threads. */
+struct storage_from_journal {
     _Atomic uint64_t durable_ticket;    /* all requests up to this ticket are flushed */
     _Atomic uint64_t durable_pos;       /* all ring bytes below are in flushed frames, or dead */
     _Atomic uint64_t frames_flushed;    /* seq of the newest summary in frames[] */
@@ -212,8 +209,10 @@ struct storage {
     _Atomic bool journal_full;          /* the disk had no space for the last frame */
     struct frame_summary *frames;       /* the summary of frame seq is at seq % frame_capacity */
     uint64_t frame_capacity;
+};
 
-    /* --- log thread --- */
+/* Only the log thread uses these. */
+struct storage_log_thread {
     struct table_state table;      /* as last committed */
     struct entry_base stored_base; /* the last entry in data.mdb, which the next one must follow */
     uint64_t frames_seen;          /* seq of the newest summary that this thread has read */
@@ -237,8 +236,10 @@ struct storage {
     uint64_t compact_bytes_due;  /* of entries at or below the snapshot */
     bool dead_entries_due;       /* data.mdb still has entries at or below the base to erase */
     bool snapshot_stalled;       /* after ENOSPC: try again later */
+};
 
-    /* --- log thread to others --- */
+/* What the log thread publishes to the other threads. */
+struct storage_from_log {
     _Atomic uint64_t stored;                       /* the index of the last entry in data.mdb */
     _Atomic uint64_t reclaimed;                    /* the LSN of the checkpoint */
     _Atomic bool log_idle;                         /* the log thread sleeps until woken */
@@ -248,19 +249,71 @@ struct storage {
     _Atomic bool log_over_budget, keeps_whole_log; /* see struct storage_status */
     _Atomic uint64_t base_index;                   /* entries at or below are removed, or are being removed */
     _Atomic uint64_t snapshot_index, snapshot_bytes, snapshot_ns, entries_bytes;
-    pthread_mutex_t newest_lock;
-    struct storage_snapshot newest; /* as in the state record, so that readers do not depend on data.mdb */
-    _Atomic bool snapshot_failed;   /* no space for the newest snapshot that this node tried to take */
-    _Atomic bool install_full;      /* no space for the newest chunk or install of a leader's snapshot */
+    _Atomic bool install_full; /* no space for the newest chunk or install of a leader's snapshot */
+};
 
-    /* --- any thread --- */
+/* What has no single writer. Each member is atomic, or has a lock. */
+struct storage_shared {
+    pthread_mutex_t boot_lock; /* protects `boot` and its file, which the loop and the control thread write */
+    struct boot boot;          /* as stored; all zero until the storage is open */
+
+    pthread_mutex_t newest_lock;    /* protects `newest`, and most of struct storage_tables */
+    struct storage_snapshot newest; /* as in the state record, so that readers do not depend on data.mdb */
+
+    _Atomic int taken;            /* enum taken */
+    _Atomic uint64_t taken_bytes; /* written so far, for the disk budget */
+    _Atomic bool snapshot_failed; /* no space for the newest snapshot that this node tried to take */
+
+    _Atomic uint64_t keep_more_bytes;            /* in addition to keep_bytes */
+    _Atomic uint64_t retain_index, retain_bytes; /* storage_retain(); retain_bytes 0 = nothing is retained */
+    _Atomic uint64_t expired_ns;                 /* storage_expire(); 0 = it was not called */
+
     /* Corruption that a reader found on this disk: the highest corrupt snapshot, and the highest corrupt entry. They
      * matter only while the state record names that snapshot, or the log still contains that entry. */
     _Atomic uint64_t corrupt_snapshot, corrupt_entry;
     _Atomic int failed;
     _Atomic(const char *) failed_why;
-    _Atomic uint64_t flushes, entry_count, entry_bytes, transactions, relocations, snapshots, installs;
+};
 
+/* Totals for struct storage_status. Any thread. */
+struct storage_counters {
+    _Atomic uint64_t flushes, entry_count, entry_bytes, transactions, relocations, snapshots, installs;
+};
+
+struct storage {
+    /* Constant once the storage is open, so any thread may read these. */
+    struct ring *ring;
+    const struct kv *kv;
+    struct kv_map *map;
+    struct journal_shape shape;
+    uint64_t promise_ns; /* how long the leases that this process grants last */
+    const struct disk *disk;
+    char directory[STORAGE_PATH_BYTES_MAX];
+    uint64_t ring_bytes;
+    uint32_t group;
+    uint32_t chunk_bytes; /* of snapshots that this node takes */
+    uint64_t keep_bytes;  /* of entries to keep before a snapshot */
+    uint64_t keep_ns;     /* limits the age of kept entries, in log time before the snapshot; 0 = no limit */
+    void (*wake)(void *context, enum storage_thread thread);
+    void *wake_context;
+    struct histogram *flush_times;
+    uint64_t (*clock_ns)(void *wake_context);
+    uint64_t (*wall_ns)(void *wake_context);
+    struct storage_term_run *runs; /* from recovery, for the caller; until close */
+    struct storage_configuration *configurations;
+    uint32_t configuration_count;
+
+    struct storage_loop loop;
+    struct storage_from_loop from_loop;
+    struct storage_install_handover install;
+    struct storage_snapshot_thread snapshots;
+    struct storage_journal_thread journal;
+    struct storage_from_journal from_journal;
+    struct storage_log_thread log;
+    struct storage_from_log from_log;
+
+    struct storage_shared shared;
+    struct storage_counters counters;
     struct storage_tables tables;
 };
 

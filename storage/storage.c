@@ -57,22 +57,23 @@ static uint64_t relocation_capacity_bytes(const struct storage *s, uint64_t live
 bool storage_persist_fits(struct storage *s, uint64_t entry_bytes)
 {
     /* The request queue must have capacity as well as the journal. */
-    uint64_t outstanding = s->ticket - atomic_load_explicit(&s->durable_ticket, memory_order_acquire);
+    uint64_t outstanding = s->loop.ticket - atomic_load_explicit(&s->from_journal.durable_ticket, memory_order_acquire);
     uint64_t parts = entry_bytes / entries_in_frame_max(s) + 2;
     if (outstanding + parts > STORAGE_REQUESTS_BUSY) return false;
 
     /* Space is used by frames that are written (up to `end`) and by requests that are still queued (submitted but
      * not `taken`). Load `taken` first: if the journal thread completes a frame between the two loads, the frame is
      * counted twice, which is safe. In the other order, the frame would not be counted at all. */
-    uint64_t taken = atomic_load_explicit(&s->taken_space_bytes, memory_order_acquire);
-    uint64_t end = atomic_load_explicit(&s->journal_end, memory_order_acquire);
+    uint64_t taken = atomic_load_explicit(&s->from_journal.taken_space_bytes, memory_order_acquire);
+    uint64_t end = atomic_load_explicit(&s->from_journal.journal_end, memory_order_acquire);
     uint64_t span = journal_span(&s->shape);
-    uint64_t used = end - atomic_load_explicit(&s->reclaimed, memory_order_relaxed) + s->submitted_space_bytes - taken;
+    uint64_t used = end - atomic_load_explicit(&s->from_log.reclaimed, memory_order_relaxed) +
+                    s->loop.submitted_space_bytes - taken;
 
     /* Entries that were published but not yet submitted will need space too. */
     struct ring_status ring;
     ring_status_read(s->ring, &ring);
-    uint64_t unsubmitted = ring.tail - s->submitted_pos; /* published in this iteration */
+    uint64_t unsubmitted = ring.tail - s->loop.submitted_pos; /* published in this iteration */
     used += journal_space_bytes(s, unsubmitted) + journal_space_bytes(s, entry_bytes);
 
     /* After these entries, there must still be space for two copies of all live entries, and for hard states.
@@ -82,7 +83,7 @@ bool storage_persist_fits(struct storage *s, uint64_t entry_bytes)
 
     /* Ask the log thread to free journal space. Normally new frames and commits wake that thread, but after this
      * rejection there may be neither. A new leader would then wait forever to append its first entry. */
-    if (!atomic_exchange(&s->space_wanted, true)) s->wake(s->wake_context, STORAGE_LOG);
+    if (!atomic_exchange(&s->from_loop.space_wanted, true)) s->wake(s->wake_context, STORAGE_LOG);
     return false;
 }
 
@@ -90,7 +91,7 @@ bool storage_persist_fits(struct storage *s, uint64_t entry_bytes)
  * that thread. */
 static void request_submit(struct storage *s, struct request *request)
 {
-    request->ticket = ++s->ticket;
+    request->ticket = ++s->loop.ticket;
 
     struct ring_status ring;
     ring_status_read(s->ring, &ring);
@@ -100,15 +101,15 @@ static void request_submit(struct storage *s, struct request *request)
     request->space_bytes = request->bytes + JOURNAL_OVERHEAD_BYTES;
     uint64_t reserved_copies = request->relocation ? 1 : 2;
     request->reserve_bytes = reserved_copies * relocation_capacity_bytes(s, ring.live_bytes);
-    s->submitted_space_bytes += request->space_bytes;
+    s->loop.submitted_space_bytes += request->space_bytes;
 
     /* move_pin() relies on ticket positions ascending. A relocation goes back to older positions, and so is pinned
      * separately, through relocation_pos. */
     bool has_new_entries = request->count != 0 && !request->relocation;
-    s->tickets[s->ticket % STORAGE_REQUESTS_MAX] =
-        (struct ticket){.persist_seq = s->persist_seq, .pos = has_new_entries ? request->pos : UINT64_MAX};
+    s->loop.tickets[s->loop.ticket % STORAGE_REQUESTS_MAX] =
+        (struct ticket){.persist_seq = s->loop.persist_seq, .pos = has_new_entries ? request->pos : UINT64_MAX};
 
-    bool pushed = mpsc_try_push(&s->requests, request);
+    bool pushed = mpsc_try_push(&s->from_loop.requests, request);
     lk_assert(pushed); /* the caller has asked storage_persist_fits() */
 }
 
@@ -136,11 +137,11 @@ static uint32_t submit_ranges(struct storage *s, struct request *request, raft_i
             request->count = (uint32_t)(range_last - first + 1);
 
             /* The persist is durable only when the last of the requests is. Earlier requests keep the previous seq. */
-            if (range_last == last) s->persist_seq = last_persist_seq;
+            if (range_last == last) s->loop.persist_seq = last_persist_seq;
             request->relocation_last = request->relocation && range_last == last;
             request_submit(s, request);
 
-            if (slot.pos + bytes > s->submitted_pos) s->submitted_pos = slot.pos + bytes;
+            if (slot.pos + bytes > s->loop.submitted_pos) s->loop.submitted_pos = slot.pos + bytes;
             request->has_hard_state = false; /* the first request has carried the hard state */
         }
         first = range_last + 1;
@@ -153,15 +154,15 @@ static uint32_t submit_ranges(struct storage *s, struct request *request, raft_i
  * thread is still writing them. */
 static void move_pin(struct storage *s)
 {
-    uint64_t durable = atomic_load_explicit(&s->durable_ticket, memory_order_acquire);
-    if (s->relocation_ticket != 0 && durable >= s->relocation_ticket) {
-        s->relocation_ticket = 0;
-        atomic_store_explicit(&s->relocation_queued, false, memory_order_release);
+    uint64_t durable = atomic_load_explicit(&s->from_journal.durable_ticket, memory_order_acquire);
+    if (s->loop.relocation_ticket != 0 && durable >= s->loop.relocation_ticket) {
+        s->loop.relocation_ticket = 0;
+        atomic_store_explicit(&s->from_loop.relocation_queued, false, memory_order_release);
     }
 
-    ring_pos pos = s->relocation_ticket != 0 ? s->relocation_pos : UINT64_MAX;
-    for (uint64_t t = durable + 1; t <= s->ticket; t++) {
-        ring_pos low = s->tickets[t % STORAGE_REQUESTS_MAX].pos;
+    ring_pos pos = s->loop.relocation_ticket != 0 ? s->loop.relocation_pos : UINT64_MAX;
+    for (uint64_t t = durable + 1; t <= s->loop.ticket; t++) {
+        ring_pos low = s->loop.tickets[t % STORAGE_REQUESTS_MAX].pos;
         if (low == UINT64_MAX) continue;
         if (low < pos) pos = low;
         break; /* later requests have higher positions */
@@ -186,24 +187,24 @@ void storage_submit_install(struct storage *s, const struct entry_base *base)
 
 void storage_persist(struct storage *s, const struct storage_persist *persist)
 {
-    lk_assert(persist->seq > s->persist_seq);
+    lk_assert(persist->seq > s->loop.persist_seq);
     lk_assert(persist->has_hard_state || persist->first != 0);
 
     struct request request = {
         .has_hard_state = persist->has_hard_state, .hard_state = persist->hard_state, .commit = persist->commit};
-    if (persist->has_hard_state) s->hard_state = persist->hard_state;
+    if (persist->has_hard_state) s->loop.hard_state = persist->hard_state;
 
     if (persist->first == 0) {
-        s->persist_seq = persist->seq;
+        s->loop.persist_seq = persist->seq;
         request_submit(s, &request);
     } else {
         lk_assert(persist->first <= persist->last);
 
         /* The range may overlap earlier persists, which truncates the log, but must not leave a gap. */
-        lk_assert(persist->first <= s->submitted_last + 1);
+        lk_assert(persist->first <= s->loop.submitted_last + 1);
         submit_ranges(s, &request, persist->first, persist->last, false, persist->seq);
-        s->submitted_last = persist->last;
-        s->submitted_crc = request.last_crc;
+        s->loop.submitted_last = persist->last;
+        s->loop.submitted_crc = request.last_crc;
     }
 
     move_pin(s);
@@ -213,36 +214,36 @@ void storage_persist(struct storage *s, const struct storage_persist *persist)
 uint64_t storage_persisted(const struct storage *s)
 {
     /* acquire: pairs with the release store after the flush. */
-    uint64_t durable = atomic_load_explicit(&s->durable_ticket, memory_order_acquire);
-    return s->tickets[durable % STORAGE_REQUESTS_MAX].persist_seq;
+    uint64_t durable = atomic_load_explicit(&s->from_journal.durable_ticket, memory_order_acquire);
+    return s->loop.tickets[durable % STORAGE_REQUESTS_MAX].persist_seq;
 }
 
 /* --- commit and reclaim ----------------------------------------------------------------------------------------- */
 
 void storage_commit(struct storage *s, raft_index commit)
 {
-    if (commit <= atomic_load_explicit(&s->commit, memory_order_relaxed)) return;
+    if (commit <= atomic_load_explicit(&s->from_loop.commit, memory_order_relaxed)) return;
 
     ring_commit(s->ring, commit);
     const struct ring_slot slot = ring_held(s->ring, commit);
 
     /* Store commit, then read log_idle; entries_work() does the reverse. With seq_cst on both sides, at least one
      * thread sees the other's store, so no wake-up is lost. */
-    atomic_store(&s->commit, commit);
+    atomic_store(&s->from_loop.commit, commit);
 
     /* The log thread is either idle, and sleeps until woken, or is waiting with a timeout for more entries to batch.
      * In the second case, wake the thread early only when a large batch is ready, which saves a wake-up for every
      * commit. */
-    bool enough = slot.pos + slot.bytes - s->log_woken_pos >= storage_enough_bytes(s);
-    if (!atomic_exchange(&s->log_idle, false) && !enough) return;
+    bool enough = slot.pos + slot.bytes - s->loop.log_woken_pos >= storage_enough_bytes(s);
+    if (!atomic_exchange(&s->from_log.log_idle, false) && !enough) return;
 
-    s->log_woken_pos = slot.pos + slot.bytes;
+    s->loop.log_woken_pos = slot.pos + slot.bytes;
     s->wake(s->wake_context, STORAGE_LOG);
 }
 
 raft_index storage_stored(const struct storage *s)
 {
-    return atomic_load_explicit(&s->stored, memory_order_acquire);
+    return atomic_load_explicit(&s->from_log.stored, memory_order_acquire);
 }
 
 /* How many journal bytes a relocation would free. */
@@ -250,8 +251,8 @@ static uint64_t relocation_frees(const struct storage *s)
 {
     struct ring_status ring;
     ring_status_read(s->ring, &ring);
-    uint64_t used = atomic_load_explicit(&s->journal_end, memory_order_acquire) -
-                    atomic_load_explicit(&s->reclaimed, memory_order_relaxed);
+    uint64_t used = atomic_load_explicit(&s->from_journal.journal_end, memory_order_acquire) -
+                    atomic_load_explicit(&s->from_log.reclaimed, memory_order_relaxed);
     uint64_t needed = relocation_capacity_bytes(s, ring.live_bytes);
     return used > needed ? used - needed : 0;
 }
@@ -263,48 +264,48 @@ static uint64_t relocation_frees(const struct storage *s)
  * the relocation cannot begin yet, relocation_wanted stays set and the next loop iteration tries again. */
 static void storage_relocate(struct storage *s)
 {
-    if (s->relocation_ticket != 0 || s->install.begun) return;
+    if (s->loop.relocation_ticket != 0 || s->install.begun) return;
 
     raft_index stored = storage_stored(s);
     struct request request = {.has_hard_state = true,
-                              .hard_state = s->hard_state,
-                              .commit = atomic_load_explicit(&s->commit, memory_order_relaxed),
+                              .hard_state = s->loop.hard_state,
+                              .commit = atomic_load_explicit(&s->from_loop.commit, memory_order_relaxed),
                               .relocation = true};
 
     /* The copies come from the ring, so the ring must match the submitted log. If this loop iteration has published
      * entries without submitting them yet, retry in the next one. */
     struct entry_base last = ring_last(s->ring);
-    if (last.index != s->submitted_last || last.crc != s->submitted_crc) return;
+    if (last.index != s->loop.submitted_last || last.crc != s->loop.submitted_crc) return;
     if (stored >= last.index) { /* no live entries: the checkpoint can move without a relocation */
-        atomic_store_explicit(&s->relocation_wanted, false, memory_order_relaxed);
+        atomic_store_explicit(&s->from_log.relocation_wanted, false, memory_order_relaxed);
         return;
     }
 
     /* A relocation is queued as a whole, so count its requests first and check that the queue can take them. */
     const struct ring_slot slot = ring_held(s->ring, stored + 1);
-    uint64_t outstanding = s->ticket - atomic_load_explicit(&s->durable_ticket, memory_order_acquire);
-    uint32_t parts = submit_ranges(s, &request, stored + 1, s->submitted_last, true, s->persist_seq);
+    uint64_t outstanding = s->loop.ticket - atomic_load_explicit(&s->from_journal.durable_ticket, memory_order_acquire);
+    uint32_t parts = submit_ranges(s, &request, stored + 1, s->loop.submitted_last, true, s->loop.persist_seq);
     if (outstanding + parts > STORAGE_REQUESTS_BUSY) return; /* try again when requests complete */
 
     /* If nearly everything in the journal is live, copying frees too little to be worthwhile, unless the journal
      * thread is blocked. */
-    atomic_store_explicit(&s->relocation_wanted, false, memory_order_relaxed);
-    bool journal_waits = atomic_load(&s->journal_waits);
+    atomic_store_explicit(&s->from_log.relocation_wanted, false, memory_order_relaxed);
+    bool journal_waits = atomic_load(&s->from_journal.journal_waits);
     if (!journal_waits && relocation_frees(s) < journal_span(&s->shape) / 16) return;
 
-    s->relocation_pos = slot.pos;
-    s->relocation_ticket = s->ticket + parts;
-    atomic_fetch_add_explicit(&s->relocations, 1, memory_order_relaxed);
-    submit_ranges(s, &request, stored + 1, s->submitted_last, false, s->persist_seq);
+    s->loop.relocation_pos = slot.pos;
+    s->loop.relocation_ticket = s->loop.ticket + parts;
+    atomic_fetch_add_explicit(&s->counters.relocations, 1, memory_order_relaxed);
+    submit_ranges(s, &request, stored + 1, s->loop.submitted_last, false, s->loop.persist_seq);
 
-    atomic_store_explicit(&s->relocation_queued, true, memory_order_release);
+    atomic_store_explicit(&s->from_loop.relocation_queued, true, memory_order_release);
     s->wake(s->wake_context, STORAGE_JOURNAL);
 }
 
 void storage_reclaim(struct storage *s)
 {
     move_pin(s);
-    if (atomic_load_explicit(&s->relocation_wanted, memory_order_acquire)) {
+    if (atomic_load_explicit(&s->from_log.relocation_wanted, memory_order_acquire)) {
         storage_relocate(s);
         move_pin(s); /* the relocation reads entries that may be older than the pin */
     }
@@ -316,8 +317,8 @@ void storage_reclaim(struct storage *s)
 
 int storage_failed(const struct storage *s, const char **why)
 {
-    int error = atomic_load_explicit(&s->failed, memory_order_acquire);
-    if (error != 0 && why != NULL) *why = atomic_load_explicit(&s->failed_why, memory_order_relaxed);
+    int error = atomic_load_explicit(&s->shared.failed, memory_order_acquire);
+    if (error != 0 && why != NULL) *why = atomic_load_explicit(&s->shared.failed_why, memory_order_relaxed);
     return error;
 }
 
@@ -325,32 +326,32 @@ void storage_status_read(const struct storage *s, struct storage_status *ret)
 {
     *ret = (struct storage_status){
         .stored = storage_stored(s),
-        .flushes = atomic_load_explicit(&s->flushes, memory_order_relaxed),
-        .entries = atomic_load_explicit(&s->entry_count, memory_order_relaxed),
-        .bytes = atomic_load_explicit(&s->entry_bytes, memory_order_relaxed),
-        .transactions = atomic_load_explicit(&s->transactions, memory_order_relaxed),
-        .relocations = atomic_load_explicit(&s->relocations, memory_order_relaxed),
-        .base = atomic_load_explicit(&s->base_index, memory_order_relaxed),
-        .snapshot = atomic_load_explicit(&s->snapshot_index, memory_order_relaxed),
-        .snapshot_bytes = atomic_load_explicit(&s->snapshot_bytes, memory_order_relaxed),
-        .snapshot_ns = atomic_load_explicit(&s->snapshot_ns, memory_order_relaxed),
-        .log_bytes = atomic_load_explicit(&s->entries_bytes, memory_order_relaxed),
-        .snapshots = atomic_load_explicit(&s->snapshots, memory_order_relaxed),
-        .installs = atomic_load_explicit(&s->installs, memory_order_relaxed),
-        .install_full = atomic_load_explicit(&s->install_full, memory_order_relaxed),
-        .snapshot_failed = atomic_load_explicit(&s->snapshot_failed, memory_order_relaxed),
+        .flushes = atomic_load_explicit(&s->counters.flushes, memory_order_relaxed),
+        .entries = atomic_load_explicit(&s->counters.entry_count, memory_order_relaxed),
+        .bytes = atomic_load_explicit(&s->counters.entry_bytes, memory_order_relaxed),
+        .transactions = atomic_load_explicit(&s->counters.transactions, memory_order_relaxed),
+        .relocations = atomic_load_explicit(&s->counters.relocations, memory_order_relaxed),
+        .base = atomic_load_explicit(&s->from_log.base_index, memory_order_relaxed),
+        .snapshot = atomic_load_explicit(&s->from_log.snapshot_index, memory_order_relaxed),
+        .snapshot_bytes = atomic_load_explicit(&s->from_log.snapshot_bytes, memory_order_relaxed),
+        .snapshot_ns = atomic_load_explicit(&s->from_log.snapshot_ns, memory_order_relaxed),
+        .log_bytes = atomic_load_explicit(&s->from_log.entries_bytes, memory_order_relaxed),
+        .snapshots = atomic_load_explicit(&s->counters.snapshots, memory_order_relaxed),
+        .installs = atomic_load_explicit(&s->counters.installs, memory_order_relaxed),
+        .install_full = atomic_load_explicit(&s->from_log.install_full, memory_order_relaxed),
+        .snapshot_failed = atomic_load_explicit(&s->shared.snapshot_failed, memory_order_relaxed),
         .journal_bytes = s->shape.bytes,
-        .journal_used_bytes = atomic_load_explicit(&s->journal_end, memory_order_relaxed) -
-                              atomic_load_explicit(&s->reclaimed, memory_order_relaxed),
-        .journal_full = atomic_load_explicit(&s->journal_full, memory_order_relaxed),
-        .log_stalled = atomic_load_explicit(&s->log_stalled, memory_order_relaxed),
-        .space_bytes = atomic_load_explicit(&s->space_bytes, memory_order_relaxed),
-        .log_over_budget = atomic_load_explicit(&s->log_over_budget, memory_order_relaxed),
-        .keeps_whole_log = atomic_load_explicit(&s->keeps_whole_log, memory_order_relaxed),
+        .journal_used_bytes = atomic_load_explicit(&s->from_journal.journal_end, memory_order_relaxed) -
+                              atomic_load_explicit(&s->from_log.reclaimed, memory_order_relaxed),
+        .journal_full = atomic_load_explicit(&s->from_journal.journal_full, memory_order_relaxed),
+        .log_stalled = atomic_load_explicit(&s->from_log.log_stalled, memory_order_relaxed),
+        .space_bytes = atomic_load_explicit(&s->from_log.space_bytes, memory_order_relaxed),
+        .log_over_budget = atomic_load_explicit(&s->from_log.log_over_budget, memory_order_relaxed),
+        .keeps_whole_log = atomic_load_explicit(&s->from_log.keeps_whole_log, memory_order_relaxed),
     };
 
     /* A corruption mark can outlive the data. Report the mark only until a newer snapshot has replaced that data. */
-    raft_index entry = atomic_load_explicit(&s->corrupt_entry, memory_order_relaxed);
+    raft_index entry = atomic_load_explicit(&s->shared.corrupt_entry, memory_order_relaxed);
     if (storage_snapshot_is_corrupt(s, ret->snapshot)) ret->corrupt_snapshot = ret->snapshot;
     if (entry > ret->base) ret->corrupt_entry = entry;
 
@@ -401,7 +402,7 @@ void storage_read_end(struct storage_reader *reader)
 
 bool storage_snapshot_is_corrupt(const struct storage *s, raft_index index)
 {
-    return index != 0 && atomic_load_explicit(&s->corrupt_snapshot, memory_order_relaxed) == index;
+    return index != 0 && atomic_load_explicit(&s->shared.corrupt_snapshot, memory_order_relaxed) == index;
 }
 
 /* Record that a reader found the snapshot or entry `index` corrupt or unreadable. The loop then requests a new
@@ -428,7 +429,7 @@ static int reader_error(struct storage *s, int rc)
 static bool is_gone(const struct storage *s, raft_index index)
 {
     /* acquire: pairs with the release before the transaction that erases it. */
-    return index <= atomic_load_explicit(&s->base_index, memory_order_acquire);
+    return index <= atomic_load_explicit(&s->from_log.base_index, memory_order_acquire);
 }
 
 /* Read and verify an entry. The start has not followed the chain of checksums before the snapshot, so such an entry
@@ -438,7 +439,7 @@ static int reader_entry_read(struct storage_reader *reader, raft_index index, co
 {
     const struct storage *s = reader->storage;
     int rc = table_entry_read(s->kv, reader->txn, index, ret_entry, ret_header);
-    if (index >= atomic_load_explicit(&s->snapshot_index, memory_order_relaxed)) return rc;
+    if (index >= atomic_load_explicit(&s->from_log.snapshot_index, memory_order_relaxed)) return rc;
     if (rc != 0) return rc == LOCKSTEP_EVERSION ? LOCKSTEP_ECORRUPT : rc;
 
     const void *value = NULL;
@@ -474,7 +475,7 @@ int storage_read(struct storage_reader *reader, raft_index index, const uint8_t 
     int rc = reader_entry_read(reader, index, ret_entry, ret_header);
     if (rc == LOCKSTEP_ENOTFOUND && is_gone(s, index)) return LOCKSTEP_EGONE; /* compacted in the meantime */
     if (rc == LOCKSTEP_ENOTFOUND) rc = LOCKSTEP_ECORRUPT;                     /* a gap is corruption, not the end */
-    if (rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_EIO) corruption_note(s, &s->corrupt_entry, index);
+    if (rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_EIO) corruption_note(s, &s->shared.corrupt_entry, index);
     return rc;
 }
 
@@ -538,9 +539,9 @@ int storage_configuration_at(struct storage_reader *reader, raft_index at, struc
 static int snapshot_newest(struct storage_reader *reader, struct storage_snapshot *ret)
 {
     struct storage *s = reader->storage;
-    pthread_mutex_lock(&s->newest_lock);
-    *ret = s->newest;
-    pthread_mutex_unlock(&s->newest_lock);
+    pthread_mutex_lock(&s->shared.newest_lock);
+    *ret = s->shared.newest;
+    pthread_mutex_unlock(&s->shared.newest_lock);
     return ret->base.index != 0 ? 0 : LOCKSTEP_ENOTFOUND;
 }
 
@@ -576,7 +577,7 @@ int storage_chunk_read(struct storage_reader *reader, enum storage_which which, 
     struct snapshot_file *file = NULL;
     struct snapshot_file_header header;
     bool newest = which == STORAGE_SNAPSHOT_NEWEST;
-    raft_index index = atomic_load_explicit(&s->snapshot_index, memory_order_relaxed); /* or a newer one */
+    raft_index index = atomic_load_explicit(&s->from_log.snapshot_index, memory_order_relaxed); /* or a newer one */
     if (newest && storage_snapshot_is_corrupt(s, index)) return LOCKSTEP_ECORRUPT;
 
     const char *name = which == STORAGE_SNAPSHOT_WRITTEN ? SNAPSHOT_NAME_TAKEN : SNAPSHOT_NAME_INCOMING;
@@ -588,14 +589,15 @@ int storage_chunk_read(struct storage_reader *reader, enum storage_which which, 
         *ret_snapshot = header.is;
     }
 
-    if (newest && (rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_EIO)) corruption_note(s, &s->corrupt_snapshot, index);
+    if (newest && (rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_EIO))
+        corruption_note(s, &s->shared.corrupt_snapshot, index);
     return rc;
 }
 
 int storage_pin_open(struct storage_reader *reader, struct storage_pin *ret)
 {
     struct storage *s = reader->storage;
-    raft_index index = atomic_load_explicit(&s->snapshot_index, memory_order_relaxed); /* or a newer one */
+    raft_index index = atomic_load_explicit(&s->from_log.snapshot_index, memory_order_relaxed); /* or a newer one */
     if (storage_snapshot_is_corrupt(s, index)) return LOCKSTEP_ECORRUPT;
 
     struct snapshot_file *file = NULL;
@@ -609,7 +611,7 @@ int storage_pin_open(struct storage_reader *reader, struct storage_pin *ret)
         rc = newest_open(reader, &file, &header);
     } while (rc == 0 && storage_manifest_of(s, STORAGE_SNAPSHOT_NEWEST, &header.is, &manifest) != 0);
 
-    if (rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_EIO) corruption_note(s, &s->corrupt_snapshot, index);
+    if (rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_EIO) corruption_note(s, &s->shared.corrupt_snapshot, index);
     if (rc == 0) *ret = (struct storage_pin){file, header.is, header.chunk_bytes, manifest, s};
     return rc;
 }
@@ -620,7 +622,8 @@ int storage_pin_read(struct storage *s, const struct storage_pin *pin, uint64_t 
 
     const struct snapshot_file_header header = {.is = pin->is, .chunk_bytes = pin->chunk_bytes};
     int rc = snapshot_file_read(pin->file, &header, offset, to, ret_count);
-    if (rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_EIO) corruption_note(s, &s->corrupt_snapshot, pin->is.base.index);
+    if (rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_EIO)
+        corruption_note(s, &s->shared.corrupt_snapshot, pin->is.base.index);
     return rc;
 }
 

@@ -53,7 +53,7 @@ bool storage_compaction_apply(const struct table_compaction *c, struct manifest 
 
 bool storage_compacts_fully(const struct storage *s)
 {
-    pthread_mutex_t *lock = (pthread_mutex_t *)(uintptr_t)&s->newest_lock;
+    pthread_mutex_t *lock = (pthread_mutex_t *)(uintptr_t)&s->shared.newest_lock;
 
     pthread_mutex_lock(lock);
     const bool compacts_fully = s->tables.compacts_fully;
@@ -97,10 +97,11 @@ static uint64_t compaction_backlog_bytes(const struct table_compaction *c)
     return c->progress.is_done ? 0 : c->due_bytes - MIN(c->progress.read_bytes, c->due_bytes);
 }
 
-static uint64_t compactions_backlog_bytes(const struct storage_tables *t)
+static uint64_t compactions_backlog_bytes(const struct storage *s)
 {
     uint64_t bytes = 0;
-    for (size_t i = 0; i < t->compaction_count; i++) bytes += compaction_backlog_bytes(&t->compactions[i]);
+    for (size_t i = 0; i < s->snapshots.compaction_count; i++)
+        bytes += compaction_backlog_bytes(&s->snapshots.compactions[i]);
     return bytes;
 }
 
@@ -108,14 +109,14 @@ static uint64_t compactions_backlog_bytes(const struct storage_tables *t)
 static void compactions_show_backlog(struct storage *s)
 {
     struct storage_tables *t = &s->tables;
-    const uint64_t backlog_bytes = compactions_backlog_bytes(t);
-    const uint64_t steps = howmany(backlog_bytes * TABLES_BACKLOG_STEPS, MAX(t->backlog_bytes_max, 1));
+    const uint64_t backlog_bytes = compactions_backlog_bytes(s);
+    const uint64_t steps = howmany(backlog_bytes * TABLES_BACKLOG_STEPS, MAX(s->snapshots.backlog_bytes_max, 1));
 
-    pthread_mutex_lock(&s->newest_lock);
+    pthread_mutex_lock(&s->shared.newest_lock);
     const bool has_changed = t->counts.backlog_steps != steps;
     t->counts.backlog_steps = (uint32_t)steps;
-    t->counts.is_compacting = t->compaction_count > 0;
-    pthread_mutex_unlock(&s->newest_lock);
+    t->counts.is_compacting = s->snapshots.compaction_count > 0;
+    pthread_mutex_unlock(&s->shared.newest_lock);
 
     if (has_changed) s->wake(s->wake_context, STORAGE_LOOP);
 }
@@ -140,27 +141,28 @@ static double compaction_share(const struct table_compaction *c, const struct ma
 
 void storage_compactions_charge(struct storage *s, const struct manifest *next)
 {
-    struct storage_tables *t = &s->tables;
     const uint64_t free_bytes = storage_free_bytes(s);
 
-    for (struct table_compaction *c = t->compactions; c < t->compactions + t->compaction_count; c++) {
+    for (struct table_compaction *c = s->snapshots.compactions;
+         c < s->snapshots.compactions + s->snapshots.compaction_count; c++) {
         const double share = compaction_share(c, next, free_bytes);
         const uint64_t share_bytes = (uint64_t)(share * (double)c->total_bytes);
         c->due_bytes = MIN(c->due_bytes + share_bytes, c->total_bytes);
     }
 
-    t->backlog_bytes_max = compactions_backlog_bytes(t);
+    s->snapshots.backlog_bytes_max = compactions_backlog_bytes(s);
     compactions_show_backlog(s);
 }
 
 /* The compaction to advance: the one with the least work left, preferably among those that delay a flush. */
-static struct table_compaction *compactions_most_pressing(struct storage_tables *t)
+static struct table_compaction *compactions_most_pressing(struct storage *s)
 {
-    const bool has_backlog = compactions_backlog_bytes(t) > 0;
+    const bool has_backlog = compactions_backlog_bytes(s) > 0;
     struct table_compaction *chosen = NULL;
     uint64_t least_bytes = UINT64_MAX;
 
-    for (struct table_compaction *c = t->compactions; c < t->compactions + t->compaction_count; c++) {
+    for (struct table_compaction *c = s->snapshots.compactions;
+         c < s->snapshots.compactions + s->snapshots.compaction_count; c++) {
         const uint64_t left_bytes = c->total_bytes - c->progress.read_bytes;
         if (has_backlog && compaction_backlog_bytes(c) == 0) continue;
         if (chosen != NULL && left_bytes >= least_bytes) continue;
@@ -180,19 +182,17 @@ static void compaction_end(struct storage *s, struct table_compaction *c)
     lsm_compaction_close(c->work);
     storage_table_release(s, c->output_id);
 
-    pthread_mutex_lock(&s->newest_lock);
+    pthread_mutex_lock(&s->shared.newest_lock);
     storage_manifest_replace_locked(s, &c->inputs, NULL);
     if (c->is_full) t->compacts_fully = false;
-    pthread_mutex_unlock(&s->newest_lock);
+    pthread_mutex_unlock(&s->shared.newest_lock);
 
-    *c = t->compactions[--t->compaction_count];
+    *c = s->snapshots.compactions[--s->snapshots.compaction_count];
     s->wake(s->wake_context, STORAGE_LOOP);
 }
 
 static void compaction_fail(struct storage *s, struct table_compaction *c, int rc, uint64_t now_ns)
 {
-    struct storage_tables *t = &s->tables;
-
     /* With wrong totals, all checksums are right, so no check could tell which input is to blame. */
     const bool blames_inputs = rc != LOCKSTEP_ENOSPC && rc != LOCKSTEP_ENOMEM && rc != LOCKSTEP_EIO;
     for (size_t i = 0; blames_inputs && i < c->inputs.count; i++)
@@ -200,8 +200,8 @@ static void compaction_fail(struct storage *s, struct table_compaction *c, int r
     if (!blames_inputs) (void)storage_file_error(s, rc);
 
     /* Much smaller compactions may still succeed, and keep the number of tables down. */
-    t->output_bytes_max = MIN(t->output_bytes_max, c->progress.written_bytes) / 2;
-    t->retry_ns = now_ns + COMPACTION_RETRY_NS;
+    s->snapshots.output_bytes_max = MIN(s->snapshots.output_bytes_max, c->progress.written_bytes) / 2;
+    s->snapshots.retry_ns = now_ns + COMPACTION_RETRY_NS;
     compaction_end(s, c);
 }
 
@@ -223,9 +223,10 @@ static size_t compaction_first_trusted(const struct storage *s)
     return first;
 }
 
-static bool compactions_have_input(const struct storage_tables *t, uint64_t id)
+static bool compactions_have_input(const struct storage *s, uint64_t id)
 {
-    for (const struct table_compaction *c = t->compactions; c < t->compactions + t->compaction_count; c++)
+    for (const struct table_compaction *c = s->snapshots.compactions;
+         c < s->snapshots.compactions + s->snapshots.compaction_count; c++)
         for (size_t i = 0; i < c->inputs.count; i++)
             if (c->inputs.tables[i].id == id) return true;
     return false;
@@ -257,11 +258,11 @@ bool storage_compaction_goes_first(struct storage *s, const struct manifest *nex
     if (after_bytes >= compaction_output_bytes(next) || status.corrupt_id != 0) return false;
 
     /* If the compaction has failed even with all the space, only deletions can help, and they need flushes. */
-    pthread_mutex_lock(&s->newest_lock);
-    const bool has_failed = t->flush_lacks_space && t->output_bytes_max != UINT64_MAX;
+    pthread_mutex_lock(&s->shared.newest_lock);
+    const bool has_failed = t->flush_lacks_space && s->snapshots.output_bytes_max != UINT64_MAX;
     const bool fits = compaction_output_bytes(&t->newest) <= before_bytes;
     const bool frees_space = compaction_garbage_bytes(&t->newest) > 0;
-    pthread_mutex_unlock(&s->newest_lock);
+    pthread_mutex_unlock(&s->shared.newest_lock);
 
     return fits && frees_space && !has_failed;
 }
@@ -284,7 +285,7 @@ static struct table_range compaction_choose_partial(const struct storage *s, siz
 
     for (size_t first = compaction_first_trusted(s), end; first < m->count; first = end + 1) {
         end = first;
-        while (end < m->count && !compactions_have_input(t, m->tables[end].id)) end++;
+        while (end < m->count && !compactions_have_input(s, m->tables[end].id)) end++;
 
         const size_t oldest = end - MIN(end - first, INPUTS_MAX);
         const size_t chosen = lsm_compaction_choose(m->tables, oldest, end, slots, space_bytes);
@@ -305,7 +306,8 @@ static struct table_range compaction_choose(const struct storage *s, uint64_t fr
 
     /* Dropping the running compactions returns their space. */
     uint64_t written_bytes = 0;
-    for (size_t i = 0; i < t->compaction_count; i++) written_bytes += t->compactions[i].progress.written_bytes;
+    for (size_t i = 0; i < s->snapshots.compaction_count; i++)
+        written_bytes += s->snapshots.compactions[i].progress.written_bytes;
     const uint64_t all_space_bytes = space_bytes + MIN(written_bytes, limit_bytes - space_bytes);
 
     const bool is_possible = m->count > 0 && !t->compacts_fully && compaction_first_trusted(s) == 0;
@@ -319,19 +321,19 @@ static struct table_range compaction_choose(const struct storage *s, uint64_t fr
     if (m->count <= INPUTS_MAX || is_nearly_full) return all;
 
     const struct table_range partial = compaction_choose_partial(s, INPUTS_MAX, space_bytes);
-    return partial.first < partial.end || t->compaction_count > 0 ? partial : all;
+    return partial.first < partial.end || s->snapshots.compaction_count > 0 ? partial : all;
 }
 
 /* The caller holds newest_lock. */
 static void compaction_begin(struct storage *s, struct table_range range, uint64_t wall_ns)
 {
     struct storage_tables *t = &s->tables;
-    lk_assert(t->compaction_count < TABLE_COMPACTIONS_MAX);
+    lk_assert(s->snapshots.compaction_count < TABLE_COMPACTIONS_MAX);
 
     struct manifest inputs = {.count = range.end - range.first, .state = t->newest.state};
     memcpy(inputs.tables, &t->newest.tables[range.first], inputs.count * sizeof *inputs.tables);
 
-    struct table_compaction *c = &t->compactions[t->compaction_count++];
+    struct table_compaction *c = &s->snapshots.compactions[s->snapshots.compaction_count++];
     *c = (struct table_compaction){.is_full = inputs.count == t->newest.count,
                                    .began_ns = wall_ns,
                                    .total_bytes = lsm_stream_bytes_max(compaction_input_totals(&inputs))};
@@ -344,16 +346,17 @@ static void compaction_begin(struct storage *s, struct table_range range, uint64
 static struct table_compaction *compactions_plan(struct storage *s, uint64_t free_bytes, uint64_t wall_ns)
 {
     struct storage_tables *t = &s->tables;
-    for (struct table_compaction *c = t->compactions; c < t->compactions + t->compaction_count; c++)
+    for (struct table_compaction *c = s->snapshots.compactions;
+         c < s->snapshots.compactions + s->snapshots.compaction_count; c++)
         if (c->progress.is_done || compaction_locate(&c->inputs, &t->newest) == t->newest.count) return c;
 
-    const struct table_range range = compaction_choose(s, free_bytes, t->output_bytes_max, wall_ns);
-    if (t->compaction_count == 0)
+    const struct table_range range = compaction_choose(s, free_bytes, s->snapshots.output_bytes_max, wall_ns);
+    if (s->snapshots.compaction_count == 0)
         t->counts.compaction_full = range.first > compaction_choose(s, UINT64_MAX, UINT64_MAX, wall_ns).first;
     if (range.first == range.end) return NULL;
 
     const bool is_full = range.end - range.first == t->newest.count;
-    if (is_full && t->compaction_count > 0) return &t->compactions[0];
+    if (is_full && s->snapshots.compaction_count > 0) return &s->snapshots.compactions[0];
 
     compaction_begin(s, range, wall_ns);
     return NULL;
@@ -384,11 +387,11 @@ static void compaction_advance(struct storage *s, struct table_compaction *c, ui
         return;
     }
 
-    pthread_mutex_lock(&s->newest_lock);
+    pthread_mutex_lock(&s->shared.newest_lock);
     t->counts.compacted_bytes += c->progress.written_bytes - written_before;
     storage_table_find(s, c->output_id)->info.file_bytes = c->progress.written_bytes;
     if (c->progress.is_done) t->finished = c;
-    pthread_mutex_unlock(&s->newest_lock);
+    pthread_mutex_unlock(&s->shared.newest_lock);
 
     if (c->progress.is_done) s->wake(s->wake_context, STORAGE_LOG);
 }
@@ -397,20 +400,20 @@ static void compaction_advance(struct storage *s, struct table_compaction *c, ui
 static bool compactions_step(struct storage *s, uint64_t now_ns, uint64_t wall_ns)
 {
     struct storage_tables *t = &s->tables;
-    if (now_ns >= t->retry_ns) t->output_bytes_max = UINT64_MAX;
+    if (now_ns >= s->snapshots.retry_ns) s->snapshots.output_bytes_max = UINT64_MAX;
 
     const uint64_t free_bytes = storage_free_bytes(s);
 
-    pthread_mutex_lock(&s->newest_lock);
+    pthread_mutex_lock(&s->shared.newest_lock);
     const bool awaits_log = t->finished != NULL;
     struct table_compaction *over = awaits_log ? NULL : compactions_plan(s, free_bytes, wall_ns);
-    pthread_mutex_unlock(&s->newest_lock);
-    if (awaits_log || t->compaction_count == 0) return false;
+    pthread_mutex_unlock(&s->shared.newest_lock);
+    if (awaits_log || s->snapshots.compaction_count == 0) return false;
 
     if (over != NULL)
         compaction_end(s, over);
     else
-        compaction_advance(s, compactions_most_pressing(t), now_ns);
+        compaction_advance(s, compactions_most_pressing(s), now_ns);
 
     compactions_show_backlog(s);
     return true;
@@ -418,7 +421,7 @@ static bool compactions_step(struct storage *s, uint64_t now_ns, uint64_t wall_n
 
 uint64_t storage_tables_work(struct storage *s, uint64_t cache_bytes, uint64_t now_ns)
 {
-    if (!s->tables.is_used || s->failed != 0) return UINT64_MAX;
+    if (!s->tables.is_used || s->shared.failed != 0) return UINT64_MAX;
     if (storage_tables_delete_step(s)) return 0;
 
     const uint64_t wall_ns = storage_wall_ns(s);

@@ -14,13 +14,13 @@
 void storage_tables_scrub_if_due(struct storage *s, uint64_t wall_ns)
 {
     struct storage_tables *t = &s->tables;
-    if (t->scrub_ns == 0) t->scrub_ns = wall_ns;
-    if (!storage_period_has_changed(s, SCRUB_INTERVAL_NS, t->scrub_ns, wall_ns)) return;
-    t->scrub_ns = wall_ns;
+    if (s->snapshots.scrub_ns == 0) s->snapshots.scrub_ns = wall_ns;
+    if (!storage_period_has_changed(s, SCRUB_INTERVAL_NS, s->snapshots.scrub_ns, wall_ns)) return;
+    s->snapshots.scrub_ns = wall_ns;
 
-    pthread_mutex_lock(&s->newest_lock);
+    pthread_mutex_lock(&s->shared.newest_lock);
     for (size_t i = 0; i < t->newest.count; i++) storage_table_find(s, t->newest.tables[i].id)->awaits_scrub = true;
-    pthread_mutex_unlock(&s->newest_lock);
+    pthread_mutex_unlock(&s->shared.newest_lock);
 }
 
 /* The id is 0 if no file is suspect. */
@@ -28,10 +28,10 @@ static struct sstable_info scan_find_suspect(struct storage *s)
 {
     struct sstable_info suspect = {0};
 
-    pthread_mutex_lock(&s->newest_lock);
+    pthread_mutex_lock(&s->shared.newest_lock);
     for (size_t i = 0; i < s->tables.file_count; i++)
         if (s->tables.files[i].health == TABLE_SUSPECT) suspect = s->tables.files[i].info;
-    pthread_mutex_unlock(&s->newest_lock);
+    pthread_mutex_unlock(&s->shared.newest_lock);
 
     return suspect;
 }
@@ -42,20 +42,20 @@ static struct sstable_info scan_find_unscrubbed(struct storage *s)
     const struct manifest *m = &s->tables.newest;
     struct sstable_info oldest = {0};
 
-    pthread_mutex_lock(&s->newest_lock);
+    pthread_mutex_lock(&s->shared.newest_lock);
     for (size_t i = 0; i < m->count && oldest.id == 0; i++)
         if (storage_table_find(s, m->tables[i].id)->awaits_scrub) oldest = m->tables[i];
-    pthread_mutex_unlock(&s->newest_lock);
+    pthread_mutex_unlock(&s->shared.newest_lock);
 
     return oldest;
 }
 
 static void scan_note_scrubbed(struct storage *s, uint64_t id)
 {
-    pthread_mutex_lock(&s->newest_lock);
+    pthread_mutex_lock(&s->shared.newest_lock);
     struct table_file *file = storage_table_find(s, id);
     if (file != NULL) file->awaits_scrub = false;
-    pthread_mutex_unlock(&s->newest_lock);
+    pthread_mutex_unlock(&s->shared.newest_lock);
 }
 
 /* Every second, the inaccessible files are tried again in the order of their ids. The id is 0 if none is due. */
@@ -63,18 +63,18 @@ static struct sstable_info scan_next_inaccessible(struct storage *s, uint64_t no
 {
     struct storage_tables *t = &s->tables;
     struct sstable_info next = {0};
-    if (now_ns < t->reopen_ns) return next;
+    if (now_ns < s->snapshots.reopen_ns) return next;
 
-    pthread_mutex_lock(&s->newest_lock);
+    pthread_mutex_lock(&s->shared.newest_lock);
     for (size_t i = 0; i < t->file_count; i++) {
         const struct table_file *file = &t->files[i];
-        if (file->health != TABLE_INACCESSIBLE || file->info.id <= t->reopened_id) continue;
+        if (file->health != TABLE_INACCESSIBLE || file->info.id <= s->snapshots.reopened_id) continue;
         if (next.id == 0 || file->info.id < next.id) next = file->info;
     }
-    pthread_mutex_unlock(&s->newest_lock);
+    pthread_mutex_unlock(&s->shared.newest_lock);
 
-    t->reopened_id = next.id;
-    if (next.id == 0) t->reopen_ns = now_ns + STORAGE_STALL_RETRY_NS;
+    s->snapshots.reopened_id = next.id;
+    if (next.id == 0) s->snapshots.reopen_ns = now_ns + STORAGE_STALL_RETRY_NS;
     return next;
 }
 
@@ -87,7 +87,7 @@ static void scan_end_check(struct table_check *check)
 /* The file to check in this step. The id is 0 if there is none. */
 static struct sstable_info scan_choose_check(struct storage *s, uint64_t now_ns)
 {
-    struct table_check *check = &s->tables.check;
+    struct table_check *check = &s->snapshots.check;
     if (check->table != NULL && !check->is_scrub) return *sstable_about(check->table);
 
     struct sstable_info info = scan_find_suspect(s);
@@ -104,7 +104,7 @@ static struct sstable_info scan_choose_check(struct storage *s, uint64_t now_ns)
 
 bool storage_tables_check_step(struct storage *s, uint64_t now_ns)
 {
-    struct table_check *check = &s->tables.check;
+    struct table_check *check = &s->snapshots.check;
     const struct sstable_info info = scan_choose_check(s, now_ns);
     if (info.id == 0) return false;
 
@@ -169,17 +169,17 @@ void storage_tables_cache_is_cold(struct storage *s)
  * that are in use. */
 static void scan_begin_again(struct storage *s, uint64_t cache_bytes)
 {
-    pthread_mutex_lock(&s->newest_lock);
+    pthread_mutex_lock(&s->shared.newest_lock);
     const struct manifest manifest = s->tables.newest;
-    pthread_mutex_unlock(&s->newest_lock);
+    pthread_mutex_unlock(&s->shared.newest_lock);
 
     if (storage_manifest_bytes(&manifest) <= cache_bytes)
-        s->tables.ahead = (struct table_read_ahead){.manifest = manifest};
+        s->snapshots.ahead = (struct table_read_ahead){.manifest = manifest};
 }
 
 bool storage_tables_read_ahead_step(struct storage *s, uint64_t cache_bytes)
 {
-    struct table_read_ahead *ahead = &s->tables.ahead;
+    struct table_read_ahead *ahead = &s->snapshots.ahead;
     if (ahead->file == NULL) {
         const bool is_over = ahead->visit == 2 * ahead->manifest.count || ahead->read_bytes >= cache_bytes;
         if (is_over) {

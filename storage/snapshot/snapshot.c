@@ -44,17 +44,17 @@ enum {
 
 static void taking_free(struct storage *s)
 {
-    snapshot_file_close(s->taking.file);
-    compress_close(s->taking.stream);
-    free(s->taking.chunk);
-    s->taking.file = NULL;
-    s->taking.stream = NULL;
-    s->taking.chunk = NULL;
+    snapshot_file_close(s->snapshots.taking.file);
+    compress_close(s->snapshots.taking.stream);
+    free(s->snapshots.taking.chunk);
+    s->snapshots.taking.file = NULL;
+    s->snapshots.taking.stream = NULL;
+    s->snapshots.taking.chunk = NULL;
 }
 
 void storage_snapshot_close(struct storage *s)
 {
-    snapshot_file_close(s->incoming.file);
+    snapshot_file_close(s->log.incoming.file);
     taking_free(s);
     storage_import_close(s);
 }
@@ -70,34 +70,36 @@ int storage_snapshot_begin(struct storage *s, const struct entry_base *base)
 {
     /* acquire: pairs with the release by which the log thread finishes the previous snapshot and frees the file's
      * name. */
-    if (atomic_load_explicit(&s->taken, memory_order_acquire) != TAKEN_NONE) return LOCKSTEP_EFULL;
+    if (atomic_load_explicit(&s->shared.taken, memory_order_acquire) != TAKEN_NONE) return LOCKSTEP_EFULL;
 
-    s->taking.chunk = malloc(s->chunk_bytes);
-    int rc = s->taking.chunk != NULL ? compress_open(&s->taking.stream) : LOCKSTEP_ENOMEM;
-    if (rc == 0) rc = snapshot_file_create(s->disk, s->directory, SNAPSHOT_NAME_TAKEN, &s->taking.file);
+    s->snapshots.taking.chunk = malloc(s->chunk_bytes);
+    int rc = s->snapshots.taking.chunk != NULL ? compress_open(&s->snapshots.taking.stream) : LOCKSTEP_ENOMEM;
+    if (rc == 0) rc = snapshot_file_create(s->disk, s->directory, SNAPSHOT_NAME_TAKEN, &s->snapshots.taking.file);
     if (rc != 0) {
         taking_free(s);
-        atomic_store_explicit(&s->snapshot_failed, true, memory_order_relaxed);
+        atomic_store_explicit(&s->shared.snapshot_failed, true, memory_order_relaxed);
         return storage_file_error(s, rc);
     }
 
-    s->taking.number = s->taking.count = 0;
-    s->taking.error = 0;
-    s->taking.is = (struct storage_snapshot){.base = *base};
-    atomic_store_explicit(&s->snapshot_failed, false, memory_order_relaxed);
-    atomic_store_explicit(&s->taken, TAKEN_WRITING, memory_order_relaxed);
+    s->snapshots.taking.number = s->snapshots.taking.count = 0;
+    s->snapshots.taking.error = 0;
+    s->snapshots.taking.is = (struct storage_snapshot){.base = *base};
+    atomic_store_explicit(&s->shared.snapshot_failed, false, memory_order_relaxed);
+    atomic_store_explicit(&s->shared.taken, TAKEN_WRITING, memory_order_relaxed);
     return 0;
 }
 
 /* Write the buffered chunk. Flushing each chunk keeps dirty pages from piling up and delaying the journal's flushes. */
 static int taken_chunk_write(struct storage *s)
 {
-    int rc = snapshot_file_write(s->taking.file, s->chunk_bytes, s->taking.number++, s->taking.chunk, s->taking.count);
-    s->taking.is.checksum = crc32c_extend(s->taking.is.checksum, s->taking.chunk, s->taking.count);
-    s->taking.is.bytes += s->taking.count;
-    s->taking.count = 0;
-    s->taken_bytes = s->taking.is.bytes;
-    return rc == 0 ? snapshot_file_flush(s->taking.file) : rc;
+    int rc = snapshot_file_write(s->snapshots.taking.file, s->chunk_bytes, s->snapshots.taking.number++,
+                                 s->snapshots.taking.chunk, s->snapshots.taking.count);
+    s->snapshots.taking.is.checksum =
+        crc32c_extend(s->snapshots.taking.is.checksum, s->snapshots.taking.chunk, s->snapshots.taking.count);
+    s->snapshots.taking.is.bytes += s->snapshots.taking.count;
+    s->snapshots.taking.count = 0;
+    s->shared.taken_bytes = s->snapshots.taking.is.bytes;
+    return rc == 0 ? snapshot_file_flush(s->snapshots.taking.file) : rc;
 }
 
 /* Compress the state machine's next bytes into chunks. end: these are the last bytes. */
@@ -108,9 +110,10 @@ static int taken_compress(struct storage *s, const void *bytes, size_t count, bo
     int rc = 0;
 
     while (rc == 0 && (end ? !ended : in.done < in.count)) {
-        struct compress_out out = {.bytes = s->taking.chunk, .capacity = s->chunk_bytes, .done = s->taking.count};
-        rc = compress_work(s->taking.stream, &in, &out, end, &ended);
-        s->taking.count = (uint32_t)out.done;
+        struct compress_out out = {
+            .bytes = s->snapshots.taking.chunk, .capacity = s->chunk_bytes, .done = s->snapshots.taking.count};
+        rc = compress_work(s->snapshots.taking.stream, &in, &out, end, &ended);
+        s->snapshots.taking.count = (uint32_t)out.done;
 
         bool chunk_complete = out.done == out.capacity || (ended && out.done > 0);
         if (rc == 0 && chunk_complete) rc = taken_chunk_write(s);
@@ -121,14 +124,14 @@ static int taken_compress(struct storage *s, const void *bytes, size_t count, bo
 
 int storage_snapshot_write(struct storage *s, const void *bytes, size_t count)
 {
-    if (s->taking.error == 0) s->taking.error = taken_compress(s, bytes, count, false);
-    return s->taking.error;
+    if (s->snapshots.taking.error == 0) s->snapshots.taking.error = taken_compress(s, bytes, count, false);
+    return s->snapshots.taking.error;
 }
 
 /* Write the last chunk and the header, and flush the file. */
 static int taken_finish(struct storage *s)
 {
-    const struct storage_snapshot *is = &s->taking.is;
+    const struct storage_snapshot *is = &s->snapshots.taking.is;
     int rc = taken_compress(s, NULL, 0, true);
     if (rc != 0) return rc;
 
@@ -137,63 +140,63 @@ static int taken_finish(struct storage *s)
         .version = FORMAT_WRITTEN(SNAPSHOT_FILE, FORMAT_LEVEL_MIN), .group = s->group, .is = *is};
     header.chunk_bytes = is->bytes < s->chunk_bytes ? (uint32_t)is->bytes : s->chunk_bytes;
 
-    rc = snapshot_file_write_header(s->taking.file, &header);
-    if (rc == 0) rc = snapshot_file_flush(s->taking.file);
+    rc = snapshot_file_write_header(s->snapshots.taking.file, &header);
+    if (rc == 0) rc = snapshot_file_flush(s->snapshots.taking.file);
     return storage_file_error(s, rc);
 }
 
 int storage_snapshot_finish(struct storage *s, struct storage_snapshot *ret)
 {
-    if (s->taking.file != NULL && s->taking.error == 0) s->taking.error = taken_finish(s);
+    if (s->snapshots.taking.file != NULL && s->snapshots.taking.error == 0) s->snapshots.taking.error = taken_finish(s);
     taking_free(s);
-    *ret = s->taking.is;
-    return s->taking.error;
+    *ret = s->snapshots.taking.is;
+    return s->snapshots.taking.error;
 }
 
 int storage_snapshot_end(struct storage *s, bool keep)
 {
     struct storage_snapshot is;
-    int rc = keep ? storage_snapshot_finish(s, &is) : s->taking.error;
+    int rc = keep ? storage_snapshot_finish(s, &is) : s->snapshots.taking.error;
     bool complete = keep && rc == 0;
 
     taking_free(s);
     if (!complete) {
-        s->taken_bytes = 0;
+        s->shared.taken_bytes = 0;
         (void)file_remove(s, SNAPSHOT_NAME_TAKEN);
         storage_flush_end(s);
     }
-    atomic_store_explicit(&s->snapshot_failed, rc != 0 && rc != LOCKSTEP_EPROTO, memory_order_relaxed);
+    atomic_store_explicit(&s->shared.snapshot_failed, rc != 0 && rc != LOCKSTEP_EPROTO, memory_order_relaxed);
 
     /* release: pairs with the acquire in taken_activate(), and in storage_snapshot_begin(). */
-    atomic_store_explicit(&s->taken, complete ? TAKEN_COMPLETE : TAKEN_NONE, memory_order_release);
+    atomic_store_explicit(&s->shared.taken, complete ? TAKEN_COMPLETE : TAKEN_NONE, memory_order_release);
     s->wake(s->wake_context, complete ? STORAGE_LOG : STORAGE_LOOP);
     return rc;
 }
 
 bool storage_snapshot_busy(const struct storage *s)
 {
-    return atomic_load_explicit(&s->taken, memory_order_acquire) != TAKEN_NONE;
+    return atomic_load_explicit(&s->shared.taken, memory_order_acquire) != TAKEN_NONE;
 }
 
 void storage_keep_more(struct storage *s, uint64_t bytes)
 {
-    s->keep_more_bytes = bytes;
+    s->shared.keep_more_bytes = bytes;
 }
 
 void storage_retain(struct storage *s, raft_index index, uint64_t budget_bytes)
 {
-    raft_index index_before = atomic_exchange(&s->retain_index, index);
-    uint64_t bytes_before = atomic_exchange(&s->retain_bytes, budget_bytes);
+    raft_index index_before = atomic_exchange(&s->shared.retain_index, index);
+    uint64_t bytes_before = atomic_exchange(&s->shared.retain_bytes, budget_bytes);
 
     /* Wake the log thread only if compaction had reached the old limit, and the new one is less strict. */
-    bool may_have_stopped = index_before <= s->base_index;
+    bool may_have_stopped = index_before <= s->from_log.base_index;
     if (may_have_stopped && (index > index_before || budget_bytes < bytes_before))
         s->wake(s->wake_context, STORAGE_LOG);
 }
 
 void storage_expire(struct storage *s, uint64_t before_ns)
 {
-    s->expired_ns = before_ns;
+    s->shared.expired_ns = before_ns;
     s->wake(s->wake_context, STORAGE_LOG);
 }
 
@@ -221,7 +224,7 @@ int storage_install_chunk(struct storage *s, const struct storage_snapshot *snap
 
     /* Accept only the bytes that continue the file. A different snapshot must begin at offset 0, and replaces the
      * file. */
-    const struct storage_incoming *held = &s->incoming_shown;
+    const struct storage_incoming *held = &s->install.incoming_shown;
     bool same = snapshot_same(&held->snapshot, snapshot);
     uint64_t held_offset = same ? held->offset : 0;
     if (offset != held_offset || count == 0) return LOCKSTEP_EEXIST;
@@ -245,7 +248,7 @@ int storage_install_chunk(struct storage *s, const struct storage_snapshot *snap
 void storage_install_pairs(struct storage *s, const uint8_t *bytes, size_t count)
 {
     lk_assert(!install_command_is_pending(s));
-    lk_assert(s->incoming_shown.complete && s->incoming_shown.pairs.error == 0);
+    lk_assert(s->install.incoming_shown.complete && s->install.incoming_shown.pairs.error == 0);
     lk_assert(count > 0 && count <= SNAPSHOT_INSTALL_BYTES_MAX);
 
     s->install.count = count;
@@ -256,33 +259,34 @@ void storage_install_pairs(struct storage *s, const uint8_t *bytes, size_t count
 bool storage_incoming(const struct storage *s, struct storage_incoming *ret)
 {
     if (install_command_is_pending(s)) return false;
-    *ret = s->incoming_shown;
+    *ret = s->install.incoming_shown;
     return true;
 }
 
 void storage_install_drop(struct storage *s)
 {
     lk_assert(!install_command_is_pending(s));
-    if (s->incoming_shown.snapshot.base.index != 0) install_command_submit(s, INSTALL_DROP);
+    if (s->install.incoming_shown.snapshot.base.index != 0) install_command_submit(s, INSTALL_DROP);
 }
 
 void storage_install(struct storage *s, const struct storage_install_configuration *configuration)
 {
     lk_assert(!install_command_is_pending(s) && !s->install.begun);
-    lk_assert(s->incoming_shown.complete);
-    lk_assert(s->incoming_shown.snapshot.base.index > atomic_load_explicit(&s->commit, memory_order_relaxed));
+    lk_assert(s->install.incoming_shown.complete);
+    lk_assert(s->install.incoming_shown.snapshot.base.index >
+              atomic_load_explicit(&s->from_loop.commit, memory_order_relaxed));
 
     s->install.configuration = *configuration;
     s->install.begun = true;
-    s->install.base = s->incoming_shown.snapshot.base;
+    s->install.base = s->install.incoming_shown.snapshot.base;
     install_command_submit(s, INSTALL_ALL);
 }
 
 void storage_install_beside(struct storage *s)
 {
     lk_assert(!install_command_is_pending(s) && !s->install.begun);
-    lk_assert(s->incoming_shown.complete);
-    lk_assert(s->incoming_shown.snapshot.base.index <= storage_stored(s));
+    lk_assert(s->install.incoming_shown.complete);
+    lk_assert(s->install.incoming_shown.snapshot.base.index <= storage_stored(s));
 
     install_command_submit(s, INSTALL_BESIDE);
 }
@@ -295,7 +299,7 @@ bool storage_installing(const struct storage *s)
 bool storage_install_done(struct storage *s, struct entry_base *ret)
 {
     if (!s->install.begun || install_command_is_pending(s)) return false;
-    if (atomic_load_explicit(&s->failed, memory_order_acquire) != 0) return false;
+    if (atomic_load_explicit(&s->shared.failed, memory_order_acquire) != 0) return false;
 
     /* The log thread has replaced the log in data.mdb. Now restart the ring and the loop's counters at the same
      * entry. */
@@ -305,10 +309,10 @@ bool storage_install_done(struct storage *s, struct entry_base *ret)
 
     struct ring_status ring;
     ring_status_read(s->ring, &ring);
-    s->submitted_pos = ring.tail;
-    s->submitted_last = ret->index;
-    s->submitted_crc = ret->crc;
-    atomic_store(&s->commit, ret->index);
+    s->loop.submitted_pos = ring.tail;
+    s->loop.submitted_last = ret->index;
+    s->loop.submitted_crc = ret->crc;
+    atomic_store(&s->from_loop.commit, ret->index);
 
     /* The install's record must enter the journal before any entry of the new log: a replay skips all earlier
      * entries. */
@@ -325,7 +329,7 @@ typedef int transaction_fill(struct storage *s, struct kv_txn *txn, struct table
 static int transact_failed(struct storage *s, int rc)
 {
     if (rc == LOCKSTEP_ENOSPC)
-        s->snapshot_stalled = true;
+        s->log.snapshot_stalled = true;
     else
         storage_transaction_failed(s, rc);
     return rc;
@@ -335,10 +339,10 @@ static int transact_failed(struct storage *s, int rc)
  * only after the commit, so a transaction that found no space can simply be repeated. */
 static int transact(struct storage *s, uint64_t bytes, transaction_fill *fill, void *context)
 {
-    struct table_state next = s->table;
+    struct table_state next = s->log.table;
     struct kv_txn *txn = NULL;
-    next.hard_state = s->hard_state_durable;
-    next.flushed_seq = s->frames_seen;
+    next.hard_state = s->log.hard_state_durable;
+    next.flushed_seq = s->log.frames_seen;
 
     int rc = storage_grow(s, bytes);
     if (rc == 0) rc = s->kv->begin_write(s->map, &txn);
@@ -347,19 +351,19 @@ static int transact(struct storage *s, uint64_t bytes, transaction_fill *fill, v
     rc = table_finish(s->kv, txn, rc);
     if (rc != 0) return transact_failed(s, rc);
 
-    s->table = next;
-    atomic_fetch_add_explicit(&s->transactions, 1, memory_order_relaxed);
+    s->log.table = next;
+    atomic_fetch_add_explicit(&s->counters.transactions, 1, memory_order_relaxed);
     return 0;
 }
 
 /* Publish the base and the snapshot of the state record to the other threads. */
 static void show_snapshot(struct storage *s)
 {
-    atomic_store_explicit(&s->base_index, s->table.base.index, memory_order_release);
-    atomic_store_explicit(&s->snapshot_bytes, s->table.snapshot.bytes, memory_order_relaxed);
-    atomic_store_explicit(&s->snapshot_ns, s->table.snapshot.base.time_ns, memory_order_relaxed);
-    atomic_store_explicit(&s->snapshot_index, s->table.snapshot.base.index, memory_order_relaxed);
-    atomic_store_explicit(&s->entries_bytes, s->table.entries_bytes, memory_order_relaxed);
+    atomic_store_explicit(&s->from_log.base_index, s->log.table.base.index, memory_order_release);
+    atomic_store_explicit(&s->from_log.snapshot_bytes, s->log.table.snapshot.bytes, memory_order_relaxed);
+    atomic_store_explicit(&s->from_log.snapshot_ns, s->log.table.snapshot.base.time_ns, memory_order_relaxed);
+    atomic_store_explicit(&s->from_log.snapshot_index, s->log.table.snapshot.base.index, memory_order_relaxed);
+    atomic_store_explicit(&s->from_log.entries_bytes, s->log.table.entries_bytes, memory_order_relaxed);
     s->wake(s->wake_context, STORAGE_LOOP);
 }
 
@@ -367,11 +371,11 @@ static void show_snapshot(struct storage *s)
  * file for corruption. */
 static void newest_show(struct storage *s)
 {
-    pthread_mutex_lock(&s->newest_lock);
-    s->newest = s->table.snapshot;
-    storage_manifest_replace_locked(s, &s->tables.newest, &s->table.manifest);
+    pthread_mutex_lock(&s->shared.newest_lock);
+    s->shared.newest = s->log.table.snapshot;
+    storage_manifest_replace_locked(s, &s->tables.newest, &s->log.table.manifest);
     s->tables.counts.changes++;
-    pthread_mutex_unlock(&s->newest_lock);
+    pthread_mutex_unlock(&s->shared.newest_lock);
 
     if (s->tables.is_used) s->wake(s->wake_context, STORAGE_SNAPSHOTS); /* a compaction may be due */
 }
@@ -381,7 +385,7 @@ static void newest_show(struct storage *s)
 static void replaced_file_remove(struct storage *s, const struct storage_snapshot *snapshot)
 {
     char name[SNAPSHOT_NAME_BYTES];
-    if (snapshot->base.index == 0 || snapshot->base.index == s->table.snapshot.base.index) return;
+    if (snapshot->base.index == 0 || snapshot->base.index == s->log.table.snapshot.base.index) return;
 
     snapshot_file_name(name, snapshot->base.index);
     (void)file_remove(s, name);
@@ -406,32 +410,34 @@ static int fill_snapshot(struct storage *s, struct kv_txn *txn, struct table_sta
 /* Work out how much of the log to compact. compaction_step() does the work. */
 static void compact_begin(struct storage *s)
 {
-    const struct table_state *table = &s->table;
+    const struct table_state *table = &s->log.table;
     uint64_t keep_bytes = s->keep_bytes;
-    if (keep_bytes != UINT64_MAX) keep_bytes += s->keep_more_bytes;
-    keep_bytes = MIN(keep_bytes, budget_log_bytes(s->space_bytes) / 2); /* the rest is for the next interval */
-    atomic_store_explicit(&s->log_over_budget, false, memory_order_relaxed);
+    if (keep_bytes != UINT64_MAX) keep_bytes += s->shared.keep_more_bytes;
+    keep_bytes = MIN(keep_bytes, budget_log_bytes(s->from_log.space_bytes) / 2); /* the rest is for the next interval */
+    atomic_store_explicit(&s->from_log.log_over_budget, false, memory_order_relaxed);
 
-    s->compact_bytes_due = table->entries_bytes > keep_bytes ? table->entries_bytes - keep_bytes : 0;
-    s->compact_due = table->base.index < table->snapshot.base.index && (s->compact_bytes_due > 0 || s->keep_ns != 0);
+    s->log.compact_bytes_due = table->entries_bytes > keep_bytes ? table->entries_bytes - keep_bytes : 0;
+    s->log.compact_due =
+        table->base.index < table->snapshot.base.index && (s->log.compact_bytes_due > 0 || s->keep_ns != 0);
 }
 
 /* Restart the log after the snapshot, skipping the entries that the disk had no space for (J8). Otherwise the
  * snapshot would wait for those entries, and the entries for the space that the snapshot frees. */
 static int log_replace(struct storage *s, const struct storage_snapshot *is, const struct manifest *manifest)
 {
-    raft_index base_before = atomic_load_explicit(&s->base_index, memory_order_relaxed);
-    atomic_store_explicit(&s->base_index, is->base.index, memory_order_release);
+    raft_index base_before = atomic_load_explicit(&s->from_log.base_index, memory_order_relaxed);
+    atomic_store_explicit(&s->from_log.base_index, is->base.index, memory_order_release);
     int rc = storage_grow(s, 0);
     if (rc == 0) rc = storage_transaction(s, is->base.index, is, manifest);
     if (rc != 0) {
-        atomic_store_explicit(&s->base_index, base_before, memory_order_release);
+        atomic_store_explicit(&s->from_log.base_index, base_before, memory_order_release);
         return transact_failed(s, rc);
     }
 
-    s->dead_entries_due = true;
-    atomic_store_explicit(&s->log_stalled, false, memory_order_relaxed); /* erasing the old entries will free space */
-    if (atomic_exchange(&s->journal_waits, false)) s->wake(s->wake_context, STORAGE_JOURNAL);
+    s->log.dead_entries_due = true;
+    atomic_store_explicit(&s->from_log.log_stalled, false,
+                          memory_order_relaxed); /* erasing the old entries will free space */
+    if (atomic_exchange(&s->from_journal.journal_waits, false)) s->wake(s->wake_context, STORAGE_JOURNAL);
     return 0;
 }
 
@@ -442,7 +448,7 @@ static int log_replace(struct storage *s, const struct storage_snapshot *is, con
 static bool newest_replace(struct storage *s, const char *name, const struct storage_snapshot *is,
                            const struct manifest *manifest)
 {
-    struct storage_snapshot before = s->table.snapshot, next = *is;
+    struct storage_snapshot before = s->log.table.snapshot, next = *is;
 
     if (storage_file_error(s, snapshot_file_publish(s->disk, s->directory, name, is->base.index)) != 0) {
         (void)file_remove(s, name);
@@ -450,8 +456,8 @@ static bool newest_replace(struct storage *s, const char *name, const struct sto
     }
 
     struct stored_state state = {&next, manifest};
-    int rc =
-        next.base.index > s->table.last_index ? log_replace(s, &next, manifest) : transact(s, 0, fill_snapshot, &state);
+    int rc = next.base.index > s->log.table.last_index ? log_replace(s, &next, manifest)
+                                                       : transact(s, 0, fill_snapshot, &state);
 
     /* Only ENOSPC guarantees that the transaction changed nothing. After another error, the state record on disk may
      * name the new file, so both files stay. */
@@ -460,7 +466,7 @@ static bool newest_replace(struct storage *s, const char *name, const struct sto
 
     newest_show(s);
     replaced_file_remove(s, &before);
-    atomic_store_explicit(&s->corrupt_snapshot, 0, memory_order_relaxed);
+    atomic_store_explicit(&s->shared.corrupt_snapshot, 0, memory_order_relaxed);
     storage_space_measure(s);
     compact_begin(s);
     show_snapshot(s);
@@ -472,8 +478,8 @@ static bool newest_replace(struct storage *s, const char *name, const struct sto
  * happen, so it is then enough that the journal has flushed the entry (J8). */
 static bool taken_may_activate(struct storage *s, raft_index index)
 {
-    if (index <= s->table.last_index) return true;
-    return atomic_load_explicit(&s->log_stalled, memory_order_relaxed) && !install_command_is_pending(s) &&
+    if (index <= s->log.table.last_index) return true;
+    return atomic_load_explicit(&s->from_log.log_stalled, memory_order_relaxed) && !install_command_is_pending(s) &&
            storage_has_flushed(s, index);
 }
 
@@ -482,13 +488,13 @@ static bool taken_may_activate(struct storage *s, raft_index index)
 static bool taken_activate(struct storage *s)
 {
     /* acquire: pairs with the release in storage_snapshot_end(). */
-    if (atomic_load_explicit(&s->taken, memory_order_acquire) != TAKEN_COMPLETE) return false;
+    if (atomic_load_explicit(&s->shared.taken, memory_order_acquire) != TAKEN_COMPLETE) return false;
 
-    const struct storage_snapshot *is = &s->taking.is;
-    raft_index newest = s->table.snapshot.base.index;
+    const struct storage_snapshot *is = &s->snapshots.taking.is;
+    raft_index newest = s->log.table.snapshot.base.index;
     bool heals = is->base.index == newest && storage_snapshot_is_corrupt(s, newest);
     if (!taken_may_activate(s, is->base.index)) return false;
-    s->taken_bytes = 0;
+    s->shared.taken_bytes = 0;
 
     /* A newer snapshot from the leader may have been installed while this one was being written. Going back to the
      * older snapshot would leave a gap before the log (T41). */
@@ -496,12 +502,12 @@ static bool taken_activate(struct storage *s)
     if (is->base.index <= newest && !heals)
         (void)file_remove(s, SNAPSHOT_NAME_TAKEN);
     else if (newest_replace(s, SNAPSHOT_NAME_TAKEN, is, &manifest))
-        atomic_fetch_add_explicit(&s->snapshots, 1, memory_order_relaxed);
+        atomic_fetch_add_explicit(&s->counters.snapshots, 1, memory_order_relaxed);
     else
-        atomic_store_explicit(&s->snapshot_failed, true, memory_order_relaxed);
+        atomic_store_explicit(&s->shared.snapshot_failed, true, memory_order_relaxed);
 
     storage_flush_end(s);
-    atomic_store_explicit(&s->taken, TAKEN_NONE, memory_order_release);
+    atomic_store_explicit(&s->shared.taken, TAKEN_NONE, memory_order_release);
     s->wake(s->wake_context, STORAGE_LOOP);
     return true;
 }
@@ -512,22 +518,22 @@ static bool compacted_activate(struct storage *s)
 {
     if (!s->tables.is_used) return false;
 
-    pthread_mutex_lock(&s->newest_lock);
+    pthread_mutex_lock(&s->shared.newest_lock);
     const struct table_compaction *finished = s->tables.finished;
-    pthread_mutex_unlock(&s->newest_lock);
+    pthread_mutex_unlock(&s->shared.newest_lock);
     if (finished == NULL) return false;
 
-    struct manifest manifest = s->table.manifest;
+    struct manifest manifest = s->log.table.manifest;
     if (storage_compaction_apply(finished, &manifest)) {
-        struct stored_state state = {&s->table.snapshot, &manifest};
+        struct stored_state state = {&s->log.table.snapshot, &manifest};
         if (transact(s, 0, fill_snapshot, &state) != 0) return false;
         newest_show(s);
     }
 
-    pthread_mutex_lock(&s->newest_lock);
+    pthread_mutex_lock(&s->shared.newest_lock);
     s->tables.finished = NULL;
     s->tables.counts.compactions++;
-    pthread_mutex_unlock(&s->newest_lock);
+    pthread_mutex_unlock(&s->shared.newest_lock);
     s->wake(s->wake_context, STORAGE_SNAPSHOTS);
     return true;
 }
@@ -536,7 +542,7 @@ static bool compacted_activate(struct storage *s)
 static struct manifest incoming_manifest(struct storage *s)
 {
     struct manifest manifest;
-    if (storage_incoming_manifest(s, &manifest)) manifest.garbage_ns = s->incoming.header.is.base.time_ns;
+    if (storage_incoming_manifest(s, &manifest)) manifest.garbage_ns = s->log.incoming.header.is.base.time_ns;
     return manifest;
 }
 
@@ -544,17 +550,17 @@ static struct manifest incoming_manifest(struct storage *s)
  * during a command or at startup. */
 static void storage_incoming_show(struct storage *s)
 {
-    const struct incoming *in = &s->incoming;
-    s->incoming_shown.snapshot = in->file != NULL ? in->header.is : (struct storage_snapshot){0};
-    s->incoming_shown.offset = in->offset;
-    s->incoming_shown.pairs = s->pairs.progress;
-    s->incoming_shown.complete = in->file != NULL && in->offset == in->header.is.bytes;
+    const struct incoming *in = &s->log.incoming;
+    s->install.incoming_shown.snapshot = in->file != NULL ? in->header.is : (struct storage_snapshot){0};
+    s->install.incoming_shown.offset = in->offset;
+    s->install.incoming_shown.pairs = s->log.pairs.progress;
+    s->install.incoming_shown.complete = in->file != NULL && in->offset == in->header.is.bytes;
 }
 
 static int incoming_drop(struct storage *s)
 {
-    snapshot_file_close(s->incoming.file);
-    s->incoming = (struct incoming){0};
+    snapshot_file_close(s->log.incoming.file);
+    s->log.incoming = (struct incoming){0};
     storage_manifest_replace(s, &s->tables.incoming, NULL);
     storage_import_reset(s);
     return file_remove(s, SNAPSHOT_NAME_INCOMING);
@@ -564,7 +570,7 @@ static int incoming_drop(struct storage *s)
  * that the transfer can resume after a restart. */
 static int incoming_begin(struct storage *s)
 {
-    struct incoming *in = &s->incoming;
+    struct incoming *in = &s->log.incoming;
     struct snapshot_file_header header = {.version = FORMAT_WRITTEN(SNAPSHOT_FILE, FORMAT_LEVEL_MIN),
                                           .group = s->group,
                                           .chunk_bytes = s->install.chunk_bytes,
@@ -581,14 +587,14 @@ static int incoming_begin(struct storage *s)
 /* Flush the chunks just written, and advance the offset. After a failed flush the file is discarded (R8). */
 static int incoming_flush(struct storage *s)
 {
-    struct incoming *in = &s->incoming;
+    struct incoming *in = &s->log.incoming;
     uint64_t offset = in->offset + s->install.count;
     uint32_t checksum = crc32c_extend(in->checksum, s->install.bytes, s->install.count);
     bool complete = offset == in->header.is.bytes;
 
     /* The chunks' own checksums were computed here, so only the sender's checksum verifies the transfer. */
     if (complete && checksum != in->header.is.checksum) {
-        s->incoming_shown.discarded++;
+        s->install.incoming_shown.discarded++;
         return incoming_drop(s);
     }
 
@@ -606,7 +612,7 @@ static int incoming_flush(struct storage *s)
 /* Write the next chunks. Without space they are dropped, and fetched again. */
 static void command_chunk(struct storage *s)
 {
-    struct incoming *in = &s->incoming;
+    struct incoming *in = &s->log.incoming;
     bool is_new = in->file == NULL || !snapshot_same(&in->header.is, &s->install.snapshot);
     int rc = is_new ? incoming_begin(s) : 0;
 
@@ -624,7 +630,7 @@ static void command_chunk(struct storage *s)
         (void)incoming_drop(s);
 
     rc = storage_file_error(s, rc);
-    atomic_store_explicit(&s->install_full, rc == LOCKSTEP_ENOSPC, memory_order_relaxed);
+    atomic_store_explicit(&s->from_log.install_full, rc == LOCKSTEP_ENOSPC, memory_order_relaxed);
 }
 
 /* Make the state record describe an empty log that follows the incoming snapshot. The old entries stay in the table,
@@ -634,7 +640,7 @@ static int fill_install(struct storage *s, struct kv_txn *txn, struct table_stat
     const struct storage_install_configuration *configuration = &s->install.configuration;
     (void)context;
 
-    next->snapshot = s->incoming.header.is;
+    next->snapshot = s->log.incoming.header.is;
     next->manifest = incoming_manifest(s);
     next->base = next->snapshot.base;
     next->last_index = next->base.index;
@@ -653,24 +659,24 @@ static int fill_install(struct storage *s, struct kv_txn *txn, struct table_stat
  * false if there is no space and the command must be retried; true after success or a final error. */
 static bool command_install(struct storage *s)
 {
-    struct incoming *in = &s->incoming;
-    struct storage_snapshot before = s->table.snapshot;
+    struct incoming *in = &s->log.incoming;
+    struct storage_snapshot before = s->log.table.snapshot;
 
     /* An earlier attempt may have renamed the file, and then found no space for the transaction. */
     if (!in->published) {
         int rc = snapshot_file_publish(s->disk, s->directory, SNAPSHOT_NAME_INCOMING, in->header.is.base.index);
         if (storage_file_error(s, rc) == LOCKSTEP_EIO) return true;
-        s->snapshot_stalled = rc != 0;
+        s->log.snapshot_stalled = rc != 0;
         if (rc != 0) return false;
         in->published = true;
     }
 
     /* Raise base_index before the commit, so that a reader does not take a missing entry for corruption. */
-    raft_index base_before = atomic_load_explicit(&s->base_index, memory_order_relaxed);
-    atomic_store_explicit(&s->base_index, in->header.is.base.index, memory_order_release);
+    raft_index base_before = atomic_load_explicit(&s->from_log.base_index, memory_order_relaxed);
+    atomic_store_explicit(&s->from_log.base_index, in->header.is.base.index, memory_order_release);
     int rc = transact(s, 0, fill_install, NULL);
     if (rc != 0) {
-        atomic_store_explicit(&s->base_index, base_before, memory_order_release);
+        atomic_store_explicit(&s->from_log.base_index, base_before, memory_order_release);
         return rc != LOCKSTEP_ENOSPC;
     }
 
@@ -681,13 +687,13 @@ static bool command_install(struct storage *s)
     storage_manifest_replace(s, &s->tables.incoming, NULL);
     replaced_file_remove(s, &before);
 
-    s->install_seq = 0;
-    s->stored_base = s->table.base;
-    s->dead_entries_due = true;
-    s->compact_due = false;
+    s->log.install_seq = 0;
+    s->log.stored_base = s->log.table.base;
+    s->log.dead_entries_due = true;
+    s->log.compact_due = false;
 
-    atomic_store_explicit(&s->stored, s->table.last_index, memory_order_release);
-    atomic_fetch_add_explicit(&s->installs, 1, memory_order_relaxed);
+    atomic_store_explicit(&s->from_log.stored, s->log.table.last_index, memory_order_release);
+    atomic_fetch_add_explicit(&s->counters.installs, 1, memory_order_relaxed);
     show_snapshot(s);
     return true;
 }
@@ -697,12 +703,12 @@ static bool command_install(struct storage *s)
 static void command_beside(struct storage *s)
 {
     const struct manifest manifest = incoming_manifest(s);
-    struct incoming in = s->incoming;
+    struct incoming in = s->log.incoming;
     snapshot_file_close(in.file);
-    s->incoming = (struct incoming){0};
+    s->log.incoming = (struct incoming){0};
     storage_import_reset(s);
     if (newest_replace(s, SNAPSHOT_NAME_INCOMING, &in.header.is, &manifest))
-        atomic_fetch_add_explicit(&s->installs, 1, memory_order_relaxed);
+        atomic_fetch_add_explicit(&s->counters.installs, 1, memory_order_relaxed);
     storage_manifest_replace(s, &s->tables.incoming, NULL);
 }
 
@@ -719,7 +725,7 @@ static bool run_command(struct storage *s)
     if (command == INSTALL_BESIDE) command_beside(s);
     if (command == INSTALL_ALL) {
         bool done = command_install(s);
-        atomic_store_explicit(&s->install_full, !done, memory_order_relaxed);
+        atomic_store_explicit(&s->from_log.install_full, !done, memory_order_relaxed);
         if (!done) return false;
     }
 
@@ -757,10 +763,11 @@ struct compaction {
 /* Whether a reader still needs the first entry of the log, and the log is within the budget for readers (J10). */
 static bool compaction_must_wait(const struct storage *s, const struct table_state *table)
 {
-    uint64_t budget_bytes = s->retain_bytes;
-    if (budget_bytes == 0 || atomic_load_explicit(&s->log_stalled, memory_order_relaxed)) return false;
-    if (table->entries_bytes > budget_log_bytes(s->space_bytes)) return false;
-    return table->base.index >= s->retain_index && table->entries_bytes <= budget_bytes + s->keep_more_bytes;
+    uint64_t budget_bytes = s->shared.retain_bytes;
+    if (budget_bytes == 0 || atomic_load_explicit(&s->from_log.log_stalled, memory_order_relaxed)) return false;
+    if (table->entries_bytes > budget_log_bytes(s->from_log.space_bytes)) return false;
+    return table->base.index >= s->shared.retain_index &&
+           table->entries_bytes <= budget_bytes + s->shared.keep_more_bytes;
 }
 
 /* Set entries_bytes to the size of the log after the snapshot. The size of a missing entry cannot be subtracted. */
@@ -812,7 +819,7 @@ static int fill_compact(struct storage *s, struct kv_txn *txn, struct table_stat
          * later time than the snapshot. The unsigned difference then wraps, and the entry deliberately counts as
          * old. */
         bool is_old = intact && s->keep_ns != 0 && snapshot->time_ns - header.time_ns >= s->keep_ns;
-        is_old |= intact && header.time_ns < s->compact_expired_ns;
+        is_old |= intact && header.time_ns < s->log.compact_expired_ns;
         bool may_stop = intact && follows && erased >= progress->corrupt;
         if (may_stop && !is_old && count > progress->bytes_due) {
             progress->due = false;
@@ -834,7 +841,7 @@ static int fill_compact(struct storage *s, struct kv_txn *txn, struct table_stat
     }
 
     /* Publish the base before the commit, so that a reader that misses an entry sees that the entry was compacted. */
-    atomic_store_explicit(&s->base_index, next->base.index, memory_order_release);
+    atomic_store_explicit(&s->from_log.base_index, next->base.index, memory_order_release);
     return table_runs_trim(s->kv, txn, next, false);
 }
 
@@ -842,36 +849,36 @@ static int fill_compact(struct storage *s, struct kv_txn *txn, struct table_stat
 static bool compaction_step(struct storage *s)
 {
     uint32_t erased = 0;
-    if (s->dead_entries_due) {
+    if (s->log.dead_entries_due) {
         if (transact(s, 0, fill_dead_entries, &erased) != 0) return false;
-        s->dead_entries_due = erased > 0;
+        s->log.dead_entries_due = erased > 0;
         return true;
     }
 
-    if (s->compact_expired_ns != s->expired_ns) {
-        s->compact_expired_ns = s->expired_ns;
-        s->compact_due = s->table.base.index < s->table.snapshot.base.index;
+    if (s->log.compact_expired_ns != s->shared.expired_ns) {
+        s->log.compact_expired_ns = s->shared.expired_ns;
+        s->log.compact_due = s->log.table.base.index < s->log.table.snapshot.base.index;
     }
 
     /* A corrupt entry forces a compaction, but only once the snapshot covers the entry. */
-    struct compaction progress = {.due = true, .bytes_due = s->compact_bytes_due};
-    progress.corrupt = atomic_load_explicit(&s->corrupt_entry, memory_order_relaxed);
-    if (progress.corrupt <= s->table.base.index || progress.corrupt > s->table.snapshot.base.index)
+    struct compaction progress = {.due = true, .bytes_due = s->log.compact_bytes_due};
+    progress.corrupt = atomic_load_explicit(&s->shared.corrupt_entry, memory_order_relaxed);
+    if (progress.corrupt <= s->log.table.base.index || progress.corrupt > s->log.table.snapshot.base.index)
         progress.corrupt = 0;
-    if (!s->compact_due && progress.corrupt == 0) return false;
+    if (!s->log.compact_due && progress.corrupt == 0) return false;
 
     /* A corrupt snapshot is no substitute for the entries (J7). */
-    if (storage_snapshot_is_corrupt(s, s->table.snapshot.base.index)) return false;
-    if (progress.corrupt == 0 && compaction_must_wait(s, &s->table)) return false;
+    if (storage_snapshot_is_corrupt(s, s->log.table.snapshot.base.index)) return false;
+    if (progress.corrupt == 0 && compaction_must_wait(s, &s->log.table)) return false;
 
     if (transact(s, 0, fill_compact, &progress) != 0) {
         show_snapshot(s); /* restores base_index */
         return false;
     }
 
-    s->dead_entries_due = progress.leaves_entries;
-    s->compact_due = progress.due;
-    s->compact_bytes_due = progress.bytes_due;
+    s->log.dead_entries_due = progress.leaves_entries;
+    s->log.compact_due = progress.due;
+    s->log.compact_bytes_due = progress.bytes_due;
     show_snapshot(s);
     return true;
 }
@@ -889,22 +896,22 @@ int storage_receive_drop(struct storage *s)
 int storage_receive(struct storage *s, const struct storage_snapshot *snapshot, uint64_t offset, const uint8_t *bytes,
                     size_t count)
 {
-    uint32_t discarded = s->incoming_shown.discarded;
+    uint32_t discarded = s->install.incoming_shown.discarded;
     if (storage_install_chunk(s, snapshot, offset, bytes, count) != 0)
         return storage_receive_drop(s) != 0 ? LOCKSTEP_EIO : LOCKSTEP_ECORRUPT;
 
     (void)run_command(s);
     while (storage_tables_delete_step(s)) continue;
     if (storage_failed(s, NULL) != 0) return LOCKSTEP_EIO;
-    if (s->incoming_shown.discarded != discarded) return LOCKSTEP_ECORRUPT;
-    return atomic_load_explicit(&s->install_full, memory_order_relaxed) ? LOCKSTEP_ENOSPC : 0;
+    if (s->install.incoming_shown.discarded != discarded) return LOCKSTEP_ECORRUPT;
+    return atomic_load_explicit(&s->from_log.install_full, memory_order_relaxed) ? LOCKSTEP_ENOSPC : 0;
 }
 
 int storage_receive_pairs(struct storage *s, const uint8_t *bytes, size_t count)
 {
     storage_install_pairs(s, bytes, count);
     (void)run_command(s);
-    return s->incoming_shown.pairs.error;
+    return s->install.incoming_shown.pairs.error;
 }
 
 /* --- opening ------------------------------------------------------------------------------------------------------ */
@@ -918,7 +925,8 @@ static int newest_read(struct storage *s, const char *name, uint32_t *ret_versio
     uint32_t checksum = 0;
 
     int rc = snapshot_file_open(s->disk, s->directory, name, false, &file, &header);
-    if (rc == 0 && (header.group != s->group || !snapshot_same(&header.is, &s->table.snapshot))) rc = LOCKSTEP_ECORRUPT;
+    if (rc == 0 && (header.group != s->group || !snapshot_same(&header.is, &s->log.table.snapshot)))
+        rc = LOCKSTEP_ECORRUPT;
     if (rc == 0) rc = snapshot_file_scan(file, &header, s->install.bytes, &offset, &checksum);
     if (rc == 0 && (offset != header.is.bytes || checksum != header.is.checksum)) rc = LOCKSTEP_ECORRUPT;
 
@@ -931,7 +939,7 @@ int storage_snapshot_check(struct storage *s, bool without, char name[SNAPSHOT_N
 {
     struct snapshot_file *file = NULL;
     struct snapshot_file_header header = {0};
-    raft_index newest = s->table.snapshot.base.index;
+    raft_index newest = s->log.table.snapshot.base.index;
     int rc = 0;
 
     snapshot_file_name(name, newest);
@@ -967,7 +975,7 @@ static void note_leftover(void *context, const char *name)
 static int files_clean(struct storage *s)
 {
     char name[SNAPSHOT_NAME_BYTES];
-    struct leftovers left = {.named = s->table.snapshot.base.index};
+    struct leftovers left = {.named = s->log.table.snapshot.base.index};
     int rc = snapshot_file_remove(s->disk, s->directory, SNAPSHOT_NAME_TAKEN);
     if (rc == 0) rc = s->disk->list(s->disk->context, s->directory, note_leftover, &left);
     for (unsigned i = 0; i < left.count && rc == 0; i++) {
@@ -980,7 +988,7 @@ static int files_clean(struct storage *s)
 /* Continue a partly received snapshot after its last intact chunk. */
 static int incoming_recover(struct storage *s)
 {
-    struct incoming *in = &s->incoming;
+    struct incoming *in = &s->log.incoming;
     int rc = snapshot_file_open(s->disk, s->directory, SNAPSHOT_NAME_INCOMING, true, &in->file, &in->header);
 
     /* The previous process may have left chunks only in the page cache. Flush them and drop the cache, so that the
@@ -1007,7 +1015,7 @@ int storage_incoming_recover(struct storage *s)
 
 int storage_snapshot_recover(struct storage *s)
 {
-    const struct table_state *table = &s->table;
+    const struct table_state *table = &s->log.table;
     struct kv_txn *txn = NULL;
     uint64_t key = 0;
 
@@ -1020,13 +1028,13 @@ int storage_snapshot_recover(struct storage *s)
     /* Resume the erasing that the previous process did not finish. */
     rc = s->kv->first(txn, TABLE_ENTRIES, &key);
     s->kv->abort(txn);
-    s->dead_entries_due = rc == 0 && key <= table->base.index;
+    s->log.dead_entries_due = rc == 0 && key <= table->base.index;
 
     /* Only now, because an unfinished snapshot of the previous process may have filled the disk. */
     const uint64_t free_bytes = storage_free_bytes(s);
-    s->start = (struct storage_start){.space_bytes = MIN(free_bytes, UINT64_MAX / 2) + table->snapshot.bytes,
-                                      .stored = table->last_index,
-                                      .last = ring_last(s->ring).index};
+    s->log.start = (struct storage_start){.space_bytes = MIN(free_bytes, UINT64_MAX / 2) + table->snapshot.bytes,
+                                          .stored = table->last_index,
+                                          .last = ring_last(s->ring).index};
 
     compact_begin(s);
     newest_show(s);
@@ -1037,8 +1045,8 @@ bool storage_snapshot_work(struct storage *s)
 {
     if (run_command(s) || taken_activate(s) || compacted_activate(s) || compaction_step(s)) return true;
 
-    bool is_over = s->table.entries_bytes > budget_log_bytes(s->space_bytes);
-    bool was_over = atomic_exchange_explicit(&s->log_over_budget, is_over, memory_order_relaxed);
+    bool is_over = s->log.table.entries_bytes > budget_log_bytes(s->from_log.space_bytes);
+    bool was_over = atomic_exchange_explicit(&s->from_log.log_over_budget, is_over, memory_order_relaxed);
     if (is_over && !was_over) s->wake(s->wake_context, STORAGE_LOOP);
     return false;
 }

@@ -54,8 +54,8 @@ static int spills_merge_from(struct storage *s, struct manifest *pin, size_t fro
 
 void storage_spills_merge(struct storage *s, struct manifest *pin, storage_pause *pause, void *context)
 {
-    struct table_spills *spills = &s->tables.spills;
-    const bool follows_spill = spills->generation != 0 && spills->generation == s->tables.flush.base_generation;
+    struct table_spills *spills = &s->snapshots.spills;
+    const bool follows_spill = spills->generation != 0 && spills->generation == s->snapshots.flush.base_generation;
     if (!follows_spill) spills->first = pin->count - 1;
     spills->generation = pin->generation;
 

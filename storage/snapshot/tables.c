@@ -63,14 +63,14 @@ static int table_file_add(struct storage *s, uint64_t id, uint32_t references)
 {
     struct storage_tables *t = &s->tables;
 
-    pthread_mutex_lock(&s->newest_lock);
+    pthread_mutex_lock(&s->shared.newest_lock);
     struct table_file *files = realloc(t->files, (t->file_count + 1) * sizeof *files);
     if (files != NULL) {
         files[t->file_count++] = (struct table_file){.info.id = id, .references = references};
         t->files = files;
         t->is_used = true;
     }
-    pthread_mutex_unlock(&s->newest_lock);
+    pthread_mutex_unlock(&s->shared.newest_lock);
 
     return files != NULL ? 0 : LOCKSTEP_ENOMEM;
 }
@@ -116,9 +116,9 @@ void storage_table_release(struct storage *s, uint64_t id)
 {
     if (id == 0) return;
 
-    pthread_mutex_lock(&s->newest_lock);
+    pthread_mutex_lock(&s->shared.newest_lock);
     table_file_release(s, id);
-    pthread_mutex_unlock(&s->newest_lock);
+    pthread_mutex_unlock(&s->shared.newest_lock);
 }
 
 bool storage_tables_delete_step(struct storage *s)
@@ -127,50 +127,50 @@ bool storage_tables_delete_step(struct storage *s)
     uint64_t id = 0;
     struct lsm_import *abandoned = NULL;
 
-    pthread_mutex_lock(&s->newest_lock);
+    pthread_mutex_lock(&s->shared.newest_lock);
     for (size_t i = 0; i < t->file_count && id == 0; i++) {
         if (t->files[i].references > 0) continue;
         id = t->files[i].info.id;
         abandoned = t->files[i].abandoned;
     }
-    pthread_mutex_unlock(&s->newest_lock);
+    pthread_mutex_unlock(&s->shared.newest_lock);
 
     /* After a failed transaction, the state record on the disk may name either manifest. */
-    if (id == 0 || s->failed != 0) return false;
+    if (id == 0 || s->shared.failed != 0) return false;
 
     lsm_import_close(abandoned);
     (void)storage_file_error(s, sstable_remove(s->disk, t->directory, id));
 
     /* Deleting takes a while, and the disk budget counts the file until then. */
-    pthread_mutex_lock(&s->newest_lock);
+    pthread_mutex_lock(&s->shared.newest_lock);
     struct table_file *file = storage_table_find(s, id);
     *file = t->files[--t->file_count];
-    pthread_mutex_unlock(&s->newest_lock);
+    pthread_mutex_unlock(&s->shared.newest_lock);
     return true;
 }
 
 void storage_table_set_health(struct storage *s, uint64_t id, enum table_health health)
 {
-    pthread_mutex_lock(&s->newest_lock);
+    pthread_mutex_lock(&s->shared.newest_lock);
     struct table_file *file = storage_table_find(s, id);
     if (file != NULL && file->health != TABLE_CORRUPT) {
         const bool is_known_to_be_worse = health == TABLE_SUSPECT && file->health == TABLE_INACCESSIBLE;
         if (!is_known_to_be_worse) file->health = health;
     }
-    pthread_mutex_unlock(&s->newest_lock);
+    pthread_mutex_unlock(&s->shared.newest_lock);
 
     s->wake(s->wake_context, STORAGE_LOOP);
 }
 
 void storage_tables_suspect(struct storage *s, uint64_t id)
 {
-    pthread_mutex_lock(&s->newest_lock);
+    pthread_mutex_lock(&s->shared.newest_lock);
     const bool suspects_all = storage_table_find(s, id) == NULL;
     for (size_t i = 0; i < s->tables.newest.count; i++) {
         struct table_file *file = storage_table_find(s, s->tables.newest.tables[i].id);
         if (file->health == TABLE_TRUSTED && (suspects_all || file->info.id == id)) file->health = TABLE_SUSPECT;
     }
-    pthread_mutex_unlock(&s->newest_lock);
+    pthread_mutex_unlock(&s->shared.newest_lock);
 
     s->wake(s->wake_context, STORAGE_SNAPSHOTS);
 }
@@ -192,9 +192,9 @@ void storage_manifest_replace_locked(struct storage *s, struct manifest *pin, co
 
 void storage_manifest_replace(struct storage *s, struct manifest *pin, const struct manifest *by)
 {
-    pthread_mutex_lock(&s->newest_lock);
+    pthread_mutex_lock(&s->shared.newest_lock);
     storage_manifest_replace_locked(s, pin, by);
-    pthread_mutex_unlock(&s->newest_lock);
+    pthread_mutex_unlock(&s->shared.newest_lock);
 }
 
 uint64_t storage_manifest_bytes(const struct manifest *manifest)
@@ -218,10 +218,10 @@ int storage_manifest_of(struct storage *s, enum storage_which which, const struc
                                                 [STORAGE_SNAPSHOT_WRITTEN] = &s->tables.taken};
     ret->count = 0;
 
-    pthread_mutex_lock(&s->newest_lock);
-    const bool is_gone = which == STORAGE_SNAPSHOT_NEWEST && !snapshot_same(snapshot, &s->newest);
+    pthread_mutex_lock(&s->shared.newest_lock);
+    const bool is_gone = which == STORAGE_SNAPSHOT_NEWEST && !snapshot_same(snapshot, &s->shared.newest);
     if (!is_gone) storage_manifest_replace_locked(s, ret, manifests[which]);
-    pthread_mutex_unlock(&s->newest_lock);
+    pthread_mutex_unlock(&s->shared.newest_lock);
 
     return is_gone ? LOCKSTEP_EGONE : 0;
 }
@@ -243,9 +243,9 @@ void storage_incoming_manifest_set(struct storage *s, const struct manifest *man
 
 bool storage_incoming_manifest(struct storage *s, struct manifest *ret)
 {
-    pthread_mutex_lock(&s->newest_lock);
+    pthread_mutex_lock(&s->shared.newest_lock);
     *ret = s->tables.incoming;
-    pthread_mutex_unlock(&s->newest_lock);
+    pthread_mutex_unlock(&s->shared.newest_lock);
 
     return ret->count != 0;
 }
@@ -253,7 +253,7 @@ bool storage_incoming_manifest(struct storage *s, struct manifest *ret)
 void storage_tables_status_read(const struct storage *s, struct storage_tables_status *ret)
 {
     const struct storage_tables *t = &s->tables;
-    pthread_mutex_t *lock = (pthread_mutex_t *)(uintptr_t)&s->newest_lock;
+    pthread_mutex_t *lock = (pthread_mutex_t *)(uintptr_t)&s->shared.newest_lock;
 
     pthread_mutex_lock(lock);
     *ret = t->counts;
@@ -314,9 +314,9 @@ int storage_tables_recover(struct storage *s, const struct manifest *manifest)
     if (listing.error != 0) return listing.error;
 
     storage_manifest_replace(s, &t->newest, manifest);
-    t->ahead.manifest = *manifest;
+    s->snapshots.ahead.manifest = *manifest;
     while (storage_tables_delete_step(s)) continue;
-    return s->failed;
+    return s->shared.failed;
 }
 
 void storage_tables_stop(struct storage *s)
@@ -327,10 +327,10 @@ void storage_tables_stop(struct storage *s)
 void storage_tables_close(struct storage *s)
 {
     struct storage_tables *t = &s->tables;
-    for (unsigned i = 0; i < t->compaction_count; i++) lsm_compaction_close(t->compactions[i].work);
-    sstable_writer_close(t->flush.writer);
-    sstable_close(t->check.table);
-    s->disk->close(t->ahead.file);
+    for (unsigned i = 0; i < s->snapshots.compaction_count; i++) lsm_compaction_close(s->snapshots.compactions[i].work);
+    sstable_writer_close(s->snapshots.flush.writer);
+    sstable_close(s->snapshots.check.table);
+    s->disk->close(s->snapshots.ahead.file);
     for (size_t i = 0; i < t->file_count; i++) lsm_import_close(t->files[i].abandoned);
     free(t->files);
 }

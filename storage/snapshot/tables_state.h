@@ -35,14 +35,43 @@ struct table_compaction {
 /* No two compactions share a table, and only a full one can have a single input. */
 enum { TABLE_COMPACTIONS_MAX = (MANIFEST_TABLES_MAX + 1) / 2 };
 
+struct table_flush {
+    struct sstable_writer *writer;
+    uint64_t id; /* of the new table; 0 = none so far */
+    uint64_t base_generation, generation;
+    uint64_t finished_ns; /* by the wall clock */
+};
+
+struct table_spills {
+    uint64_t generation; /* of the newest spill's manifest; 0 = none so far */
+    size_t first;        /* the tables before this one are from before the spill's entry */
+};
+
+struct table_check {
+    struct sstable *table; /* NULL = no check runs */
+    uint64_t position;
+    bool is_scrub; /* the file is not suspect */
+};
+
+struct table_read_ahead {
+    struct manifest manifest; /* as of the beginning of this pass; not pinned */
+    uint64_t visit;           /* each table is visited twice: for its hash indexes, and for the rest */
+    size_t extent;            /* the next one in this visit */
+    struct disk_file *file;
+    uint64_t offset, end; /* the rest of the current extent */
+    uint64_t read_bytes;
+};
+
+/* What the threads share about SSTables. The work on them is in struct storage_snapshot_thread. */
 struct storage_tables {
     char directory[STORAGE_PATH_BYTES_MAX + sizeof MANIFEST_DIRECTORY];
     uint64_t seed;
     uint64_t member_id;
     _Atomic uint32_t format_level; /* a copy of boot.format_level, which any thread may read */
     bool is_closing;
-    _Atomic uint64_t last_id; /* of files and generations */
-    _Atomic bool is_used;     /* a file has existed since the start; until then, the status needs no lock */
+    _Atomic uint64_t last_id;   /* of files and generations */
+    _Atomic bool is_used;       /* a file has existed since the start; until then, the status needs no lock */
+    _Atomic bool is_cache_cold; /* set by any thread, to ask for another pass of read-ahead */
 
     /* --- under newest_lock. The manifests are pinned. --- */
     struct table_file *files;
@@ -52,43 +81,6 @@ struct storage_tables {
     const struct table_compaction *finished; /* waits for the log thread; NULL = none */
     bool compacts_fully;                     /* one of the compactions is a full one */
     bool flush_lacks_space;                  /* DK35: the last flush was dropped, and waits for a full compaction */
-
-    /* --- the thread that takes snapshots; `flush` is handed over with TAKEN_COMPLETE --- */
-    struct table_flush {
-        struct sstable_writer *writer;
-        uint64_t id; /* of the new table; 0 = none so far */
-        uint64_t base_generation, generation;
-        uint64_t finished_ns; /* by the wall clock */
-    } flush;
-
-    struct table_spills {
-        uint64_t generation; /* of the newest spill's manifest; 0 = none so far */
-        size_t first;        /* the tables before this one are from before the spill's entry */
-    } spills;
-
-    struct table_compaction compactions[TABLE_COMPACTIONS_MAX]; /* in no order */
-    unsigned compaction_count;
-    uint64_t backlog_bytes_max;          /* the backlog of all compactions just after the last flush */
-    uint64_t output_bytes_max, retry_ns; /* after a failure, compactions must be smaller until this time */
-
-    struct table_check {
-        struct sstable *table; /* NULL = no check runs */
-        uint64_t position;
-        bool is_scrub; /* the file is not suspect */
-    } check;
-    uint64_t reopened_id; /* the inaccessible file that was tried last; 0 = begin a new round */
-    uint64_t reopen_ns;   /* when the next round is due */
-    uint64_t scrub_ns;    /* the wall clock at the start, or when the last periodic check began; 0 = not read yet */
-
-    struct table_read_ahead {
-        struct manifest manifest; /* as of the beginning of this pass; not pinned */
-        uint64_t visit;           /* each table is visited twice: for its hash indexes, and for the rest */
-        size_t extent;            /* the next one in this visit */
-        struct disk_file *file;
-        uint64_t offset, end; /* the rest of the current extent */
-        uint64_t read_bytes;
-    } ahead;
-    _Atomic bool is_cache_cold; /* set by any thread, to ask for another pass */
 };
 
 /* tables.c */

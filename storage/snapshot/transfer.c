@@ -40,16 +40,16 @@ bool storage_needs_pinned_space(struct storage *s)
 {
     struct storage_tables_status tables;
     storage_tables_status_read(s, &tables);
-    if (s->snapshot_failed) return true;
-    if (tables.count == 0) return s->log_stalled;
+    if (s->shared.snapshot_failed) return true;
+    if (tables.count == 0) return s->from_log.log_stalled;
 
     const uint64_t replaced_bytes = tables.disk_bytes - tables.bytes;
     if (!tables.compaction_full || replaced_bytes == 0) return false;
     if (tables.count == MANIFEST_TABLES_MAX) return true; /* flushes wait for any compaction (DK9) */
 
-    pthread_mutex_lock(&s->newest_lock);
+    pthread_mutex_lock(&s->shared.newest_lock);
     const uint64_t output_bytes = sstable_estimate_bytes(lsm_totals_sum(&s->tables.newest.state));
-    pthread_mutex_unlock(&s->newest_lock);
+    pthread_mutex_unlock(&s->shared.newest_lock);
 
     /* A full compaction that could fit must not wait, or flushes would take its space for good (J11). */
     const uint64_t free_bytes = storage_free_bytes(s);
@@ -182,7 +182,7 @@ uint64_t storage_export_bytes(const struct storage_export *export)
 /* Create the SSTable for pairs with these totals. */
 static int import_table_begin(struct storage *s, struct lockstep_bytes totals)
 {
-    struct incoming_pairs *in = &s->pairs;
+    struct incoming_pairs *in = &s->log.pairs;
     if (totals.count != sizeof in->totals) return LOCKSTEP_ECORRUPT;
     memcpy(&in->totals, totals.at, sizeof in->totals);
     in->progress.total_bytes = lsm_totals_sum(&in->totals).bytes;
@@ -200,7 +200,7 @@ static int import_table_begin(struct storage *s, struct lockstep_bytes totals)
 
 static int import_batch_add(struct storage *s, struct lockstep_bytes batch)
 {
-    struct incoming_pairs *in = &s->pairs;
+    struct incoming_pairs *in = &s->log.pairs;
     int rc = lsm_import_batch(in->import, batch);
     if (rc != 0) return rc == LOCKSTEP_EGONE || rc == LOCKSTEP_EPROTO ? LOCKSTEP_ECORRUPT : rc;
 
@@ -217,7 +217,7 @@ static int import_batch_add(struct storage *s, struct lockstep_bytes batch)
 /* Import the frames that have arrived completely. */
 static int import_frames(struct storage *s)
 {
-    struct incoming_pairs *in = &s->pairs;
+    struct incoming_pairs *in = &s->log.pairs;
     struct transfer_frame frame;
 
     while (!in->progress.complete && buffer_count(&in->received) >= sizeof frame) {
@@ -237,32 +237,32 @@ static int import_frames(struct storage *s)
 
 void storage_import_add(struct storage *s, const uint8_t *bytes, size_t count)
 {
-    struct incoming_pairs *in = &s->pairs;
+    struct incoming_pairs *in = &s->log.pairs;
     if (in->progress.offset == 0) buffer_open(&in->received, SIZE_MAX / 4); /* import_frames() bounds it */
     in->progress.offset += count;
 
     int rc = buffer_append(&in->received, bytes, count) ? import_frames(s) : LOCKSTEP_ENOMEM;
     in->progress.error = rc == LOCKSTEP_ECORRUPT ? rc : storage_file_error(s, rc);
-    atomic_store_explicit(&s->install_full, rc == LOCKSTEP_ENOSPC, memory_order_relaxed);
+    atomic_store_explicit(&s->from_log.install_full, rc == LOCKSTEP_ENOSPC, memory_order_relaxed);
 }
 
 void storage_import_close(struct storage *s)
 {
-    lsm_import_close(s->pairs.import);
-    buffer_close(&s->pairs.received);
+    lsm_import_close(s->log.pairs.import);
+    buffer_close(&s->log.pairs.received);
 }
 
 void storage_import_reset(struct storage *s)
 {
     /* Closing an unfinished import deletes its file, which takes too long for the log thread. */
-    if (s->pairs.table_id != 0) {
-        pthread_mutex_lock(&s->newest_lock);
-        storage_table_find(s, s->pairs.table_id)->abandoned = s->pairs.import;
-        pthread_mutex_unlock(&s->newest_lock);
-        s->pairs.import = NULL;
+    if (s->log.pairs.table_id != 0) {
+        pthread_mutex_lock(&s->shared.newest_lock);
+        storage_table_find(s, s->log.pairs.table_id)->abandoned = s->log.pairs.import;
+        pthread_mutex_unlock(&s->shared.newest_lock);
+        s->log.pairs.import = NULL;
     }
 
     storage_import_close(s);
-    storage_table_release(s, s->pairs.table_id);
-    s->pairs = (struct incoming_pairs){0};
+    storage_table_release(s, s->log.pairs.table_id);
+    s->log.pairs = (struct incoming_pairs){0};
 }

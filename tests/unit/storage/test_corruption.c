@@ -457,7 +457,7 @@ TEST(corruption_anywhere_is_harmless_repaired_or_refused) /* T53, T54, J7 */
         struct entry_base last = ring_last(store.ring);
         struct storage_hard_state hard_state = store.hard_state;
         store.recovered.stored = status.stored;
-        uint64_t journal_end = store.storage->journal.last.offset;
+        uint64_t journal_end = store.storage->journal.file.last.offset;
         store_close(&store);
         random_corruption(&dice, journal_end);
         uint32_t asked;

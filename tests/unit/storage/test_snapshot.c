@@ -451,8 +451,8 @@ TEST(a_corrupt_snapshot_covers_nothing_until_another_one_does) /* J7 */
     ck_assert_uint_gt(at, 0);
     ck_assert_uint_eq(status().corrupt_snapshot, 30);
     ck_assert_int_eq(storage_chunk_read(reader, STORAGE_SNAPSHOT_NEWEST, 0, &is, chunk, &count), LOCKSTEP_ECORRUPT);
-    store.storage->compact_due = true; /* as if the compaction were unfinished */
-    store.storage->compact_bytes_due = 100000;
+    store.storage->log.compact_due = true; /* as if the compaction were unfinished */
+    store.storage->log.compact_bytes_due = 100000;
     store_run_log(&store, 1000000000);
     ck_assert_uint_eq(status().base, compacted);
     take(&base, 50000); /* of the same entry */

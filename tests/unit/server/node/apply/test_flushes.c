@@ -381,12 +381,12 @@ TEST(write_stalls_on_all_members_do_not_excuse_a_leader_whose_reads_hang) /* X10
 TEST(a_compaction_that_runs_out_of_space_is_dropped_and_repeated)
 {
     begin_on_disk(1);
-    const struct storage_tables *tables = &cluster_node(cluster, 0)->storage->tables;
+    const struct storage_snapshot_thread *snapshots = &cluster_node(cluster, 0)->storage->snapshots;
     cluster_thread_late(cluster, NODE_SNAPSHOTS, CLUSTER_MS);
     host_of(0)->slow.cpu_ns = CLUSTER_MS;
     propose_many(cluster, 0, 300, 5);
-    for (unsigned ms = 0; ms < 5000 && tables->compaction_count == 0; ms++) cluster_run(cluster, CLUSTER_MS);
-    ck_assert_uint_gt(tables->compaction_count, 0);
+    for (unsigned ms = 0; ms < 5000 && snapshots->compaction_count == 0; ms++) cluster_run(cluster, CLUSTER_MS);
+    ck_assert_uint_gt(snapshots->compaction_count, 0);
 
     cluster_files_full(cluster, 0, true);
     run_until(tables_of(0).compaction_full, 5 * SECOND);
@@ -419,8 +419,8 @@ TEST(a_compaction_outlives_the_state_machines_process)
     sim_host_block(host_of(0), NODE_SNAPSHOTS, 3 * SECOND);
     make_erasure_due(0);
     ck_assert_uint_eq(storage_tables_work(storage, 0, 0), 0);
-    ck_assert_uint_eq(storage->tables.compaction_count, 1);
-    const uint64_t output_id = storage->tables.compactions[0].output_id;
+    ck_assert_uint_eq(storage->snapshots.compaction_count, 1);
+    const uint64_t output_id = storage->snapshots.compactions[0].output_id;
 
     cluster_machine_kill(cluster, 0);
     run_until(manifest_of(0)->tables[0].id == output_id, 10 * SECOND);
@@ -481,8 +481,8 @@ TEST(a_log_with_a_reader_reserves_no_space_for_a_compaction_that_cannot_fit) /* 
     cluster_files_full(cluster, 0, true);
     ck_assert_uint_eq(reserve_of(storage), whole_bytes);
 
-    storage_retain(storage, storage->table.base.index, 1 << 20);
-    ck_assert_uint_eq(reserve_of(storage), storage->table.snapshot.bytes + SMALL_LOG_BYTES);
+    storage_retain(storage, storage->log.table.base.index, 1 << 20);
+    ck_assert_uint_eq(reserve_of(storage), storage->log.table.snapshot.bytes + SMALL_LOG_BYTES);
 
     cluster_files_full(cluster, 0, false);
     ck_assert_uint_eq(reserve_of(storage), whole_bytes);
@@ -587,8 +587,10 @@ static uint64_t capacity_bytes;
 static int report_space_beside_tables(void *context, const char *path, uint64_t *ret_free_bytes,
                                       uint64_t *ret_size_bytes)
 {
-    const struct storage_tables *tables = &cluster_node(cluster, 0)->storage->tables;
-    uint64_t used_bytes = tables->flush.writer != NULL ? sstable_writer_bytes(tables->flush.writer) : 0;
+    const struct storage *storage = cluster_node(cluster, 0)->storage;
+    const struct storage_tables *tables = &storage->tables;
+    const struct sstable_writer *writer = storage->snapshots.flush.writer;
+    uint64_t used_bytes = writer != NULL ? sstable_writer_bytes(writer) : 0;
     for (size_t i = 0; i < tables->file_count; i++) used_bytes += tables->files[i].info.file_bytes;
 
     reported_free_bytes = capacity_bytes - MIN(used_bytes, capacity_bytes);
@@ -599,8 +601,8 @@ TEST(a_flush_leaves_the_space_for_a_full_compaction_that_is_backing_off) /* DK35
 {
     begin_on_disk(1);
     struct storage *storage = cluster_node(cluster, 0)->storage;
-    storage->tables.output_bytes_max = 0;
-    storage->tables.retry_ns = UINT64_MAX;
+    storage->snapshots.output_bytes_max = 0;
+    storage->snapshots.retry_ns = UINT64_MAX;
     write_some(2 * CLUSTER_PAIRS);
     const uint64_t before_bytes = tables_of(0).bytes;
 
@@ -625,9 +627,9 @@ TEST(a_small_compaction_gives_way_before_flushes_take_the_space_for_a_full_one) 
 {
     begin_on_disk(1);
     struct storage *storage = cluster_node(cluster, 0)->storage;
-    struct storage_tables *tables = &storage->tables;
-    tables->output_bytes_max = 0;
-    tables->retry_ns = UINT64_MAX;
+    struct storage_snapshot_thread *snapshots = &storage->snapshots;
+    snapshots->output_bytes_max = 0;
+    snapshots->retry_ns = UINT64_MAX;
     write_some(1000);
 
     const struct disk *disk = storage->disk;
@@ -637,12 +639,12 @@ TEST(a_small_compaction_gives_way_before_flushes_take_the_space_for_a_full_one) 
     storage->disk = &tight_disk;
     const uint32_t chunk_bytes = storage->chunk_bytes;
     storage->chunk_bytes = 1; /* so that a compaction takes many steps */
-    tables->retry_ns = 0;
+    snapshots->retry_ns = 0;
 
     /* Only a small compaction fits. */
     reported_free_bytes = sstable_estimate_bytes(lsm_totals_sum(&manifest_of(0)->state)) - 1;
     (void)storage_tables_work(storage, 0, 0);
-    ck_assert_uint_eq(tables->compaction_count, 1);
+    ck_assert_uint_eq(snapshots->compaction_count, 1);
     ck_assert(!storage_compacts_fully(storage));
 
     /* It takes a step each to drop it, to delete its output, and to begin the full one. */
@@ -658,15 +660,15 @@ TEST(a_small_compaction_gives_way_before_flushes_take_the_space_for_a_full_one) 
 TEST(flushes_wait_while_the_manifest_is_full) /* DK9 */
 {
     begin_on_disk(1);
-    struct storage_tables *tables = &cluster_node(cluster, 0)->storage->tables;
-    tables->output_bytes_max = 0;
-    tables->retry_ns = UINT64_MAX;
+    struct storage_snapshot_thread *snapshots = &cluster_node(cluster, 0)->storage->snapshots;
+    snapshots->output_bytes_max = 0;
+    snapshots->retry_ns = UINT64_MAX;
 
     write_some(1000);
     ck_assert_uint_eq(files_of(0), MANIFEST_TABLES_MAX);
     ck_assert(child_is_stalled(cluster_node(cluster, 0)->machine->child));
 
-    tables->retry_ns = 0;
+    snapshots->retry_ns = 0;
     expect_healthy(CLUSTER_V1);
 }
 
@@ -674,17 +676,17 @@ TEST(a_full_manifest_gets_free_slots_before_a_full_compaction_begins) /* DK9 */
 {
     begin_on_disk(1);
     struct storage *storage = cluster_node(cluster, 0)->storage;
-    storage->tables.output_bytes_max = 0;
-    storage->tables.retry_ns = UINT64_MAX;
+    storage->snapshots.output_bytes_max = 0;
+    storage->snapshots.retry_ns = UINT64_MAX;
     write_some(1000);
     ck_assert(lsm_is_half_garbage(manifest_of(0)->tables, MANIFEST_TABLES_MAX, lsm_totals_sum(&manifest_of(0)->state)));
 
     host_of(0)->slow.table_bytes_per_second = 10 * MEMTABLE_BYTES;
-    storage->tables.retry_ns = 0;
+    storage->snapshots.retry_ns = 0;
     run_until(storage_compacts_fully(storage), MINUTE);
 
-    for (unsigned i = 0; i < storage->tables.compaction_count; i++)
-        ck_assert_uint_le(storage->tables.compactions[i].inputs.count, MANIFEST_TABLES_MAX / 2);
+    for (unsigned i = 0; i < storage->snapshots.compaction_count; i++)
+        ck_assert_uint_le(storage->snapshots.compactions[i].inputs.count, MANIFEST_TABLES_MAX / 2);
 }
 
 TEST_LOOP(a_flush_waits_for_more_of_a_compaction_if_slots_or_space_are_scarce, 0, 4) /* DK9 */
@@ -698,7 +700,7 @@ TEST_LOOP(a_flush_waits_for_more_of_a_compaction_if_slots_or_space_are_scarce, 0
     flush_garbage();
     make_erasure_due(0);
     ck_assert_uint_eq(storage_tables_work(storage, 0, 0), 0);
-    const struct table_compaction *c = &storage->tables.compactions[0];
+    const struct table_compaction *c = &storage->snapshots.compactions[0];
     const uint64_t percent_bytes = storage_manifest_bytes(&c->inputs) / 100;
 
     const struct disk *disk = storage->disk;
@@ -740,7 +742,7 @@ static void spill_key(struct storage *storage, struct manifest *pin, uint32_t ke
     struct lsm_totals state = pin->state;
     lsm_totals_add(&state.spaces[SPACE], lsm_pair_totals(pair));
 
-    ck_assert_int_eq(storage_snapshot_begin(storage, &storage->newest.base), 0);
+    ck_assert_int_eq(storage_snapshot_begin(storage, &storage->shared.newest.base), 0);
     storage_flush_begin(storage, pin, storage_generation_new(storage));
     ck_assert_int_eq(storage_flush_write(storage, words, sizeof words), 0);
     ck_assert_int_eq(storage_flush_finish(storage, &sums, &state), 0);
@@ -1018,7 +1020,7 @@ TEST_LOOP(a_start_reads_the_tables_ahead_up_to_half_of_the_memory, 0, 2) /* DK15
     node_host_set(cluster_node(cluster, 0), &(struct node_host){.memory_bytes_max = _i == 0 ? 1 << 30 : 512});
     cluster_run(cluster, 3 * SECOND);
 
-    const uint64_t read_bytes = cluster_node(cluster, 0)->storage->tables.ahead.read_bytes;
+    const uint64_t read_bytes = cluster_node(cluster, 0)->storage->snapshots.ahead.read_bytes;
     ck_assert_uint_gt(read_bytes, 0);
     ck_assert_int_eq(read_bytes >= tables_of(0).bytes, _i == 0);
 }
@@ -1028,7 +1030,7 @@ TEST_LOOP(evicted_tables_are_read_ahead_again_if_they_all_fit, 0, 2)
     begin_on_disk(1);
     node_host_set(cluster_node(cluster, 0), &(struct node_host){.memory_bytes_max = _i == 0 ? 1 << 30 : 512});
     cluster_run(cluster, 3 * SECOND);
-    const struct table_read_ahead *ahead = &cluster_node(cluster, 0)->storage->tables.ahead;
+    const struct table_read_ahead *ahead = &cluster_node(cluster, 0)->storage->snapshots.ahead;
     ck_assert_uint_eq(ahead->read_bytes, 0);
 
     host_of(0)->has_cold_cache = true;
