@@ -97,11 +97,11 @@ static uint64_t compaction_backlog_bytes(const struct table_compaction *c)
     return c->progress.is_done ? 0 : c->due_bytes - MIN(c->progress.read_bytes, c->due_bytes);
 }
 
-static uint64_t compactions_backlog_bytes(const struct storage *s)
+static uint64_t compactions_backlog_bytes(const struct storage_snapshot_thread *snapshots)
 {
     uint64_t bytes = 0;
-    for (size_t i = 0; i < s->snapshots.compaction_count; i++)
-        bytes += compaction_backlog_bytes(&s->snapshots.compactions[i]);
+    for (size_t i = 0; i < snapshots->compaction_count; i++)
+        bytes += compaction_backlog_bytes(&snapshots->compactions[i]);
     return bytes;
 }
 
@@ -109,7 +109,7 @@ static uint64_t compactions_backlog_bytes(const struct storage *s)
 static void compactions_show_backlog(struct storage *s)
 {
     struct storage_tables *t = &s->tables;
-    const uint64_t backlog_bytes = compactions_backlog_bytes(s);
+    const uint64_t backlog_bytes = compactions_backlog_bytes(&s->snapshots);
     const uint64_t steps = howmany(backlog_bytes * TABLES_BACKLOG_STEPS, MAX(s->snapshots.backlog_bytes_max, 1));
 
     pthread_mutex_lock(&s->shared.newest_lock);
@@ -150,19 +150,19 @@ void storage_compactions_charge(struct storage *s, const struct manifest *next)
         c->due_bytes = MIN(c->due_bytes + share_bytes, c->total_bytes);
     }
 
-    s->snapshots.backlog_bytes_max = compactions_backlog_bytes(s);
+    s->snapshots.backlog_bytes_max = compactions_backlog_bytes(&s->snapshots);
     compactions_show_backlog(s);
 }
 
 /* The compaction to advance: the one with the least work left, preferably among those that delay a flush. */
-static struct table_compaction *compactions_most_pressing(struct storage *s)
+static struct table_compaction *compactions_most_pressing(struct storage_snapshot_thread *snapshots)
 {
-    const bool has_backlog = compactions_backlog_bytes(s) > 0;
+    const bool has_backlog = compactions_backlog_bytes(snapshots) > 0;
     struct table_compaction *chosen = NULL;
     uint64_t least_bytes = UINT64_MAX;
 
-    for (struct table_compaction *c = s->snapshots.compactions;
-         c < s->snapshots.compactions + s->snapshots.compaction_count; c++) {
+    for (struct table_compaction *c = snapshots->compactions; c < snapshots->compactions + snapshots->compaction_count;
+         c++) {
         const uint64_t left_bytes = c->total_bytes - c->progress.read_bytes;
         if (has_backlog && compaction_backlog_bytes(c) == 0) continue;
         if (chosen != NULL && left_bytes >= least_bytes) continue;
@@ -223,10 +223,10 @@ static size_t compaction_first_trusted(const struct storage *s)
     return first;
 }
 
-static bool compactions_have_input(const struct storage *s, uint64_t id)
+static bool compactions_have_input(const struct storage_snapshot_thread *snapshots, uint64_t id)
 {
-    for (const struct table_compaction *c = s->snapshots.compactions;
-         c < s->snapshots.compactions + s->snapshots.compaction_count; c++)
+    for (const struct table_compaction *c = snapshots->compactions;
+         c < snapshots->compactions + snapshots->compaction_count; c++)
         for (size_t i = 0; i < c->inputs.count; i++)
             if (c->inputs.tables[i].id == id) return true;
     return false;
@@ -285,7 +285,7 @@ static struct table_range compaction_choose_partial(const struct storage *s, siz
 
     for (size_t first = compaction_first_trusted(s), end; first < m->count; first = end + 1) {
         end = first;
-        while (end < m->count && !compactions_have_input(s, m->tables[end].id)) end++;
+        while (end < m->count && !compactions_have_input(&s->snapshots, m->tables[end].id)) end++;
 
         const size_t oldest = end - MIN(end - first, INPUTS_MAX);
         const size_t chosen = lsm_compaction_choose(m->tables, oldest, end, slots, space_bytes);
@@ -413,7 +413,7 @@ static bool compactions_step(struct storage *s, uint64_t now_ns, uint64_t wall_n
     if (over != NULL)
         compaction_end(s, over);
     else
-        compaction_advance(s, compactions_most_pressing(s), now_ns);
+        compaction_advance(s, compactions_most_pressing(&s->snapshots), now_ns);
 
     compactions_show_backlog(s);
     return true;

@@ -42,20 +42,20 @@ enum {
     COMPACT_ENTRIES_MAX = 1024, /* in a transaction */
 };
 
-static void taking_free(struct storage *s)
+static void taking_free(struct storage_snapshot_thread *snapshots)
 {
-    snapshot_file_close(s->snapshots.taking.file);
-    compress_close(s->snapshots.taking.stream);
-    free(s->snapshots.taking.chunk);
-    s->snapshots.taking.file = NULL;
-    s->snapshots.taking.stream = NULL;
-    s->snapshots.taking.chunk = NULL;
+    snapshot_file_close(snapshots->taking.file);
+    compress_close(snapshots->taking.stream);
+    free(snapshots->taking.chunk);
+    snapshots->taking.file = NULL;
+    snapshots->taking.stream = NULL;
+    snapshots->taking.chunk = NULL;
 }
 
 void storage_snapshot_close(struct storage *s)
 {
     snapshot_file_close(s->log.incoming.file);
-    taking_free(s);
+    taking_free(&s->snapshots);
     storage_import_close(s);
 }
 
@@ -76,7 +76,7 @@ int storage_snapshot_begin(struct storage *s, const struct entry_base *base)
     int rc = s->snapshots.taking.chunk != NULL ? compress_open(&s->snapshots.taking.stream) : LOCKSTEP_ENOMEM;
     if (rc == 0) rc = snapshot_file_create(s->disk, s->directory, SNAPSHOT_NAME_TAKEN, &s->snapshots.taking.file);
     if (rc != 0) {
-        taking_free(s);
+        taking_free(&s->snapshots);
         atomic_store_explicit(&s->shared.snapshot_failed, true, memory_order_relaxed);
         return storage_file_error(s, rc);
     }
@@ -148,7 +148,7 @@ static int taken_finish(struct storage *s)
 int storage_snapshot_finish(struct storage *s, struct storage_snapshot *ret)
 {
     if (s->snapshots.taking.file != NULL && s->snapshots.taking.error == 0) s->snapshots.taking.error = taken_finish(s);
-    taking_free(s);
+    taking_free(&s->snapshots);
     *ret = s->snapshots.taking.is;
     return s->snapshots.taking.error;
 }
@@ -159,7 +159,7 @@ int storage_snapshot_end(struct storage *s, bool keep)
     int rc = keep ? storage_snapshot_finish(s, &is) : s->snapshots.taking.error;
     bool complete = keep && rc == 0;
 
-    taking_free(s);
+    taking_free(&s->snapshots);
     if (!complete) {
         s->shared.taken_bytes = 0;
         (void)file_remove(s, SNAPSHOT_NAME_TAKEN);
