@@ -2,10 +2,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """Plants small deliberate bugs, and shows that the tests of CI find each of them.
 
-A mutant is a patch, NAME.patch, with three header lines: `What:` the bug, `Rule:` the broken rule, `By:` the finders. A
-finder is the name of a test of meson, and runs with the command, environment and length that it has in CI. Each finder
-first runs on the unchanged tree, because a finder that fails there proves nothing. The copies of the tree stay in
-build/mutants.
+A mutant is a patch, NAME.patch, with header lines: `What:` the bug, `Rule:` the broken rule (optional), `By:` the
+finders. A finder is the name of a test of meson, and runs with the command, environment and length that it has in CI.
+Each finder first runs on the unchanged tree, because a finder that fails there proves nothing. The copies of the tree
+stay in build/mutants.
 """
 
 import argparse
@@ -73,7 +73,7 @@ class Mutant:
 
     def faults(self, tests):
         """Yield the errors in the patch's header lines. tests: the names of all tests, or None if they are unknown."""
-        for field in ("What", "Rule", "By"):
+        for field in ("What", "By"):
             if field not in self.fields:
                 yield f"{self.path.name}: no line `{field}:`"
         for finder in self.by:
@@ -236,7 +236,7 @@ def hunt(copies, mutants, by):
 def record(mutants, findings, summary):
     """Replace the end of README.md."""
     rows = [
-        (f"`{mutant.name}`", mutant.fields["What"], mutant.fields["Rule"], found[:140])
+        (f"`{mutant.name}`", mutant.fields["What"], mutant.fields.get("Rule", ""), found[:140])
         for mutant, found in zip(mutants, findings)
     ]
     table = ["| " + " | ".join(cell.replace("|", r"\|") for cell in row) + " |\n" for row in rows]
